@@ -142,7 +142,7 @@ pub struct ArchiveSession {
     /// The low bits of the next file's number.
     serial: u64,
     /// True if any folder may have garbage.
-    needs_survey: bool,
+    needs_listing: bool,
     /// The folders that may have garbage, by the last parts of their names.
     unswept: BTreeSet<String>,
     /// The folders that it changed since the last [`Self::sweep_changed`], and between the last two.
@@ -179,7 +179,7 @@ impl ArchiveSession {
             attempted: None,
             is_unsettled: true,
             serial: random,
-            needs_survey: true,
+            needs_listing: true,
             unswept: BTreeSet::new(),
             changed: Default::default(),
             unmerged: BTreeSet::new(),
@@ -299,7 +299,7 @@ impl ArchiveSession {
             0 => Root::default(),
             _ => Root::decode(&self.tables.get(&names::root(number)).await?)?,
         };
-        self.needs_survey |= self.attempted.as_ref() != Some(&root);
+        self.needs_listing |= self.attempted.as_ref() != Some(&root);
         (self.root, self.is_unsettled) = (root, true);
         Ok(())
     }

@@ -41,7 +41,7 @@ pub struct WriterContext {
     /// The shards of the whole cluster.
     pub shards: Shards,
     pub stores: ArchiveStores,
-    /// Time between two surveys.
+    /// Time between two backlog reports.
     pub interval: Duration,
     /// How long the bytes of deleted and expired runs stay.
     pub grace_period: Duration,
@@ -121,18 +121,18 @@ struct Leadership {
     passes: JoinSet<(usize, NamespaceWriter, bool)>,
     /// The last answer of each shard.
     backlogs: Vec<(ShardId, NamespaceId, ArchiveBacklog)>,
-    /// What the last survey found, until a pass takes it.
+    /// What the last backlog report found, until a pass takes it.
     work: BTreeMap<NamespaceId, Work>,
     gauges: BacklogGauges,
 }
 
 impl Leadership {
     async fn run(mut self, cx: &Arc<WriterContext>) {
-        let (mut next_survey, mut next_check) = (Instant::now(), Instant::now());
+        let (mut next_report, mut next_check) = (Instant::now(), Instant::now());
         while cx.meta.leads_primary() && !cx.meta.snapshot().archives.is_empty() {
-            if Instant::now() >= next_survey {
-                self.survey(cx).await;
-                next_survey = Instant::now() + cx.interval;
+            if Instant::now() >= next_report {
+                self.collect_backlogs(cx).await;
+                next_report = Instant::now() + cx.interval;
             }
             if Instant::now() >= next_check {
                 self.enqueue_urgent(cx);
@@ -150,7 +150,7 @@ impl Leadership {
                         self.resting.insert(writer.namespace, Some(writer));
                     }
                 }
-                () = sleep_until(next_survey.min(next_check)) => {}
+                () = sleep_until(next_report.min(next_check)) => {}
             }
         }
         drop(self.gauges);
@@ -161,7 +161,7 @@ impl Leadership {
         self.waiting[usize::from(writer.failures > 0)].push_back(writer);
     }
 
-    /// A new archive and the commands of people do not wait for the next survey.
+    /// A new archive and the commands of people do not wait for the next backlog report.
     fn enqueue_urgent(&mut self, cx: &WriterContext) {
         let snapshot = Arc::clone(&cx.meta.snapshot());
         for (id, archive) in &snapshot.archives {
@@ -186,7 +186,7 @@ impl Leadership {
                 && let Some(mut writer) = self.waiting[lane].pop_front()
             {
                 if let Some(mut work) = self.work.remove(&writer.namespace) {
-                    // An order may have caused erasures since the survey.
+                    // An order may have caused erasures since the backlog report.
                     if !cx.meta.snapshot().is_archive_removed(writer.namespace) {
                         work.erasures.append(&mut writer.work.erasures);
                     }
@@ -202,20 +202,20 @@ impl Leadership {
         }
     }
 
-    async fn survey(&mut self, cx: &WriterContext) {
-        let survey = cx.shards.survey_archives(None).await;
+    async fn collect_backlogs(&mut self, cx: &WriterContext) {
+        let report = cx.shards.survey_archives(None).await;
         let snapshot = Arc::clone(&cx.meta.snapshot());
-        let empty = Work { is_complete: survey.silent.is_empty(), ..Work::default() };
+        let empty = Work { is_complete: report.silent.is_empty(), ..Work::default() };
         self.work = snapshot.archives.keys().map(|id| (*id, empty.clone())).collect();
-        for (shard, namespace, backlog) in &survey.backlogs {
+        for (shard, namespace, backlog) in &report.backlogs {
             if let Some(work) = self.work.get_mut(namespace) {
                 work.runs.extend((backlog.runs > 0).then_some(shard));
                 work.erasures.extend((backlog.erasures > 0).then_some(shard));
             }
         }
         // What waited in a silent shard still waits.
-        self.backlogs.retain(|(shard, ..)| survey.silent.contains(shard));
-        self.backlogs.extend(survey.backlogs);
+        self.backlogs.retain(|(shard, ..)| report.silent.contains(shard));
+        self.backlogs.extend(report.backlogs);
         let name = |id: &NamespaceId| Some(snapshot.by_id.get(id)?.name.clone());
         let mut sums: BTreeMap<String, ArchiveBacklog> = self
             .work

@@ -63,7 +63,7 @@ pub struct SnapshotOrder {
 pub struct CopiedSnapshot {
     pub parts: u32,
     pub bytes: u64,
-    /// No page has a change after this log index: the leader's, in a survey that began after the last page.
+    /// No page has a change after this log index: the leader's, in a log report that began after the last page.
     pub applied: u64,
 }
 

@@ -9,8 +9,8 @@ mod lasting;
 mod pin;
 mod rows;
 mod search;
-mod survey;
 mod timeline;
+mod timeline_report;
 mod whole;
 
 pub use error::{Fault, RestorePointError};
@@ -18,5 +18,5 @@ pub use lasting::LastingRows;
 pub use pin::RestorePointPin;
 pub use rows::ShardRows;
 pub use search::FoundManifest;
-pub use survey::{GAP_MIN, RefusedRange, Stretch, TimelineSurvey};
 pub use timeline::Timeline;
+pub use timeline_report::{GAP_MIN, RefusedRange, Stretch, TimelineReport};

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Attempts to read a day that keeps changing.
-const SURVEYS_MAX: usize = 8;
+const INSPECTIONS_MAX: usize = 8;
 
 /// What is damaged in a day, and what is lost with it.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl ArchiveSession {
     /// # Errors
     /// If the store fails, the day's catalogue is damaged, or the day changes meanwhile.
     pub async fn survey_damage(&mut self, day: Day) -> Result<DayDamage> {
-        for _ in 0..SURVEYS_MAX {
+        for _ in 0..INSPECTIONS_MAX {
             self.read_root().await?;
             let entry = self.root.day(day).copied();
             let found = async { self.damage_in(day, &self.catalogue(day).await?).await }.await;
@@ -123,11 +123,11 @@ impl ArchiveSession {
     /// # Errors
     /// See [`WriteError`].
     pub async fn give_up(&mut self, day: Day, losses_max: u64) -> Result<()> {
-        let surveyed = async {
+        let inspection = async {
             let catalogue = self.catalogue(day).await?;
             Ok((self.damage_in(day, &catalogue).await?, catalogue))
         };
-        let (mut damage, catalogue) = match surveyed.await {
+        let (mut damage, catalogue) = match inspection.await {
             Ok(found) => found,
             Err(error) => return self.set_aside(super::sweep::folder_of(day), error).await,
         };

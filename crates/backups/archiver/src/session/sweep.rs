@@ -54,7 +54,7 @@ impl ArchiveSession {
 
     /// Makes the next steps of upkeep sweep all folders. A request that timed out may have written its object late.
     pub fn sweep_again(&mut self) {
-        self.needs_survey = true;
+        self.needs_listing = true;
     }
 
     /// Makes the next steps of upkeep sweep the folders that changed since the call before the last.
@@ -69,22 +69,22 @@ impl ArchiveSession {
     /// True while a folder may have garbage.
     #[must_use]
     pub fn is_sweeping(&self) -> bool {
-        self.needs_survey || !self.unswept.is_empty()
+        self.needs_listing || !self.unswept.is_empty()
     }
 
-    async fn survey(&mut self) -> Result<()> {
+    async fn list_folders(&mut self) -> Result<()> {
         let listings: Vec<_> = self.by_day().map(|(store, name)| store.list(name)).collect();
         let days = try_join_all(listings).await?.into_iter().flatten();
         let days = days.filter_map(|name| Some(name.rsplit_once('/')?.1.to_owned()));
         self.unswept.extend(days.filter(|name| name.starts_with("day=")));
         self.unswept.extend([INDEX, names::ERASURES].map(str::to_owned));
-        self.needs_survey = false;
+        self.needs_listing = false;
         Ok(())
     }
 
     /// The name of an object of the index or of a day, if there is one.
     pub(super) async fn any_object(&mut self) -> Result<Option<String>> {
-        self.survey().await?;
+        self.list_folders().await?;
         for folder in &self.unswept {
             let objects = self.objects_in(folder).await?;
             if let Some(name) = objects.into_iter().find_map(|(_, mut names)| names.pop()) {
@@ -110,8 +110,8 @@ impl ArchiveSession {
 
     /// Sweeps some folders, newest first. Returns true if more are left.
     pub(super) async fn sweep_some(&mut self) -> Result<bool> {
-        if self.needs_survey {
-            self.survey().await?;
+        if self.needs_listing {
+            self.list_folders().await?;
         }
         for _ in 0..DAYS_AT_ONCE {
             let Some(folder) = self.unswept.last().cloned() else { break };
@@ -212,9 +212,9 @@ impl ArchiveSession {
     pub async fn withdraw(&mut self) -> Result<()> {
         self.read_root().await?;
         // The other writer sweeps the rest.
-        let needs_survey = std::mem::take(&mut self.needs_survey);
+        let needs_listing = std::mem::take(&mut self.needs_listing);
         let swept = self.sweep_some().await;
-        self.needs_survey = needs_survey;
+        self.needs_listing = needs_listing;
         swept.map(drop)
     }
 
@@ -236,7 +236,7 @@ impl ArchiveSession {
     pub async fn remove_some(&mut self, claim: &WriterClaim) -> Result<bool> {
         self.check_removable(claim).await?;
         if !self.is_removing {
-            self.survey().await?;
+            self.list_folders().await?;
             self.unswept.insert(names::ORPHANS.to_owned());
             self.is_removing = true;
         }

@@ -96,7 +96,7 @@ fn warn_of_removal(namespace: NamespaceId, error: &dyn Display) {
 pub(super) struct Work {
     pub(super) runs: BTreeSet<ShardId>,
     pub(super) erasures: BTreeSet<ShardId>,
-    /// True if all shards answered the survey.
+    /// True if all shards reported their backlogs.
     pub(super) is_complete: bool,
 }
 

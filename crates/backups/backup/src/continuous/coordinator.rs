@@ -391,7 +391,7 @@ impl Coordinator {
             };
         }
         context.view.lock().is_continued = true;
-        self.snapshots.finish(progress, &cut.survey);
+        self.snapshots.finish(progress, &cut.log_report);
         let stored = self.meta.clone().filter(|(_, rows)| *rows == cut.meta).map(|(name, _)| name);
         if let Some(last) = last.as_ref().filter(|last| stored.as_ref() == Some(&last.meta))
             && cut.is_idle

@@ -19,7 +19,7 @@ const VOTER_MAX: Duration = Duration::from_secs(2);
 pub(super) struct ClusterCut {
     pub(super) taken_at: Time,
     /// The logs before the cut.
-    pub(super) survey: LogSurvey,
+    pub(super) log_report: LogSurvey,
     pub(super) shards: Vec<CutPosition>,
     /// The meta group's rows, as an encoded batch.
     pub(super) meta: Bytes,
@@ -40,14 +40,14 @@ impl ClusterCut {
         let start = cutter.begin(&context.placement).await?;
         let positions = last.map_or(&[][..], |last| &last.shards);
         let kept: Vec<_> = positions.iter().map(|at| (at.shard, at.index)).collect();
-        let survey = shards.survey(&kept).await.map_err(VoidCut::into_error)?;
-        let unchanged = unchanged(positions, &survey).filter(|_| !must_hold);
+        let log_report = shards.survey(&kept).await.map_err(VoidCut::into_error)?;
+        let unchanged = unchanged(positions, &log_report).filter(|_| !must_hold);
         let is_idle = unchanged.is_some();
         let cut = match unchanged {
             Some(cut) => cut,
             None => {
                 let began = Instant::now();
-                let cut = shards.take_cut(&survey).await;
+                let cut = shards.take_cut(&log_report).await;
                 metrics::observe_hold(began.elapsed());
                 cut.map_err(VoidCut::into_error)?
             }
@@ -58,12 +58,12 @@ impl ClusterCut {
                 "the shards or the cluster's role changed during the operation",
             ));
         };
-        Ok(Self { taken_at, survey, shards: cut, meta, is_idle })
+        Ok(Self { taken_at, log_report, shards: cut, meta, is_idle })
     }
 }
 
 /// The manifest's positions, if they are still a cut.
-fn unchanged(positions: &[ShardPosition], survey: &LogSurvey) -> Option<Vec<CutPosition>> {
+fn unchanged(positions: &[ShardPosition], log_report: &LogSurvey) -> Option<Vec<CutPosition>> {
     let position = |(at, log): (&ShardPosition, &SurveyedShard)| {
         let ShardPosition { shard, index, fingerprint, .. } = *at;
         let kept = LogPosition { index, fingerprint: log.kept_fingerprint };
@@ -72,8 +72,8 @@ fn unchanged(positions: &[ShardPosition], survey: &LogSurvey) -> Option<Vec<CutP
             && kept.is_same_entry(LogPosition { index, fingerprint });
         is_same.then_some(CutPosition { shard, leader: log.leader, index, fingerprint })
     };
-    let has_all = positions.len() == survey.shards.len();
-    has_all.then(|| positions.iter().zip(&survey.shards).map(position).collect())?
+    let has_all = positions.len() == log_report.shards.len();
+    has_all.then(|| positions.iter().zip(&log_report.shards).map(position).collect())?
 }
 
 /// Checks that most voters of the meta group still follow this node. A deposed leader may have outdated rows.

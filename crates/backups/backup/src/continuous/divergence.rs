@@ -24,7 +24,7 @@ pub(super) const DIVERGED_EPOCH: u64 = 0;
 pub(super) enum Divergence {
     /// The log never had the entry that the manifest names. A log that has only freed that entry does not count.
     Certain,
-    /// The log reached that entry's index after the survey. The next survey has its fingerprint.
+    /// The log reached that entry's index after the log report. The next log report has its fingerprint.
     Undecided,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn diverged_shard(
 ) -> Option<(ShardId, Divergence)> {
     last.shards.iter().enumerate().find_map(|(at, stored)| {
         let ShardPosition { shard, index, fingerprint, .. } = *stored;
-        let (Some(reached), Some(log)) = (cut.shards.get(at), cut.survey.shards.get(at)) else {
+        let (Some(reached), Some(log)) = (cut.shards.get(at), cut.log_report.shards.get(at)) else {
             return Some((shard, Divergence::Certain));
         };
         let is_renewed = meta.renewed.get(&shard).is_some_and(|renewal| renewal.log().0 >= index);
@@ -64,8 +64,8 @@ pub(super) async fn lossless_take_over(
         read => read?,
     };
     let kept: Vec<_> = stored.shards.iter().map(|at| (at.shard, at.index)).collect();
-    let survey = context.placement.shards.survey(&kept).await;
-    let logs = survey.map_err(|void| RoundError::Void(void.into_error()))?.shards;
+    let log_report = context.placement.shards.survey(&kept).await;
+    let logs = log_report.map_err(|void| RoundError::Void(void.into_error()))?.shards;
     let has_all = logs.len() >= stored.shards.len()
         && stored.shards.iter().zip(&logs).all(|(at, log)| {
             let entry = LogPosition { index: at.index, fingerprint: at.fingerprint };
@@ -104,7 +104,7 @@ pub(super) async fn last_common_restore_point(
     Some(timeline.manifest(common).await.ok()?.taken_at)
 }
 
-/// False if a log never had the entry that a manifest names. Unlike a survey, this frees no entries.
+/// False if a log never had the entry that a manifest names. Unlike a log report, this frees no entries.
 async fn has_entries(context: &Context, logs: &[SurveyedShard], manifest: &Manifest) -> bool {
     for at in &manifest.shards {
         let log = logs.iter().find(|log| log.shard == at.shard && log.index >= at.index);
@@ -120,7 +120,7 @@ async fn has_entries(context: &Context, logs: &[SurveyedShard], manifest: &Manif
     true
 }
 
-/// Compares a manifest's entry with a log as of the survey, and the index that the cut reached afterwards.
+/// Compares a manifest's entry with a log as of the log report, and the index that the cut reached afterwards.
 fn divergence(stored: LogPosition, log: &SurveyedShard, reached: u64) -> Option<Divergence> {
     let own = LogPosition { index: stored.index, fingerprint: log.kept_fingerprint };
     if reached < stored.index || !own.is_same_entry(stored) {

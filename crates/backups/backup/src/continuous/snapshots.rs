@@ -48,7 +48,7 @@ pub(super) struct SnapshotCopies {
     tasks: JoinSet<EndedCopy>,
     running: BTreeMap<String, RunningCopy>,
     failures: BTreeMap<ShardId, CopyFailures>,
-    /// Copies that have ended since the last survey.
+    /// Copies that have ended since the last log report.
     copied: Vec<(ShardId, String, StoredParts)>,
 }
 
@@ -61,11 +61,11 @@ impl SnapshotCopies {
         !self.copied.is_empty()
     }
 
-    /// Finishes the copies that ended before a survey. Only a leader's index bounds their rows: a replica may have
+    /// Finishes the copies that ended before a log report. Only a leader's index bounds their rows: a replica may have
     /// rows of entries that it has not applied.
-    pub(super) fn finish(&mut self, progress: &mut Progress, survey: &LogSurvey) {
+    pub(super) fn finish(&mut self, progress: &mut Progress, log_report: &LogSurvey) {
         for (shard, name, StoredParts { parts, bytes }) in self.copied.drain(..) {
-            match survey.shards.iter().find(|log| log.shard == shard) {
+            match log_report.shards.iter().find(|log| log.shard == shard) {
                 Some(log) => {
                     progress.finish_snapshot(
                         &name,

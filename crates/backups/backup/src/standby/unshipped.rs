@@ -57,11 +57,12 @@ impl StandbyService {
                 _ => {}
             }
             let last = self.last_shipped(since).await?;
-            let survey = self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
+            let log_report =
+                self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
             let (pages, taken) = mpsc::channel(1);
             let lister = Lister { service: self.clone(), last, pages };
             tokio::spawn(async move {
-                if let Err(error) = lister.run(&survey.shards).await {
+                if let Err(error) = lister.run(&log_report.shards).await {
                     let _ = lister.pages.send(Err(status(error))).await;
                 }
             });

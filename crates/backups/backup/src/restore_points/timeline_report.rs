@@ -72,16 +72,16 @@ impl Sample {
 
 /// What a timeline holds.
 #[derive(Clone, Debug, Default)]
-pub struct TimelineSurvey {
+pub struct TimelineReport {
     /// Oldest first. They leave out the manifests that need a refused one.
     pub stretches: Vec<Stretch>,
-    /// All missing manifests, and the damaged ones among those that the survey read.
+    /// All missing manifests, and the damaged ones among those that the report read.
     pub unreadable: Vec<Fault>,
     /// Oldest first.
     pub refused: Vec<RefusedRange>,
 }
 
-impl TimelineSurvey {
+impl TimelineReport {
     /// True if a refused range begins after the number `after` and before `before`.
     #[must_use]
     pub fn has_refused_between(&self, after: u64, before: u64) -> bool {
@@ -104,7 +104,7 @@ impl TimelineSurvey {
     }
 }
 
-/// What the survey keeps of a manifest.
+/// What the report keeps of a manifest.
 fn stretch_of(manifest: &Manifest) -> Stretch {
     let Manifest { number, taken_at, epoch, .. } = *manifest;
     let (writer, are_moments) = (manifest.writer.clone(), manifest.is_moment());
@@ -134,23 +134,23 @@ fn is_uniform(first: &Manifest, last: &Manifest) -> bool {
 }
 
 impl Timeline {
-    /// Surveys the manifests that expiry keeps. It reads no segments or snapshots.
+    /// Reports on the manifests that expiry keeps. It reads no segments or snapshots.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`]; [`RestorePointError::Store`], also if the reader refuses manifests and reads none.
-    pub async fn survey(&self) -> Result<TimelineSurvey, RestorePointError> {
+    pub async fn survey(&self) -> Result<TimelineReport, RestorePointError> {
         let (oldest, newest) = self.kept_range().await?;
         let groups = (oldest / names::GROUP..=newest / names::GROUP).map(|at| at * names::GROUP);
         let group =
-            |at: u64| self.survey_group(at.max(oldest), (at + names::GROUP - 1).min(newest));
+            |at: u64| self.report_on_group(at.max(oldest), (at + names::GROUP - 1).min(newest));
         let mut groups = stream::iter(groups).map(group).buffered(REQUESTS_MAX);
-        let mut survey = TimelineSurvey::default();
+        let mut report = TimelineReport::default();
         while let Some(group) = groups.try_next().await? {
-            survey.unreadable.extend(group.unreadable);
-            survey.refused.extend(group.refused);
-            group.stretches.into_iter().for_each(|next| survey.add_stretch(next));
+            report.unreadable.extend(group.unreadable);
+            report.refused.extend(group.refused);
+            group.stretches.into_iter().for_each(|next| report.add_stretch(next));
         }
-        let TimelineSurvey { stretches, refused, .. } = &mut survey;
+        let TimelineReport { stretches, refused, .. } = &mut report;
         refused.dedup_by(|next, range| {
             let is_between = |s: &Stretch| (range.last..next.first).contains(&s.first);
             let is_same = range.cause() == next.cause() && !stretches.iter().any(is_between);
@@ -167,7 +167,7 @@ impl Timeline {
             self.remove_dependents(range, high, stretches).await?;
             high = range.first.saturating_sub(1);
         }
-        Ok(survey)
+        Ok(report)
     }
 
     /// Removes the manifests up to `high` that are readable, but whose snapshots began within `range` or before it.
@@ -178,7 +178,7 @@ impl Timeline {
         stretches: &mut Vec<Stretch>,
     ) -> Result<(), RestorePointError> {
         let end = range.last;
-        // A refused manifest that the survey has skipped must not fail it.
+        // A refused manifest that the report has skipped must not fail it.
         let found = match self.last_where(end + 1, high, |m| m.first_needed() <= end).await {
             Err(RestorePointError::Store(StoreError::Invalid(_))) => None,
             other => other?.0,
@@ -200,19 +200,23 @@ impl Timeline {
         Ok(())
     }
 
-    async fn survey_group(&self, low: u64, high: u64) -> Result<TimelineSurvey, RestorePointError> {
+    async fn report_on_group(
+        &self,
+        low: u64,
+        high: u64,
+    ) -> Result<TimelineReport, RestorePointError> {
         let mut numbers = self.numbers(&names::group(names::MANIFESTS, low)).await?;
         numbers.retain(|number| (low..=high).contains(number));
-        let mut survey = TimelineSurvey::default();
+        let mut report = TimelineReport::default();
         let mut expected = low;
         for number in numbers.iter().copied().chain([high + 1]) {
             if number > expected {
                 let missing = Fault::missing(names::manifest(number - 1));
-                survey.unreadable.push(Fault { more: number - expected - 1, ..missing });
+                report.unreadable.push(Fault { more: number - expected - 1, ..missing });
             }
             expected = number + 1;
         }
-        // `done` is the last manifest in `survey`. `ahead` holds later ones, the next at its end.
+        // `done` is the last manifest in `report`. `ahead` holds later ones, the next at its end.
         let (mut done, mut ahead): (Option<Sample>, Vec<Sample>) = (None, Vec::new());
         loop {
             let from =
@@ -224,8 +228,8 @@ impl Timeline {
             if from == to || is_known {
                 let Some(next) = ahead.pop() else { break };
                 match &next {
-                    Sample::Read(manifest) => survey.add_stretch(stretch_of(manifest)),
-                    Sample::Refused(range) => survey.refused.push(range.clone()),
+                    Sample::Read(manifest) => report.add_stretch(stretch_of(manifest)),
+                    Sample::Refused(range) => report.refused.push(range.clone()),
                 }
                 done = Some(next);
                 continue;
@@ -243,13 +247,13 @@ impl Timeline {
                     ahead.push(Sample::Refused(range));
                 }
                 Err(RestorePointError::Fault(fault)) => {
-                    survey.unreadable.push(fault);
+                    report.unreadable.push(fault);
                     numbers.remove(at);
                 }
                 Err(error) => return Err(error),
             }
         }
-        survey.unreadable.sort_by_key(Fault::number);
-        Ok(survey)
+        report.unreadable.sort_by_key(Fault::number);
+        Ok(report)
     }
 }
