@@ -169,7 +169,7 @@ impl ContinuousBackup {
             return Ok(self.checker.poll(id));
         }
         if peers.protocol() < wire::STANDBY_CHECKS {
-            return Ok(CheckReport { progress: CheckProgress::Done, repair_obstacle: None });
+            return Ok(CheckReport { progress: CheckProgress::Done, repair_blocker: None });
         }
         self.context.request(node, &BackupPeerRequest::CheckRows(id), CHECK_REPORT_MAX).await
     }

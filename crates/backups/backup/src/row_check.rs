@@ -40,8 +40,8 @@ pub(crate) enum CheckProgress {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckReport {
     pub(crate) progress: CheckProgress,
-    /// See [`RepairState::obstacle`]. Only the meta leader has one.
-    pub(crate) repair_obstacle: Option<String>,
+    /// See [`RepairState::blocker`]. Only the meta leader has one.
+    pub(crate) repair_blocker: Option<String>,
 }
 
 /// Who waits for a check. A restart forgets this together with the damage, so the node then checks again.
@@ -101,9 +101,9 @@ impl RowChecker {
     /// Reports on a check, and begins it if the ID is new. None is the check after the start.
     pub(crate) fn poll(&self, id: Option<Uuid>) -> CheckReport {
         self.requests.send_if_modified(|requests| id.is_some_and(|id| requests.add(id)));
-        let obstacle = self.repairs.lock().obstacle(Instant::now());
+        let blocker = self.repairs.lock().blocker(Instant::now());
         CheckReport {
-            repair_obstacle: obstacle.filter(|_| self.placement.meta.leads()),
+            repair_blocker: blocker.filter(|_| self.placement.meta.leads()),
             progress: self.requests.borrow().progress(id),
         }
     }
@@ -231,7 +231,7 @@ impl RepairState {
     }
 
     /// Why waiting for a repair may not help, if so.
-    pub(crate) fn obstacle(&self, now: Instant) -> Option<String> {
+    pub(crate) fn blocker(&self, now: Instant) -> Option<String> {
         if self.is_exhausted(now) {
             return Some(format!(
                 "replace the disk, which has needed {REFILLS_MAX} repairs in a day"

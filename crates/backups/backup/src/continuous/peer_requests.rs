@@ -154,6 +154,6 @@ pub fn message_samples() -> (MessageSamples, MessageSamples) {
         .and([2_u64])
         .and([EncodedStatus(BackupStatus { state: "off".into(), ..BackupStatus::default() })])
         .and([Ok::<(), Error>(())])
-        .and(checks.map(|progress| CheckReport { progress, repair_obstacle: Some("disk".into()) }));
+        .and(checks.map(|progress| CheckReport { progress, repair_blocker: Some("disk".into()) }));
     (requests, answers)
 }

@@ -154,10 +154,10 @@ struct CheckFindings {
 impl CheckFindings {
     fn verdict(&self) -> CheckVerdict {
         if let Some(damage) = self.damage {
-            let obstacle = self.reports.values().flatten().find_map(|r| r.repair_obstacle.clone());
-            return match damage.is_refillable && obstacle.is_none() {
+            let blocker = self.reports.values().flatten().find_map(|r| r.repair_blocker.clone());
+            return match damage.is_refillable && blocker.is_none() {
                 true => CheckVerdict::Busy(damage.describe(None)),
-                false => CheckVerdict::Failed(damage.describe(obstacle)),
+                false => CheckVerdict::Failed(damage.describe(blocker)),
             };
         }
         let mut busy = self.is_refilling.then(|| REFILLING.to_owned());

@@ -126,9 +126,9 @@ impl StandbyService {
             return None;
         };
         let damage = known_damage(&self.placement).await;
-        let obstacle = self.backup.checker.repairs.lock().obstacle(Instant::now());
+        let blocker = self.backup.checker.repairs.lock().blocker(Instant::now());
         let problem = match (damage, self.backup.checker.failure()) {
-            (Some(damage), _) => damage.describe(obstacle),
+            (Some(damage), _) => damage.describe(blocker),
             (None, Some(why)) if progress.problem.is_empty() => {
                 format!("it cannot check its records: {why}; {RECHECKING}")
             }

@@ -53,13 +53,13 @@ impl fmt::Display for RowDamage {
 }
 
 impl RowDamage {
-    /// The damage, and what happens about it. `obstacle` is what hinders repairs.
-    pub(super) fn describe(self, obstacle: Option<String>) -> String {
-        match obstacle {
+    /// The damage, and what happens about it. `blocker` is what hinders repairs.
+    pub(super) fn describe(self, blocker: Option<String>) -> String {
+        match blocker {
             _ if !self.is_refillable => {
                 format!("{self}: start the standby with empty data directories")
             }
-            Some(obstacle) => format!("{self}: {obstacle}"),
+            Some(blocker) => format!("{self}: {blocker}"),
             None => format!("{self}: {REPAIRING}"),
         }
     }
