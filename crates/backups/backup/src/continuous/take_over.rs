@@ -47,7 +47,7 @@ impl ContinuousBackup {
             store_writer(snapshot.cluster_id, snapshot.role.writes(), &head.newest, head.number);
         match (writer, snapshot.block().map(|block| block.cause)) {
             (StoreWriter::This, None | Some(BlockCause::Unconfirmed | BlockCause::Unused)) => None,
-            (StoreWriter::This, Some(BlockCause::Copy)) => Some((owner, StoreWriter::Twin)),
+            (StoreWriter::This, Some(BlockCause::Copy)) => Some((owner, StoreWriter::Duplicate)),
             _ => Some((owner, writer)),
         }
     }
@@ -134,7 +134,7 @@ impl ContinuousBackup {
         if !accepts_loss {
             // A recovered cluster that has found no rival writes the heartbeats itself.
             let is_own_past =
-                writer == StoreWriter::Twin && claim.is_forced && claim.block.is_none();
+                writer == StoreWriter::Duplicate && claim.is_forced && claim.block.is_none();
             if !is_own_past || claim.beats.is_none() {
                 self.check_silence(&owner).await?;
             }
@@ -154,7 +154,9 @@ impl ContinuousBackup {
                 && (claim.lasting_block().is_some() || has_living_standby(store).await?);
             let rows = timeline.meta_rows(&owner.head.newest).await;
             let lack = match rows.map(|rows| snapshot.shares_a_namespace(&rows)) {
-                _ if writer == StoreWriter::Twin && !claim.is_forced => Some("is an older copy of"),
+                _ if writer == StoreWriter::Duplicate && !claim.is_forced => {
+                    Some("is an older copy of")
+                }
                 _ if is_outdated => Some("is an older copy of"),
                 // The restore may have brought back the only namespace.
                 Ok(false) if restored.is_none() => Some("has none of the data of"),

@@ -293,9 +293,9 @@ impl Keeper {
         let finding = match writer {
             StoreWriter::This => own,
             StoreWriter::Successor => return Err(unavailable(format!("{other} has taken over"))),
-            // After `everspan recover`, the twin is this cluster's past. Standbys must see that it is alive.
-            StoreWriter::Twin if claim.is_forced => own,
-            StoreWriter::Twin => self.copy_of(&other),
+            // After `everspan recover`, the duplicate is this cluster's past. Standbys must see that it is alive.
+            StoreWriter::Duplicate if claim.is_forced => own,
+            StoreWriter::Duplicate => self.copy_of(&other),
             StoreWriter::Other if known.is_unused && !claim.is_forced && is_first_sight => {
                 let reason = format!(
                     "this cluster is empty, and the backup storage has the backup of another cluster: {other}. \

@@ -16,7 +16,7 @@ pub(crate) enum StoreWriter {
     /// Another cluster, in a later epoch of the timeline that this one wrote.
     Successor,
     /// A cluster with the same ID, and with changes that this one lacks.
-    Twin,
+    Duplicate,
     Other,
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn store_writer(
 ) -> StoreWriter {
     let ours = writes.filter(|writes| writes.timeline == newest.timeline);
     match (newest.writer.cluster_id == me, ours) {
-        (true, Some(ours)) if ours.epoch < newest.epoch => StoreWriter::Twin,
+        (true, Some(ours)) if ours.epoch < newest.epoch => StoreWriter::Duplicate,
         (false, Some(ours)) if ours.epoch < newest.epoch => StoreWriter::Successor,
         // The role names a timeline from its second manifest on. So this cluster has written elsewhere since.
         (true, None) if writes.is_some() && newest.number > 1 => StoreWriter::Other,
