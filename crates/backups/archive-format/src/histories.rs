@@ -44,14 +44,14 @@ pub struct HistoriesWriter {
     /// The open block before compression, and the number of its histories.
     block: Vec<u8>,
     items: u32,
-    places: Vec<HistoryLocation>,
+    locations: Vec<HistoryLocation>,
 }
 
 impl HistoriesWriter {
     /// Begins the object with this number.
     #[must_use]
     pub fn new(number: u64) -> Self {
-        Self { number, object: Vec::new(), block: Vec::new(), items: 0, places: Vec::new() }
+        Self { number, object: Vec::new(), block: Vec::new(), items: 0, locations: Vec::new() }
     }
 
     /// Adds one history, given as consecutive encoded `History` messages.
@@ -87,13 +87,13 @@ impl HistoriesWriter {
         self.object.len() + self.block.len()
     }
 
-    /// The object, and the place of each history in the order in which they were added.
+    /// The object, and the location of each history in the order in which they were added.
     ///
     /// # Errors
     /// If compression fails.
     pub fn finish(mut self) -> Result<(Bytes, Vec<HistoryLocation>)> {
         self.end_block()?;
-        Ok((self.object.into(), self.places))
+        Ok((self.object.into(), self.locations))
     }
 
     fn end_block(&mut self) -> Result<()> {
@@ -117,7 +117,12 @@ impl HistoriesWriter {
         };
         compress().map_err(unwritable)?;
         let (object, length) = (self.number, self.object.len() as u64 - offset);
-        self.places.extend((0..items).map(|item| HistoryLocation { object, offset, length, item }));
+        self.locations.extend((0..items).map(|item| HistoryLocation {
+            object,
+            offset,
+            length,
+            item,
+        }));
         Ok(())
     }
 }

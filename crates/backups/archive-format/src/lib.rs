@@ -47,6 +47,6 @@ pub use steps::{StepRows, Steps};
 pub use table::{Cell, ColumnSet, Row, Table, row_bytes};
 pub use table_writer::TableWriter;
 pub use workflows::{
-    description_of, encode_description, history_place, record_of, set_history_place, workflow_cell,
-    workflow_row,
+    description_of, encode_description, history_location, record_of, set_history_location,
+    workflow_cell, workflow_row,
 };

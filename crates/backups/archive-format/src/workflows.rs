@@ -43,7 +43,7 @@ pub fn workflow_row(
     let positions = 0..Table::Workflows.columns().len();
     let mut row: Row = positions.map(|position| workflow_cell(record, position)).collect();
     row[at::DESCRIPTION] = description.map_or(Cell::Null, Cell::Bytes);
-    set_history_place(&mut row, history);
+    set_history_location(&mut row, history);
     row
 }
 
@@ -95,7 +95,7 @@ fn json_object(attributes: &BTreeMap<String, Value>, json: impl Fn(&Value) -> St
 
 /// Where the history of a row's run is. None if it was not archived.
 #[must_use]
-pub fn history_place(row: &[Cell]) -> Option<HistoryLocation> {
+pub fn history_location(row: &[Cell]) -> Option<HistoryLocation> {
     let number = |position: usize| Some(row.get(position)?.as_int()?.cast_unsigned());
     Some(HistoryLocation {
         object: number(at::HISTORY_OBJECT)?,
@@ -106,12 +106,12 @@ pub fn history_place(row: &[Cell]) -> Option<HistoryLocation> {
 }
 
 /// Records in a row of `workflows` where the run's history is.
-pub fn set_history_place(row: &mut [Cell], place: Option<HistoryLocation>) {
+pub fn set_history_location(row: &mut [Cell], location: Option<HistoryLocation>) {
     let numbers = [
-        (at::HISTORY_OBJECT, place.map(|place| place.object)),
-        (at::HISTORY_OFFSET, place.map(|place| place.offset)),
-        (at::HISTORY_BLOCK_BYTES, place.map(|place| place.length)),
-        (at::HISTORY_ITEM, place.map(|place| place.item.into())),
+        (at::HISTORY_OBJECT, location.map(|location| location.object)),
+        (at::HISTORY_OFFSET, location.map(|location| location.offset)),
+        (at::HISTORY_BLOCK_BYTES, location.map(|location| location.length)),
+        (at::HISTORY_ITEM, location.map(|location| location.item.into())),
     ];
     for (position, number) in numbers {
         if let Some(cell) = row.get_mut(position) {

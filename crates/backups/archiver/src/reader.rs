@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_archive_format::{Root, history_place, names};
+use everspan_archive_format::{Root, history_location, names};
 use everspan_memory::Holder;
 use everspan_meta::{ArchiveChange, MetaHandle, Namespace};
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
@@ -253,8 +253,8 @@ impl NamespaceReader {
             let Some(run) = self.source.find(&root, workflow_id, run).await? else {
                 return Ok(None);
             };
-            let Some(place) = history_place(&run.row) else { return Ok(Some((run, None))) };
-            let events = self.source.events(&run, place, range).await?;
+            let Some(location) = history_location(&run.row) else { return Ok(Some((run, None))) };
+            let events = self.source.events(&run, location, range).await?;
             Ok(Some((run, Some(events))))
         };
         measure("history", Option::is_some, self.read(&self.share.lookups, read)).boxed()

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_archive_format::{
     ColumnSet, Footer, FormatError, HistoriesObject, HistoriesWriter, HistoryLocation, MicrosRange,
     Result, Row, RowGroup, RunKey, Steps, Table, TableFile, TableWriter, decode_block,
-    encode_description, history_place, set_history_place, workflow_row,
+    encode_description, history_location, set_history_location, workflow_row,
 };
 use everspan_proto::{
     workflow::PendingActivityInfo, workflowservice::DescribeWorkflowExecutionResponse,
@@ -57,18 +57,18 @@ pub(crate) struct NewFiles {
     pub(crate) undecoded: Vec<RunId>,
 }
 
-/// Writes the histories of runs. Returns the object, and the place of each run in it.
+/// Writes the histories of runs. Returns the object, and the location of each run in it.
 pub(crate) fn histories_of(
     runs: &BTreeMap<RunKey, Box<ClosedRun>>,
     number: u64,
 ) -> Result<((Bytes, HistoriesObject), Vec<HistoryLocation>)> {
     let mut histories = HistoriesWriter::new(number);
     runs.values().try_for_each(|run| histories.push(&run.history))?;
-    let (body, places) = histories.finish()?;
+    let (body, locations) = histories.finish()?;
     let closes = runs.keys().map(|key| MicrosRange::at(key.close_micros));
     let closes = closes.fold(MicrosRange::EMPTY, MicrosRange::union);
     let (runs, bytes) = (runs.len() as u64, body.len() as u64);
-    Ok(((body, HistoriesObject { number, runs, bytes, closes }), places))
+    Ok(((body, HistoriesObject { number, runs, bytes, closes }), locations))
 }
 
 /// Writes runs of one day. The files are in different folders, so they share one number.
@@ -77,10 +77,10 @@ pub(crate) fn files_of(
     number: u64,
     keeps_histories: bool,
 ) -> Result<NewFiles> {
-    let (mut new, mut places) = (NewFiles::default(), Vec::new());
+    let (mut new, mut locations) = (NewFiles::default(), Vec::new());
     if keeps_histories {
         let histories;
-        (histories, places) = histories_of(&runs, number)?;
+        (histories, locations) = histories_of(&runs, number)?;
         new.histories = Some(histories);
     }
     let mut writers = Table::ALL.into_iter().map(TableWriter::new).collect::<Result<Vec<_>>>()?;
@@ -93,8 +93,8 @@ pub(crate) fn files_of(
         let mut steps = steps.finish();
         for (table, writer) in Table::ALL.into_iter().zip(&mut writers) {
             if table == Table::Workflows {
-                let place = places.get(at).copied();
-                writer.push(workflow_row(&run.record, Some(run.description.clone()), place))?;
+                let location = locations.get(at).copied();
+                writer.push(workflow_row(&run.record, Some(run.description.clone()), location))?;
             }
             steps.take(table).into_iter().try_for_each(|row| writer.push(row))?;
         }
@@ -237,9 +237,9 @@ impl Joining {
 
     /// Points a row at the joined object, if its own is part of it.
     pub(crate) fn relocate(&mut self, row: &mut Row) {
-        let Some(place) = history_place(row) else { return };
+        let Some(location) = history_location(row) else { return };
         let joined = &mut self.joined;
-        if let Some(object) = self.small.remove(&place.object)
+        if let Some(object) = self.small.remove(&location.object)
             && joined.bytes + object.bytes <= self.bytes_max
             && self.parts.len() < JOINED_MAX
         {
@@ -248,10 +248,13 @@ impl Joining {
             (joined.bytes, joined.runs) = (joined.bytes + object.bytes, joined.runs + object.runs);
             joined.closes = joined.closes.union(object.closes);
         }
-        if let Some(start) = self.offsets.get(&place.object) {
-            let moved =
-                HistoryLocation { object: joined.number, offset: start + place.offset, ..place };
-            set_history_place(row, Some(moved));
+        if let Some(start) = self.offsets.get(&location.object) {
+            let moved = HistoryLocation {
+                object: joined.number,
+                offset: start + location.offset,
+                ..location
+            };
+            set_history_location(row, Some(moved));
         }
     }
 }
@@ -260,7 +263,7 @@ impl Joining {
 #[derive(Debug, Default)]
 pub(crate) struct Relocation {
     number: u64,
-    /// The new places of histories in rewritten blocks, by their old offsets and items.
+    /// The new locations of histories in rewritten blocks, by their old offsets and items.
     rewritten: BTreeMap<(u64, u32), HistoryLocation>,
     /// The new start of each stretch of untouched blocks, by its old start.
     stretches: BTreeMap<u64, u64>,
@@ -283,8 +286,8 @@ pub(crate) fn without_histories(
     number: u64,
 ) -> Result<(Bytes, Relocation)> {
     let mut blocks = BTreeMap::<(u64, u64), BTreeSet<u32>>::new();
-    for place in erased {
-        blocks.entry((place.offset, place.length)).or_default().insert(place.item);
+    for location in erased {
+        blocks.entry((location.offset, location.length)).or_default().insert(location.item);
     }
     let (mut new, mut read) = (Vec::new(), 0);
     let mut relocation = Relocation { number, ..Relocation::default() };
@@ -295,9 +298,9 @@ pub(crate) fn without_histories(
         let kept: Vec<(u32, Bytes)> = histories.filter(|(item, _)| !items.contains(item)).collect();
         let mut writer = HistoriesWriter::new(number);
         kept.iter().try_for_each(|(_, history)| writer.push(&[history]))?;
-        let (block, places) = writer.finish()?;
-        for ((item, _), place) in kept.iter().zip(places) {
-            let moved = HistoryLocation { offset: new.len() as u64 + place.offset, ..place };
+        let (block, locations) = writer.finish()?;
+        for ((item, _), location) in kept.iter().zip(locations) {
+            let moved = HistoryLocation { offset: new.len() as u64 + location.offset, ..location };
             relocation.rewritten.insert((offset, *item), moved);
         }
         new.extend_from_slice(&block);
@@ -307,28 +310,28 @@ pub(crate) fn without_histories(
     Ok((new.into(), relocation))
 }
 
-/// The histories at these places, except those in damaged blocks.
+/// The histories at these locations, except those in damaged blocks.
 pub(crate) fn readable_histories(
     whole: &Bytes,
-    places: &[HistoryLocation],
+    locations: &[HistoryLocation],
 ) -> impl Iterator<Item = (HistoryLocation, Bytes)> {
-    places.chunk_by(|a, b| a.offset == b.offset).flat_map(move |same| {
+    locations.chunk_by(|a, b| a.offset == b.offset).flat_map(move |same| {
         let block = part(whole, same[0].offset, same[0].offset.saturating_add(same[0].length));
         let histories = block.and_then(|block| decode_block(&block)).unwrap_or_default();
         same.iter().filter_map(move |at| Some((*at, histories.get(at.item as usize)?.clone())))
     })
 }
 
-/// An object with only the [`readable_histories`], and the old and the new place of each.
+/// An object with only the [`readable_histories`], and the old and the new location of each.
 pub(crate) fn with_histories(
     whole: &Bytes,
-    places: &[HistoryLocation],
+    locations: &[HistoryLocation],
     number: u64,
 ) -> Result<(Bytes, Vec<(HistoryLocation, HistoryLocation)>)> {
     let (mut writer, mut old) = (HistoriesWriter::new(number), Vec::new());
-    for (place, history) in readable_histories(whole, places) {
+    for (location, history) in readable_histories(whole, locations) {
         writer.push(&[history])?;
-        old.push(place);
+        old.push(location);
     }
     let (body, new) = writer.finish()?;
     Ok((body, old.into_iter().zip(new).collect()))

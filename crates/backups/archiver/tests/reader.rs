@@ -102,10 +102,10 @@ impl TestArchive {
                 let mut histories = HistoriesWriter::new(number);
                 runs.iter()
                     .for_each(|run| histories.push(&[history(run).encode_to_vec()]).unwrap());
-                let (object, places) = histories.finish().unwrap();
+                let (object, locations) = histories.finish().unwrap();
                 self.put(names::histories(day, number), &object);
                 let rows =
-                    runs.iter().zip(places).map(|(run, at)| workflow_row(run, None, Some(at)));
+                    runs.iter().zip(locations).map(|(run, at)| workflow_row(run, None, Some(at)));
                 let steps = runs.iter().flat_map(|run| timers(run)).collect();
                 for (table, rows) in
                     [(Table::Workflows, Vec::from_iter(rows)), (Table::Timers, steps)]

@@ -63,7 +63,7 @@ impl StandbyRecord {
         now.since(self.written_at) >= RECORD_INTERVAL_MAX * 2
     }
 
-    fn has_place_of(&self, other: &OtherCluster) -> bool {
+    fn has_name_and_address_of(&self, other: &OtherCluster) -> bool {
         (&other.name, &other.address) == (&self.cluster.name, &self.cluster.address)
     }
 
@@ -73,7 +73,7 @@ impl StandbyRecord {
         me: &OtherCluster,
     ) -> Result<(), StoreError> {
         for record in Self::read_all(store, me.cluster_id).await? {
-            if record.has_place_of(me) {
+            if record.has_name_and_address_of(me) {
                 Self::delete(store, record.cluster.cluster_id).await?;
             }
         }
@@ -82,8 +82,9 @@ impl StandbyRecord {
 
     /// True if the standby is long gone, or if a new one has its name and address.
     fn is_obsolete(&self, now: Time, all: &[Self]) -> bool {
-        let replaces =
-            |other: &Self| other.written_at > self.written_at && self.has_place_of(&other.cluster);
+        let replaces = |other: &Self| {
+            other.written_at > self.written_at && self.has_name_and_address_of(&other.cluster)
+        };
         now.since(self.written_at) >= FORGOTTEN_AFTER
             || (self.is_silent(now) && all.iter().any(replaces))
     }

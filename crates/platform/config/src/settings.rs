@@ -27,7 +27,7 @@ pub(crate) enum RawSetting<'a> {
     Env(&'a str),
 }
 
-/// A setting: its place, documentation, range and accessors.
+/// A setting: its section, key, documentation, range and accessors.
 pub(crate) struct Setting {
     pub(crate) section: &'static str,
     pub(crate) key: &'static str,

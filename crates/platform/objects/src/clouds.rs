@@ -61,12 +61,12 @@ impl Connection<'_> {
         if has_credentials || self.options.allows_metadata_address {
             return Ok(());
         }
-        let place = match &self.options.credentials_file {
+        let source = match &self.options.credentials_file {
             Some(file) => file.display().to_string(),
             None => "the environment or in backup.credentials_file".into(),
         };
         Err(StoreError::Invalid(format!(
-            "the storage needs credentials: set {names} in {place}. To get them from the cloud's metadata address \
+            "the storage needs credentials: set {names} in {source}. To get them from the cloud's metadata address \
              instead, set backup.allow_metadata_address or pass --allow-metadata-address"
         )))
     }

@@ -82,7 +82,7 @@ impl Proxies {
             Some(resolved) => format!("https://{resolved}").parse().ok()?,
             None => address,
         };
-        let Proxy { address: place, login } = match proxy {
+        let Proxy { address: proxy_address, login } = match proxy {
             Ok(proxy) => proxy,
             Err(name) => {
                 return Some(Err(io::Error::other(format!(
@@ -95,7 +95,7 @@ impl Proxies {
             let stream = TcpStream::connect((host, proxy.port_u16().unwrap_or(80))).await?;
             io::Result::Ok(TokioIo::new(stream))
         });
-        let mut tunnel = Tunnel::new(place.clone(), dial);
+        let mut tunnel = Tunnel::new(proxy_address.clone(), dial);
         if let Some(user) = login {
             tunnel = tunnel.with_auth(user);
         }
@@ -103,7 +103,7 @@ impl Proxies {
             Ok(tunnel) => tunnel.call(address).await,
             Err(error) => Err(error),
         };
-        let failed = |error| io::Error::other(format!("the proxy {place}: {error}"));
+        let failed = |error| io::Error::other(format!("the proxy {proxy_address}: {error}"));
         Some(opened.map(TokioIo::into_inner).map_err(failed))
     }
 }

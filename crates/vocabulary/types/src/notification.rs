@@ -162,7 +162,7 @@ pub struct NotificationGap {
     pub until: Time,
 }
 
-/// The place of an event in its queue.
+/// The position of an event in its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NotificationPosition {
     pub due: Time,

@@ -79,7 +79,7 @@ proptest! {
         let mut row = workflow_row(&record(1), None, None);
         changes.into_iter().for_each(|(at, cell)| row[at] = cell);
         row.truncate(length);
-        let _ = (description_of(NAMESPACE, &row), history_place(&row), Table::Workflows.key(&row));
+        let _ = (description_of(NAMESPACE, &row), history_location(&row), Table::Workflows.key(&row));
     }
 
     #[test]

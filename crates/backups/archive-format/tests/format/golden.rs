@@ -11,21 +11,21 @@ use crate::samples::{NAMESPACE, file_of, history, record};
 
 const MANIFEST_DIR: &str = env!("CARGO_MANIFEST_DIR");
 
-fn rows_of(table: Table, places: &[HistoryLocation]) -> Vec<Row> {
-    let of_run = |(n, place): (u64, &HistoryLocation)| {
+fn rows_of(table: Table, locations: &[HistoryLocation]) -> Vec<Row> {
+    let of_run = |(n, location): (u64, &HistoryLocation)| {
         let mut steps = Steps::new(&record(n));
         history().events.iter().for_each(|event| steps.add(event));
         match table {
-            Table::Workflows => vec![workflow_row(&record(n), None, Some(*place))],
+            Table::Workflows => vec![workflow_row(&record(n), None, Some(*location))],
             _ => steps.finish().take(table),
         }
     };
-    (0..).zip(places).flat_map(of_run).collect()
+    (0..).zip(locations).flat_map(of_run).collect()
 }
 
 /// Since version 2, the first run is deleted.
-fn sample_rows(version: u32, table: Table, places: &[HistoryLocation]) -> Vec<Row> {
-    let mut rows = rows_of(table, places);
+fn sample_rows(version: u32, table: Table, locations: &[HistoryLocation]) -> Vec<Row> {
+    let mut rows = rows_of(table, locations);
     if version > 1 && table == Table::Workflows {
         DeletionMark::set(&mut rows[0], Some(DeletionMark { micros: 9, root: 1 }));
     }
@@ -37,11 +37,11 @@ fn sample_archive() -> Vec<(String, Bytes)> {
     let day = RunKey::of(&record(0)).unwrap().day();
     let mut histories = HistoriesWriter::new(1);
     (0..2).for_each(|_| histories.push(&[history().encode_to_vec()]).unwrap());
-    let (object, places) = histories.finish().unwrap();
+    let (object, locations) = histories.finish().unwrap();
     let (mut catalogue, bytes) = (DayCatalogue::default(), object.len() as u64);
     let mut objects = vec![(names::histories(day, 1), object)];
     for (number, table) in (2..).zip(Table::ALL) {
-        let (bytes, file) = file_of(table, &sample_rows(VERSION, table, &places), number);
+        let (bytes, file) = file_of(table, &sample_rows(VERSION, table, &locations), number);
         objects.push((names::table_file(table, day, number), bytes));
         catalogue.files.push(file);
     }
@@ -93,13 +93,13 @@ fn golden_archives_read() {
             decode_table(file, &get(names::table_file(table, entry.day, file.number))).unwrap()
         };
         let runs = read(Table::Workflows);
-        let places: Vec<_> = runs.iter().map(|row| history_place(row).unwrap()).collect();
+        let locations: Vec<_> = runs.iter().map(|row| history_location(row).unwrap()).collect();
         for table in Table::ALL {
-            assert_eq!(read(table), sample_rows(version, table, &places), "{table:?}");
+            assert_eq!(read(table), sample_rows(version, table, &locations), "{table:?}");
         }
         assert_eq!(record_of(NAMESPACE, &runs[1]).unwrap(), record(1));
-        let block = decode_block(&get(names::histories(entry.day, places[1].object))).unwrap();
-        assert_eq!(block[places[1].item as usize], history().encode_to_vec());
+        let block = decode_block(&get(names::histories(entry.day, locations[1].object))).unwrap();
+        assert_eq!(block[locations[1].item as usize], history().encode_to_vec());
     }
 }
 

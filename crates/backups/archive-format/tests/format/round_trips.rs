@@ -74,11 +74,11 @@ proptest! {
             let (head, tail) = history.split_at(history.len() / 2);
             writer.push(&[head, tail]).unwrap();
         }
-        let (object, places) = writer.finish().unwrap();
-        prop_assert_eq!(places.len(), all.len());
-        for (place, history) in places.iter().zip(&all) {
-            let block = &object[place.offset as usize..][..place.length as usize];
-            prop_assert!(decode_block(block).unwrap()[place.item as usize] == history);
+        let (object, locations) = writer.finish().unwrap();
+        prop_assert_eq!(locations.len(), all.len());
+        for (location, history) in locations.iter().zip(&all) {
+            let block = &object[location.offset as usize..][..location.length as usize];
+            prop_assert!(decode_block(block).unwrap()[location.item as usize] == history);
         }
     }
 
@@ -139,10 +139,10 @@ fn a_description_gets_its_memo_back() {
         workflow_execution_info: Some(info),
         ..Default::default()
     };
-    let place = HistoryLocation { object: u64::MAX, offset: 1, length: 2, item: 3 };
-    let row = workflow_row(&record, Some(encode_description(described.clone())), Some(place));
+    let location = HistoryLocation { object: u64::MAX, offset: 1, length: 2, item: 3 };
+    let row = workflow_row(&record, Some(encode_description(described.clone())), Some(location));
     assert_eq!(description_of(NAMESPACE, &row).unwrap(), described);
-    assert_eq!(history_place(&row), Some(place));
+    assert_eq!(history_location(&row), Some(location));
 }
 
 #[test]

@@ -89,11 +89,11 @@ impl PartSource {
     pub(super) async fn events(
         &self,
         run: &ArchivedRun,
-        place: HistoryLocation,
+        location: HistoryLocation,
         range: EventRange,
     ) -> ReadResult<ArchivedEvents> {
-        let object = names::histories(run.key.day(), place.object);
-        let name = format!("{object} {} {}", place.offset, place.item);
+        let object = names::histories(run.key.day(), location.object);
+        let name = format!("{object} {} {}", location.offset, location.item);
         let name_of = |window: Range<usize>| format!("{name} {window:?}");
         let known = self.cached::<WindowLayout>(&name).and_then(|layout| {
             let window = self.cached::<EventWindow>(&name_of(layout.window(range)))?;
@@ -102,7 +102,7 @@ impl PartSource {
         let (layout, window) = match known {
             Some(known) => known,
             None => {
-                let (layout, window) = self.fetch_window(&object, run, place, range).await?;
+                let (layout, window) = self.fetch_window(&object, run, location, range).await?;
                 let size = window.events.iter().map(|e| e.len() + size_of::<Bytes>()).sum();
                 let window = self.keep(&name_of(layout.window(range)), window, size);
                 (self.keep(&name, layout, 0), window)
@@ -115,20 +115,20 @@ impl PartSource {
         &self,
         object: &str,
         run: &ArchivedRun,
-        place: HistoryLocation,
+        location: HistoryLocation,
         range: EventRange,
     ) -> ReadResult<(WindowLayout, EventWindow)> {
         let size = Table::Workflows.position("history_size_bytes");
         let size = size.and_then(|at| run.row.get(at)?.as_int()).unwrap_or(0).unsigned_abs();
-        let bytes = |size: u64| usize::try_from(size.saturating_add(place.length)).unwrap_or(0);
+        let bytes = |size: u64| usize::try_from(size.saturating_add(location.length)).unwrap_or(0);
         let mut memory = self.reserve(bytes(size)).await;
-        let block = place.offset..place.offset.saturating_add(place.length);
+        let block = location.offset..location.offset.saturating_add(location.length);
         let block = self.get_range(&self.folders.histories, object, block).await?;
         memory.resize(bytes(block_size(&block).map_err(|e| unreadable(object, &e))?));
         self.decode(object, move || {
             let _memory = memory;
             let histories = decode_block(&block)?;
-            let history = histories.get(place.item as usize).ok_or(FormatError::Damaged {
+            let history = histories.get(location.item as usize).ok_or(FormatError::Damaged {
                 part: "a block of histories",
                 reason: "a history is missing from it".into(),
             })?;

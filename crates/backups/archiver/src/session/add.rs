@@ -8,7 +8,7 @@ use std::{
 
 use everspan_archive_format::{
     ColumnSet, Day, DeletionMark, Footer, IndexEntry, MicrosRange, Row, RunKey, Table, TableFile,
-    history_place, names, set_history_place,
+    history_location, names, set_history_location,
 };
 use everspan_shard::RunName;
 use everspan_types::RunId;
@@ -26,7 +26,7 @@ use crate::{
 type Runs = BTreeMap<RunKey, Box<ClosedRun>>;
 
 /// The columns of `workflows` that say where a history is.
-const PLACE: [&str; 4] =
+const LOCATION_COLUMNS: [&str; 4] =
     ["history_object", "history_offset", "history_block_bytes", "history_item"];
 
 /// A run whose row the archive has already.
@@ -196,7 +196,7 @@ impl ArchiveSession {
         file: &TableFile,
         runs: &mut Runs,
     ) -> Result<Vec<KnownRun>> {
-        let columns = ColumnSet::of(Table::Workflows, PLACE).unwrap_or(ColumnSet::ALL);
+        let columns = ColumnSet::of(Table::Workflows, LOCATION_COLUMNS).unwrap_or(ColumnSet::ALL);
         let columns = columns.union(ColumnSet::DELETION);
         let has_close = |runs: &Runs, closes: MicrosRange| {
             runs.keys().any(|key| closes.contains(key.close_micros))
@@ -216,7 +216,7 @@ impl ArchiveSession {
             let footer = footer.clone();
             for row in offload(move || footer.decode_group(at, columns, bytes)).await? {
                 let found = Table::Workflows.key(&row).and_then(|key| runs.remove_entry(&key));
-                let histories_object = history_place(&row).map(|place| place.object);
+                let histories_object = history_location(&row).map(|location| location.object);
                 let is_deleted = DeletionMark::of(&row).is_some();
                 known.extend(found.map(|(key, run)| KnownRun {
                     key,
@@ -240,13 +240,13 @@ impl ArchiveSession {
         let whole = self.tables.get(&names::table_file(file.table, edit.day, file.number)).await?;
         let number = self.next_number();
         let (histories, table, lost) = offload(move || {
-            let (histories, places) = rewrite::histories_of(&runs, number)?;
-            let places: BTreeMap<_, _> = runs.into_keys().zip(places).collect();
+            let (histories, locations) = rewrite::histories_of(&runs, number)?;
+            let locations: BTreeMap<_, _> = runs.into_keys().zip(locations).collect();
             let mut lost = Vec::new();
             let keep = |row: &mut Row| {
-                if let Some(place) = file.table.key(row).and_then(|key| places.get(&key)) {
-                    lost.extend(history_place(row).map(|old| old.object));
-                    set_history_place(row, Some(*place));
+                if let Some(location) = file.table.key(row).and_then(|key| locations.get(&key)) {
+                    lost.extend(history_location(row).map(|old| old.object));
+                    set_history_location(row, Some(*location));
                 }
                 true
             };

@@ -7,7 +7,7 @@ use std::{
 
 use everspan_archive_format::{
     Day, DayCatalogue, DeletionMark, HistoriesObject, HistoryLocation, IndexEntry, IndexFile,
-    MicrosRange, Row, Table, TableFile, history_place, names, set_history_place,
+    MicrosRange, Row, Table, TableFile, history_location, names, set_history_location,
 };
 use everspan_shard::RunName;
 
@@ -318,21 +318,22 @@ impl ArchiveSession {
             return Ok(0);
         }
         let mut objects = BTreeMap::<u64, Vec<HistoryLocation>>::new();
-        for place in
-            found.iter().filter(|_| table == Table::Workflows).filter_map(|r| history_place(r))
+        for location in
+            found.iter().filter(|_| table == Table::Workflows).filter_map(|r| history_location(r))
         {
-            objects.entry(place.object).or_default().push(place);
+            objects.entry(location.object).or_default().push(location);
         }
         let mut relocations = BTreeMap::new();
-        for (object, places) in objects {
-            relocations.insert(object, self.erase_histories(change, edit, object, places).await?);
+        for (object, locations) in objects {
+            relocations
+                .insert(object, self.erase_histories(change, edit, object, locations).await?);
         }
         let (number, erased) = (self.next_number(), erased.clone());
         let keep = move |row: &mut Row| {
-            if let Some(old) = history_place(row).filter(|_| table == Table::Workflows)
+            if let Some(old) = history_location(row).filter(|_| table == Table::Workflows)
                 && let Some(relocation) = relocations.get(&old.object)
             {
-                set_history_place(row, Some(relocation.of(old)));
+                set_history_location(row, Some(relocation.of(old)));
             }
             !erased.has(table, row)
         };
@@ -348,11 +349,11 @@ impl ArchiveSession {
         change: &mut RootChange,
         edit: &mut DayEdit,
         object: u64,
-        places: Vec<HistoryLocation>,
+        locations: Vec<HistoryLocation>,
     ) -> Result<Relocation> {
         let old = edit.catalogue.histories.iter().find(|known| known.number == object);
         let old = old.copied().unwrap_or_default();
-        let runs = old.runs.saturating_sub(places.len() as u64);
+        let runs = old.runs.saturating_sub(locations.len() as u64);
         edit.drop_histories(change, object);
         if runs == 0 {
             return Ok(Relocation::default());
@@ -360,7 +361,7 @@ impl ArchiveSession {
         let whole = self.histories.get(&names::histories(edit.day, object)).await?;
         let number = self.next_number();
         let (body, relocation) =
-            offload(move || rewrite::without_histories(&whole, &places, number)).await?;
+            offload(move || rewrite::without_histories(&whole, &locations, number)).await?;
         let new = HistoriesObject { number, runs, bytes: body.len() as u64, ..old };
         self.put_histories(edit, (body, new)).await.map(|()| relocation)
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use bytes::Bytes;
 use everspan_archive_format::{
     ColumnSet, Day, DayCatalogue, HistoriesObject, HistoryLocation, Row, RunKey, Table, TableFile,
-    history_place, names, set_history_place,
+    history_location, names, set_history_location,
 };
 use everspan_objects::StoreError;
 
@@ -30,7 +30,7 @@ pub struct DayDamage {
     pub steps: u64,
     kept_runs: HashSet<RunKey>,
     /// Where the kept runs have their histories, by object.
-    places: BTreeMap<u64, Vec<HistoryLocation>>,
+    locations: BTreeMap<u64, Vec<HistoryLocation>>,
 }
 
 impl DayDamage {
@@ -86,7 +86,7 @@ impl ArchiveSession {
         for file in &catalogue.files {
             let (table, has_runs) = (file.table, file.table == Table::Workflows);
             let pick = move |row: &Row| {
-                Some((table.key(row)?, if has_runs { history_place(row) } else { None }))
+                Some((table.key(row)?, if has_runs { history_location(row) } else { None }))
             };
             let found = match self.readable_rows(day, *file).await? {
                 Some(rows) => offload(move || rows.pick(ColumnSet::ALL, pick)).await?,
@@ -99,18 +99,19 @@ impl ArchiveSession {
                 continue;
             }
             damage.runs += lost;
-            for (key, place) in found {
+            for (key, location) in found {
                 damage.kept_runs.insert(key);
-                if let Some(place) = place {
-                    damage.places.entry(place.object).or_default().push(place);
+                if let Some(location) = location {
+                    damage.locations.entry(location.object).or_default().push(location);
                 }
             }
         }
-        for (number, places) in &damage.places {
-            let (name, places) = (names::histories(day, *number), places.clone());
+        for (number, locations) in &damage.locations {
+            let (name, locations) = (names::histories(day, *number), locations.clone());
             let whole = remains(self.histories.as_ref(), &name).await?;
-            let count =
-                move || Ok(places.len() - rewrite::readable_histories(&whole, &places).count());
+            let count = move || {
+                Ok(locations.len() - rewrite::readable_histories(&whole, &locations).count())
+            };
             let lost = offload(count).await?;
             damage.histories += lost as u64;
             damage.objects.extend((lost > 0).then_some(name));
@@ -138,13 +139,13 @@ impl ArchiveSession {
         let (mut edit, mut moves) =
             (self.edit(&mut change, day, catalogue.clone()), HashMap::new());
         for old in catalogue.histories {
-            let places = damage.places.remove(&old.number).unwrap_or_default();
+            let locations = damage.locations.remove(&old.number).unwrap_or_default();
             // No erasure would find the history of a lost run.
-            let has_lost_runs = (places.len() as u64) < old.runs;
+            let has_lost_runs = (locations.len() as u64) < old.runs;
             if has_lost_runs || damage.objects.contains(&names::histories(day, old.number)) {
-                moves.extend(places.iter().map(|place| (*place, None)));
+                moves.extend(locations.iter().map(|location| (*location, None)));
                 edit.drop_histories(&mut change, old.number);
-                let kept = self.keep_histories(&mut edit, old, places).await?;
+                let kept = self.keep_histories(&mut edit, old, locations).await?;
                 moves.extend(kept.into_iter().map(|(old, new)| (old, Some(new))));
             }
         }
@@ -156,9 +157,9 @@ impl ArchiveSession {
             let keep = move |row: &mut Row| {
                 let (runs, moves) = &*kept;
                 if table == Table::Workflows
-                    && let Some(new) = history_place(row).and_then(|old| moves.get(&old))
+                    && let Some(new) = history_location(row).and_then(|old| moves.get(&old))
                 {
-                    set_history_place(row, *new);
+                    set_history_location(row, *new);
                 }
                 table.key(row).is_some_and(|key| runs.contains(&key))
             };
@@ -175,17 +176,17 @@ impl ArchiveSession {
         Ok(())
     }
 
-    /// Copies the readable ones of these histories to a new object. Returns their old and new places.
+    /// Copies the readable ones of these histories to a new object. Returns their old and new locations.
     async fn keep_histories(
         &mut self,
         edit: &mut DayEdit,
         old: HistoriesObject,
-        places: Vec<HistoryLocation>,
+        locations: Vec<HistoryLocation>,
     ) -> Result<Vec<(HistoryLocation, HistoryLocation)>> {
         let name = names::histories(edit.day, old.number);
         let (whole, number) = (remains(self.histories.as_ref(), &name).await?, self.next_number());
         let (body, moves) =
-            offload(move || rewrite::with_histories(&whole, &places, number)).await?;
+            offload(move || rewrite::with_histories(&whole, &locations, number)).await?;
         if !moves.is_empty() {
             let (runs, bytes) = (moves.len() as u64, body.len() as u64);
             self.put_histories(edit, (body, HistoriesObject { number, runs, bytes, ..old }))

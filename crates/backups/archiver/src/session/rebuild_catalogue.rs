@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use everspan_archive_format::{
-    ColumnSet, DayCatalogue, DayEntry, HistoriesObject, MicrosRange, Row, Table, history_place,
+    ColumnSet, DayCatalogue, DayEntry, HistoriesObject, MicrosRange, Row, Table, history_location,
     recover_table_file,
 };
 
@@ -51,25 +51,25 @@ impl ArchiveSession {
             for name in self.tables.list(&folder).await? {
                 let Some(number) = policy::number_up_to(&name, entry.number) else { continue };
                 let whole = self.tables.get(&name).await?;
-                let (file, places) = offload(move || {
+                let (file, locations) = offload(move || {
                     let file = recover_table_file(table, number, &whole)?;
-                    let place = |row: &Row| history_place(row).zip(table.key(row));
-                    let places = match table {
+                    let location = |row: &Row| history_location(row).zip(table.key(row));
+                    let locations = match table {
                         Table::Workflows => {
-                            FileRows::new(&file, whole)?.pick(ColumnSet::RECORD, place)?
+                            FileRows::new(&file, whole)?.pick(ColumnSet::RECORD, location)?
                         }
                         _ => Vec::new(),
                     };
-                    Ok((file, places))
+                    Ok((file, locations))
                 })
                 .await?;
                 files.push(file);
-                for (place, key) in places {
-                    let object = histories.entry(place.object).or_default();
+                for (location, key) in locations {
+                    let object = histories.entry(location.object).or_default();
                     *object = HistoriesObject {
-                        number: place.object,
+                        number: location.object,
                         runs: object.runs + 1,
-                        bytes: object.bytes.max(place.offset.saturating_add(place.length)),
+                        bytes: object.bytes.max(location.offset.saturating_add(location.length)),
                         closes: object.closes.union(MicrosRange::at(key.close_micros)),
                     };
                 }

@@ -44,7 +44,7 @@ const DAMAGE_INTERVALS: u32 = 10;
 /// Least time between two reports of a lasting problem.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Places for passes that hold batches in memory: of namespaces whose last pass succeeded, and of the others. A pass
+/// Permits for passes that hold batches in memory: of namespaces whose last pass succeeded, and of the others. A pass
 /// takes one only after its store has answered.
 static BATCHES: [Semaphore; 2] = [Semaphore::const_new(3), Semaphore::const_new(2)];
 
@@ -113,7 +113,7 @@ pub(super) struct NamespaceWriter {
     /// The archive's generation when its store was last found to have the cluster's erasures.
     erasures_compared_in: Option<u32>,
     marking: Option<Marking>,
-    places: SourcePositions,
+    positions: SourcePositions,
     next_sweep: Instant,
     next_sweep_of_changes: Instant,
     /// When it first had no work left after it last read damaged objects again.
@@ -218,7 +218,7 @@ impl NamespaceWriter {
             last_seen: None,
             erasures_compared_in: None,
             marking: None,
-            places: SourcePositions::default(),
+            positions: SourcePositions::default(),
             next_sweep: Instant::now() + SWEEP_DELAY,
             next_sweep_of_changes: Instant::now() + SWEEP_DELAY,
             rested_at: None,
@@ -299,10 +299,11 @@ impl NamespaceWriter {
         archive: &NamespaceArchive,
         has_more: bool,
     ) {
-        let run = self.places.unreadable.map(|id| format!("run {id} cannot be read on its shard"));
+        let run =
+            self.positions.unreadable.map(|id| format!("run {id} cannot be read on its shard"));
         let found = self.session.as_ref().and_then(ArchiveSession::damage).or(run);
         if !has_more {
-            self.places.unreadable = None;
+            self.positions.unreadable = None;
             self.rested_at.get_or_insert_with(Instant::now);
         }
         if !has_more || self.damage.is_empty() {
@@ -333,7 +334,7 @@ impl NamespaceWriter {
             if session.has_erasures_after(archive.promised_root) {
                 orders::repeat_erasures(cx, archive.namespace, session).await?;
             }
-            let _place = BATCHES[1].acquire().await;
+            let _permit = BATCHES[1].acquire().await;
             session.undelete_after(archive.promised_root).await.map(|()| session.root_number())
         };
         let outcome = match outcome.await {
@@ -432,7 +433,7 @@ impl NamespaceWriter {
         }
         if !archive.predecessors.is_empty() {
             // The promotion has lost these deletions, or the shards still have them pending.
-            let _place = BATCHES[1].acquire().await;
+            let _permit = BATCHES[1].acquire().await;
             session.undelete_after(archive.promised_root).await?;
         }
         session.store_settings().await?;
@@ -444,7 +445,7 @@ impl NamespaceWriter {
             return Ok(false);
         }
 
-        let _place = BATCHES[usize::from(has_failed)].acquire().await;
+        let _permit = BATCHES[usize::from(has_failed)].acquire().await;
         if !archive.problem.is_empty() {
             session.verify(&archive.problem).await?;
         }
@@ -457,16 +458,16 @@ impl NamespaceWriter {
                 outcome => outcome?,
             }
             self.work.erasures.extend(cx.shards.layout().0);
-            self.places.erasures.clear();
+            self.positions.erasures.clear();
         }
         if self.erasures_compared_in != Some(archive.generation) {
             orders::repeat_lost_erasures(cx, archive, session).await?;
             self.erasures_compared_in = Some(archive.generation);
         }
-        self.places.add(source, &mut self.work.runs, session, (archive, first_day)).await?;
+        self.positions.add(source, &mut self.work.runs, session, (archive, first_day)).await?;
         // Garbage may have a deleted run too.
         if !session.is_sweeping() {
-            self.places.erase(source, &mut self.work.erasures, session, archive).await?;
+            self.positions.erase(source, &mut self.work.erasures, session, archive).await?;
         }
         for _ in 0..UPKEEP_STEPS {
             if session.needs_upkeep(today, first_day) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use everspan_archive_format::{
     DayCatalogue, IndexEntry, Root, RunKey, Table, decode_block, decode_index, decode_table,
-    history_place, names,
+    history_location, names,
 };
 use everspan_archiver::ClosedRun;
 use everspan_proto::history::{
@@ -92,13 +92,14 @@ pub(crate) fn committed(objects: &Objects) -> (BTreeSet<u64>, BTreeSet<String>) 
                 }
                 assert!(runs.insert(number), "run {number} is there twice");
                 entries.insert(IndexEntry::new(&name(number).workflow_id, key));
-                let place = history_place(&row).unwrap();
-                assert!(objects.iter().any(|object| object.number == place.object));
-                let block = blocks.entry((place.object, place.offset)).or_insert_with(|| {
-                    let whole = get(names::histories(day, place.object));
-                    decode_block(&part(whole, place.offset..place.offset + place.length)).unwrap()
+                let location = history_location(&row).unwrap();
+                assert!(objects.iter().any(|object| object.number == location.object));
+                let block = blocks.entry((location.object, location.offset)).or_insert_with(|| {
+                    let whole = get(names::histories(day, location.object));
+                    decode_block(&part(whole, location.offset..location.offset + location.length))
+                        .unwrap()
                 });
-                assert_eq!(block[place.item as usize], history(number));
+                assert_eq!(block[location.item as usize], history(number));
             }
         }
         histories += blocks.values().map(Vec::len).sum::<usize>();

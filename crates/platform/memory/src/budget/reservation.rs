@@ -168,7 +168,7 @@ impl Waiters {
     }
 }
 
-/// A claim's place in its line. Dropping it leaves the line.
+/// A claim's position in its line. Dropping it leaves the line.
 struct QueuedClaim(&'static Budget, (ClaimQueue, u64));
 
 impl Drop for QueuedClaim {
@@ -224,7 +224,7 @@ impl Budget {
             Err(claim) => claim,
         };
         let (grant, granted) = oneshot::channel();
-        let _place = {
+        let _queued = {
             let (mut lines, line) = (self.waiters.lines.lock(), claim.line());
             lines.arrivals += 1;
             let arrival = lines.arrivals;
@@ -236,7 +236,7 @@ impl Budget {
         self.grant();
         match granted.await {
             Ok(reservation) => reservation,
-            // Only the place drops the sender unused, and it lasts as long as this future.
+            // Only the queued claim drops the sender unused, and it lasts as long as this future.
             Err(_) => std::future::pending().await,
         }
     }
@@ -276,8 +276,8 @@ impl Budget {
             while self.waiting(pool) > 0 {
                 let mut lines = self.waiters.lines.lock();
                 let next = lines.next(pool).filter(|(_, claim)| self.has_room(claim));
-                let Some(place) = next.map(|(place, _)| place) else { break };
-                let Some((claim, grant)) = self.waiters.remove(&mut lines, place) else { break };
+                let Some(position) = next.map(|(position, _)| position) else { break };
+                let Some((claim, grant)) = self.waiters.remove(&mut lines, position) else { break };
                 let reservation = self.force(claim);
                 // If the waiter has just left, dropping the reservation grants again.
                 drop(lines);
@@ -288,7 +288,7 @@ impl Budget {
 }
 
 impl ClaimQueues {
-    /// The claim of a pool that is served next, and its place.
+    /// The claim of a pool that is served next, and its position.
     fn next(&self, pool: Pool) -> Option<((ClaimQueue, u64), &Claim)> {
         let lines = self.lines.range((pool, Urgency::FinishesWork, 0, 0)..);
         let lines = lines.take_while(|(line, _)| line.0 == pool);
