@@ -21,7 +21,7 @@ impl DeclaredLimit {
     /// Parses the flags of `everspan limits concurrency set` without their dashes, such as
     /// `task-queue=mail by-fairness-key permits=3`. `places` is an alias of `permits`, and `rate` may be repeated.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (mut queue, mut workflow_type, mut attribute, mut places) = (None, None, None, None);
+        let (mut queue, mut workflow_type, mut attribute, mut permits) = (None, None, None, None);
         let (mut activity_type, mut rates, mut keep) = (None, Vec::new(), None);
         let mut is_by_fairness_key = false;
         for word in text.split_whitespace() {
@@ -30,7 +30,7 @@ impl DeclaredLimit {
                 Some(("activity-type", name)) => (&mut activity_type, name),
                 Some(("workflow-type", name)) => (&mut workflow_type, name),
                 Some(("by-attribute", name)) => (&mut attribute, name),
-                Some(("permits" | "places", count)) => (&mut places, count),
+                Some(("permits" | "places", count)) => (&mut permits, count),
                 Some(("rate", value)) => {
                     rates.push(value);
                     continue;
@@ -67,7 +67,7 @@ impl DeclaredLimit {
         if keeps_newest {
             scope.check_keeps_newest().map_err(invalid)?;
         }
-        let places = match places.as_deref() {
+        let permits = match permits.as_deref() {
             count
                 if count.is_none_or(amount::is_unlimited)
                     && (!rates.is_empty() || keeps_newest) =>
@@ -82,7 +82,7 @@ impl DeclaredLimit {
                 })?)
             }
         };
-        Ok(Self { scope, places, rates, keeps_newest })
+        Ok(Self { scope, places: permits, rates, keeps_newest })
     }
 }
 
@@ -100,9 +100,9 @@ impl fmt::Display for DeclaredLimit {
         if scope.is_by_key() && scope.attribute().is_none() {
             f.write_str("by-fairness-key ")?;
         }
-        let places = self.places.map(|places| format!("places={places}"));
+        let permits = self.places.map(|permits| format!("places={permits}"));
         let rates = self.rates.iter().map(|rate| format!("rate={rate}"));
         let keep = self.keeps_newest.then(|| "keep=newest".to_owned());
-        f.write_str(&places.into_iter().chain(rates).chain(keep).collect::<Vec<_>>().join(" "))
+        f.write_str(&permits.into_iter().chain(rates).chain(keep).collect::<Vec<_>>().join(" "))
     }
 }

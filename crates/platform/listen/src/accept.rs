@@ -78,10 +78,10 @@ fn is_of_one(error: &io::Error) -> bool {
 }
 
 /// Closes a connection that got no permit, and sends an HTTP/2 client the reason. The reason is also logged.
-pub fn refuse(connection: TcpStream, places: usize) {
+pub fn refuse(connection: TcpStream, permits: usize) {
     static THROTTLE: LogThrottle = LogThrottle::new();
     let reason = format!(
-        "the server has {places} connections, the most that its limit of open files allows"
+        "the server has {permits} connections, the most that its limit of open files allows"
     );
     if THROTTLE.may_log(()) {
         warn!("connections are rejected: {reason}; raise the limit (ulimit -n, LimitNOFILE)");

@@ -84,10 +84,10 @@ mod tests {
 
     #[test]
     fn a_permit_is_free_again_once_it_is_left() {
-        let places = Permits::new(2);
-        let (one, two) = (places.take(), places.take());
-        assert!(one.is_some() && two.is_some() && places.take().is_none());
+        let permits = Permits::new(2);
+        let (one, two) = (permits.take(), permits.take());
+        assert!(one.is_some() && two.is_some() && permits.take().is_none());
         drop(one);
-        assert!(places.take().is_some());
+        assert!(permits.take().is_some());
     }
 }

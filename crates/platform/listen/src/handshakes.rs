@@ -32,7 +32,7 @@ impl Handshakes {
     /// Runs a handshake. Returns `None` if it had to end for a newer one.
     pub async fn make<T>(&self, handshake: impl Future<Output = T>) -> Option<T> {
         let (handshake, end) = abortable(handshake);
-        let _place = self.begin(end);
+        let _permit = self.begin(end);
         handshake.await.ok()
     }
 

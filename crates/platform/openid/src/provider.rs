@@ -58,7 +58,7 @@ pub struct IdentityProvider(Arc<ProviderState>);
 struct ProviderState {
     options: ProviderOptions,
     discovery: AsyncMutex<Option<Found>>,
-    places: Semaphore,
+    permits: Semaphore,
     renewals: Renewals,
     /// Latest fault of the settings or the connection. It is logged once.
     last_error: Mutex<String>,
@@ -86,7 +86,7 @@ impl IdentityProvider {
         Self(Arc::new(ProviderState {
             options,
             discovery: AsyncMutex::default(),
-            places: Semaphore::new(REQUESTS_MAX),
+            permits: Semaphore::new(REQUESTS_MAX),
             renewals: Renewals::default(),
             last_error: Mutex::default(),
         }))
@@ -194,7 +194,7 @@ impl IdentityProvider {
         found: &Discovery,
         fields: &[(&str, &str)],
     ) -> Result<ProviderTokens, SignInError> {
-        let _place = self.0.places.try_acquire().map_err(|_| SignInError::Busy)?;
+        let _permit = self.0.permits.try_acquire().map_err(|_| SignInError::Busy)?;
         let answer = self.send_token_request(found, fields).await;
         self.log_error_once(&answer);
         answer

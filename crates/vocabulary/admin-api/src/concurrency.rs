@@ -151,7 +151,7 @@ impl From<&Scope> for ConcurrencyScope {
 }
 
 impl ConcurrencyScope {
-    /// True if each key has places of its own.
+    /// True if each key has permits of its own.
     #[must_use]
     pub fn is_by_key(&self) -> bool {
         self.by_fairness_key || !self.by_attribute.is_empty()

@@ -153,7 +153,7 @@ pub const INCARNATIONS: u8 = 14;
 pub const VALUE_INDEX: u8 = 14;
 /// First protocol in which workers are made to drop runs that they cached before the cluster went back in time.
 pub const CACHE_EVICTIONS: u8 = 14;
-/// First protocol in which permits yield their places, are lent to descendants, and outlast their runs.
+/// First protocol in which permits can be yielded, are lent to descendants, and outlast their runs.
 pub const PROVISIONAL_PERMITS: u8 = 14;
 /// First protocol in which gates have runs check their permits, and reset runs ask for their ancestors.
 pub const PERMIT_AUDITS: u8 = 14;

@@ -225,14 +225,14 @@ impl PermitCount {
     /// True if a gate with this many holders admits one more.
     #[must_use]
     pub fn admits(self, holders: u64) -> bool {
-        self.count().is_none_or(|places| holders < u64::from(places))
+        self.count().is_none_or(|permits| holders < u64::from(permits))
     }
 
     /// None if unlimited.
     #[must_use]
     pub fn count(self) -> Option<u32> {
         match self {
-            Self::AtMost(places) => Some(places),
+            Self::AtMost(permits) => Some(permits),
             Self::Unlimited => None,
         }
     }
@@ -247,7 +247,7 @@ impl From<Option<u32>> for PermitCount {
 impl fmt::Display for PermitCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AtMost(places) => places.fmt(f),
+            Self::AtMost(permits) => permits.fmt(f),
             Self::Unlimited => f.write_str("unlimited"),
         }
     }
@@ -285,9 +285,9 @@ pub struct ConcurrencyLimit {
     pub number: u64,
     /// Never changes.
     pub scope: ConcurrencyScope,
-    /// The places of each gate without an override.
+    /// The permits of each gate without an override.
     pub places: PermitCount,
-    /// The places of single keys. Empty unless the limit is by key.
+    /// The permits of single keys. Empty unless the limit is by key.
     pub overrides: BTreeMap<String, PermitCount>,
     pub state: ConcurrencyState,
     /// The namespace's [`ConcurrencyLimits::revision`] after the last change of this limit.
@@ -312,11 +312,11 @@ pub struct ConcurrencyLimit {
 impl ConcurrencyLimit {
     /// A new limit without a rate, overrides, reason or identity.
     #[must_use]
-    pub fn new(number: u64, scope: ConcurrencyScope, places: PermitCount) -> Self {
+    pub fn new(number: u64, scope: ConcurrencyScope, permits: PermitCount) -> Self {
         Self {
             number,
             scope,
-            places,
+            places: permits,
             overrides: BTreeMap::new(),
             state: ConcurrencyState::Counting,
             revision: 0,
@@ -335,7 +335,7 @@ impl ConcurrencyLimit {
         self.reason == HOLD_REASON
     }
 
-    /// The places of the gate with this key, whatever the limit's state.
+    /// The permits of the gate with this key, whatever the limit's state.
     #[must_use]
     pub fn permits_of(&self, key: &str) -> PermitCount {
         self.overrides.get(key).copied().unwrap_or(self.places)
@@ -437,7 +437,7 @@ impl ConcurrencyLimits {
         self.limits.values().find(|limit| limit.scope == *scope)
     }
 
-    /// The places of a gate. None unless its limit exists.
+    /// The permits of a gate. None unless its limit exists.
     #[must_use]
     pub fn permits_of(&self, gate: &GateName) -> Option<PermitCount> {
         Some(self.limits.get(&gate.limit)?.permits_of(&gate.key))

@@ -26,9 +26,9 @@ pub enum StuckCause {
     NoLeader,
     /// All workers of the task queue that the subject names are busy. The executions are not stuck.
     WorkersBusy,
-    /// Each holder of the concurrency limit that the subject names waits for workflows that cannot get a place.
+    /// Each holder of the concurrency limit that the subject names waits for workflows that cannot get a permit.
     Deadlock,
-    /// The concurrency limit that the subject names has granted no place for long. The executions are not stuck.
+    /// The concurrency limit that the subject names has granted no permit for long. The executions are not stuck.
     PlacesHeld,
     /// It has granted none for so long that somebody should look, whatever its holders wait for.
     LineStalled,
@@ -131,7 +131,7 @@ pub struct StuckListing {
     pub total: u64,
     /// True if `total` is an estimate.
     pub is_estimate: bool,
-    /// Executions that wait for busy workers or for places, and are not stuck. The largest first.
+    /// Executions that wait for busy workers or for permits, and are not stuck. The largest first.
     pub delays: Vec<StuckGroup>,
     /// Those with most skipped starts first.
     pub schedules: Vec<BlockedSchedule>,
