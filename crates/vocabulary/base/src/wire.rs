@@ -80,7 +80,8 @@ pub const ATTACHED_REQUESTS: u8 = 8;
 pub const SHARD_LOADS: u8 = 8;
 /// First protocol in which brokers and shards can be asked for all task queues of a namespace.
 pub const QUEUE_LISTS: u8 = 8;
-/// First protocol with lines between nodes. Two nodes that may speak it use them, whatever the others speak.
+/// First protocol with peer connections (`PeerConnection`) between nodes. Two nodes that may speak it use them,
+/// whatever the others speak.
 pub const LINES: u8 = 8;
 /// First protocol in which the plan of a task queue may name the shards and the node of each partition.
 pub const PARTITION_LAYOUTS: u8 = 8;

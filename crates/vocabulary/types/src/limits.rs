@@ -93,7 +93,7 @@ pub struct Limits {
     /// How long a task may wait in a queue that nobody polls, or a worker may stay away, before an execution counts as
     /// stuck.
     pub unpolled_task_wait_max: Duration,
-    /// How long the line of a concurrency limit may stand before its waiters count as stuck.
+    /// How long the queue of a concurrency limit may stall before its waiters count as stuck.
     pub line_stall_max: Duration,
     /// Batch operations of a namespace that run at once.
     pub batches_max: usize,

@@ -75,7 +75,7 @@ impl Claim {
         self.namespace.iter().chain(&self.connection)
     }
 
-    fn line(&self) -> ClaimQueue {
+    fn queue(&self) -> ClaimQueue {
         let id =
             |holder: &Option<Arc<Holder>>| holder.as_ref().map_or(0, |h| Arc::as_ptr(h).addr());
         (self.pool, self.urgency, id(&self.namespace), id(&self.connection))
@@ -126,19 +126,19 @@ impl Drop for Reservation {
     }
 }
 
-/// Claims of the same pool, urgency and holders wait in one line, by arrival.
+/// Claims of the same pool, urgency and holders wait in one queue, by arrival.
 type ClaimQueue = (Pool, Urgency, usize, usize);
 
 #[derive(Debug, Default)]
 struct ClaimQueues {
-    lines: BTreeMap<ClaimQueue, BTreeMap<u64, (Claim, oneshot::Sender<Reservation>)>>,
+    queues: BTreeMap<ClaimQueue, BTreeMap<u64, (Claim, oneshot::Sender<Reservation>)>>,
     arrivals: u64,
 }
 
 /// The claims that wait for memory.
 #[derive(Debug)]
 pub(crate) struct Waiters {
-    lines: Mutex<ClaimQueues>,
+    queues: Mutex<ClaimQueues>,
     counts: [AtomicUsize; Pool::ALL.len()],
     /// Number of granted requests that finish work.
     finishing: AtomicUsize,
@@ -147,7 +147,7 @@ pub(crate) struct Waiters {
 impl Waiters {
     pub(crate) const fn new() -> Self {
         Self {
-            lines: Mutex::new(ClaimQueues { lines: BTreeMap::new(), arrivals: 0 }),
+            queues: Mutex::new(ClaimQueues { queues: BTreeMap::new(), arrivals: 0 }),
             counts: [const { AtomicUsize::new(0) }; Pool::ALL.len()],
             finishing: AtomicUsize::new(0),
         }
@@ -155,26 +155,26 @@ impl Waiters {
 
     fn remove(
         &self,
-        lines: &mut ClaimQueues,
-        (line, arrival): (ClaimQueue, u64),
+        queues: &mut ClaimQueues,
+        (queue, arrival): (ClaimQueue, u64),
     ) -> Option<(Claim, oneshot::Sender<Reservation>)> {
-        let waiting = lines.lines.get_mut(&line)?;
+        let waiting = queues.queues.get_mut(&queue)?;
         let removed = waiting.remove(&arrival)?;
         if waiting.is_empty() {
-            lines.lines.remove(&line);
+            queues.queues.remove(&queue);
         }
-        self.counts[line.0 as usize].fetch_sub(1, SeqCst);
+        self.counts[queue.0 as usize].fetch_sub(1, SeqCst);
         Some(removed)
     }
 }
 
-/// A claim's position in its line. Dropping it leaves the line.
+/// A claim's position in its queue. Dropping it leaves the queue.
 struct QueuedClaim(&'static Budget, (ClaimQueue, u64));
 
 impl Drop for QueuedClaim {
     fn drop(&mut self) {
         let waiters = &self.0.waiters;
-        let left = waiters.remove(&mut waiters.lines.lock(), self.1);
+        let left = waiters.remove(&mut waiters.queues.lock(), self.1);
         if left.is_some() {
             // The claim behind it may be smaller.
             self.0.grant();
@@ -207,8 +207,8 @@ impl Budget {
     /// The claim.
     pub fn try_reserve(&'static self, claim: Claim) -> Result<Reservation, Claim> {
         let is_next = || {
-            let lines = self.waiters.lines.lock();
-            lines.next(claim.pool).is_none_or(|(_, next)| claim.rank() < next.rank())
+            let queues = self.waiters.queues.lock();
+            queues.next(claim.pool).is_none_or(|(_, next)| claim.rank() < next.rank())
         };
         if self.has_room(&claim) && (self.waiting(claim.pool) == 0 || is_next()) {
             Ok(self.force(claim))
@@ -225,14 +225,14 @@ impl Budget {
         };
         let (grant, granted) = oneshot::channel();
         let _queued = {
-            let (mut lines, line) = (self.waiters.lines.lock(), claim.line());
-            lines.arrivals += 1;
-            let arrival = lines.arrivals;
-            lines.lines.entry(line).or_default().insert(arrival, (claim, grant));
-            self.waiters.counts[line.0 as usize].fetch_add(1, SeqCst);
-            QueuedClaim(self, (line, arrival))
+            let (mut queues, queue) = (self.waiters.queues.lock(), claim.queue());
+            queues.arrivals += 1;
+            let arrival = queues.arrivals;
+            queues.queues.entry(queue).or_default().insert(arrival, (claim, grant));
+            self.waiters.counts[queue.0 as usize].fetch_add(1, SeqCst);
+            QueuedClaim(self, (queue, arrival))
         };
-        // Memory may have been released before the claim was in its line.
+        // Memory may have been released before the claim was in its queue.
         self.grant();
         match granted.await {
             Ok(reservation) => reservation,
@@ -274,13 +274,15 @@ impl Budget {
     pub(crate) fn grant(&'static self) {
         for pool in WAITING_POOLS {
             while self.waiting(pool) > 0 {
-                let mut lines = self.waiters.lines.lock();
-                let next = lines.next(pool).filter(|(_, claim)| self.has_room(claim));
+                let mut queues = self.waiters.queues.lock();
+                let next = queues.next(pool).filter(|(_, claim)| self.has_room(claim));
                 let Some(position) = next.map(|(position, _)| position) else { break };
-                let Some((claim, grant)) = self.waiters.remove(&mut lines, position) else { break };
+                let Some((claim, grant)) = self.waiters.remove(&mut queues, position) else {
+                    break;
+                };
                 let reservation = self.force(claim);
                 // If the waiter has just left, dropping the reservation grants again.
-                drop(lines);
+                drop(queues);
                 drop(grant.send(reservation));
             }
         }
@@ -290,10 +292,10 @@ impl Budget {
 impl ClaimQueues {
     /// The claim of a pool that is served next, and its position.
     fn next(&self, pool: Pool) -> Option<((ClaimQueue, u64), &Claim)> {
-        let lines = self.lines.range((pool, Urgency::FinishesWork, 0, 0)..);
-        let lines = lines.take_while(|(line, _)| line.0 == pool);
-        let firsts = lines.filter_map(|(line, waiting)| {
-            waiting.first_key_value().map(|(arrival, (claim, _))| ((*line, *arrival), claim))
+        let queues = self.queues.range((pool, Urgency::FinishesWork, 0, 0)..);
+        let queues = queues.take_while(|(queue, _)| queue.0 == pool);
+        let firsts = queues.filter_map(|(queue, waiting)| {
+            waiting.first_key_value().map(|(arrival, (claim, _))| ((*queue, *arrival), claim))
         });
         firsts.min_by_key(|((_, arrival), claim)| (claim.rank(), *arrival))
     }
