@@ -65,9 +65,9 @@ impl ArchiveStores {
 
     /// The store of a URI, and the folder in it.
     fn find(&self, uri: &str) -> Result<(&StoreLocation, &ObjectStore, String), StoreError> {
-        let wanted = StoreLocation::parse(uri)?;
+        let requested = StoreLocation::parse(uri)?;
         let mut stores = self.0.iter();
-        let found = stores.find_map(|(at, store)| Some((at, store, at.folder_of(&wanted)?)));
+        let found = stores.find_map(|(at, store)| Some((at, store, at.folder_of(&requested)?)));
         found.ok_or_else(|| {
             StoreError::Invalid(format!(
                 "{uri:?} is not a folder in one of the locations that the setting archive.stores allows"

@@ -179,12 +179,15 @@ async fn scans_return_what_the_filter_matches_in_order() {
         "WorkflowId = 'order-3' OR WorkflowId STARTS_WITH 'order-99'",
     ] {
         let query = request(Table::Workflows, filter, 0).query;
-        let wanted: Vec<_> = runs.iter().filter(|run| query.matches(run)).collect();
-        assert!(!wanted.is_empty(), "{filter}");
+        let expected: Vec<_> = runs.iter().filter(|run| query.matches(run)).collect();
+        assert!(!expected.is_empty(), "{filter}");
         let found = archive.scan_all(request(Table::Workflows, filter, 1700)).await;
-        assert!(keys(&found).into_iter().eq(wanted.iter().map(|run| RunKey::of(run))), "{filter}");
+        assert!(
+            keys(&found).into_iter().eq(expected.iter().map(|run| RunKey::of(run))),
+            "{filter}"
+        );
         let found = archive.scan_all(request(Table::Timers, filter, 5000)).await;
-        assert!(found.into_iter().eq(wanted.into_iter().flat_map(timers)), "{filter}");
+        assert!(found.into_iter().eq(expected.into_iter().flat_map(timers)), "{filter}");
     }
 }
 
@@ -219,10 +222,10 @@ async fn a_filter_gets_its_columns_although_the_scan_wants_none() {
     ] {
         let columns = ColumnSet::of(Table::Workflows, []).unwrap();
         let request = ScanRequest { columns, ..request(Table::Workflows, filter, 100) };
-        let wanted = runs.iter().filter(|run| request.query.matches(run)).map(RunKey::of);
-        let wanted: Vec<_> = wanted.collect();
-        assert!((1..runs.len()).contains(&wanted.len()), "{filter}");
-        assert_eq!(keys(&archive.scan_all(request).await), wanted, "{filter}");
+        let expected = runs.iter().filter(|run| request.query.matches(run)).map(RunKey::of);
+        let expected: Vec<_> = expected.collect();
+        assert!((1..runs.len()).contains(&expected.len()), "{filter}");
+        assert_eq!(keys(&archive.scan_all(request).await), expected, "{filter}");
     }
 }
 

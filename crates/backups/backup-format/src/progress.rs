@@ -279,7 +279,7 @@ impl Progress {
     #[must_use]
     pub fn wanted_snapshots(&self, now: Time, keep: Duration) -> Vec<ShardId> {
         let age_max = SNAPSHOT_AGE_MAX.min(keep / 2);
-        let is_wanted = |at: &&ShardPosition| {
+        let is_due = |at: &&ShardPosition| {
             let is_outdated = |snapshot: &ShardSnapshot| {
                 at.changed_bytes > snapshot.bytes.max(CHANGED_BYTES_MIN)
                     || (at.changed_bytes > 0 && now.since(snapshot.began_at) >= age_max)
@@ -288,9 +288,9 @@ impl Progress {
             self.can_copy(at.shard) && at.base.as_ref().is_none_or(is_outdated)
         };
         let shards = self.continued().into_iter().flat_map(|last| &last.shards);
-        let mut wanted: Vec<&ShardPosition> = shards.filter(is_wanted).collect();
-        wanted.sort_by_key(|at| at.base.as_ref().map(|snapshot| snapshot.began_at));
-        wanted.into_iter().map(|at| at.shard).collect()
+        let mut due: Vec<&ShardPosition> = shards.filter(is_due).collect();
+        due.sort_by_key(|at| at.base.as_ref().map(|snapshot| snapshot.began_at));
+        due.into_iter().map(|at| at.shard).collect()
     }
 
     fn can_copy(&self, shard: ShardId) -> bool {

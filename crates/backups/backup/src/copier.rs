@@ -111,7 +111,7 @@ pub(super) struct Copier {
     pub(super) shards: Shards,
     pub(super) routes: Routes,
     pub(super) parts: mpsc::Sender<Result<BackupPart, Status>>,
-    pub(super) wanted: watch::Receiver<CopyGoal>,
+    pub(super) goal: watch::Receiver<CopyGoal>,
     pub(super) steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
     /// Limits how many shards copy rows at the same time.
     pub(super) permits: Arc<Semaphore>,
@@ -178,7 +178,7 @@ impl Copier {
     /// Copies from the replica on one node. The permit ends with the last row.
     async fn copy(&mut self, node: u64, permit: OwnedSemaphorePermit) -> Result<()> {
         let (shard, copy, shards) = (self.shard, Uuid::new_v4(), self.shards.clone());
-        let (mut permit, mut wanted) = (Some(permit), self.wanted.clone());
+        let (mut permit, mut goal) = (Some(permit), self.goal.clone());
         self.send(BackupPart { begins: true, ..BackupPart::default() }).await?;
         let index = shards.changes(node, shard, copy, None).await?.applied;
         let mut position = CopyPosition { after: index, ..CopyPosition::default() };
@@ -203,7 +203,7 @@ impl Copier {
                     drop(permit.take());
                 }
             }
-            let (latest, is_paused) = match &*wanted.borrow_and_update() {
+            let (latest, is_paused) = match &*goal.borrow_and_update() {
                 CopyGoal::Follow => (None, false),
                 CopyGoal::Pause => (None, true),
                 // A copy that began again has made this cut void.
@@ -222,7 +222,7 @@ impl Copier {
             if is_found || is_paused || missed.is_some() {
                 // The replica matters again only with the next goal.
                 tokio::select! {
-                    changed = wanted.changed() => if changed.is_err() { return Ok(()) },
+                    changed = goal.changed() => if changed.is_err() { return Ok(()) },
                     () = tokio::time::sleep(SIGN) => {
                         let _ = shards.changes(node, shard, copy, Some(position.after)).await;
                     }
@@ -230,7 +230,7 @@ impl Copier {
                 continue;
             }
             let changes = shards.changes(node, shard, copy, Some(position.after)).await?;
-            if wanted.has_changed().unwrap_or(false) {
+            if goal.has_changed().unwrap_or(false) {
                 // These may lie after a cut. The replica keeps them for the next request.
                 continue;
             }
@@ -245,7 +245,7 @@ impl Copier {
                 return Err(Error::unavailable("the replica does not receive new log entries"));
             } else if next.is_none() {
                 tokio::select! {
-                    changed = wanted.changed() => if changed.is_err() { return Ok(()) },
+                    changed = goal.changed() => if changed.is_err() { return Ok(()) },
                     () = tokio::time::sleep(pause) => pause = POLL_DELAYS.after(pause),
                 }
             }

@@ -112,11 +112,11 @@ impl LossSearch {
             }
         }
 
-        let (mut segments, mut wanted) = (Vec::new(), newest.number);
-        let reads = stream::iter((1..=wanted).rev()).map(|number| timeline.manifest(number));
+        let (mut segments, mut next_number) = (Vec::new(), newest.number);
+        let reads = stream::iter((1..=next_number).rev()).map(|number| timeline.manifest(number));
         let mut manifests = reads.buffered(MANIFESTS_AHEAD).boxed();
         while let Some(manifest) = manifests.next().await.transpose()? {
-            if manifest.number != wanted {
+            if manifest.number != next_number {
                 continue;
             }
             if loss.begins_after(me, &manifest, &newest) {
@@ -127,7 +127,7 @@ impl LossSearch {
             }
             has_gap |= !matches!(loss, Loss::Shard(_))
                 && manifest.shards.iter().any(|at| at.continuous_since == manifest.number);
-            wanted = manifest.previous;
+            next_number = manifest.previous;
             segments.extend(manifest.segments.into_iter().rev());
         }
         drop(manifests);

@@ -142,13 +142,13 @@ async fn freeze(meta: &MetaHandle) -> Result<()> {
 
 /// Checks that all nodes can read the backup's rows.
 async fn check_protocol(placement: &Placement, info: &BackupInfo, is_frozen: bool) -> Result<()> {
-    let wanted = info.protocol.max(if is_frozen { wire::CLUSTER_ROLES.into() } else { 0 });
+    let required = info.protocol.max(if is_frozen { wire::CLUSTER_ROLES.into() } else { 0 });
     let (peers, until) = (&placement.peers, Instant::now() + PROTOCOL_WAIT);
-    while u32::from(peers.protocol()) < wanted {
-        if u32::from(peers.speaks()) < wanted || Instant::now() >= until {
-            let what = if wanted == info.protocol { "the backup" } else { "a frozen restore" };
+    while u32::from(peers.protocol()) < required {
+        if u32::from(peers.speaks()) < required || Instant::now() >= until {
+            let what = if required == info.protocol { "the backup" } else { "a frozen restore" };
             return Err(Error::FailedPrecondition(format!(
-                "{what} needs protocol {wanted}, but this cluster uses protocol {}: upgrade all of its nodes",
+                "{what} needs protocol {required}, but this cluster uses protocol {}: upgrade all of its nodes",
                 peers.protocol()
             )));
         }

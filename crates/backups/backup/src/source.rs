@@ -57,13 +57,13 @@ pub fn begin(placement: Placement, name: String) -> PartStream {
     tokio::spawn(async move {
         // An automatic split would make the backup wait, and repeat its cut.
         let _announced = placement.shards.announce_backup();
-        let (wanted, _) = watch::channel(CopyGoal::Follow);
+        let (goal, _) = watch::channel(CopyGoal::Follow);
         let (steps, received) = mpsc::unbounded_channel();
         let backup = Backup {
             placement,
             name,
             parts: parts.clone(),
-            wanted,
+            goal,
             steps,
             received,
             copiers: JoinSet::new(),
@@ -84,7 +84,7 @@ struct Backup {
     /// Name of the cluster.
     name: String,
     parts: mpsc::Sender<Result<BackupPart, Status>>,
-    wanted: watch::Sender<CopyGoal>,
+    goal: watch::Sender<CopyGoal>,
     steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
     received: mpsc::UnboundedReceiver<(ShardId, CopyStep)>,
     copiers: JoinSet<()>,
@@ -108,7 +108,7 @@ impl Backup {
             let final_cut = self.final_cut().await;
             if !matches!(final_cut, Ok(Some(_))) {
                 // Withdraw this cut. Copiers that reached it continue, and the next cut has another number.
-                self.wanted.send_replace(CopyGoal::Follow);
+                self.goal.send_replace(CopyGoal::Follow);
             }
             match final_cut {
                 Ok(Some(final_cut)) => break final_cut,
@@ -150,7 +150,7 @@ impl Backup {
         };
         info!(backup = info.id, shards = count, took = ?began.elapsed(), "a backup is complete");
         self.send(BackupPart { info: Some(info), ..BackupPart::default() }).await?;
-        self.wanted.send_replace(CopyGoal::Done);
+        self.goal.send_replace(CopyGoal::Done);
         let end = async { while self.copiers.join_next().await.is_some() {} };
         // A replica that misses this drops the copy by itself.
         let _ = tokio::time::timeout(END_MAX, end).await;
@@ -208,7 +208,7 @@ impl Backup {
                 shards: self.placement.shards.clone(),
                 routes: self.placement.routes.clone(),
                 parts: self.parts.clone(),
-                wanted: self.wanted.subscribe(),
+                goal: self.goal.subscribe(),
                 steps: self.steps.clone(),
                 permits: self.permits.clone(),
             };
@@ -242,7 +242,7 @@ impl Backup {
     async fn cut(&mut self, number: u64) -> Result<bool> {
         let shards = &self.placement.shards;
         if shards.can_hold() {
-            self.wanted.send_replace(CopyGoal::Pause);
+            self.goal.send_replace(CopyGoal::Pause);
             let cut = async { shards.take_cut(&shards.survey(&[]).await?).await }.await;
             let cut = cut.map_err(VoidCut::into_error)?;
             let ends: BTreeMap<_, _> =
@@ -250,10 +250,10 @@ impl Backup {
             if !ends.keys().eq(self.shards.keys()) {
                 return Ok(false);
             }
-            self.wanted.send_replace(CopyGoal::Cut(number, ends));
+            self.goal.send_replace(CopyGoal::Cut(number, ends));
         } else {
             let ends = self.shards.keys().map(|shard| (*shard, CopyEnd::Row(number))).collect();
-            self.wanted.send_replace(CopyGoal::Cut(number, ends));
+            self.goal.send_replace(CopyGoal::Cut(number, ends));
             try_join_all(self.shards.keys().map(|shard| shards.cut(*shard, number))).await?;
         }
         loop {

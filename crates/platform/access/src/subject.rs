@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn a_subject_is_the_same_in_every_form() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("/O=Acme/CN=worker", "O=Acme|CN=worker"),
             ("O=Acme/CN=worker", "O=Acme|CN=worker"),
             ("O = Acme, CN = worker", "O=Acme|CN=worker"),
@@ -99,7 +99,7 @@ mod tests {
         ] {
             let found = attributes(text).unwrap();
             let found: Vec<String> = found.iter().map(|(n, v)| format!("{n}={v}")).collect();
-            assert_eq!(found.join("|"), wanted, "{text}");
+            assert_eq!(found.join("|"), expected, "{text}");
         }
         for text in ["", "a", "CN=", "/CN=a/b", "O = a, CN ="] {
             assert!(attributes(text).is_err(), "{text}");

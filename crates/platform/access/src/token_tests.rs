@@ -319,10 +319,10 @@ fn an_access_token_of_the_page_s_client_is_for_that_client() {
     for audience in ["page", "api"] {
         for issuer in [A, B] {
             for client in ["page", "api"] {
-                let wanted = (audience, issuer, client) == ("page", A, "page");
+                let expected = (audience, issuer, client) == ("page", A, "page");
                 assert_eq!(
                     is_good(audience, issuer, client),
-                    wanted,
+                    expected,
                     "{audience} {issuer} {client}"
                 );
             }
@@ -338,8 +338,8 @@ fn an_id_token_answers_one_sign_in() {
             "sub": "me", "iss": "https://idp.test", "aud": ["page"], "nonce": "n", "exp": NOW + 300.0,
         });
         claims.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
-        let wanted = IdentityClaims { issuer: "https://idp.test", client: "page", nonce: "n" };
-        let checked = wanted.check(&provider.token(&claims), &tokens(), &provider.keys(), NOW);
+        let expected = IdentityClaims { issuer: "https://idp.test", client: "page", nonce: "n" };
+        let checked = expected.check(&provider.token(&claims), &tokens(), &provider.keys(), NOW);
         checked.map_or_else(|error| error.to_string(), |()| String::new())
     };
     assert_eq!(check(&json!({ "azp": "page" })), "");

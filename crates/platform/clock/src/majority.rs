@@ -87,9 +87,9 @@ mod tests {
             (&[0, -11, -11, -11], Wrong { ahead_seconds: 11 }),
             (&[0, 0, 3_600, 3_600], Agreed),
         ];
-        for (seconds, wanted) in cases {
+        for (seconds, expected) in cases {
             let others: Vec<_> = seconds.iter().map(|ahead| ClockOffset(ahead * 1_000)).collect();
-            assert_eq!(ClockOffset(0).compare(&others, CLOCK_TOLERANCE), wanted, "{seconds:?}");
+            assert_eq!(ClockOffset(0).compare(&others, CLOCK_TOLERANCE), expected, "{seconds:?}");
         }
     }
 }

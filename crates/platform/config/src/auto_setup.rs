@@ -199,22 +199,22 @@ impl Translation {
                     self.ignore(variable, &format!("{own} overrides it"));
                     continue;
                 }
-                let wanted = match variable {
+                let requested = match variable {
                     BIND_IP => Address::new(&value, address.port()).map_err(|e| e.to_string()),
                     _ => value
                         .parse()
                         .map(|port| address.with_port(port))
                         .map_err(|_| format!("{value:?} is not a port")),
                 };
-                let wanted = wanted.map_err(|message| Error::InEnvironment {
+                let requested = requested.map_err(|message| Error::InEnvironment {
                     variable: variable.into(),
                     message,
                 })?;
-                if wanted.host() == address.host()
+                if requested.host() == address.host()
                     || address.is_unspecified()
-                    || wanted.is_loopback()
+                    || requested.is_loopback()
                 {
-                    *address = wanted;
+                    *address = requested;
                 } else {
                     self.ignore(
                         variable,
@@ -231,12 +231,12 @@ impl Translation {
         let refuse = |variable: &str, message: String| {
             Err(Error::InEnvironment { variable: variable.into(), message })
         };
-        let wanted = if self.get(SKIP_NAMESPACE).as_deref() == Some("true") {
+        let requested = if self.get(SKIP_NAMESPACE).as_deref() == Some("true") {
             Some((SKIP_NAMESPACE, String::new()))
         } else {
             self.get(NAMESPACE).map(|name| (NAMESPACE, name))
         };
-        match wanted {
+        match requested {
             // The file's search attributes and limits are meant for its own namespaces.
             Some((origin, _)) if is_in_file => {
                 self.ignore(origin, "the configuration file sets namespaces.create");

@@ -188,14 +188,14 @@ mod tests {
 
     #[test]
     fn all_styles_mean_the_same() {
-        let wanted = json!({"a.b": [{"value": 1000, "constraints": {}}, {"value": "it's # 2"}]});
+        let expected = json!({"a.b": [{"value": 1000, "constraints": {}}, {"value": "it's # 2"}]});
         for text in [
             "---\na.b:\n  - value: 1000 # kB\n    constraints: {}\n\n  - value: \"it's # 2\"\n",
             "'a.b':\r\n- value: 1_000\r\n  constraints: {}\r\n-\r\n  value: 'it''s # 2'\r\n",
             "a.b: [{value: 1000, constraints: {}},\n  {value: \"it's # 2\"},\n]",
-            &wanted.to_string(),
+            &expected.to_string(),
         ] {
-            assert_eq!(read(text), Ok(wanted.clone()), "{text}");
+            assert_eq!(read(text), Ok(expected.clone()), "{text}");
         }
         assert_eq!(read("# nothing\n"), Ok(json!({})));
         assert_eq!(read("a: http://b:1/{{.C}}/d"), Ok(json!({"a": "http://b:1/{{.C}}/d"})));

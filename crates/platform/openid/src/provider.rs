@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_secret_may_have_any_characters() {
         // "my+app:a%3Ab%2F%C3%A4"
-        let wanted = "Basic bXkrYXBwOmElM0FiJTJGJUMzJUE0";
-        assert_eq!(basic("my app", "a:b/ä").map(|value| value == wanted), Ok(true));
+        let expected = "Basic bXkrYXBwOmElM0FiJTJGJUMzJUE0";
+        assert_eq!(basic("my app", "a:b/ä").map(|value| value == expected), Ok(true));
     }
 }

@@ -124,14 +124,14 @@ mod tests {
 
     #[test]
     fn camel_to_screaming() {
-        for (camel, wanted) in [
+        for (camel, expected) in [
             ("TimedOut", "TIMED_OUT"),
             ("WorkflowIdReusePolicy", "WORKFLOW_ID_REUSE_POLICY"),
             ("SDKMetadata", "SDK_METADATA"),
             ("ALREADY_SO", "ALREADY_SO"),
             ("running", "RUNNING"),
         ] {
-            assert_eq!(screaming(camel), wanted);
+            assert_eq!(screaming(camel), expected);
         }
     }
 }

@@ -280,7 +280,7 @@ mod tests {
         };
         let deadline = Some(Time::from_millis(6_150_000));
         let kind = Some(TaskKind::Activity);
-        for (group, wanted) in [
+        for (group, expected) in [
             (of(StuckCause::NoWorker, ""), "No worker polls queue mail"),
             (
                 StuckGroup { kind, version: "shop:2".into(), ..of(StuckCause::NoWorker, "a hint") },
@@ -298,7 +298,7 @@ mod tests {
                 "All 3 workers of queue mail are busy; 1 task waits",
             ),
         ] {
-            assert_eq!(group.sentence(Time::ZERO), wanted);
+            assert_eq!(group.sentence(Time::ZERO), expected);
         }
     }
 }

@@ -20,14 +20,14 @@ pub(super) type RowTest = Arc<dyn Fn(&mut Row) -> Result<bool, FormatError> + Se
 
 /// The times of the runs that a read wants. Files and row groups outside them are skipped.
 #[derive(Clone, Debug)]
-pub(super) struct WantedTimes {
+pub(super) struct RequestedTimes {
     pub(super) closes: MicrosRange,
     pub(super) starts: MicrosRange,
     /// If present, the only close times of interest, latest first.
     pub(super) instants: Option<Vec<i64>>,
 }
 
-impl WantedTimes {
+impl RequestedTimes {
     pub(super) fn has_close_in(&self, closes: MicrosRange) -> bool {
         let closes = self.closes.intersection(closes);
         let Some(instants) = &self.instants else { return closes != MicrosRange::EMPTY };
@@ -67,7 +67,7 @@ fn key_of(table: Table, row: &Row) -> Result<RunKey, FormatError> {
 pub(super) struct Descent<'a> {
     source: &'a PartSource,
     day: Day,
-    times: &'a WantedTimes,
+    times: &'a RequestedTimes,
     columns: ColumnSet,
     test: Option<RowTest>,
     /// Both in ascending order of their last rows.
@@ -85,7 +85,7 @@ impl<'a> Descent<'a> {
         source: &'a PartSource,
         (day, catalogue): (Day, &DayCatalogue),
         (table, columns): (Table, ColumnSet),
-        times: &'a WantedTimes,
+        times: &'a RequestedTimes,
         test: Option<RowTest>,
     ) -> Self {
         let is_wanted = |file: &&TableFile| times.overlaps(table, file.closes, file.starts);

@@ -10,7 +10,7 @@ use everspan_types::RunId;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
-    descent::{Descent, WantedTimes},
+    descent::{Descent, RequestedTimes},
     source::{PartSource, ReadResult, unreadable},
 };
 
@@ -68,7 +68,7 @@ impl PartSource {
         let run_hash = lookup.run.map(IndexEntry::hash_of_run);
         let is_wanted = |entry: &&IndexEntry| {
             entry.workflow_hash == hash
-                && run_hash.is_none_or(|wanted| wanted == entry.run_hash)
+                && run_hash.is_none_or(|requested| requested == entry.run_hash)
                 && lookup.closes.contains(entry.close_micros)
         };
         let (name, all, mut times) = (names::index(file.number), file.pages_of(hash), Vec::new());
@@ -143,7 +143,7 @@ impl PartSource {
         let test = Arc::new(move |row: &mut Row| {
             Ok(row[position] == id && DeletionMark::of(row).is_none())
         });
-        let times = WantedTimes {
+        let times = RequestedTimes {
             closes: MicrosRange::at(close),
             starts: MicrosRange::ALL,
             instants: None,

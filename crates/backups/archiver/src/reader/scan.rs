@@ -18,7 +18,7 @@ use everspan_types::RunId;
 use everspan_visibility::Query;
 
 use super::{
-    descent::{Descent, RowTest, WantedTimes},
+    descent::{Descent, RequestedTimes, RowTest},
     find::IndexLookup,
     source::{PartSource, ReadResult},
 };
@@ -84,7 +84,7 @@ pub struct ScanPage {
 struct PageScan<'a> {
     source: &'a PartSource,
     request: &'a ScanRequest,
-    times: WantedTimes,
+    times: RequestedTimes,
     test: RowTest,
     /// The columns of `workflows` that the test needs.
     tested: ColumnSet,
@@ -130,7 +130,7 @@ impl PartSource {
         let mut scan = PageScan {
             source: self,
             request,
-            times: WantedTimes { closes, starts: range_of(query.start_times()), instants },
+            times: RequestedTimes { closes, starts: range_of(query.start_times()), instants },
             tested: filter.columns().union(ColumnSet::DELETION),
             test: test_of(filter, scope, request.columns),
             memory: self.reserve(SCAN_BYTES).await,
@@ -148,8 +148,8 @@ impl PartSource {
 }
 
 /// Tests a row of `workflows`, and clears the columns that only the test needs.
-fn test_of(filter: RowFilter, scope: RunScope, wanted: ColumnSet) -> RowTest {
-    let kept = wanted.with_key(Table::Workflows);
+fn test_of(filter: RowFilter, scope: RunScope, requested: ColumnSet) -> RowTest {
+    let kept = requested.with_key(Table::Workflows);
     Arc::new(move |row: &mut Row| {
         let deleted = DeletionMark::of(row).map(DeletedRuns::from).unwrap_or_default();
         let matches = scope.has_any(1, deleted) && filter.matches(row)?;

@@ -168,7 +168,7 @@ impl ArchiveSession {
             }
         }
         let mut found = Vec::new();
-        for ((at, page), wanted) in pages {
+        for ((at, page), lookups) in pages {
             let (file, page) = (&self.root.index[at], Range { start: page, end: page + 1 });
             let name = names::index(file.number);
             let read = self.tables.get_range(&name, file.range(page.clone())).await;
@@ -179,7 +179,7 @@ impl ArchiveSession {
                 Ok(entries) => entries,
                 Err(error) => self.set_aside(name, error).await.map(|()| Vec::new())?,
             };
-            for (key, new) in wanted {
+            for (key, new) in lookups {
                 let is_other = |old: &IndexEntry| {
                     *old != new && IndexEntry { close_micros: new.close_micros, ..*old } == new
                 };

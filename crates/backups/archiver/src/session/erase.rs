@@ -122,12 +122,13 @@ impl ArchiveSession {
         runs: &[RunName],
         edit: RunEdit,
     ) -> Result<ErasedRuns> {
-        let mut wanted = runs.to_vec();
-        wanted.retain(|run| !self.damage.stuck.contains(run));
-        if wanted.is_empty() {
+        let mut requested = runs.to_vec();
+        requested.retain(|run| !self.damage.stuck.contains(run));
+        if requested.is_empty() {
             return Ok(ErasedRuns::default());
         }
-        let IndexFindings { mut files, mut closes, doubtful } = self.find_in_index(wanted).await?;
+        let IndexFindings { mut files, mut closes, doubtful } =
+            self.find_in_index(requested).await?;
         match &edit {
             RunEdit::Erase => {}
             RunEdit::EraseAt(only) => {
@@ -298,19 +299,19 @@ impl ArchiveSession {
     ) -> Result<usize> {
         let table = file.table;
         if let RunEdit::Mark(new) = erased.edit {
-            let wanted = erased.clone();
+            let requested = erased.clone();
             let mark = move |row: &Row| {
                 let old = DeletionMark::of(row);
-                if wanted.has(table, row) { new.map(|new| old.unwrap_or(new)) } else { old }
+                if requested.has(table, row) { new.map(|new| old.unwrap_or(new)) } else { old }
             };
             return self.mark_in_file(change, edit, file, mark).await;
         }
         let whole = self.tables.get(&names::table_file(table, edit.day, file.number)).await?;
-        let wanted = erased.clone();
+        let requested = erased.clone();
         let (rows, found) = offload(move || {
             let rows = FileRows::new(&file, whole)?;
             let found =
-                rows.find(|g| wanted.may_be_within(g.closes()), |r| wanted.has(table, r))?;
+                rows.find(|g| requested.may_be_within(g.closes()), |r| requested.has(table, r))?;
             Ok((rows, found))
         })
         .await?;

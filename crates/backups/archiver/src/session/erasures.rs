@@ -56,11 +56,11 @@ impl ArchiveSession {
     /// damaged day.
     pub(crate) async fn find_runs(
         &mut self,
-        wanted: &BTreeSet<RunId>,
+        requested: &BTreeSet<RunId>,
     ) -> Result<(Vec<RunName>, bool)> {
         let (mut found, mut is_whole) = (Vec::new(), true);
         for entry in self.root.days.clone() {
-            if let Err(error) = self.find_in_day(entry.day, wanted, &mut found).await {
+            if let Err(error) = self.find_in_day(entry.day, requested, &mut found).await {
                 self.set_aside(sweep::folder_of(entry.day), error).await?;
                 is_whole = false;
             }
@@ -71,14 +71,14 @@ impl ArchiveSession {
     async fn find_in_day(
         &self,
         day: Day,
-        wanted: &BTreeSet<RunId>,
+        requested: &BTreeSet<RunId>,
         found: &mut Vec<RunName>,
     ) -> Result<()> {
         for file in self.catalogue(day).await?.files {
             if file.table == Table::Workflows {
                 let name = |row: &Row| name_of(Table::Workflows, row);
                 let all = self.pick_rows(day, file, ColumnSet::NAME, name).await?;
-                found.extend(all.into_iter().filter(|run| wanted.contains(&run.run_id)));
+                found.extend(all.into_iter().filter(|run| requested.contains(&run.run_id)));
             }
         }
         Ok(())

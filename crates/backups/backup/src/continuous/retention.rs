@@ -59,11 +59,11 @@ pub(super) async fn settle(
         Some(stored) => stored,
         None => StoredRetention { keep: inherited(store, owner).await?, owner, setting },
     };
-    let wanted = known.for_owner(owner, setting);
-    if stored != Some(wanted) {
-        store.put(names::RETENTION, wanted.to_bytes().into()).await?;
+    let desired = known.for_owner(owner, setting);
+    if stored != Some(desired) {
+        store.put(names::RETENTION, desired.to_bytes().into()).await?;
     }
-    Ok(wanted.keep)
+    Ok(desired.keep)
 }
 
 /// How long a former owner that left no record has kept restore points, at least.

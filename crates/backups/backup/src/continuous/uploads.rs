@@ -34,7 +34,7 @@ const POLL_MAX: Duration = Duration::from_secs(3);
 /// Timeout of that request.
 const ANSWER_MAX: Duration = Duration::from_secs(8);
 /// An upload ends, and its result is dropped, if no request has waited for it for so long.
-const UNWANTED_MAX: Duration = Duration::from_secs(10);
+const ABANDONED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size below which failures do not shrink an object.
 const OBJECT_BYTES_MIN: usize = 256 << 10;
 /// Most bytes per second read from one shard, so that its replica can keep working.
@@ -86,18 +86,18 @@ async fn supervise(
         result.send_replace(Some(upload(&context, &order).await));
         std::future::pending().await
     };
-    let unwanted = async {
-        let mut wanted_at = Instant::now();
-        while wanted_at.elapsed() < UNWANTED_MAX {
+    let abandoned = async {
+        let mut awaited_at = Instant::now();
+        while awaited_at.elapsed() < ABANDONED_TIMEOUT {
             sleep(POLL_MAX).await;
             if result.receiver_count() > 0 {
-                wanted_at = Instant::now();
+                awaited_at = Instant::now();
             }
         }
     };
     tokio::select! {
         () = work => {}
-        () = unwanted => {}
+        () = abandoned => {}
     }
     context.uploads.lock().remove(order.name());
 }

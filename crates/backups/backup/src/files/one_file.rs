@@ -127,8 +127,8 @@ mod tests {
                 true
             })
             .unwrap();
-        let wanted = [(1, "first "), (2, "second"), (1, "and more"), (0, "all of")];
-        assert_eq!(found, wanted.map(|(shard, rows)| (shard, bytes::Bytes::from(rows))));
+        let expected = [(1, "first "), (2, "second"), (1, "and more"), (0, "all of")];
+        assert_eq!(found, expected.map(|(shard, rows)| (shard, bytes::Bytes::from(rows))));
         assert!(reader.manifest.info.shards == 2 && bytes <= reader.manifest.bytes());
     }
 

@@ -231,13 +231,13 @@ impl Lister {
 
     async fn compare(&self, mut shipped: RunComparison, shards: &[SurveyedShard]) -> Result<()> {
         for led in shards {
-            let mut wanted = Some(Bytes::from_static(RunComparison::ROWS));
-            while let Some(from) = wanted {
+            let mut next_key = Some(Bytes::from_static(RunComparison::ROWS));
+            while let Some(from) = next_key {
                 let page =
                     self.service.placement.shards.page(led.leader, led.shard, 0, from).await?;
                 let (rows, next) = page.into_rows();
                 self.send_runs(&shipped.compare(&rows)?).await?;
-                wanted = next.filter(|key| key.starts_with(RunComparison::ROWS));
+                next_key = next.filter(|key| key.starts_with(RunComparison::ROWS));
             }
         }
         self.send_runs(&shipped.finish()).await

@@ -65,8 +65,8 @@ mod tests {
             ("services:\n  frontend:\n    rpc:\n      bindOnIP: \"::1\"\n", &[Loopback]),
             ("services:\n  frontend:\n    rpc:\n      bindOnIP: 0.0.0.0\n", &[]),
         ];
-        for (text, wanted) in cases {
-            assert_eq!(protections(text), wanted, "{text}");
+        for (text, expected) in cases {
+            assert_eq!(protections(text), expected, "{text}");
         }
     }
 }
