@@ -217,17 +217,17 @@ impl Leadership {
         self.backlogs.retain(|(shard, ..)| report.silent.contains(shard));
         self.backlogs.extend(report.backlogs);
         let name = |id: &NamespaceId| Some(snapshot.by_id.get(id)?.name.clone());
-        let mut sums: BTreeMap<String, ArchiveBacklog> = self
+        let mut totals: BTreeMap<String, ArchiveBacklog> = self
             .work
             .keys()
             .filter_map(|id| Some((name(id)?, ArchiveBacklog::default())))
             .collect();
         for (_, namespace, backlog) in &self.backlogs {
-            if let Some(sum) = name(namespace).and_then(|name| sums.get_mut(&name)) {
-                sum.add(*backlog);
+            if let Some(total) = name(namespace).and_then(|name| totals.get_mut(&name)) {
+                total.add(*backlog);
             }
         }
-        self.gauges.set(everspan_clock::now(), sums);
+        self.gauges.set(everspan_clock::now(), totals);
 
         self.resting.retain(|id, writer| writer.is_none() || snapshot.archives.contains_key(id));
         for id in snapshot.archives.keys() {

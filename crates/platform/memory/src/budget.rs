@@ -19,7 +19,7 @@ use crate::{Fill, Pool, Pressure};
 
 /// The limit of a process that has set none. No sum of shares overflows with it.
 const UNLIMITED: usize = usize::MAX >> 8;
-/// Smallest change that an [`Account`] reports, in bytes. Threads would contend for the sums otherwise.
+/// Smallest change that an [`Account`] reports, in bytes. Threads would contend for the totals otherwise.
 const STEP: usize = 16 << 10;
 /// A pool that grows past a multiple of this ends [`Budget::wait_for_growth`].
 const GROWTH: usize = 1 << 20;

@@ -63,7 +63,7 @@ pub const API_KEYS: u8 = 6;
 pub const SYSTEM_ENDPOINT: u8 = 6;
 /// First protocol in which a batch operation may trigger a workflow rule.
 pub const RULE_JOBS: u8 = 6;
-/// First protocol with limits of single namespaces in the meta group, and sums for each namespace in shards.
+/// First protocol with limits of single namespaces in the meta group, and totals for each namespace in shards.
 pub const NAMESPACE_LIMITS: u8 = 7;
 /// First protocol in which an activity without a workflow has a row for the SDK of its last worker.
 pub const WORKER_SDKS: u8 = 7;

@@ -190,13 +190,13 @@ fn play(seed: u64) -> (usize, usize) {
 
 #[test]
 fn runs_are_archived_once_whatever_happens_to_writers() {
-    let mut sums = (0, 0);
+    let mut totals = (0, 0);
     for seed in 0..std::env::var("EVERSPAN_SEEDS").map_or(SEEDS, |n| n.parse().unwrap()) {
         println!("seed {seed}");
         let (acknowledged, erased) = play(seed);
-        sums = (sums.0 + acknowledged, sums.1 + erased);
+        totals = (totals.0 + acknowledged, totals.1 + erased);
     }
-    assert!(sums.0 > 60 && sums.1 > 5, "the writers did too little: {sums:?}");
+    assert!(totals.0 > 60 && totals.1 > 5, "the writers did too little: {totals:?}");
 }
 
 fn filled(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
