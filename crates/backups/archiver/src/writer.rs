@@ -142,8 +142,8 @@ impl Leadership {
             tokio::select! {
                 Some(ended) = self.passes.join_next() => {
                     // A pass ends otherwise only with its process.
-                    let Ok((lane, writer, has_more)) = ended else { break };
-                    self.running[lane] -= 1;
+                    let Ok((group, writer, has_more)) = ended else { break };
+                    self.running[group] -= 1;
                     if has_more {
                         self.enqueue(writer);
                     } else {
@@ -181,9 +181,9 @@ impl Leadership {
     }
 
     fn begin_passes(&mut self, cx: &Arc<WriterContext>) {
-        for (lane, most) in PASSES_MAX.into_iter().enumerate() {
-            while self.running[lane] < most
-                && let Some(mut writer) = self.waiting[lane].pop_front()
+        for (group, most) in PASSES_MAX.into_iter().enumerate() {
+            while self.running[group] < most
+                && let Some(mut writer) = self.waiting[group].pop_front()
             {
                 if let Some(mut work) = self.work.remove(&writer.namespace) {
                     // An order may have caused erasures since the backlog report.
@@ -192,11 +192,11 @@ impl Leadership {
                     }
                     writer.work = work;
                 }
-                self.running[lane] += 1;
+                self.running[group] += 1;
                 let cx = cx.clone();
                 self.passes.spawn(async move {
                     let has_more = writer.run_pass(&cx).await;
-                    (lane, writer, has_more)
+                    (group, writer, has_more)
                 });
             }
         }
