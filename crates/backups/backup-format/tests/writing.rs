@@ -281,10 +281,11 @@ impl World {
         let (shard, last) = (self.below(self.logs.len()), self.progress.last().cloned());
         match (self.below(8), last) {
             (0, _) => self.logs[shard].first = self.logs[shard].end().index,
-            // A shard that is made again has other entries. Snapshots that are being copied mix both lives.
+            // A shard that is made again has other entries. Snapshots that are being copied mix both logs.
             (1, _) => {
-                let life = self.below(usize::MAX / 2) as u64;
-                let entries = (0..=self.below(20)).map(|at| (None, life + at as u64 + 1));
+                let fingerprint_seed = self.below(usize::MAX / 2) as u64;
+                let entries =
+                    (0..=self.below(20)).map(|at| (None, fingerprint_seed + at as u64 + 1));
                 self.logs[shard] = Log { start: [3; KEYS], entries: entries.collect(), first: 1 };
             }
             (2, _) if self.logs.len() < 6 => self.logs.push(Log::default()),

@@ -8,7 +8,7 @@ use x509_cert::{Certificate, der::Decode};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Longest time before the end at which the node begins to warn.
 const SOON_MAX: Duration = Duration::from_secs(14 * 24 * 60 * 60);
-/// The node warns in the last part of a certificate's life, this many of which are all of it. Certificates that
+/// The node warns in the last part of a certificate's lifetime, this many of which are all of it. Certificates that
 /// are renewed by themselves are renewed earlier.
 const LAST_PART: u32 = 5;
 
@@ -96,18 +96,18 @@ mod tests {
     #[test]
     fn the_end_is_near_in_the_last_part_of_a_life() {
         use ValidityState::{EndsSoon, Expired, NotYet, Valid};
-        for (life, day, state) in [
+        for (lifetime, day, state) in [
             (365, 0, NotYet),
             (365, 1, Valid),
             (365, 351, Valid),
             (365, 353, EndsSoon),
             (365, 367, Expired),
-            // A provider renews such a certificate when a third of its life is left.
+            // A provider renews such a certificate when a third of its lifetime is left.
             (10, 7, Valid),
             (10, 10, EndsSoon),
         ] {
-            let validity = Validity { from: days(1), until: days(1 + life) };
-            assert_eq!(validity.state(days(day)), state, "day {day} of {life}");
+            let validity = Validity { from: days(1), until: days(1 + lifetime) };
+            assert_eq!(validity.state(days(day)), state, "day {day} of {lifetime}");
         }
         let validity = Validity { from: days(1), until: days(3) };
         assert!((validity.days_left(days(5)) + 2.0).abs() < 0.01);
