@@ -19,18 +19,19 @@ impl Cluster {
         ids
     }
 
-    /// Replaces the founders. The former ones become seeds. A founder whose address no setting has gets an empty one.
-    pub fn set_founders(&mut self, founders: &[u64]) {
+    /// Replaces the initial members. The former ones become seeds. An initial member whose address no setting has gets
+    /// an empty one.
+    pub fn set_founders(&mut self, initial_members: &[u64]) {
         let address = self.own_address();
         self.advertised_address = HostPort::parse(&address).unwrap_or_default();
         let mut known = vec![ClusterNode { id: self.node_id, address }];
         known.append(&mut self.nodes);
         known.append(&mut self.seeds);
-        for &id in founders {
+        for &id in initial_members {
             let found = known.iter().find(|node| node.id == id).cloned();
             self.nodes.push(found.unwrap_or(ClusterNode { id, address: String::new() }));
         }
-        known.retain(|node| node.id != self.node_id && !founders.contains(&node.id));
+        known.retain(|node| node.id != self.node_id && !initial_members.contains(&node.id));
         self.seeds = known;
     }
 
