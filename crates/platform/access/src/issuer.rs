@@ -77,7 +77,7 @@ impl Issuers {
 
     /// True if the key set at this position vouches for issuers that no setting names.
     ///
-    /// Released configurations name no issuer, or only the page's provider although workers have tokens of another.
+    /// Released configurations name no issuer, or only the web UI's provider although workers have tokens of another.
     #[must_use]
     pub fn is_open(&self, set: usize) -> bool {
         if !self.listed.is_empty() || self.sets.iter().any(|(origin, _)| origin.issuer.is_some()) {

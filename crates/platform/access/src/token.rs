@@ -122,7 +122,7 @@ pub struct Tokens {
     /// Accepted audiences; any if this is empty.
     pub audiences: Vec<String>,
     pub issuers: Issuers,
-    /// ID of the page's client at the identity provider, if people sign in there.
+    /// ID of the web UI's client at the identity provider, if people sign in there.
     pub client: Option<String>,
     /// The format of permissions, if it is not `NAMESPACE:role`.
     pub pattern: Option<PermissionPattern>,
@@ -243,7 +243,7 @@ impl Tokens {
     fn check_audience(&self, claims: &Map<String, Value>) -> Result<(), AccessError> {
         let text = |claim| claims.get(claim).and_then(Value::as_str);
         // Keycloak leaves the client that asked for an access token out of its `aud`. Other clients may ask for tokens
-        // to other services, so only the page's own counts.
+        // to other services, so only the web UI's own counts.
         let is_of_page = |audience: &str| {
             self.client.as_deref() == Some(audience)
                 && text("azp") == Some(audience)

@@ -8,7 +8,7 @@ use super::{
     settings::{Auth, OpenId, Tls},
 };
 
-/// The file with the page's secret cannot be used.
+/// The file with the web UI's secret cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("openid.client_secret_file: {0}")]
 pub struct SecretFileError(#[from] SecretError);
@@ -23,7 +23,7 @@ impl Auth {
 }
 
 impl OpenId {
-    /// The provider with which people sign in to the page, if there is one.
+    /// The provider with which people sign in to the web UI, if there is one.
     ///
     /// # Errors
     /// If the file with the client's secret is unreadable.

@@ -93,7 +93,8 @@ pub const UNIQUE_RUN_IDS: u8 = 9;
 pub const ATTEMPTS: u8 = 9;
 /// First protocol in which a shard can be asked for the queues of all namespaces, and says what its bounds cut off.
 pub const SURVEYS: u8 = 9;
-/// First protocol in which one node renews a session of the page for all, and any node continues a handover of cookies.
+/// First protocol in which one node renews a session of the web UI for all, and any node continues a handover of
+/// cookies.
 pub const SIGN_INS: u8 = 9;
 /// First protocol in which tokens for pages of a history and for long polls record what their client has seen.
 pub const BOOKMARKS: u8 = 9;

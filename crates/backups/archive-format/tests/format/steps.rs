@@ -94,7 +94,7 @@ fn a_clock_that_goes_back_gives_no_negative_duration() {
     assert_eq!(shown(&steps.finish().timers)[0], "10 t Fired @10 @0 0s 1.5s");
 }
 
-/// SQL and the page of a workflow type both count these rows.
+/// SQL and the web UI's page for a workflow type both count these rows.
 #[test]
 fn an_activity_that_ended_before_a_reset_has_no_second_row() {
     let activities = |new_run_id: &str| {
