@@ -121,9 +121,8 @@ impl Brokers {
             self.dispatcher.send_all(&Broadcast::NodesChanged);
             for node in came_back(&before, &view, peers.me()) {
                 for shard in self.source.shards() {
-                    let question = BrokerRequest::Refresh { shard };
-                    self.dispatcher
-                        .send(BrokerMessage::Remote(OutgoingRequest::to(node, question)));
+                    let request = BrokerRequest::Refresh { shard };
+                    self.dispatcher.send(BrokerMessage::Remote(OutgoingRequest::to(node, request)));
                 }
             }
             before = view;
@@ -224,8 +223,8 @@ impl Brokers {
     ) -> PollReply {
         let nanos = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
         let poll = PollRequest { partition, poller: poller.clone(), wait: nanos, is_forwarded };
-        let question = poll.for_protocol(self.owners().nodes.protocol());
-        match self.dispatcher.request(node, &question, wait + POLL_GRACE).await {
+        let request = poll.for_protocol(self.owners().nodes.protocol());
+        match self.dispatcher.request(node, &request, wait + POLL_GRACE).await {
             Ok(polled) => polled,
             Err(PeerRequestError::NotSent(_)) => PollReply::Moved,
             // The node may have started a task for this poll. No other poll would ever get that task.
@@ -245,13 +244,13 @@ impl Brokers {
         rx.await.ok().flatten()
     }
 
-    /// Answers a question from another node's brokers.
+    /// Answers a request from another node's brokers.
     ///
     /// # Errors
     /// If the bytes do not decode, or the broker is gone.
-    pub async fn answer(&self, question: Bytes) -> RawResponse {
-        let question: BrokerRequest = wire::from_bytes(&question)?;
-        match self.owners().receive(now(), question) {
+    pub async fn answer(&self, request: Bytes) -> RawResponse {
+        let request: BrokerRequest = wire::from_bytes(&request)?;
+        match self.owners().receive(now(), request) {
             IncomingRequest::Poll { owner, partition, poller, wait } => {
                 let polled = match owner {
                     Some(node) => self.poll_there(node, partition, &poller, wait, true).await,
@@ -299,14 +298,14 @@ impl Brokers {
     /// `UNAVAILABLE` if its broker is gone and no other node takes over in time.
     pub async fn describe_partition(&self, queue: QueueKey, number: u32) -> Result<QueueStatus> {
         let partition = PartitionKey { queue, number };
-        let question = BrokerRequest::Describe { partition: partition.clone() };
+        let request = BrokerRequest::Describe { partition: partition.clone() };
         let mut search_limit = SearchLimit::new(Instant::now(), OWNER_SEARCH.0);
         loop {
             let Some(node) = self.owners().elsewhere(&partition) else {
                 return self.describe_locally(partition).await;
             };
             search_limit.record_attempt(Instant::now());
-            let answer = self.dispatcher.read(node, &question).await;
+            let answer = self.dispatcher.read(node, &request).await;
             let now = Instant::now();
             if answer.is_ok() || now >= search_limit.refused(now) {
                 return answer;
@@ -396,12 +395,12 @@ impl Brokers {
     /// sends.
     pub fn shut_down(&self, queues: Vec<QueueKey>, worker_instance_key: &str, identity: &str) {
         let (worker_instance_key, identity) = (worker_instance_key.to_owned(), identity.to_owned());
-        let question = BrokerRequest::ShutDown {
+        let request = BrokerRequest::ShutDown {
             queues: queues.clone(),
             worker_instance_key: worker_instance_key.clone(),
             identity: identity.clone(),
         };
-        self.dispatcher.send_each(self.owners().broadcast(&question));
+        self.dispatcher.send_each(self.owners().broadcast(&request));
         self.dispatcher.send_all(&Broadcast::ShutDown { queues, worker_instance_key, identity });
     }
 

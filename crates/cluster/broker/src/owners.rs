@@ -47,7 +47,7 @@ pub enum BrokerMessage<C> {
     Remote(OutgoingRequest),
 }
 
-/// A question for the brokers of another node. It is sent again until they acknowledge it.
+/// A request for the brokers of another node. It is sent again until they acknowledge it.
 #[derive(Clone, Debug)]
 pub struct OutgoingRequest {
     pub node: u64,
@@ -56,7 +56,7 @@ pub struct OutgoingRequest {
     pub attempts: u32,
 }
 
-/// What a question from another node requires here.
+/// What a request from another node requires here.
 #[derive(Debug)]
 pub enum IncomingRequest<C> {
     /// Hold a poll until there is a reply for it.
@@ -169,19 +169,19 @@ impl<N: Nodes> Owners<N> {
         let partition = PartitionKey { queue: sticky, number: 0 };
         match self.elsewhere(&partition) {
             Some(node) => {
-                let question = BrokerRequest::Abandon { sticky: partition.queue };
-                BrokerMessage::Remote(OutgoingRequest::to(node, question))
+                let request = BrokerRequest::Abandon { sticky: partition.queue };
+                BrokerMessage::Remote(OutgoingRequest::to(node, request))
             }
             None => BrokerMessage::Local(Input::Abandon(partition)),
         }
     }
 
-    /// Sends a question to the brokers of all other nodes.
-    pub fn broadcast<C>(&self, question: &BrokerRequest) -> Vec<BrokerMessage<C>> {
+    /// Sends a request to the brokers of all other nodes.
+    pub fn broadcast<C>(&self, request: &BrokerRequest) -> Vec<BrokerMessage<C>> {
         let (view, me) = (self.nodes.view(), self.nodes.me());
         let others = view.nodes().filter(|node| *node != me);
         others
-            .map(|node| BrokerMessage::Remote(OutgoingRequest::to(node, question.clone())))
+            .map(|node| BrokerMessage::Remote(OutgoingRequest::to(node, request.clone())))
             .collect()
     }
 
@@ -196,18 +196,18 @@ impl<N: Nodes> Owners<N> {
     /// versions.
     pub fn reroute<C>(&self, queues: &[QueueKey], shard: ShardId) -> Vec<BrokerMessage<C>> {
         let queues = queues.to_vec();
-        let question = BrokerRequest::Rerouted { queues: queues.clone(), shard };
-        let mut messages = self.broadcast(&question);
+        let request = BrokerRequest::Rerouted { queues: queues.clone(), shard };
+        let mut messages = self.broadcast(&request);
         messages.push(BrokerMessage::AllLocal(Broadcast::Rerouted(queues, shard)));
         messages
     }
 
-    /// A question did not arrive. Returns what to send after [`RETRY_PAUSE`].
+    /// A request did not arrive. Returns what to send after [`RETRY_PAUSE`].
     pub fn retry<C>(&self, outgoing: OutgoingRequest) -> Vec<BrokerMessage<C>> {
-        let OutgoingRequest { node, question, attempts } = outgoing;
+        let OutgoingRequest { node, question: request, attempts } = outgoing;
         let attempts = attempts.saturating_sub(1);
-        let BrokerRequest::Offers { offers, .. } = question else {
-            let outgoing = OutgoingRequest { node, question, attempts };
+        let BrokerRequest::Offers { offers, .. } = request else {
+            let outgoing = OutgoingRequest { node, question: request, attempts };
             return if attempts > 0 { vec![BrokerMessage::Remote(outgoing)] } else { Vec::new() };
         };
         if attempts == 0 {
@@ -231,10 +231,10 @@ impl<N: Nodes> Owners<N> {
         messages
     }
 
-    /// Handles a question from another node. Nodes may disagree on the owner of a queue while they see
-    /// different nodes. So if another node owns the queue, this one forwards the question, but only once.
-    pub fn receive<C>(&self, now: Time, question: BrokerRequest) -> IncomingRequest<C> {
-        IncomingRequest::Messages(match question {
+    /// Handles a request from another node. Nodes may disagree on the owner of a queue while they see
+    /// different nodes. So if another node owns the queue, this one forwards the request, but only once.
+    pub fn receive<C>(&self, now: Time, request: BrokerRequest) -> IncomingRequest<C> {
+        IncomingRequest::Messages(match request {
             BrokerRequest::Poll(PollRequest { partition, poller, wait, is_forwarded }) => {
                 let owner = self.elsewhere(&partition).filter(|_| !is_forwarded);
                 let wait = Duration::from_nanos(wait);
@@ -246,7 +246,7 @@ impl<N: Nodes> Owners<N> {
             | BrokerRequest::LegacyPollSticky(_)
             | BrokerRequest::LegacyPollAs(_)
             | BrokerRequest::LegacyPollControlled(_) => {
-                return self.receive(now, question.upgraded());
+                return self.receive(now, request.upgraded());
             }
             BrokerRequest::Describe { partition } => return IncomingRequest::Describe(partition),
             BrokerRequest::Polled { namespace } => return IncomingRequest::Polled(namespace),
@@ -294,8 +294,8 @@ impl<N: Nodes> Owners<N> {
         let partition = self.partition(&offer);
         match self.elsewhere(&partition).filter(|_| !is_forwarded) {
             Some(node) => {
-                let question = BrokerRequest::Offers { offers: vec![offer], is_forwarded: true };
-                BrokerMessage::Remote(OutgoingRequest::to(node, question))
+                let request = BrokerRequest::Offers { offers: vec![offer], is_forwarded: true };
+                BrokerMessage::Remote(OutgoingRequest::to(node, request))
             }
             None => BrokerMessage::Local(Input::Offer { partition, offer }),
         }
@@ -303,10 +303,10 @@ impl<N: Nodes> Owners<N> {
 }
 
 impl OutgoingRequest {
-    /// A question that is sent again until it arrives.
+    /// A request that is sent again until it arrives.
     #[must_use]
-    pub fn to(node: u64, question: BrokerRequest) -> Self {
-        Self { node, question, attempts: ATTEMPTS }
+    pub fn to(node: u64, request: BrokerRequest) -> Self {
+        Self { node, question: request, attempts: ATTEMPTS }
     }
 
     /// Offers several tasks to a node in one message.
@@ -409,8 +409,8 @@ mod tests {
         let (queue, owner) = queue(&owners);
         let offers = vec![Offer { queue, ..offer(7, 1, 3, "") }];
         let receive = |is_forwarded| {
-            let question = BrokerRequest::Offers { offers: offers.clone(), is_forwarded };
-            match owners.receive::<()>(Time::ZERO, question) {
+            let request = BrokerRequest::Offers { offers: offers.clone(), is_forwarded };
+            match owners.receive::<()>(Time::ZERO, request) {
                 IncomingRequest::Messages(messages) => messages,
                 other => panic!("{other:?}"),
             }

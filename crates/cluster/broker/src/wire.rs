@@ -10,7 +10,7 @@ use crate::{
     plans::PartitionKey,
 };
 
-/// A question to the brokers of another node. Nodes may disagree on the owner of a queue while they see
+/// A request to the brokers of another node. Nodes may disagree on the owner of a queue while they see
 /// different nodes. So a node that does not own the queue forwards a poll or a task, but only once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum BrokerRequest {
@@ -82,7 +82,7 @@ pub enum BrokerRequest {
 }
 
 impl BrokerRequest {
-    /// The question that carries a plan: `PlanWith` or `Plan`.
+    /// The request that carries a plan: `PlanWith` or `Plan`.
     #[must_use]
     pub fn plan(queue: QueueKey, division: &Division, version: u64) -> Self {
         match division.layout() {

@@ -41,7 +41,7 @@ fn golden_meta_rate_limit_questions() {
     use everspan_types::concurrency::{ConcurrencyScope, PermitCount, StartRate};
 
     use crate::{ConcurrencyAction, ConcurrencyChange};
-    let question = |scope, rate, keeps_newest| {
+    let request = |scope, rate, keeps_newest| {
         let overrides = vec![("a".into(), None)];
         let action =
             ConcurrencyAction::of(Some(PermitCount::AtMost(3)), overrides, rate, keeps_newest);
@@ -52,17 +52,17 @@ fn golden_meta_rate_limit_questions() {
     let name = || "Send".to_owned();
     MessageSamples::default()
         .and([
-            question(
+            request(
                 ConcurrencyScope::ActivityType { activity_type: name() },
                 Some(Some(rate)),
                 None,
             ),
-            question(
+            request(
                 ConcurrencyScope::ActivityTypeByFairnessKey { activity_type: name() },
                 Some(None),
                 None,
             ),
-            question(ConcurrencyScope::Workflows { workflow_type: name() }, None, Some(true)),
+            request(ConcurrencyScope::Workflows { workflow_type: name() }, None, Some(true)),
         ])
         .and([ConcurrencyAction::from(crate::LimitSettings {
             rates: Some("500/1m + 100000/1d".parse().unwrap()),

@@ -186,9 +186,9 @@ pub(crate) async fn request_rows(
     index: u64,
     from: bytes::Bytes,
 ) -> Result<Page> {
-    let question = wire::to_bytes(&MetaPeerRequest::Rows(index, from));
+    let request = wire::to_bytes(&MetaPeerRequest::Rows(index, from));
     let wait = peers.bulk_wait(node, Peers::BULK_WAIT_MIN);
-    let answer = peers.request_bulk(node, Topic::Meta, question, wait).await;
+    let answer = peers.request_bulk(node, Topic::Meta, request, wait).await;
     let answer = answer.map_err(|error| Error::unavailable(error.to_string()))?;
     wire::from_bytes::<Result<Page>>(&answer).map_err(|e| Error::internal(e.to_string()))?
 }

@@ -222,9 +222,9 @@ impl MetaHandle {
 
     /// The other nodes among `nodes` that have applied every change that this node has.
     pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let question = wire::to_bytes(&MetaPeerRequest::AwaitIndex(self.status.borrow().applied));
+        let request = wire::to_bytes(&MetaPeerRequest::AwaitIndex(self.status.borrow().applied));
         let requests = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
-            let answer = self.peers.request(*node, Topic::Meta, question.clone(), SEEN_MAX).await;
+            let answer = self.peers.request(*node, Topic::Meta, request.clone(), SEEN_MAX).await;
             answer.is_ok().then_some(*node)
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()
@@ -250,9 +250,9 @@ impl MetaHandle {
     }
 
     async fn decide_at_any(peers: &Peers, founded: &[u64], change: Change) -> Result<()> {
-        let question = wire::to_bytes(&MetaPeerRequest::Change(change));
+        let request = wire::to_bytes(&MetaPeerRequest::Change(change));
         for node in founded {
-            let answer = peers.request(*node, Topic::Meta, question.clone(), CHANGE_MAX).await;
+            let answer = peers.request(*node, Topic::Meta, request.clone(), CHANGE_MAX).await;
             let Ok(answer) = answer else { continue };
             match wire::from_bytes::<Result<u64>>(&answer) {
                 Ok(Ok(_)) => return Ok(()),
@@ -338,10 +338,10 @@ impl MetaHandle {
     pub(crate) async fn change(&self, change: Change) -> Result<()> {
         let index = self.change_here(change).await?;
         if !self.peers.is_alone() {
-            let question = wire::to_bytes(&MetaPeerRequest::AwaitIndex(index));
+            let request = wire::to_bytes(&MetaPeerRequest::AwaitIndex(index));
             let others = self.peers.statuses().into_keys();
-            let seen = others
-                .map(|node| self.peers.request(node, Topic::Meta, question.clone(), SEEN_MAX));
+            let seen =
+                others.map(|node| self.peers.request(node, Topic::Meta, request.clone(), SEEN_MAX));
             // Unreachable nodes see the change later.
             let _ = futures::future::join_all(seen).await;
         }
@@ -397,8 +397,8 @@ impl MetaHandle {
     }
 
     async fn decide_there(&self, leader: u64, change: &Change) -> Result<u64> {
-        let question = wire::to_bytes(&MetaPeerRequest::Change(change.clone()));
-        let answer = self.peers.request(leader, Topic::Meta, question, CHANGE_MAX).await;
+        let request = wire::to_bytes(&MetaPeerRequest::Change(change.clone()));
+        let answer = self.peers.request(leader, Topic::Meta, request, CHANGE_MAX).await;
         let answer = answer.map_err(|e| match e {
             PeerRequestError::NotSent(_) => Error::Moved { shard: ShardId(0), leader: 0 },
             PeerRequestError::Unknown(reason) => Error::unavailable(reason),
@@ -435,17 +435,17 @@ impl MetaHandle {
         request_rows(&self.peers, node, index, from).await
     }
 
-    /// Answers a question from another node. `check_spare` fails if a shard may still need a node's old log.
+    /// Answers a request from another node. `check_spare` fails if a shard may still need a node's old log.
     ///
     /// # Errors
     /// If the bytes do not decode.
     pub async fn answer(
         &self,
-        question: Bytes,
+        request: Bytes,
         check_spare: impl FnOnce(u64) -> futures::future::BoxFuture<'static, Result<()>>,
     ) -> RawResponse {
-        let question: MetaPeerRequest = wire::from_bytes(&question)?;
-        Ok(match question {
+        let request: MetaPeerRequest = wire::from_bytes(&request)?;
+        Ok(match request {
             // A new node knows only the founders, and the leader may be another node.
             MetaPeerRequest::Change(change @ (Change::Join(..) | Change::AdmitLate(..))) => {
                 wire::to_bytes(&self.decide(change).await)

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use crate::change::Change;
 
-/// A question from one node to another.
+/// A request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum MetaPeerRequest {
     /// Decide on a change. The answer is a `Result` with its index.

@@ -225,7 +225,7 @@ mod tests {
         let (mut line, mut far) = greeted().await;
         let (cluster, founded) = ("c".into(), "f".into());
         let by = Introduction { node: 2, cluster, founded, protocol: 7, speaks: 8 };
-        line.send(&Opening { by, kind: ConnectionKind::Questions.into(), relay_to: 0 })
+        line.send(&Opening { by, kind: ConnectionKind::Requests.into(), relay_to: 0 })
             .await
             .unwrap();
         let mut received = [0; 20];

@@ -18,13 +18,13 @@ pub enum PeersError {
     Listen { address: Address, source: io::Error },
 }
 
-/// Why a node does not answer a question. The other node gets the message as text.
+/// Why a node does not answer a request. The other node gets the message as text.
 #[derive(Debug, thiserror::Error)]
 pub enum ResponseError {
-    /// The bytes are no question of this release.
+    /// The bytes are no request of this release.
     #[error(transparent)]
     Malformed(#[from] EnvelopeError),
-    /// A message of the API in the question cannot be decoded.
+    /// A message of the API in the request cannot be decoded.
     #[error(transparent)]
     Decode(#[from] prost::DecodeError),
     /// The part that answers is not open yet.

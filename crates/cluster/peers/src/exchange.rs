@@ -27,10 +27,10 @@ const PART: usize = 256 << 10;
 /// Most bytes and frames that are sent together.
 const BATCH: (usize, usize) = (1 << 20, 128);
 
-/// Most queued bytes of questions to one node. More questions are refused.
+/// Most queued bytes of requests to one node. More requests are refused.
 const QUEUED_MAX: usize = 64 << 20;
 
-/// Why a question has no answer.
+/// Why a request has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRequestError {
     /// The other node did nothing.
@@ -109,7 +109,7 @@ impl FrameQueue {
     }
 
     fn sort(&mut self, frame: Frame, batch: &mut Vec<Frame>) {
-        // The rest of a question is useless if its caller no longer waits.
+        // The rest of a request is useless if its caller no longer waits.
         if frame.kind() == FrameKind::Dropped
             && let Some(at) = self.long.iter().position(|other| other.id == frame.id)
         {
@@ -153,7 +153,7 @@ impl FrameAssembler {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestSender {
     inner: Arc<Mutex<PendingRequests>>,
-    /// Signals that a question waits for a parked stream.
+    /// Signals that a request waits for a parked stream.
     demand: Arc<Notify>,
 }
 
@@ -162,7 +162,7 @@ struct PendingRequests {
     next: u64,
     /// The queue of the open stream.
     out: Option<FrameSender>,
-    /// Some if the stream was closed because nobody used it. Dropping a sender lets its question continue.
+    /// Some if the stream was closed because nobody used it. Dropping a sender lets its request continue.
     parked: Option<Vec<oneshot::Sender<()>>>,
     /// `next` at the last [`RequestSender::park`].
     checked: u64,
@@ -170,7 +170,7 @@ struct PendingRequests {
 }
 
 impl PendingRequests {
-    /// Sends a question on the open stream, and returns its ID.
+    /// Sends a request on the open stream, and returns its ID.
     fn send(
         &mut self,
         topic: u32,
@@ -186,7 +186,7 @@ impl PendingRequests {
         if !out.has_room(body.len()) {
             return not_now("too many messages are queued for the node");
         }
-        if !out.send(Frame { id, topic, body, ..Frame::of(FrameKind::Question) }) {
+        if !out.send(Frame { id, topic, body, ..Frame::of(FrameKind::Request) }) {
             return not_now("the connection to the node is closing");
         }
         self.waiting.insert(id, answer);
@@ -195,13 +195,13 @@ impl PendingRequests {
 }
 
 impl RequestSender {
-    /// Sends questions on a new stream from now on.
+    /// Sends requests on a new stream from now on.
     pub(crate) fn open(&self, out: FrameSender) {
         let mut inner = self.inner.lock();
         (inner.out, inner.parked) = (Some(out), None);
     }
 
-    /// Gives the stream up, unless a question is open or was sent since the last call. Later questions wait for
+    /// Gives the stream up, unless a request is open or was sent since the last call. Later requests wait for
     /// the next [`RequestSender::open`] or [`RequestSender::close`]. Returns true if it did so.
     pub(crate) fn park(&self) -> bool {
         let inner = &mut *self.inner.lock();
@@ -213,12 +213,12 @@ impl RequestSender {
         is_unused
     }
 
-    /// Waits until a question needs the parked stream.
+    /// Waits until a request needs the parked stream.
     pub(crate) async fn demanded(&self) {
         self.demand.notified().await;
     }
 
-    /// Closes the stream. The other end may have acted on the open questions.
+    /// Closes the stream. The other end may have acted on the open requests.
     pub(crate) fn close(&self, reason: &str) {
         let waiting = {
             let mut inner = self.inner.lock();
@@ -236,14 +236,14 @@ impl RequestSender {
         let Some(waiting) = waiting else { return };
         let _ = waiting.send(match frame.kind() {
             FrameKind::Answer => Ok(frame.body),
-            FrameKind::Refused | FrameKind::Question | FrameKind::Dropped => {
+            FrameKind::Refused | FrameKind::Request | FrameKind::Dropped => {
                 Err(PeerRequestError::NotSent(String::from_utf8_lossy(&frame.body).into_owned()))
             }
         });
     }
 
-    /// Sends a question, and waits for the answer. If the caller stops waiting, the other end drops the
-    /// question too.
+    /// Sends a request, and waits for the answer. If the caller stops waiting, the other end drops the
+    /// request too.
     pub(crate) async fn request(&self, topic: u32, body: Bytes) -> Result<Bytes, PeerRequestError> {
         let (answer, answered) = oneshot::channel();
         let id = loop {
@@ -265,7 +265,7 @@ impl RequestSender {
     }
 }
 
-/// Withdraws a question if its caller stops waiting.
+/// Withdraws a request if its caller stops waiting.
 struct RequestGuard<'a> {
     sender: &'a RequestSender,
     id: u64,
@@ -292,13 +292,13 @@ pub(crate) struct RunningResponses {
 }
 
 impl RunningResponses {
-    /// Creates this end, and its stream of answers. Only questions whose callers still wait get one.
+    /// Creates this end, and its stream of answers. Only requests whose callers still wait get one.
     pub(crate) fn new(tracker: TaskTracker) -> (Self, impl Stream<Item = Frames>) {
         let (out, answers) = FrameSender::new();
         (Self { out, running: Arc::default(), tracker }, answers)
     }
 
-    /// Begins to answer a question.
+    /// Begins to answer a request.
     pub(crate) fn begin(
         &self,
         id: u64,
@@ -348,14 +348,14 @@ mod tests {
     ) -> RequestSender {
         let sender = RequestSender::default();
         let (answering, answers) = RunningResponses::new(TaskTracker::new());
-        let (out, questions) = FrameSender::new();
+        let (out, requests) = FrameSender::new();
         sender.open(out);
         tokio::spawn(async move {
-            let (mut questions, mut incoming) = (Box::pin(questions), FrameAssembler::default());
-            while let Some(frames) = questions.next().await {
+            let (mut requests, mut incoming) = (Box::pin(requests), FrameAssembler::default());
+            while let Some(frames) = requests.next().await {
                 for frame in incoming.whole(frames) {
                     match frame.kind() {
-                        FrameKind::Question => {
+                        FrameKind::Request => {
                             answering.begin(frame.id, answer(frame.topic, frame.body));
                         }
                         _ => answering.end(frame.id),
@@ -428,7 +428,7 @@ mod tests {
     #[tokio::test]
     async fn no_more_is_asked_than_the_way_takes() {
         let sender = RequestSender::default();
-        let (out, questions) = FrameSender::new();
+        let (out, requests) = FrameSender::new();
         let queued = out.queued.clone();
         sender.open(out);
         let body = Bytes::from(vec![0; QUEUED_MAX]);
@@ -437,13 +437,13 @@ mod tests {
         let refused = sender.request(1, Bytes::from_static(b"?")).await;
         assert!(matches!(refused, Err(PeerRequestError::NotSent(_))), "{refused:?}");
         // The first parts are sent, and then the caller stops waiting.
-        let mut questions = Box::pin(questions);
+        let mut requests = Box::pin(requests);
         for _ in 0..3 {
-            questions.next().await;
+            requests.next().await;
         }
         assert_eq!(queued.load(Ordering::Relaxed), QUEUED_MAX - 3 * PART);
         drop(open);
-        let last = questions.next().await.expect("that it is dropped");
+        let last = requests.next().await.expect("that it is dropped");
         assert_eq!(last.frames.iter().map(Frame::kind).collect::<Vec<_>>(), [FrameKind::Dropped]);
         assert_eq!(queued.load(Ordering::Relaxed), 0);
     }

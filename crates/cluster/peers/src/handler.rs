@@ -26,15 +26,15 @@ use crate::{
     stubs::peers_server,
 };
 
-/// The answer to a question, or why this node cannot answer now.
+/// The answer to a request, or why this node cannot answer now.
 pub type RawResponse = Result<Bytes, ResponseError>;
 
 /// The service of a node for the other nodes.
 pub trait Service: Send + Sync + 'static {
     /// Takes log messages of another node. Must not block.
     fn log(&self, batch: Bytes);
-    /// Answers a question. The future is dropped if the requesting node gives up.
-    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawResponse>;
+    /// Answers a request. The future is dropped if the requesting node gives up.
+    fn answer(&self, topic: Topic, request: Bytes) -> BoxFuture<'static, RawResponse>;
 }
 
 #[derive(Clone)]
@@ -53,19 +53,19 @@ const MOVING_MAX: usize = 16;
 #[derive(Clone)]
 pub(crate) struct MovingConnections {
     log: Arc<Semaphore>,
-    questions: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
 }
 
 impl MovingConnections {
     pub(crate) fn new() -> Self {
         let places = || Arc::new(Semaphore::new(MOVING_MAX));
-        Self { log: places(), questions: places() }
+        Self { log: places(), requests: places() }
     }
 
     fn of(&self, kind: ConnectionKind) -> Arc<Semaphore> {
         match kind {
             ConnectionKind::Log => self.log.clone(),
-            ConnectionKind::Questions => self.questions.clone(),
+            ConnectionKind::Requests => self.requests.clone(),
         }
     }
 }
@@ -112,7 +112,7 @@ impl Handler {
                 };
                 line.run(stream::pending(), take).await
             }
-            ConnectionKind::Questions => {
+            ConnectionKind::Requests => {
                 let (mut conversation, answers) = self.conversation(node);
                 let answers = answers.map(|frames| frames.encode_to_vec().into());
                 line.run(answers, |raw| conversation.take(Frames::decode(raw)?)).await
@@ -140,7 +140,7 @@ impl Handler {
         }
     }
 
-    /// Begins to take questions of a node. Returns the stream of answers, too.
+    /// Begins to take requests of a node. Returns the stream of answers, too.
     fn conversation(&self, node: u64) -> (Conversation, impl Stream<Item = Frames> + use<>) {
         let (answering, answers) = RunningResponses::new(self.answers.clone());
         let incoming = FrameAssembler::default();
@@ -162,7 +162,7 @@ impl Handler {
     }
 }
 
-/// The questions of one stream. Dropping it cancels their open answers.
+/// The requests of one stream. Dropping it cancels their open answers.
 struct Conversation {
     handler: Handler,
     node: u64,
@@ -177,12 +177,12 @@ impl Conversation {
         }
         for frame in self.incoming.whole(frames) {
             match (frame.kind(), Topic::of(frame.topic)) {
-                (FrameKind::Question, Some(topic)) => {
+                (FrameKind::Request, Some(topic)) => {
                     let answer = self.handler.service.answer(topic, frame.body);
                     self.answering
                         .begin(frame.id, async move { answer.await.map_err(|e| e.to_string()) });
                 }
-                (FrameKind::Question, None) => {
+                (FrameKind::Request, None) => {
                     self.answering
                         .begin(frame.id, async { Err("unknown type of peer request".to_owned()) });
                 }
@@ -223,7 +223,7 @@ impl peers_server::Peers for Handler {
     }
 
     async fn ask(&self, request: Request<Envelope>) -> Result<Response<Envelope>, Status> {
-        // A new node asks the meta group to join. All other questions come on a stream.
+        // A new node asks the meta group to join. All other requests come on a stream.
         self.admit(&request, Peers::check_stranger).await?;
         let Envelope { topic, body } = request.into_inner();
         let Some(Topic::Meta) = Topic::of(topic) else {
@@ -243,10 +243,10 @@ impl peers_server::Peers for Handler {
     ) -> Result<Response<Self::ConverseStream>, Status> {
         let node = self.admit(&request, Peers::check_member).await?;
         let (mut conversation, answers) = self.conversation(node);
-        let mut questions = request.into_inner();
+        let mut requests = request.into_inner();
         // The task ends with the connection, and with it all open answers.
         tokio::spawn(async move {
-            while let Ok(Some(frames)) = questions.message().await
+            while let Ok(Some(frames)) = requests.message().await
                 && conversation.take(frames).is_ok()
             {}
         });

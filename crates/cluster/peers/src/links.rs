@@ -98,7 +98,7 @@ pub struct PeerOptions {
 pub struct ConnectionRuntimes {
     /// For the log's messages.
     pub log: Handle,
-    /// For questions and answers.
+    /// For requests and answers.
     pub questions: Handle,
 }
 
@@ -160,7 +160,7 @@ struct Link {
     tasks: [AbortHandle; 5],
     /// For the meta group. Heartbeats have a connection of their own.
     meta: GrpcConnection,
-    /// Sends questions for shards and brokers.
+    /// Sends requests for shards and brokers.
     sender: RequestSender,
     /// See [`Peers::request_bulk`].
     bulk: RequestSender,
@@ -428,7 +428,7 @@ impl Peers {
     pub(crate) fn runtime_of(&self, kind: ConnectionKind) -> Handle {
         match (&self.inner.line_runtimes, kind) {
             (Some(runtimes), ConnectionKind::Log) => runtimes.log.clone(),
-            (Some(runtimes), ConnectionKind::Questions) => runtimes.questions.clone(),
+            (Some(runtimes), ConnectionKind::Requests) => runtimes.questions.clone(),
             (None, _) => Handle::current(),
         }
     }

@@ -17,7 +17,7 @@ pub(crate) const NODE: &str = "everspan-node";
 /// Largest message: an answer may hold a page of a history.
 pub(crate) const MESSAGE_MAX: usize = 256 << 20;
 
-/// The part of a node that a question is for.
+/// The part of a node that a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     Shards,
@@ -101,7 +101,7 @@ pub(crate) enum ConnectionKind {
     /// Batches of log messages, from the node that opened it.
     Log = 0,
     /// [`Frames`], in both directions.
-    Questions = 1,
+    Requests = 1,
 }
 
 /// The answer to an [`Opening`].
@@ -372,7 +372,7 @@ pub(crate) struct Envelope {
     pub(crate) body: Bytes,
 }
 
-/// Questions or answers that are sent together.
+/// Requests or answers that are sent together.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Frames {
     /// In order.
@@ -380,18 +380,18 @@ pub(crate) struct Frames {
     pub(crate) frames: Vec<Frame>,
 }
 
-/// A question, an answer, or a part of one.
+/// A request, an answer, or a part of one.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Frame {
-    /// Number of the question on its stream, from the requesting node.
+    /// Number of the request on its stream, from the requesting node.
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
     #[prost(enumeration = "FrameKind", tag = "2")]
     pub(crate) kind: i32,
-    /// Of a question: number of the [`Topic`](crate::Topic).
+    /// Of a request: number of the [`Topic`](crate::Topic).
     #[prost(uint32, tag = "3")]
     pub(crate) topic: u32,
-    /// The question, the answer, or why there is no answer.
+    /// The request, the answer, or why there is no answer.
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) body: Bytes,
     /// True if the body continues in the next frame with the same ID.
@@ -410,7 +410,7 @@ impl Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub(crate) enum FrameKind {
-    Question = 0,
+    Request = 0,
     /// The requesting node no longer waits.
     Dropped = 1,
     Answer = 2,

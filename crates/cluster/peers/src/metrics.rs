@@ -12,7 +12,7 @@ use crate::messages::{SlowCause, Topic};
 struct Counters {
     heartbeats: IntCounter,
     /// In the order of [`Topic::ALL`].
-    questions: [IntCounter; Topic::ALL.len()],
+    requests: [IntCounter; Topic::ALL.len()],
     writes: IntCounter,
     bytes: IntCounter,
 }
@@ -27,7 +27,7 @@ static COUNTERS: LazyLock<Option<Counters>> = LazyLock::new(|| {
     let bytes = register_int_counter!("everspan_peer_sent_bytes_total", help).ok()?;
     Some(Counters {
         heartbeats: requests.with_label_values(&["heartbeat"]),
-        questions: Topic::ALL.map(|topic| requests.with_label_values(&[label(topic)])),
+        requests: Topic::ALL.map(|topic| requests.with_label_values(&[label(topic)])),
         writes,
         bytes,
     })
@@ -90,7 +90,7 @@ pub(crate) fn count_heartbeat() {
 }
 
 pub(crate) fn count_peer_request(topic: Topic) {
-    let by_topic = COUNTERS.iter().flat_map(|counters| Topic::ALL.iter().zip(&counters.questions));
+    let by_topic = COUNTERS.iter().flat_map(|counters| Topic::ALL.iter().zip(&counters.requests));
     by_topic.filter(|(other, _)| **other == topic).for_each(|(_, counter)| counter.inc());
 }
 

@@ -5,21 +5,21 @@ use std::{ops::Add, time::Duration};
 /// A node that does not lead refuses within this time. If it takes longer, it led in the meantime.
 const REFUSAL_MAX: Duration = Duration::from_secs(1);
 
-/// The limit on the search for a leader, on behalf of one question.
+/// The limit on the search for a leader, on behalf of one request.
 ///
-/// A leader may keep a question for as long as its caller waits. So the limit counts from the loss of that
+/// A leader may keep a request for as long as its caller waits. So the limit counts from the loss of that
 /// leader, not from the first attempt. `T` is the time of any clock.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchLimit<T> {
     max: Duration,
     /// Time of the last attempt.
     last_attempt: T,
-    /// Since when no leader has the question.
+    /// Since when no leader has the request.
     leaderless_since: T,
 }
 
 impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SearchLimit<T> {
-    /// Starts the search for a question that no node has yet. It takes at most `max`.
+    /// Starts the search for a request that no node has yet. It takes at most `max`.
     pub fn new(now: T, max: Duration) -> Self {
         Self { max, last_attempt: now, leaderless_since: now }
     }

@@ -95,7 +95,7 @@ impl PeerListener {
         self.serving.is_finished()
     }
 
-    /// Waits until all questions of other nodes are answered, for at most `at_most`. Call it once everything
+    /// Waits until all requests of other nodes are answered, for at most `at_most`. Call it once everything
     /// that the answers wait for has ended.
     pub async fn settle(&self, at_most: Duration) {
         self.answers.close();

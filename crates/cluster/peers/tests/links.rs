@@ -30,9 +30,9 @@ use tokio::{
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const SLOW_QUESTION: &str = "slow";
+const SLOW_REQUEST: &str = "slow";
 
-/// Answers each question with itself, and passes batches on.
+/// Answers each request with itself, and passes batches on.
 struct Mirror(mpsc::UnboundedSender<Bytes>);
 
 impl Service for Mirror {
@@ -40,12 +40,12 @@ impl Service for Mirror {
         let _ = self.0.send(batch);
     }
 
-    fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawResponse> {
+    fn answer(&self, _: Topic, request: Bytes) -> BoxFuture<'static, RawResponse> {
         Box::pin(async {
-            if question == SLOW_QUESTION {
+            if request == SLOW_REQUEST {
                 sleep(20 * POLL_INTERVAL).await;
             }
-            Ok(question)
+            Ok(request)
         })
     }
 }
@@ -102,7 +102,7 @@ async fn relay(to: SocketAddr) -> (String, Arc<AtomicUsize>) {
     (address.to_string(), lines)
 }
 
-/// Waits until a question and a batch of one node have reached the other.
+/// Waits until a request and a batch of one node have reached the other.
 async fn exchange(from: &Peers, to: &mut TestNode) {
     let (other, long) = (to.peers.me(), Bytes::from(vec![7; 3 << 20]));
     let answer = loop {
@@ -164,7 +164,7 @@ async fn the_wait_for_a_page_grows_until_it_arrives_on_a_connection() {
         let before = lines.load(Relaxed);
         let wait = || one.peers.bulk_wait(2, POLL_INTERVAL);
         let fetch = async {
-            while one.peers.request_bulk(2, topic, SLOW_QUESTION.into(), wait()).await.is_err() {
+            while one.peers.request_bulk(2, topic, SLOW_REQUEST.into(), wait()).await.is_err() {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -194,15 +194,15 @@ async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
 
 #[tokio::test]
 async fn open_connections_need_only_their_own_threads() {
-    let [links, log, questions] = [(); 3].map(|()| thread());
-    let runtimes = ConnectionRuntimes { log: log.0.clone(), questions: questions.0.clone() };
+    let [links, log, requests] = [(); 3].map(|()| thread());
+    let runtimes = ConnectionRuntimes { log: log.0.clone(), questions: requests.0.clone() };
     let start = |me| links.0.spawn(node_on(me, LINES, Some(runtimes.clone())));
     let (one, mut two) = (start(1).await.unwrap(), start(2).await.unwrap());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
     timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
 
-    let _held = (block(&links.0).await, block(&questions.0).await);
+    let _held = (block(&links.0).await, block(&requests.0).await);
     one.peers.send(2, Bytes::from_static(b"alone"));
     let arrival = async { while !two.batches.recv().await.unwrap().ends_with(b"alone") {} };
     timeout(LONG, arrival).await.unwrap();

@@ -28,7 +28,7 @@ const IDLE_WRITES_MAX: f64 = 70.0;
 /// Far less than the heartbeats to resting peers take to come round.
 const NOTICED_MAX: Duration = Duration::from_secs(5);
 
-/// Answers each question with itself, and passes batches on.
+/// Answers each request with itself, and passes batches on.
 struct Echoing(mpsc::UnboundedSender<Bytes>);
 
 impl Service for Echoing {
@@ -36,8 +36,8 @@ impl Service for Echoing {
         let _ = self.0.send(batch);
     }
 
-    fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawResponse> {
-        Box::pin(async { Ok(question) })
+    fn answer(&self, _: Topic, request: Bytes) -> BoxFuture<'static, RawResponse> {
+        Box::pin(async { Ok(request) })
     }
 }
 
@@ -143,7 +143,7 @@ async fn idle_nodes_talk_to_few_others_and_still_notice_changes() {
     nodes.iter().for_each(|node| node.cuts.set(Cut::default()));
     until(LONG, "all meet again", || see(NODES, &all)).await;
 
-    // Nobody watches this link, so a question finds that it is broken.
+    // Nobody watches this link, so a request finds that it is broken.
     nodes[0].cuts.set(Cut { from: [7].into(), to: [7].into() });
     assert!(one.request(7, Topic::Shards, text.clone(), LONG).await.is_err());
     until(LONG, "a third node relays", || one.relayed() == [7] && one.view().has(7)).await;

@@ -12,7 +12,7 @@ use crate::{
     restart::{MetaReport, Obstacles, RestartMemory, RestartReport, first_in_need_of},
 };
 
-/// Interval between two rounds of questions.
+/// Interval between two rounds of requests.
 const ROUND: Duration = Duration::from_millis(100);
 /// Timeout for this node's own log, whose disk may hang.
 const LOG_MAX: Duration = Duration::from_secs(3);

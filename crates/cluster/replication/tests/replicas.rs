@@ -265,6 +265,6 @@ fn three_replicas_agree_whatever_happens() {
     assert!(crashes > 300, "{crashes} crashes");
     assert!(elections > 450, "{elections} elections");
     assert!(copies > 40, "{copies} copies of rows");
-    assert!(requested > 1_000, "{requested} questions");
+    assert!(requested > 1_000, "{requested} leadership checks");
     assert!(slept > 5_000, "{slept} ticks asleep");
 }

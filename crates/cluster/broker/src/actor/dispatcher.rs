@@ -20,7 +20,7 @@ use crate::{
     wire::BrokerRequest,
 };
 
-/// Timeout of questions to other nodes, except polls.
+/// Timeout of requests to other nodes, except polls.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Most tasks on their way to one node. That node reads further ones from the shards.
 const OFFERS_MAX: usize = 50_000;
@@ -138,29 +138,29 @@ impl Dispatcher {
         self.send_each(self.owners.retry(outgoing));
     }
 
-    /// Sends a question to a node and waits for the answer.
+    /// Sends a request to a node and waits for the answer.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &BrokerRequest,
+        request: &BrokerRequest,
         wait: Duration,
     ) -> Result<T, PeerRequestError> {
-        let question = wire::to_bytes(question);
-        let answer = self.owners.nodes.request(node, Topic::Brokers, question, wait).await?;
+        let request = wire::to_bytes(request);
+        let answer = self.owners.nodes.request(node, Topic::Brokers, request, wait).await?;
         let bad = |e| PeerRequestError::Unknown(format!("node {node} responded with {e}"));
         wire::from_bytes(&answer).map_err(bad)
     }
 
-    /// Like `request`, for questions without side effects.
+    /// Like `request`, for requests without side effects.
     ///
     /// # Errors
     /// `UNAVAILABLE` if there is no answer.
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &BrokerRequest,
+        request: &BrokerRequest,
     ) -> Result<T> {
-        let answer = self.request(node, question, ANSWER_MAX).await;
+        let answer = self.request(node, request, ANSWER_MAX).await;
         answer.map_err(|e| Error::unavailable(e.to_string()))
     }
 
@@ -189,8 +189,8 @@ impl Dispatcher {
         let mut batch = Vec::new();
         while offers.recv_many(&mut batch, OFFERS_AT_ONCE).await > 0 {
             for shard in std::mem::take(&mut *locked(&unsent)) {
-                let question = BrokerRequest::Refresh { shard };
-                self.send(BrokerMessage::Remote(OutgoingRequest::to(node, question)));
+                let request = BrokerRequest::Refresh { shard };
+                self.send(BrokerMessage::Remote(OutgoingRequest::to(node, request)));
             }
             let outgoing = OutgoingRequest::offers(node, std::mem::take(&mut batch));
             if self.request::<()>(node, &outgoing.question, ANSWER_MAX).await.is_err() {

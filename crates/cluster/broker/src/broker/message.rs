@@ -15,7 +15,7 @@ use crate::{
     wire::{BrokerRequest, PartitionMessage, PollReply},
 };
 
-/// Runs a broker, in the server or in the simulator, and answers its questions about the node.
+/// Runs a broker, in the server or in the simulator, and answers its queries about the node.
 pub trait Driver {
     /// All shards. Empty while the node is starting.
     fn shards(&self) -> Vec<ShardId>;
@@ -146,7 +146,8 @@ impl<C> Input<C> {
         }
     }
 
-    /// True if no reservation may overtake this input. It may bring an earlier workflow task, end a poll or set a limit.
+    /// True if no reservation may overtake this input. It may bring an earlier workflow task, end a poll or set a
+    /// limit.
     #[must_use]
     pub fn precedes_reservations(&self) -> bool {
         match self {

@@ -11,10 +11,10 @@ impl MetaHandle {
     /// Asks the reachable nodes for the incarnation of this node with the new directory `dir`.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the node was removed, or runs elsewhere. `ALREADY_EXISTS` if it may still run, or return.
-    /// Otherwise, why the cluster cannot decide now.
+    /// `FAILED_PRECONDITION` if the node was removed, or runs elsewhere. `ALREADY_EXISTS` if it may still run, or
+    /// return. Otherwise, why the cluster cannot decide now.
     pub async fn request_incarnation(peers: &Peers, dir: Uuid, address: &str) -> Result<u32> {
-        let question =
+        let request =
             wire::to_bytes(&MetaPeerRequest::Reincarnate(peers.me(), dir, address.into()));
         let mut failure = Error::unavailable("no other node of the cluster responds");
         for node in peers.statuses().into_keys() {
@@ -23,7 +23,7 @@ impl MetaHandle {
                     "some nodes run an earlier release, or have no data",
                 ));
             }
-            let answer = peers.request(node, Topic::Meta, question.clone(), CHANGE_MAX).await;
+            let answer = peers.request(node, Topic::Meta, request.clone(), CHANGE_MAX).await;
             match answer.ok().and_then(|raw| wire::from_bytes::<Result<u32>>(&raw).ok()) {
                 Some(decided @ (Ok(_) | Err(Error::FailedPrecondition(_)))) => return decided,
                 Some(Err(error)) => failure = error,

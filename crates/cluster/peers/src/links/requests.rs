@@ -18,7 +18,7 @@ fn late(node: u64) -> PeerRequestError {
 }
 
 impl Peers {
-    /// Sends a question to another node, and waits up to `wait` for the answer.
+    /// Sends a request to another node, and waits up to `wait` for the answer.
     ///
     /// # Errors
     /// If there is no answer: see [`PeerRequestError`].
@@ -26,15 +26,15 @@ impl Peers {
         &self,
         to: u64,
         topic: Topic,
-        question: Bytes,
+        request: Bytes,
         wait: Duration,
     ) -> Result<Bytes, PeerRequestError> {
         let sender = self.begin_request(|link| link.sender.clone(), to, topic)?;
         let answer = async {
             match topic {
-                // Boxed, since all other questions would carry the size of its future.
-                Topic::Meta => Box::pin(self.request_unary(to, question)).await,
-                _ => sender.request(topic.number(), question).await,
+                // Boxed, since all other requests would carry the size of its future.
+                Topic::Meta => Box::pin(self.request_unary(to, request)).await,
+                _ => sender.request(topic.number(), request).await,
             }
         };
         timeout(wait, answer).await.unwrap_or_else(|_| Err(late(to)))
@@ -59,15 +59,15 @@ impl Peers {
         &self,
         to: u64,
         topic: Topic,
-        question: Bytes,
+        request: Bytes,
         wait: Duration,
     ) -> Result<Bytes, PeerRequestError> {
         let sender = self.begin_request(|link| link.bulk.clone(), to, topic)?;
         let answer = async {
-            match (sender.request(topic.number(), question.clone()).await, topic) {
+            match (sender.request(topic.number(), request.clone()).await, topic) {
                 // Only members get a line. HTTP/2 comes second, since its pings time out behind a large answer.
                 (Err(PeerRequestError::NotSent(_)), Topic::Meta) => {
-                    Box::pin(self.request_unary(to, question)).await
+                    Box::pin(self.request_unary(to, request)).await
                 }
                 (answer, _) => answer,
             }

@@ -108,7 +108,7 @@ impl StreamDialer {
         AbortOnDropHandle::new(self.peers.runtime_of(kind).spawn(task)).map(Result::ok)
     }
 
-    /// Like [`StreamDialer::converse`], from the first question on.
+    /// Like [`StreamDialer::converse`], from the first request on.
     pub(super) fn converse_on_demand(self, sender: RequestSender) -> impl Future<Output = ()> {
         sender.park();
         async move {
@@ -117,14 +117,14 @@ impl StreamDialer {
         }
     }
 
-    /// Keeps the stream for questions open.
+    /// Keeps the stream for requests open.
     pub(super) async fn converse(mut self, sender: RequestSender) {
         loop {
             let peer = self.peer();
-            let reason = match self.line(ConnectionKind::Questions).await {
+            let reason = match self.line(ConnectionKind::Requests).await {
                 Ok(Some(line)) => {
                     let conversing = converse_on(line, sender.clone(), peer);
-                    match self.run(ConnectionKind::Questions, conversing).await {
+                    match self.run(ConnectionKind::Requests, conversing).await {
                         None => return sender.close("this node has stopped"),
                         Some(ConnectionEnd::Broken(error)) => error.to_string(),
                         Some(ConnectionEnd::Unused) => {
@@ -144,9 +144,9 @@ impl StreamDialer {
 
     /// Returns why the stream ended.
     async fn converse_by_grpc(&mut self, sender: &RequestSender) -> String {
-        let (out, questions) = FrameSender::new();
+        let (out, requests) = FrameSender::new();
         let mut client = self.grpc.client();
-        let opened = timeout(TIMEOUT, client.converse(self.peers.head(questions))).await;
+        let opened = timeout(TIMEOUT, client.converse(self.peers.head(requests))).await;
         let mut answers = match opened {
             Ok(Ok(answers)) => answers.into_inner(),
             Ok(Err(status)) => return cause(&status),
@@ -256,14 +256,14 @@ async fn converse_on(
         Ok(line) => line,
         Err(error) => return ConnectionEnd::Broken(error),
     };
-    let (out, questions) = FrameSender::new();
+    let (out, requests) = FrameSender::new();
     sender.open(out);
     let mut incoming = FrameAssembler::default();
     let answered = |raw: Bytes| {
         incoming.whole(Frames::decode(raw)?).for_each(|frame| sender.answered(frame));
         Ok(())
     };
-    let line = line.run(questions.map(|frames| frames.encode_to_vec().into()), answered);
+    let line = line.run(requests.map(|frames| frames.encode_to_vec().into()), answered);
     peer.run(line, || sender.park()).await
 }
 
