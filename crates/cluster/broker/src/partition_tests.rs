@@ -79,7 +79,7 @@ struct PartitionHarness {
     division: Division,
     /// The division that shards and workers know.
     known: Division,
-    letters: Vec<TestMessage>,
+    messages: Vec<TestMessage>,
     /// Where each poll waits or goes.
     polls: BTreeMap<u64, u32>,
     next: u64,
@@ -95,7 +95,7 @@ impl PartitionHarness {
             partitions: BTreeMap::new(),
             division: Division::plain(of),
             known: Division::plain(of),
-            letters: Vec::new(),
+            messages: Vec::new(),
             polls: BTreeMap::new(),
             next: 0,
             lives: 0,
@@ -132,12 +132,12 @@ impl PartitionHarness {
                 PartitionStep::Lend { poll_id, to } => {
                     self.lent += 1;
                     self.polls.insert(poll_id, to);
-                    self.letters.push(TestMessage::Poll { to, id: poll_id });
+                    self.messages.push(TestMessage::Poll { to, id: poll_id });
                 }
                 PartitionStep::Want { polls } => {
                     let others = (0..self.of()).filter(|to| *to != number);
                     let want = |to| TestMessage::Want { to, by: number, polls };
-                    self.letters.extend(others.map(want));
+                    self.messages.extend(others.map(want));
                 }
             }
         }
@@ -148,7 +148,7 @@ impl PartitionHarness {
             QueueAction::Start { match_id, offer, .. } => {
                 let rows = self.rows.get_mut(&offer.shard).expect("a shard");
                 let is_there = rows.remove(&BacklogPosition::of(&offer)).is_some();
-                self.letters.push(TestMessage::Started { to: number, life, match_id, is_there });
+                self.messages.push(TestMessage::Started { to: number, life, match_id, is_there });
             }
             QueueAction::Answer { poll_id, task, .. } => {
                 self.polls.remove(&poll_id);
@@ -169,7 +169,7 @@ impl PartitionHarness {
                     all.extend(found.map(|(place, offer)| (*place, offer.clone())));
                 }
                 page.offers = all.into_values().collect();
-                self.letters.push(TestMessage::Page { to: number, life, shard: read.shard, page });
+                self.messages.push(TestMessage::Page { to: number, life, shard: read.shard, page });
             }
             QueueAction::StickyUnavailable(_) => unreachable!("nothing is sticky"),
         }
@@ -179,13 +179,13 @@ impl PartitionHarness {
         self.next += 1;
         let to = u32::try_from(self.next).unwrap_or(0) % self.known.partitions();
         self.polls.insert(self.next, to);
-        self.letters.push(TestMessage::Poll { to, id: self.next });
+        self.messages.push(TestMessage::Poll { to, id: self.next });
     }
 
     fn pass_on(&mut self, left: Handover) {
         assert!(left.offers.is_empty(), "all tasks have rows");
         let refresh = |shard| TestMessage::Refresh { to: self.division.partition_of(shard), shard };
-        self.letters.extend(left.shards.into_iter().map(refresh));
+        self.messages.extend(left.shards.into_iter().map(refresh));
     }
 
     fn settle(&mut self, number: u32) {
@@ -213,11 +213,11 @@ impl PartitionHarness {
         }
     }
 
-    fn arrive(&mut self, letter: TestMessage) {
+    fn arrive(&mut self, message: TestMessage) {
         let lives = |world: &Self, to: u32, life: u32| {
             world.partitions.get(&to).is_some_and(|(_, now)| *now == life)
         };
-        match letter {
+        match message {
             TestMessage::Offer { to, offer } => {
                 let to = if to < self.of() { to } else { to % self.of() };
                 self.work(to, |p, now| p.with(now, |queue| queue.offer(now, offer)));
@@ -272,22 +272,23 @@ impl PartitionHarness {
                     .entry(shard)
                     .or_default()
                     .insert(BacklogPosition::of(&offer), offer.clone());
-                self.letters.push(TestMessage::Offer { to: self.known.partition_of(shard), offer });
+                self.messages
+                    .push(TestMessage::Offer { to: self.known.partition_of(shard), offer });
             }
             TestEvent::Poll => self.poll(),
             TestEvent::Arrive(which) => {
                 for index in which {
-                    if !self.letters.is_empty() {
-                        let letter = self.letters.swap_remove(index.index(self.letters.len()));
-                        self.arrive(letter);
+                    if !self.messages.is_empty() {
+                        let message = self.messages.swap_remove(index.index(self.messages.len()));
+                        self.arrive(message);
                     }
                 }
             }
             TestEvent::Lose(which) => {
-                if !self.letters.is_empty() {
-                    let at = which.index(self.letters.len());
-                    if matches!(self.letters[at], TestMessage::Want { .. }) {
-                        self.letters.swap_remove(at);
+                if !self.messages.is_empty() {
+                    let at = which.index(self.messages.len());
+                    if matches!(self.messages[at], TestMessage::Want { .. }) {
+                        self.messages.swap_remove(at);
                     }
                 }
             }
@@ -305,19 +306,19 @@ impl PartitionHarness {
                 }
                 self.division = division;
                 let all = self.partitions.keys().map(|to| TestMessage::Divided { to: *to });
-                self.letters.extend(all.collect::<Vec<_>>());
+                self.messages.extend(all.collect::<Vec<_>>());
                 self.open();
             }
             TestEvent::Die(which) => {
                 let numbers: Vec<u32> = self.partitions.keys().copied().collect();
                 let number = numbers[which.index(numbers.len())];
                 self.partitions.remove(&number);
-                let is_there = |letter: &TestMessage, id| matches!(letter, TestMessage::Poll { id: other, .. } if *other == id);
+                let is_there = |message: &TestMessage, id| matches!(message, TestMessage::Poll { id: other, .. } if *other == id);
                 let lost: Vec<u64> = self
                     .polls
                     .iter()
                     .filter(|(id, at)| {
-                        **at == number && !self.letters.iter().any(|l| is_there(l, **id))
+                        **at == number && !self.messages.iter().any(|l| is_there(l, **id))
                     })
                     .map(|(id, _)| *id)
                     .collect();
@@ -330,7 +331,7 @@ impl PartitionHarness {
                 for (number, shard) in numbers.iter().flat_map(|n| SHARDS.map(|shard| (*n, shard)))
                 {
                     if self.division.partition_of(shard) == number {
-                        self.letters.push(TestMessage::Refresh { to: number, shard });
+                        self.messages.push(TestMessage::Refresh { to: number, shard });
                     }
                 }
             }
@@ -359,10 +360,10 @@ impl PartitionHarness {
     /// Delivers all messages, and those that follow from them.
     fn arrive_all(&mut self) {
         for _ in 0..100_000 {
-            let Some(letter) = self.letters.pop() else { return };
-            self.arrive(letter);
+            let Some(message) = self.messages.pop() else { return };
+            self.arrive(message);
         }
-        panic!("letters without end: {:?}", self.letters);
+        panic!("messages without end: {:?}", self.messages);
     }
 
     fn waiting(&self) -> usize {
@@ -425,9 +426,9 @@ fn partitions_with_tasks_and_polls_speak_to_nobody() {
     let lent = world.lent;
     for n in 0..40 {
         world.happen(TestEvent::Task { shard: n % 4, priority: 3 });
-        while let Some(letter) = world.letters.pop() {
-            assert!(!matches!(letter, TestMessage::Want { .. }));
-            world.arrive(letter);
+        while let Some(message) = world.messages.pop() {
+            assert!(!matches!(message, TestMessage::Want { .. }));
+            world.arrive(message);
         }
     }
     assert_eq!((world.waiting(), world.lent), (0, lent));
