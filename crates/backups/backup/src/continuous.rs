@@ -59,7 +59,7 @@ const COMMANDS_MAX: usize = 16;
 /// Limit for the last manifest of a node that stops.
 const LAST_MANIFEST_MAX: Duration = Duration::from_secs(2);
 /// Delay between two checks for that manifest.
-const AGAIN: Duration = Duration::from_millis(20);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Limit for the coordinator's status.
 const STATUS_MAX: Duration = Duration::from_secs(5);
 /// Limit for a node's report on its check of rows.
@@ -240,7 +240,7 @@ impl ContinuousBackup {
             }
             // Without a leader, the node that left before has done this.
             while whole_at() < Some(since) && is_led() {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
             }
         };
         if timeout(LAST_MANIFEST_MAX, flushed).await.is_err() {

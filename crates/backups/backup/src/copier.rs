@@ -23,11 +23,11 @@ const BYTES_PER_SECOND: f64 = 64e6;
 /// Attempts to copy a shard before the backup fails.
 const TRIES_MAX: usize = 20;
 /// Delay before the next attempt.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Shortest and longest delay before the next request for changes, after one without any.
 const POLL_DELAYS: Backoff = Backoff::from_millis(10, 2_000);
 /// Interval between requests while no changes are wanted. They show the replica that the copier still exists.
-const SIGN: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a replica may lack new entries before a cut. After that, its log may not be receiving any.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 
@@ -141,7 +141,7 @@ impl Copier {
                     self.report_step(CopyStep::Copying);
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         let what = format!("cannot copy shard {}: see the log of this node", self.shard);
         self.report_step(CopyStep::Failed(Error::unavailable(what)));
@@ -223,7 +223,7 @@ impl Copier {
                 // The replica matters again only with the next goal.
                 tokio::select! {
                     changed = goal.changed() => if changed.is_err() { return Ok(()) },
-                    () = tokio::time::sleep(SIGN) => {
+                    () = tokio::time::sleep(KEEPALIVE_INTERVAL) => {
                         let _ = shards.changes(node, shard, copy, Some(position.after)).await;
                     }
                 }

@@ -33,9 +33,9 @@ pub const KEEPS_ERASED_HEADER: &str = "everspan-keeps-erased";
 /// Most parts that wait or are being written.
 const BUFFER_PARTS: usize = 1_024;
 /// How long a new cluster may take to agree on its protocol.
-const PROTOCOL_WAIT: Duration = Duration::from_secs(10);
+const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between two checks of the protocol.
-const AGAIN: Duration = Duration::from_millis(50);
+const PROTOCOL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Fills the cluster with the parts of a backup. If `is_frozen`, it then only answers reads until [`thaw`].
 /// `before_start` runs once the meta group has its rows, and before the shards start.
@@ -143,7 +143,7 @@ async fn freeze(meta: &MetaHandle) -> Result<()> {
 /// Checks that all nodes can read the backup's rows.
 async fn check_protocol(placement: &Placement, info: &BackupInfo, is_frozen: bool) -> Result<()> {
     let required = info.protocol.max(if is_frozen { wire::CLUSTER_ROLES.into() } else { 0 });
-    let (peers, until) = (&placement.peers, Instant::now() + PROTOCOL_WAIT);
+    let (peers, until) = (&placement.peers, Instant::now() + PROTOCOL_TIMEOUT);
     while u32::from(peers.protocol()) < required {
         if u32::from(peers.speaks()) < required || Instant::now() >= until {
             let what = if required == info.protocol { "the backup" } else { "a frozen restore" };
@@ -152,7 +152,7 @@ async fn check_protocol(placement: &Placement, info: &BackupInfo, is_frozen: boo
                 peers.protocol()
             )));
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(PROTOCOL_POLL_INTERVAL).await;
     }
     Ok(())
 }

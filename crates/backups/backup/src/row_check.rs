@@ -15,16 +15,16 @@ use tokio::{
 use tracing::info;
 use uuid::Uuid;
 
-/// The most refills within [`WINDOW`]. A disk that needs more keeps damaging rows.
+/// The most refills within [`REFILL_WINDOW`]. A disk that needs more keeps damaging rows.
 const REFILLS_MAX: usize = 3;
-const WINDOW: Duration = Duration::from_secs(24 * 3_600);
+const REFILL_WINDOW: Duration = Duration::from_secs(24 * 3_600);
 /// The most requests that a node remembers. A forgotten one costs another check.
 const REQUESTS_MAX: usize = 16;
 /// Attempts to read a page of rows, and the delay between them.
 const READS_MAX: u32 = 200;
-const READ_AGAIN: Duration = Duration::from_millis(50);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Delay after a failed check.
-const CHECK_AGAIN: Duration = Duration::from_secs(30);
+const CHECK_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// How far a node is with a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,9 +139,9 @@ impl RowChecker {
                 all.failure = Some(error.to_string());
                 false
             });
-            sleep(CHECK_AGAIN).await;
+            sleep(CHECK_RETRY_DELAY).await;
             while self.placement.meta.snapshot().role.is_primary() {
-                sleep(CHECK_AGAIN).await;
+                sleep(CHECK_RETRY_DELAY).await;
             }
         }
         info!(took = ?began.elapsed(), "the standby has checked this node's records");
@@ -191,7 +191,7 @@ pub(crate) async fn check_rows(
             // A shard reports the damage when it gets its next request.
             Err(_) => {
                 failures += 1;
-                sleep(READ_AGAIN).await;
+                sleep(READ_RETRY_DELAY).await;
             }
         }
     }
@@ -223,7 +223,7 @@ impl RepairState {
     }
 
     pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
-        self.refills.get(REFILLS_MAX - 1).is_some_and(|oldest| now < *oldest + WINDOW)
+        self.refills.get(REFILLS_MAX - 1).is_some_and(|oldest| now < *oldest + REFILL_WINDOW)
     }
 
     pub(crate) fn is_due(&self, now: Instant) -> bool {

@@ -39,10 +39,10 @@ pub use wrong::set_ahead;
 /// Smaller differences are normal corrections of the clock, and are not logged.
 const JUMP_MIN: Duration = Duration::from_secs(1);
 
-/// A jump ahead of this size counts only once it has lasted for [`LEAP_WAIT`]. If the clock is wrong, closed
-/// runs would pass their retention, and be deleted permanently.
+/// A jump ahead of this size counts only once it has lasted for [`LEAP_CONFIRMATION_DELAY`]. If the clock is wrong,
+/// closed runs would pass their retention, and be deleted permanently.
 const LEAP_MIN: Duration = Duration::from_secs(24 * 60 * 60);
-const LEAP_WAIT: Duration = Duration::from_secs(60);
+const LEAP_CONFIRMATION_DELAY: Duration = Duration::from_secs(60);
 
 /// A jump of the machine's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl Clock {
         let passed = counted.saturating_sub(at);
         if wall.since(last + passed) >= LEAP_MIN && !self.follows_leaps {
             let since = *self.leapt.get_or_insert(counted);
-            if counted.saturating_sub(since) < LEAP_WAIT {
+            if counted.saturating_sub(since) < LEAP_CONFIRMATION_DELAY {
                 let now = last + passed;
                 self.last = Some((now, counted));
                 return (now, None);

@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 use crate::throttle::LogThrottle;
 
 /// Delay before the next try, if the process cannot open another file for a connection.
-const FULL_WAIT: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Longest time for a refused client to read the reason.
 const REFUSAL_READ_MAX: Duration = Duration::from_secs(1);
 /// Most refused clients that are sent the reason at a time. Others find the connection closed.
@@ -58,7 +58,7 @@ async fn next(listener: &TcpListener) -> TcpStream {
                 if THROTTLE.may_log(()) {
                     warn!(%error, "connections cannot be accepted now; they wait");
                 }
-                tokio::time::sleep(FULL_WAIT).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

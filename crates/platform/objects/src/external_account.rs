@@ -31,7 +31,7 @@ const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 /// Lifetime of a token in seconds, unless the file or the reply has another.
 const LIFETIME_SECONDS: u64 = 3_600;
 /// How long a failure is repeated to those who waited for it.
-const FAILURE_KEPT: Duration = Duration::from_millis(100);
+const FAILURE_TTL: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
 struct AccountFile {
@@ -205,7 +205,7 @@ impl CredentialProvider for ExternalAccount {
         } else {
             let (outcome, kept) = match self.exchange().await {
                 Ok((token, seconds)) => (Ok(token), Duration::from_secs(seconds) / 2),
-                Err(reason) => (Err(format!("the external account: {reason}")), FAILURE_KEPT),
+                Err(reason) => (Err(format!("the external account: {reason}")), FAILURE_TTL),
             };
             CachedToken { outcome, since: Instant::now(), kept }
         };

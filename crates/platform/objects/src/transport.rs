@@ -26,13 +26,13 @@ const AGENT: HeaderValue = HeaderValue::from_static("everspan");
 /// Time after which a store that is busy gets no further attempt.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 /// Pauses after a 503. A 429 gets the longest at once: R2 and Google allow one write a second for each name.
-const PAUSES: Backoff = Backoff::from_millis(100, 1_000);
+const RETRY_DELAYS: Backoff = Backoff::from_millis(100, 1_000);
 
 /// The pause before the next attempt, if the store says that it is busy.
 fn busy_pause(response: &Response<Bytes>, previous: Duration) -> Option<Duration> {
     let own = match response.status() {
-        StatusCode::TOO_MANY_REQUESTS => PAUSES.max,
-        StatusCode::SERVICE_UNAVAILABLE => PAUSES.after(previous),
+        StatusCode::TOO_MANY_REQUESTS => RETRY_DELAYS.max,
+        StatusCode::SERVICE_UNAVAILABLE => RETRY_DELAYS.after(previous),
         _ => return None,
     };
     Some(retry_after(response.headers()).clamp(own, BUSY_MAX))

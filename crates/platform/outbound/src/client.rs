@@ -274,7 +274,7 @@ mod tests {
 
     use super::*;
 
-    const TIME: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Listens on loopback, sends this answer on each connection, and returns the requests.
     async fn server(answer: &'static str) -> (u16, tokio::sync::mpsc::Receiver<String>) {
@@ -305,7 +305,7 @@ mod tests {
         let mut header = HeaderMap::new();
         header.insert("host", "elsewhere".parse().unwrap());
         header.insert("a", "b".parse().unwrap());
-        client.post(&url.parse().unwrap(), header, "body".into(), bytes_max, TIME).await
+        client.post(&url.parse().unwrap(), header, "body".into(), bytes_max, TIMEOUT).await
     }
 
     #[tokio::test]

@@ -38,7 +38,7 @@ use crate::{
 /// Time between two manifests of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Delay after a void cut, and between two checks for a take-over during a hand-over.
-const SOON: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Attempts of an operator's command while cuts are void.
 const COMMAND_TRIES: u32 = 5;
 /// Time between two listings of a store that belongs to another cluster, in rounds.
@@ -189,8 +189,10 @@ impl Coordinator {
             return if can_be_fenced { interval } else { interval * BLOCKED_ROUNDS };
         }
         match result {
-            Err(RoundError::Void(_) | RoundError::Overtaken) => interval.min(SOON * self.voids),
-            _ if !role.is_primary() => interval.min(SOON),
+            Err(RoundError::Void(_) | RoundError::Overtaken) => {
+                interval.min(RETRY_DELAY * self.voids)
+            }
+            _ if !role.is_primary() => interval.min(RETRY_DELAY),
             _ => interval,
         }
     }
@@ -535,7 +537,7 @@ impl Coordinator {
     ) -> Result<(), RoundError> {
         for _ in 1..COMMAND_TRIES {
             match self.write(kind, number).await {
-                Err(RoundError::Void(_)) => tokio::time::sleep(SOON).await,
+                Err(RoundError::Void(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 other => return other,
             }
         }
@@ -608,7 +610,7 @@ impl Coordinator {
         while let Some(role) = self.role() {
             match self.round(&role).await {
                 Err(RoundError::Void(_)) => {
-                    tokio::time::sleep(SOON).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
                 other => other?,

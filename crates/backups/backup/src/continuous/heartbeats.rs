@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Delay between two checks of who leads, and before an undecided keeper reads again.
-const AGAIN: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) fn spawn(context: &Arc<Context>, tasks: &mut JoinSet<()>) {
     let options = &context.options;
@@ -36,7 +36,7 @@ pub(super) fn spawn(context: &Arc<Context>, tasks: &mut JoinSet<()>) {
 /// After a restart of one node after the other, the leader's settings decide.
 async fn follow_settings(context: Arc<Context>) {
     let (meta, own) = (&context.placement.meta, context.clone());
-    let mut rounds = LeaderRounds::new(meta, AGAIN)
+    let mut rounds = LeaderRounds::new(meta, CHECK_INTERVAL)
         .in_any_mode()
         .only_if(move |now| now.claims().any(|(name, claim)| !own.options.names(name, claim)));
     rounds.skip_pause();
@@ -52,7 +52,7 @@ async fn keep(context: Arc<Context>, name: StoreName, store: ObjectStore) {
     let meta = &context.placement.meta;
     let mut keeper = Keeper::new(meta.clone(), context.options.clone(), name.clone(), store);
     let (own, own_name) = (context.clone(), name.clone());
-    let mut rounds = LeaderRounds::new(meta, AGAIN)
+    let mut rounds = LeaderRounds::new(meta, CHECK_INTERVAL)
         .in_any_mode()
         .only_if(move |now| writes_to(&own, now, &own_name));
     rounds.skip_pause();

@@ -24,7 +24,7 @@ const RETRY_DELAYS: Backoff = Backoff::from_millis(500, 32_000);
 /// Requests in a row without an answer, after which another node copies.
 const SILENCES_MAX: u32 = 3;
 /// Time with answers after which earlier silences do not count.
-const SILENCES_FORGOTTEN: Duration = Duration::from_secs(60);
+const SILENCES_RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// The name of a snapshot, and the result of its copy.
 pub(super) type EndedCopy = (String, Result<Uploaded>);
@@ -167,7 +167,7 @@ async fn copy(context: Arc<Context>, node: u64, order: UploadOrder) -> EndedCopy
     loop {
         let began = Instant::now();
         let answer = uploads::run_on(&context, node, &order).await;
-        silences = if began.elapsed() > SILENCES_FORGOTTEN { 1 } else { silences + 1 };
+        silences = if began.elapsed() > SILENCES_RESET_AFTER { 1 } else { silences + 1 };
         if answer.is_ok() || silences == SILENCES_MAX {
             return (order.name().to_owned(), answer.and_then(|result| result));
         }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Delay between two reads of an owner's heartbeat.
-const AGAIN: Duration = Duration::from_millis(400);
+const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// Longest period that is assumed of an owner without heartbeats.
 const PERIOD_MAX: Duration = Duration::from_secs(15);
 
@@ -47,7 +47,7 @@ impl SignOfLife {
         let until = Instant::now() + self.time_left().max(self.period * 5 / 4);
         let mut read_at = Instant::now();
         while read_at < until {
-            sleep(AGAIN).await;
+            sleep(HEARTBEAT_POLL_INTERVAL).await;
             read_at = Instant::now();
             if read().await? != self {
                 return Ok(true);

@@ -21,7 +21,7 @@ use crate::{options::ContinuousOptions, standby_record::StandbyRecord};
 /// How long a starting primary waits for its store, and again for the details of a take-over.
 pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Delay before the meta group is asked again.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// What a starting node has found out.
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ pub fn check_claims(
         loop {
             match check(&meta, &options, &facts).await {
                 // This node had outdated claims.
-                Err(Error::FailedPrecondition(_)) => sleep(AGAIN).await,
+                Err(Error::FailedPrecondition(_)) => sleep(RETRY_DELAY).await,
                 other => return other,
             }
         }

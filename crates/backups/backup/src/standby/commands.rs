@@ -27,7 +27,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a command waits for the store where it can do without it.
 const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
 /// How long a command waits for the check or the repair of rows, before it tells its caller.
-const CHECK_WAIT: Duration = Duration::from_secs(3);
+const CHECK_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a command waits for an outcome after its deadline.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
 /// A standby is behind if its primary has missed its heartbeats for this long.
@@ -36,7 +36,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const STORE_WAIT_MAX: Duration = Duration::from_secs(10);
 const HAS_LEFT: &str = "the primary has moved or disabled its backup: start a new standby";
 /// Delay before a command checks a standby again.
-const AGAIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::unavailable(format!("the backup storage does not respond: {error}"))
@@ -59,7 +59,7 @@ fn silence(primary: Option<&BackupOwner>, now: Time) -> String {
 
 /// Repeats a reading of the store for some seconds while it fails.
 async fn despite_failures<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> Result<T> {
-    retry_until(Instant::now() + STORE_WAIT_MAX, AGAIN, is_unavailable, read).await
+    retry_until(Instant::now() + STORE_WAIT_MAX, RETRY_DELAY, is_unavailable, read).await
 }
 
 /// Polls a check for a while. Returns what it still waits for, or none once it has passed. `refusal` words a failure.
@@ -67,12 +67,12 @@ async fn await_check<F: Future<Output = Result<CheckVerdict>>, E: From<Error>>(
     poll: impl Fn() -> F,
     refusal: impl Fn(String) -> E,
 ) -> Result<Option<String>, E> {
-    let until = Instant::now() + CHECK_WAIT;
+    let until = Instant::now() + CHECK_POLL_TIMEOUT;
     loop {
         match despite_failures(&poll).await? {
             CheckVerdict::Passed => return Ok(None),
             CheckVerdict::Failed(why) => return Err(refusal(why)),
-            _ if Instant::now() < until => sleep(AGAIN).await,
+            _ if Instant::now() < until => sleep(RETRY_DELAY).await,
             CheckVerdict::Busy(what) | CheckVerdict::Stalled(what) => return Ok(Some(what)),
         }
     }
@@ -123,6 +123,6 @@ impl StandbyService {
     /// `UNAVAILABLE` without a majority.
     pub async fn catch_up(&self) -> Result<()> {
         let attempt = || self.placement.meta.catch_up();
-        retry_until(Instant::now() + CATCH_UP_MAX, AGAIN, is_unavailable, attempt).await
+        retry_until(Instant::now() + CATCH_UP_MAX, RETRY_DELAY, is_unavailable, attempt).await
     }
 }

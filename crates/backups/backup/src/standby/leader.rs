@@ -39,13 +39,13 @@ use crate::{
 };
 
 /// The interval while callers wait for a change of roles.
-const URGENT_POLL: Duration = Duration::from_millis(100);
+const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Shortest delay after a failed step.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 /// A primary reads the standbys' records once in so many intervals of the backup.
 const RECORD_READ_INTERVALS: u32 = 6;
 /// Interval between log messages about the same failure.
-const REMIND: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What only the meta leader of a standby knows.
 #[derive(Clone, Copy, Debug, Default)]
@@ -187,7 +187,7 @@ impl StandbyService {
             }
             match written {
                 Ok(()) => last = Some(record),
-                Err(error) if warned_at.is_none_or(|at| at.elapsed() >= REMIND) => {
+                Err(error) if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
                     warned_at = Some(Instant::now());
                     warn!(%error, "the standby cannot write its progress to the backup storage");
                 }
@@ -283,14 +283,15 @@ impl Leader<'_> {
                 ClusterRole::HandingOver { .. } | ClusterRole::Standby { .. } => true,
                 ClusterRole::Frozen | ClusterRole::Fenced { .. } => false,
             };
-            let mut pause = if is_urgent(&role) { URGENT_POLL } else { service.poll_interval() };
+            let mut pause =
+                if is_urgent(&role) { URGENT_POLL_INTERVAL } else { service.poll_interval() };
             if has_work && meta.leads() {
                 match Box::pin(self.step(&role)).await {
                     Ok(true) => continue,
                     Ok(false) => {}
                     Err(error) => {
                         pause = pause.max(RETRY_MIN);
-                        if warned_at.is_none_or(|at| at.elapsed() >= REMIND) {
+                        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                             warned_at = Some(Instant::now());
                             warn!(%error, role = role.name(), "a standby operation failed; trying again");
                         }

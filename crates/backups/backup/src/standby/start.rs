@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Delay before the store is asked again.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Fences a primary if another cluster has taken over while it was away. Call it before the shards open. Returns
 /// why the store did not answer, if so.
@@ -42,7 +42,7 @@ pub fn check_take_over(
                     Ok(head) => return head,
                     Err(error) => failure = Some(error.to_string()),
                 }
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         };
         let Ok(head) = timeout(STORE_WAIT_MAX, read).await else {
@@ -72,7 +72,7 @@ pub fn check_take_over(
         };
         loop {
             match fence().await {
-                Err(Error::Unavailable(_)) => sleep(AGAIN).await,
+                Err(Error::Unavailable(_)) => sleep(RETRY_DELAY).await,
                 other => return other.map(|()| None),
             }
         }

@@ -8,12 +8,12 @@ use super::connections::ConnectionId;
 
 /// A caller that sleeps on the server's clock while a result is awaited is usually an activity. If it is a
 /// test, its activities have this long to end.
-const SLEEP_DOUBT: Duration = Duration::from_millis(500);
+const SLEEP_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// A caller that awaits one more result is usually a test. If it is an activity, time does not jump for this
 /// long.
-const WAIT_DOUBT: Duration = Duration::from_secs(5);
+const WAIT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// A caller that woke or got its result may be an activity that continues. It has this long to end.
-const RESUMED_DOUBT: Duration = Duration::from_millis(500);
+const RESUME_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// An attempt of an activity: its run, the event that scheduled it, and its stamp.
 pub type AttemptId = (RunId, i64, u32);
@@ -111,13 +111,13 @@ impl Attempts {
         let waits = |(began, called): (&Duration, &Duration)| {
             let is_over = |since: Duration, doubt| now.saturating_sub(since) >= doubt;
             let is_sure = |since, doubt| {
-                is_harmless || is_over(since, doubt) && is_over(spare.resumed, RESUMED_DOUBT)
+                is_harmless || is_over(since, doubt) && is_over(spare.resumed, RESUME_GRACE_PERIOD)
             };
             let slept = spare.slept.filter(|at| at >= began);
             // An attempt cannot have called before it began.
             called >= began
-                && (is_sure(*called, WAIT_DOUBT)
-                    || slept.is_some_and(|at| is_sure(at, SLEEP_DOUBT)))
+                && (is_sure(*called, WAIT_GRACE_PERIOD)
+                    || slept.is_some_and(|at| is_sure(at, SLEEP_GRACE_PERIOD)))
         };
         began.len() <= spare.called.len() && began.iter().zip(spare.called).all(waits)
     }

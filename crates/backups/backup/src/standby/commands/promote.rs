@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::{
-    AGAIN, CATCH_UP_MAX, OPTIONAL_READ_MAX, OUTCOME_MAX, STORE_WAIT_MAX, await_check,
+    CATCH_UP_MAX, OPTIONAL_READ_MAX, OUTCOME_MAX, RETRY_DELAY, STORE_WAIT_MAX, await_check,
     despite_failures, fencing_head, restore_point_text, silence, with_open_outcome,
 };
 use crate::{
@@ -45,7 +45,7 @@ async fn check_primary_is_gone(
         matches!(outcome, Err(GuardError::Other(Error::Unavailable(_))))
     };
     let attempt = || check_primary_once(store, head, interval);
-    retry_until(Instant::now() + STORE_WAIT_MAX, AGAIN, is_transient, attempt).await
+    retry_until(Instant::now() + STORE_WAIT_MAX, RETRY_DELAY, is_transient, attempt).await
 }
 
 async fn check_primary_once(

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
 
 use super::{
-    AGAIN, CATCH_UP_MAX, OPTIONAL_READ_MAX, OUTCOME_MAX, await_check, despite_failures,
+    CATCH_UP_MAX, OPTIONAL_READ_MAX, OUTCOME_MAX, RETRY_DELAY, await_check, despite_failures,
     fencing_head, unavailable, with_open_outcome,
 };
 use crate::{
@@ -122,7 +122,7 @@ impl StandbyService {
                 continue;
             }
             match order.begin(&before, &head, &records) {
-                Err(Error::Unavailable(_)) if began < until => sleep(AGAIN).await,
+                Err(Error::Unavailable(_)) if began < until => sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error),
                 Ok(after) => {
                     self.placement
