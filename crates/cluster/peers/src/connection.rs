@@ -34,18 +34,18 @@ use tracing::warn;
 
 use crate::{cuts::NodeStream, messages::MESSAGE_MAX};
 
-/// What both ends of a line send first.
+/// What both ends of a connection send first.
 pub(crate) const GREETING: &[u8; 16] = b"everspan line 1\n";
-/// Largest message before a line is open.
+/// Largest message before a connection is open.
 const OPENING_MAX: usize = 64 << 10;
 /// Bytes that one read may take.
 const READ: usize = 64 << 10;
 /// Interval between signs of life.
 const SIGN_EVERY: Duration = Duration::from_millis(500);
-/// A line ends after this many such intervals without a byte. A pause of this process counts as two at most.
+/// A connection ends after this many such intervals without a byte. A pause of this process counts as two at most.
 const SILENT_MAX: u32 = 4;
 
-/// One end of a line.
+/// One end of a connection.
 pub(crate) struct PeerConnection<S = NodeStream> {
     reader: FramedRead<ReadHalf<S>, LengthDelimitedCodec>,
     writer: FramedWrite<WriteHalf<S>, LengthDelimitedCodec>,
@@ -55,7 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerConnection<S> {
     /// Exchanges greetings.
     ///
     /// # Errors
-    /// If the other end does not speak lines, or the connection ended.
+    /// If the other end does not support raw connections, or the connection ended.
     pub(crate) async fn greet(mut stream: S) -> io::Result<Self> {
         stream.write_all(GREETING).await?;
         stream.flush().await?;
@@ -79,12 +79,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerConnection<S> {
         }
     }
 
-    /// Sends a message before the line is open.
+    /// Sends a message before the connection is open.
     pub(crate) async fn send(&mut self, message: &impl Message) -> io::Result<()> {
         self.writer.send(Bytes::from(message.encode_to_vec())).await
     }
 
-    /// Receives a message before the line is open.
+    /// Receives a message before the connection is open.
     pub(crate) async fn receive<M: Message + Default>(&mut self) -> io::Result<M> {
         let raw = self.reader.next().await.ok_or_else(ended)??;
         Ok(M::decode(raw)?)
@@ -116,7 +116,7 @@ impl PeerConnection {
         self.reader.into_inner().unsplit(self.writer.into_inner())
     }
 
-    /// Lets this thread's runtime watch a line that has just been opened.
+    /// Lets this thread's runtime watch a connection that has just been opened.
     ///
     /// # Errors
     /// If the process has too many open files.
@@ -126,9 +126,9 @@ impl PeerConnection {
         stream
             .move_to_current_runtime()
             .inspect_err(|error| warn!(%error, "cannot keep a connection to another node open"))?;
-        let mut line = Self::over(stream);
-        line.reader.read_buffer_mut().extend_from_slice(&unread);
-        Ok(line)
+        let mut connection = Self::over(stream);
+        connection.reader.read_buffer_mut().extend_from_slice(&unread);
+        Ok(connection)
     }
 }
 
@@ -156,7 +156,7 @@ async fn read_all(
     }
 }
 
-/// The time since a line's last byte.
+/// The time since a connection's last byte.
 #[derive(Default)]
 struct Silence {
     ticks: u32,
@@ -173,7 +173,7 @@ impl Silence {
     }
 }
 
-/// Ticks that begin after `delay`. All lines tick together, so that their thread wakes once for all of them.
+/// Ticks that begin after `delay`. All connections tick together, so that their thread wakes once for all of them.
 fn ticks(delay: Duration) -> Interval {
     static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
     let past = u64::try_from(FIRST.elapsed().as_nanos() % SIGN_EVERY.as_nanos()).unwrap_or(0);
@@ -199,33 +199,34 @@ mod tests {
     use super::*;
     use crate::messages::{ConnectionKind, Introduction, Opening, Verdict};
 
-    /// A line, and the bare stream of its other end after the greetings.
+    /// A connection, and the bare stream of its other end after the greetings.
     async fn greeted() -> (PeerConnection<DuplexStream>, DuplexStream) {
         let (near, mut far) = duplex(1 << 16);
         far.write_all(GREETING).await.unwrap();
-        let line = PeerConnection::greet(near).await.unwrap();
+        let connection = PeerConnection::greet(near).await.unwrap();
         let mut received = [0; 16];
         far.read_exact(&mut received).await.unwrap();
         assert_eq!(&received, b"everspan line 1\n");
-        (line, far)
+        (connection, far)
     }
 
-    /// Runs a line that sends these messages, and then only signs of life.
+    /// Runs a connection that sends these messages, and then only signs of life.
     fn run(
-        line: PeerConnection<DuplexStream>,
+        connection: PeerConnection<DuplexStream>,
         messages: Vec<Bytes>,
     ) -> (JoinHandle<io::Error>, mpsc::UnboundedReceiver<Bytes>) {
         let (tx, rx) = mpsc::unbounded_channel();
         let take = move |message| tx.send(message).map_err(io::Error::other);
-        (tokio::spawn(line.run(stream::iter(messages).chain(stream::pending()), take)), rx)
+        (tokio::spawn(connection.run(stream::iter(messages).chain(stream::pending()), take)), rx)
     }
 
     #[tokio::test]
     async fn a_connection_opens_with_these_bytes_in_every_release() {
-        let (mut line, mut far) = greeted().await;
+        let (mut connection, mut far) = greeted().await;
         let (cluster, founded) = ("c".into(), "f".into());
         let by = Introduction { node: 2, cluster, founded, protocol: 7, speaks: 8 };
-        line.send(&Opening { by, kind: ConnectionKind::Requests.into(), relay_to: 0 })
+        connection
+            .send(&Opening { by, kind: ConnectionKind::Requests.into(), relay_to: 0 })
             .await
             .unwrap();
         let mut received = [0; 20];
@@ -235,15 +236,18 @@ mod tests {
             b"\0\0\0\x10\x0a\x0c\x08\x02\x12\x01c\x1a\x01f\x20\x07\x28\x08\x10\x01"
         );
         far.write_all(b"\0\0\0\x04\x0a\x02no\0\0\0\0").await.unwrap();
-        assert_eq!(line.receive::<Verdict>().await.unwrap().refusal.as_deref(), Some("no"));
-        assert_eq!(line.receive::<Verdict>().await.unwrap().refusal, None);
+        assert_eq!(connection.receive::<Verdict>().await.unwrap().refusal.as_deref(), Some("no"));
+        assert_eq!(connection.receive::<Verdict>().await.unwrap().refusal, None);
     }
 
     #[tokio::test]
     async fn a_long_opening_is_not_read() {
-        let (mut line, mut far) = greeted().await;
+        let (mut connection, mut far) = greeted().await;
         far.write_u32(1 << 20).await.unwrap();
-        assert_eq!(line.receive::<Opening>().await.unwrap_err().kind(), ErrorKind::InvalidData);
+        assert_eq!(
+            connection.receive::<Opening>().await.unwrap_err().kind(),
+            ErrorKind::InvalidData
+        );
     }
 
     #[tokio::test]
@@ -263,8 +267,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_gives_signs_of_life_and_ends_without_any() {
-        let (line, mut far) = greeted().await;
-        let (running, mut taken) = run(line, Vec::new());
+        let (connection, mut far) = greeted().await;
+        let (running, mut taken) = run(connection, Vec::new());
         assert_eq!(far.read_u32().await.unwrap(), 0);
         far.write_u32(0).await.unwrap();
         assert_eq!(running.await.unwrap().kind(), ErrorKind::TimedOut);

@@ -46,10 +46,10 @@ pub(crate) struct Handler {
     pub(crate) moving: MovingConnections,
 }
 
-/// Most lines of a kind that wait for their thread. If that hangs, other nodes dial again and again.
+/// Most connections of a kind that wait for their thread. If that hangs, other nodes dial again and again.
 const MOVING_MAX: usize = 16;
 
-/// Places for open lines on the way to their threads.
+/// Places for open connections on the way to their threads.
 #[derive(Clone)]
 pub(crate) struct MovingConnections {
     log: Arc<Semaphore>,
@@ -70,19 +70,19 @@ impl MovingConnections {
     }
 }
 
-/// What a member opens a line for.
+/// What a member opens a connection for.
 enum ConnectionUse {
     Own { node: u64, kind: ConnectionKind },
     Relay { to: u64 },
 }
 
 impl Handler {
-    /// Serves a line until it ends.
+    /// Serves a connection until it ends.
     pub(crate) async fn serve_peer_connection(self, stream: NodeStream) -> io::Error {
-        let (line, node, kind) = match timeout(HANDSHAKE_MAX, self.open(stream)).await {
-            Ok(Ok((line, ConnectionUse::Own { node, kind }))) => (line, node, kind),
-            Ok(Ok((line, ConnectionUse::Relay { to }))) => {
-                let ended = self.peers.relay(line, to).await.err();
+        let (connection, node, kind) = match timeout(HANDSHAKE_MAX, self.open(stream)).await {
+            Ok(Ok((connection, ConnectionUse::Own { node, kind }))) => (connection, node, kind),
+            Ok(Ok((connection, ConnectionUse::Relay { to }))) => {
+                let ended = self.peers.relay(connection, to).await.err();
                 return ended.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
             }
             Ok(Err(error)) => return error,
@@ -95,47 +95,52 @@ impl Handler {
         };
         let serving = async move {
             drop(place);
-            match line.on_current_runtime() {
-                Ok(line) => self.serve_open(line, node, kind).await,
+            match connection.on_current_runtime() {
+                Ok(connection) => self.serve_open(connection, node, kind).await,
                 Err(error) => error,
             }
         };
         AbortOnDropHandle::new(runtime.spawn(serving)).await.unwrap_or_else(io::Error::from)
     }
 
-    async fn serve_open(&self, line: PeerConnection, node: u64, kind: ConnectionKind) -> io::Error {
+    async fn serve_open(
+        &self,
+        connection: PeerConnection,
+        node: u64,
+        kind: ConnectionKind,
+    ) -> io::Error {
         match kind {
             ConnectionKind::Log => {
                 let take = |batch| {
                     self.service.log(batch);
                     Ok(())
                 };
-                line.run(stream::pending(), take).await
+                connection.run(stream::pending(), take).await
             }
             ConnectionKind::Requests => {
                 let (mut conversation, answers) = self.conversation(node);
                 let answers = answers.map(|frames| frames.encode_to_vec().into());
-                line.run(answers, |raw| conversation.take(Frames::decode(raw)?)).await
+                connection.run(answers, |raw| conversation.take(Frames::decode(raw)?)).await
             }
         }
     }
 
-    /// Waits until a member opens the line. A line for a relay has yet to get its verdict.
+    /// Waits until a member opens the connection. A connection for a relay has yet to get its verdict.
     async fn open(&self, stream: NodeStream) -> io::Result<(PeerConnection, ConnectionUse)> {
         let wire = stream.wire();
-        let mut line = PeerConnection::greet(stream).await?;
+        let mut connection = PeerConnection::greet(stream).await?;
         loop {
-            let Opening { by, kind, relay_to } = line.receive().await?;
+            let Opening { by, kind, relay_to } = connection.receive().await?;
             wire.arrival(by.node).await;
             let kind = ConnectionKind::try_from(kind)
                 .map_err(|_| "unknown type of peer connection".to_owned());
             let admitted = self.peers.check_member(&by).and(kind);
             if admitted.is_ok() && relay_to != 0 {
-                return Ok((line, ConnectionUse::Relay { to: relay_to }));
+                return Ok((connection, ConnectionUse::Relay { to: relay_to }));
             }
-            line.send(&Verdict { refusal: admitted.clone().err() }).await?;
+            connection.send(&Verdict { refusal: admitted.clone().err() }).await?;
             if let Ok(kind) = admitted {
-                return Ok((line, ConnectionUse::Own { node: by.node, kind }));
+                return Ok((connection, ConnectionUse::Own { node: by.node, kind }));
             }
         }
     }

@@ -88,12 +88,12 @@ pub struct PeerOptions {
     pub tls: Option<Tls>,
     /// Injects network partitions, if the node allows fault injection.
     pub cuts: Option<CutSwitch>,
-    /// Where open lines run, unless they stay on the runtime that starts the connections.
+    /// Where open raw connections run. If `None`, they stay on the runtime that opened them.
     pub line_runtimes: Option<ConnectionRuntimes>,
 }
 
-/// The runtimes of the threads that consume the lines' messages. Running a line there saves a thread wake-up
-/// for each message.
+/// The runtimes of the threads that consume the connections' messages. Running a connection there saves a thread
+/// wake-up for each message.
 #[derive(Clone, Debug)]
 pub struct ConnectionRuntimes {
     /// For the log's messages.
@@ -424,7 +424,7 @@ impl Peers {
         !self.inner.links.read().is_empty()
     }
 
-    /// The runtime for an open line.
+    /// The runtime for an open connection.
     pub(crate) fn runtime_of(&self, kind: ConnectionKind) -> Handle {
         match (&self.inner.line_runtimes, kind) {
             (Some(runtimes), ConnectionKind::Log) => runtimes.log.clone(),
@@ -526,7 +526,7 @@ impl Peers {
         });
     }
 
-    /// False if this node acts like a release without lines.
+    /// False if this node acts like a release without raw connections.
     pub(crate) fn has_connections(&self) -> bool {
         self.speaks() >= LINES
     }

@@ -82,19 +82,19 @@ pub(crate) struct Introduction {
     pub(crate) speaks: u32,
 }
 
-/// A request to open a line.
+/// A request to open a connection.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Opening {
     #[prost(message, required, tag = "1")]
     pub(crate) by: Introduction,
     #[prost(enumeration = "ConnectionKind", tag = "2")]
     pub(crate) kind: i32,
-    /// If not 0, the line only relays a connection to this node. Since [`everspan_base::wire::RELAYS`].
+    /// If not 0, the connection only relays a connection to this node. Since [`everspan_base::wire::RELAYS`].
     #[prost(uint64, tag = "3")]
     pub(crate) relay_to: u64,
 }
 
-/// What a line carries.
+/// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub(crate) enum ConnectionKind {
@@ -107,7 +107,7 @@ pub(crate) enum ConnectionKind {
 /// The answer to an [`Opening`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Verdict {
-    /// Why the line is not open.
+    /// Why the connection is not open.
     #[prost(string, optional, tag = "1")]
     pub(crate) refusal: Option<String>,
 }

@@ -65,9 +65,9 @@ impl PeerListener {
             if stream.ahead() != Some(GREETING[0]) || !handler.peers.has_connections() {
                 return ready(Ok(Some(stream)));
             }
-            let line = handler.clone().serve_peer_connection(stream);
+            let connection = handler.clone().serve_peer_connection(stream);
             tokio::spawn(async move {
-                let error = line.await;
+                let error = connection.await;
                 debug!(%error, "a connection from another node closed");
             });
             ready(Ok(None))

@@ -21,7 +21,7 @@ use crate::{
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 /// Most handshakes with other nodes at once.
 const HANDSHAKES_MAX: usize = 256;
-/// The first byte of a TLS handshake. Neither HTTP/2 nor a line begins with it.
+/// The first byte of a TLS handshake. Neither HTTP/2 nor a raw connection begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Makes the handshakes of accepted connections, if they use TLS, and waits for their first byte. Leaves out
@@ -118,11 +118,11 @@ impl Dialer {
     pub(crate) async fn dial(&self) -> io::Result<NodeStream> {
         let relay = self.route.borrow().clone();
         let Some(relay) = relay else { return self.dial_directly().await };
-        let mut line = PeerConnection::greet(relay.via.dial_directly().await?).await?;
-        line.send(&relay.opening).await?;
-        match line.receive::<Verdict>().await?.refusal {
+        let mut connection = PeerConnection::greet(relay.via.dial_directly().await?).await?;
+        connection.send(&relay.opening).await?;
+        match connection.receive::<Verdict>().await?.refusal {
             Some(reason) => Err(io::Error::other(reason)),
-            None => Ok(line.into_stream()),
+            None => Ok(connection.into_stream()),
         }
     }
 

@@ -81,11 +81,12 @@ async fn node_on(me: u64, speaks: u8, line_runtimes: Option<ConnectionRuntimes>)
     TestNode { peers, listener, batches }
 }
 
-/// A relay to a node. Returns its address, and the number of connections on which the node greeted as a line.
+/// A relay to a node. Returns its address, and the number of connections on which the node sent the greeting of a raw
+/// connection.
 async fn relay(to: SocketAddr) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, lines) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
-    let counted = lines.clone();
+    let (address, connections) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let counted = connections.clone();
     tokio::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
             let counted = counted.clone();
@@ -99,7 +100,7 @@ async fn relay(to: SocketAddr) -> (String, Arc<AtomicUsize>) {
             });
         }
     });
-    (address.to_string(), lines)
+    (address.to_string(), connections)
 }
 
 /// Waits until a request and a batch of one node have reached the other.
@@ -125,12 +126,12 @@ async fn exchange(from: &Peers, to: &mut TestNode) {
 async fn nodes_use_connections_if_both_have_them() {
     for (near, far) in [(LINES, LINES), (LINES, LINES - 1), (LINES - 1, LINES)] {
         let (mut one, mut two) = (node(1, near).await, node(2, far).await);
-        let (address, lines) = relay(two.listener.address()).await;
+        let (address, connections) = relay(two.listener.address()).await;
         two.peers.know(1, &one.listener.address().to_string()).unwrap();
         one.peers.know(2, &address).unwrap();
         timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
         timeout(LONG, exchange(&two.peers, &mut one)).await.unwrap();
-        assert_eq!(lines.load(Relaxed) >= 2, near == far, "protocols {near} and {far}");
+        assert_eq!(connections.load(Relaxed) >= 2, near == far, "protocols {near} and {far}");
     }
 }
 
@@ -138,14 +139,15 @@ async fn nodes_use_connections_if_both_have_them() {
 async fn a_connection_opens_only_for_a_member() {
     let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
-    // Node 1 of the cluster `test`, which speaks protocol 8, asks for a line for the log.
+    // Node 1 of the cluster `test`, which speaks protocol 8, asks for a connection for the log.
     let opening = b"\0\0\0\x0e\x0a\x0c\x08\x01\x12\x04test\x20\x08\x28\x08";
-    let mut line = TcpStream::connect(two.listener.address()).await.unwrap();
-    line.write_all(&[b"everspan line 1\n", &opening[..], b"\0\0\0\x05batch"].concat())
+    let mut connection = TcpStream::connect(two.listener.address()).await.unwrap();
+    connection
+        .write_all(&[b"everspan line 1\n", &opening[..], b"\0\0\0\x05batch"].concat())
         .await
         .unwrap();
     let mut received = Vec::new();
-    timeout(LONG, line.read_to_end(&mut received)).await.unwrap().unwrap();
+    timeout(LONG, connection.read_to_end(&mut received)).await.unwrap().unwrap();
     let received = String::from_utf8_lossy(&received);
     assert!(received.contains("node 1 is not a member of this cluster"), "{received}");
     assert!(two.batches.is_empty());
@@ -157,11 +159,11 @@ async fn a_connection_opens_only_for_a_member() {
 async fn the_wait_for_a_page_grows_until_it_arrives_on_a_connection() {
     for topic in [Topic::Shards, Topic::Meta] {
         let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
-        let (address, lines) = relay(two.listener.address()).await;
+        let (address, connections) = relay(two.listener.address()).await;
         two.peers.know(1, &one.listener.address().to_string()).unwrap();
         one.peers.know(2, &address).unwrap();
         timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
-        let before = lines.load(Relaxed);
+        let before = connections.load(Relaxed);
         let wait = || one.peers.bulk_wait(2, POLL_INTERVAL);
         let fetch = async {
             while one.peers.request_bulk(2, topic, SLOW_REQUEST.into(), wait()).await.is_err() {
@@ -169,7 +171,7 @@ async fn the_wait_for_a_page_grows_until_it_arrives_on_a_connection() {
             }
         };
         timeout(LONG, fetch).await.unwrap();
-        assert!(wait() > POLL_INTERVAL && lines.load(Relaxed) > before);
+        assert!(wait() > POLL_INTERVAL && connections.load(Relaxed) > before);
     }
 }
 
@@ -214,12 +216,12 @@ async fn a_log_that_hangs_stops_no_requests_and_gets_its_messages_afterwards() {
     let held = block(&log).await;
     let runtimes = ConnectionRuntimes { log, questions: Handle::current() };
     let (one, mut two) = (node(1, LINES).await, node_on(2, LINES, Some(runtimes)).await);
-    let (address, lines) = relay(two.listener.address()).await;
+    let (address, connections) = relay(two.listener.address()).await;
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     one.peers.know(2, &address).unwrap();
-    // Node 1 gives up the silent line, and opens another.
+    // Node 1 gives up the silent connection, and opens another.
     let hanging = async {
-        while lines.load(Relaxed) < 3 {
+        while connections.load(Relaxed) < 3 {
             one.peers.send(2, Bytes::from_static(b"b"));
             sleep(POLL_INTERVAL).await;
         }

@@ -22,8 +22,8 @@ use tokio::{
 const NODES: u64 = 10;
 /// Longer than any step takes.
 const LONG: Duration = Duration::from_secs(60);
-/// Writes a second of an idle node: heartbeats to two nodes, and keepalives on their lines, make about 50. Open
-/// lines to all nine others add as many.
+/// Writes a second of an idle node: heartbeats to two nodes, and keepalives on their connections, make about 50. Open
+/// connections to all nine others add as many.
 const IDLE_WRITES_MAX: f64 = 70.0;
 /// Far less than the heartbeats to resting peers take to come round.
 const NOTICED_MAX: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ async fn until(within: Duration, what: &str, is_so: impl Fn() -> bool) {
     println!("{what}: {:?}", began.elapsed());
 }
 
-/// Waits until unused lines have closed.
+/// Waits until unused connections have closed.
 async fn until_quiet() {
     let writes = || {
         let families = prometheus::gather();
@@ -115,7 +115,7 @@ async fn idle_nodes_talk_to_few_others_and_still_notice_changes() {
     until(LONG, "all meet", || see(NODES, &all)).await;
     until_quiet().await;
 
-    // The first messages on closed lines arrive.
+    // The first messages on closed connections arrive.
     let (one, text) = (&all[0], Bytes::from_static(b"text"));
     assert_eq!(one.request(5, Topic::Shards, text.clone(), LONG).await, Ok(text.clone()));
     one.send(5, text.clone());

@@ -128,16 +128,16 @@ impl Peers {
         (hello.get_ref().node == connection.dialer.node).then(|| began.elapsed())
     }
 
-    /// Relays a member's line to another node, until either end closes it.
-    pub(crate) async fn relay(&self, mut line: PeerConnection, to: u64) -> io::Result<()> {
+    /// Relays a member's connection to another node, until either end closes it.
+    pub(crate) async fn relay(&self, mut connection: PeerConnection, to: u64) -> io::Result<()> {
         let Some(dialer) = self.direct_dialer(to) else {
             let refusal = Some(format!("node {} does not reach node {to} either", self.me()));
-            return line.send(&Verdict { refusal }).await;
+            return connection.send(&Verdict { refusal }).await;
         };
         let mut far: NodeStream = timeout(TIMEOUT, dialer.dial()).await??;
         far.write_all(&[&[RELAYED][..], &self.me().to_be_bytes()[..]].concat()).await?;
-        line.send(&Verdict { refusal: None }).await?;
-        let (near, far) = (split(line.into_stream()), split(far));
+        connection.send(&Verdict { refusal: None }).await?;
+        let (near, far) = (split(connection.into_stream()), split(far));
         tokio::select! {
             ended = copy(near.0, far.1) => ended,
             ended = copy(far.0, near.1) => ended,

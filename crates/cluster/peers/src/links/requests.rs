@@ -65,7 +65,8 @@ impl Peers {
         let sender = self.begin_request(|link| link.bulk.clone(), to, topic)?;
         let answer = async {
             match (sender.request(topic.number(), request.clone()).await, topic) {
-                // Only members get a line. HTTP/2 comes second, since its pings time out behind a large answer.
+                // Only members get a raw connection. HTTP/2 comes second, since its pings time out behind a large
+                // answer.
                 (Err(PeerRequestError::NotSent(_)), Topic::Meta) => {
                     Box::pin(self.request_unary(to, request)).await
                 }

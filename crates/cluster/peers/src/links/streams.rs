@@ -38,7 +38,8 @@ use crate::{
 const RECONNECT: Duration = Duration::from_millis(100);
 /// Batches of log messages are joined up to this size in bytes, because joining copies them.
 const TOGETHER: usize = 64 << 10;
-/// A line closes after one or two such periods without use. The meta group's leader surveys the shards more often.
+/// A connection closes after one or two such periods without use. The meta group's leader surveys the shards more
+/// often.
 const UNUSED_MAX: Duration = Duration::from_secs(6);
 const TOO_LONG: &str = "connecting took too long";
 
@@ -46,13 +47,13 @@ const TOO_LONG: &str = "connecting took too long";
 pub(super) struct StreamDialer {
     peers: Peers,
     grpc: GrpcConnection,
-    /// A line that the node refused to open. Retrying on it saves a handshake.
+    /// A connection that the node refused to open. Retrying on it saves a handshake.
     refused: Option<PeerConnection>,
 }
 
 /// Log messages that wait for their stream.
 pub(super) struct LogQueue {
-    /// The first batch, if it waits for its line to open again.
+    /// The first batch, if it waits for its connection to open again.
     first: Option<Bytes>,
     batches: mpsc::UnboundedReceiver<Bytes>,
     /// Their size in bytes.
@@ -72,34 +73,38 @@ impl StreamDialer {
         }
     }
 
-    /// Opens a line. Returns `None` if one of the two nodes has no lines.
-    async fn line(&mut self, kind: ConnectionKind) -> io::Result<Option<PeerConnection>> {
+    /// Opens a connection. Returns `None` if one of the two nodes does not support raw connections.
+    async fn open_connection(
+        &mut self,
+        kind: ConnectionKind,
+    ) -> io::Result<Option<PeerConnection>> {
         if !self.peers.has_connections() {
             return Ok(None);
         }
         let opening = async {
-            let mut line = match self.refused.take() {
-                Some(line) => line,
+            let mut connection = match self.refused.take() {
+                Some(connection) => connection,
                 None => match PeerConnection::greet(self.grpc.dialer.dial().await?).await {
-                    Ok(line) => line,
+                    Ok(connection) => connection,
                     Err(error) => {
                         debug!(node = self.grpc.dialer.node, %error, "cannot open a peer connection to a node");
                         return Ok(None);
                     }
                 },
             };
-            line.send(&Opening { by: self.peers.introduction(), kind: kind.into(), relay_to: 0 })
+            connection
+                .send(&Opening { by: self.peers.introduction(), kind: kind.into(), relay_to: 0 })
                 .await?;
-            let Some(reason) = line.receive::<Verdict>().await?.refusal else {
-                return Ok(Some(line));
+            let Some(reason) = connection.receive::<Verdict>().await?.refusal else {
+                return Ok(Some(connection));
             };
-            self.refused = Some(line);
+            self.refused = Some(connection);
             Err(io::Error::other(reason))
         };
         timeout(TIMEOUT, opening).await.unwrap_or_else(|_| Err(io::Error::other(TOO_LONG)))
     }
 
-    /// Runs a task on the thread for a kind of lines. Returns `None` if that thread has ended.
+    /// Runs a task on the thread for a kind of connection. Returns `None` if that thread has ended.
     fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         kind: ConnectionKind,
@@ -121,9 +126,9 @@ impl StreamDialer {
     pub(super) async fn converse(mut self, sender: RequestSender) {
         loop {
             let peer = self.peer();
-            let reason = match self.line(ConnectionKind::Requests).await {
-                Ok(Some(line)) => {
-                    let conversing = converse_on(line, sender.clone(), peer);
+            let reason = match self.open_connection(ConnectionKind::Requests).await {
+                Ok(Some(connection)) => {
+                    let conversing = converse_on(connection, sender.clone(), peer);
                     match self.run(ConnectionKind::Requests, conversing).await {
                         None => return sender.close("this node has stopped"),
                         Some(ConnectionEnd::Broken(error)) => error.to_string(),
@@ -167,9 +172,9 @@ impl StreamDialer {
     pub(super) async fn feed(mut self, mut queue: LogQueue) {
         loop {
             let peer = self.peer();
-            match self.line(ConnectionKind::Log).await {
-                Ok(Some(line)) => {
-                    let sending = queue.send_on(line, peer);
+            match self.open_connection(ConnectionKind::Log).await {
+                Ok(Some(connection)) => {
+                    let sending = queue.send_on(connection, peer);
                     let Some((rest, end)) = self.run(ConnectionKind::Log, sending).await else {
                         return;
                     };
@@ -209,25 +214,25 @@ impl StreamDialer {
     }
 }
 
-/// Why a line ended.
+/// Why a connection ended.
 enum ConnectionEnd {
     Unused,
     Broken(io::Error),
 }
 
-/// The node at the other end of a line.
+/// The node at the other end of a connection.
 struct ConnectedPeer {
     peers: Peers,
     node: u64,
-    /// As of before the line was dialed.
+    /// As of before the connection was dialed.
     route: watch::Receiver<Option<Arc<Relay>>>,
 }
 
 impl ConnectedPeer {
-    /// Runs a line until it breaks, or until the peer rests and the line was unused since the last check.
+    /// Runs a connection until it breaks, or until the peer rests and the connection was unused since the last check.
     async fn run(
         self,
-        line: impl Future<Output = io::Error>,
+        connection: impl Future<Output = io::Error>,
         is_unused: impl Fn() -> bool,
     ) -> ConnectionEnd {
         let mut route = self.route.clone();
@@ -240,7 +245,7 @@ impl ConnectedPeer {
             }
         };
         tokio::select! {
-            error = line => ConnectionEnd::Broken(error),
+            error = connection => ConnectionEnd::Broken(error),
             () = unused => ConnectionEnd::Unused,
             _ = route.changed() => ConnectionEnd::Broken(io::Error::other("the route has changed")),
         }
@@ -248,12 +253,12 @@ impl ConnectedPeer {
 }
 
 async fn converse_on(
-    line: PeerConnection,
+    connection: PeerConnection,
     sender: RequestSender,
     peer: ConnectedPeer,
 ) -> ConnectionEnd {
-    let line = match line.on_current_runtime() {
-        Ok(line) => line,
+    let connection = match connection.on_current_runtime() {
+        Ok(connection) => connection,
         Err(error) => return ConnectionEnd::Broken(error),
     };
     let (out, requests) = FrameSender::new();
@@ -263,8 +268,8 @@ async fn converse_on(
         incoming.whole(Frames::decode(raw)?).for_each(|frame| sender.answered(frame));
         Ok(())
     };
-    let line = line.run(requests.map(|frames| frames.encode_to_vec().into()), answered);
-    peer.run(line, || sender.park()).await
+    let connection = connection.run(requests.map(|frames| frames.encode_to_vec().into()), answered);
+    peer.run(connection, || sender.park()).await
 }
 
 impl LogQueue {
@@ -272,10 +277,14 @@ impl LogQueue {
         Self { first: None, batches, queued }
     }
 
-    /// Sends batches until the line ends.
-    async fn send_on(mut self, line: PeerConnection, peer: ConnectedPeer) -> (Self, ConnectionEnd) {
-        let line = match line.on_current_runtime() {
-            Ok(line) => line,
+    /// Sends batches until the connection ends.
+    async fn send_on(
+        mut self,
+        connection: PeerConnection,
+        peer: ConnectedPeer,
+    ) -> (Self, ConnectionEnd) {
+        let connection = match connection.on_current_runtime() {
+            Ok(connection) => connection,
             Err(error) => return (self, ConnectionEnd::Broken(error)),
         };
         let (is_used, queued) = (AtomicBool::new(false), self.queued.clone());
@@ -283,7 +292,7 @@ impl LogQueue {
         // On a slow link, one batch may take longer than a period. Others wait behind it then.
         let is_unused =
             || !is_used.swap(false, Ordering::Relaxed) && queued.load(Ordering::Relaxed) == 0;
-        let end = peer.run(line.run(batches, |_| Ok(())), is_unused).await;
+        let end = peer.run(connection.run(batches, |_| Ok(())), is_unused).await;
         (self, end)
     }
 
