@@ -353,10 +353,10 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         if key.number >= division.partitions() {
             division = Division::plain(key.number + 1);
         }
-        let place = (key.number, division);
+        let assignment = (key.number, division);
         let unread = if reads_shards { &shards[..] } else { &[] };
         let slot = Slot {
-            partition: Partition::new(at.now, place, unread, config, self.rate_max),
+            partition: Partition::new(at.now, assignment, unread, config, self.rate_max),
             tick: None,
             is_leaving: false,
             offered: 0,

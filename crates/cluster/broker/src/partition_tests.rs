@@ -113,8 +113,8 @@ impl PartitionHarness {
         for number in 0..self.of() {
             if !self.partitions.contains_key(&number) {
                 self.lives += 1;
-                let place = (number, self.division.clone());
-                let new = Partition::new(self.now, place, &SHARDS, Arc::default(), RATE_MAX);
+                let assignment = (number, self.division.clone());
+                let new = Partition::new(self.now, assignment, &SHARDS, Arc::default(), RATE_MAX);
                 self.partitions.insert(number, (new, self.lives));
                 self.work(number, |partition, now| partition.with(now, |_| Vec::new()));
             }
@@ -164,9 +164,9 @@ impl PartitionHarness {
                 let lanes = read.lanes.iter().map(|from| (*from, Some(from.lane)));
                 for (from, lane) in lanes.chain(read.survey.map(|from| (from, None::<Lane>))) {
                     let is_meant =
-                        |place: &BacklogPosition| lane.is_none_or(|lane| place.lane == lane);
-                    let found = rows.range(from..).filter(|(place, _)| is_meant(place));
-                    all.extend(found.map(|(place, offer)| (*place, offer.clone())));
+                        |position: &BacklogPosition| lane.is_none_or(|lane| position.lane == lane);
+                    let found = rows.range(from..).filter(|(position, _)| is_meant(position));
+                    all.extend(found.map(|(position, offer)| (*position, offer.clone())));
                 }
                 page.offers = all.into_values().collect();
                 self.messages.push(TestMessage::Page { to: number, life, shard: read.shard, page });

@@ -168,9 +168,9 @@ impl Queue {
 
     /// Keeps a task in memory if it is among the best.
     fn take_in(&mut self, now: Time, offer: Offer) {
-        let place = BacklogPosition::of(&offer);
-        let has_row = place.sequence > 0;
-        if has_row && !offer.sticky && self.unread.covers(offer.shard, &place) {
+        let position = BacklogPosition::of(&offer);
+        let has_row = position.sequence > 0;
+        if has_row && !offer.sticky && self.unread.covers(offer.shard, &position) {
             return;
         }
         if let Some(known) = self.waiting.get_mut(&offer) {
@@ -178,27 +178,27 @@ impl Queue {
             known.offer = offer;
             return;
         }
-        if self.waiting.count() >= OFFERS_MAX && !self.make_room(&offer, &place) {
+        if self.waiting.count() >= OFFERS_MAX && !self.make_room(&offer, &position) {
             if has_row {
-                let in_memory = self.waiting.in_lane(place.lane);
-                self.unread.resume_lane(offer.shard, place, in_memory);
+                let in_memory = self.waiting.in_lane(position.lane);
+                self.unread.resume_lane(offer.shard, position, in_memory);
             }
             return;
         }
         self.waiting.insert(WaitingTask { offer, since: now });
-        self.unread.lane_holds(place.lane, self.waiting.in_lane(place.lane));
+        self.unread.lane_holds(position.lane, self.waiting.in_lane(position.lane));
     }
 
     /// Evicts tasks to make room for a better one. Evicts tasks of a later priority, of a key with more than
     /// its share, or later tasks of the same key.
-    fn make_room(&mut self, offer: &Offer, place: &BacklogPosition) -> bool {
+    fn make_room(&mut self, offer: &Offer, position: &BacklogPosition) -> bool {
         let Some((priority, key, count)) = self.waiting.longest_of_last() else { return false };
         let own_key = &*offer.priority.fairness_key;
         let own = self.waiting.of_key(offer.priority.key, own_key);
         let is_better = match offer.priority.key.cmp(&priority) {
             std::cmp::Ordering::Less => true,
             std::cmp::Ordering::Equal if *key == *own_key => {
-                self.waiting.last_of(priority, &key).is_some_and(|last| *place < last)
+                self.waiting.last_of(priority, &key).is_some_and(|last| *position < last)
             }
             std::cmp::Ordering::Equal => own < count / 2,
             std::cmp::Ordering::Greater => false,
@@ -209,9 +209,9 @@ impl Queue {
         let evicted = self.waiting.take_last(priority, &key, EVICT.min(count / 2 + 1));
         let has_room = !evicted.is_empty();
         for old in evicted {
-            let place = BacklogPosition::of(&old);
-            let in_memory = self.waiting.in_lane(place.lane);
-            self.unread.resume_lane(old.shard, place, in_memory);
+            let position = BacklogPosition::of(&old);
+            let in_memory = self.waiting.in_lane(position.lane);
+            self.unread.resume_lane(old.shard, position, in_memory);
         }
         has_room
     }
@@ -333,9 +333,9 @@ impl Queue {
     /// Handles a page of a shard's backlog.
     pub fn backlog(&mut self, now: Time, shard: ShardId, page: BacklogPage) -> Vec<QueueAction> {
         self.unread.answered(shard);
-        for place in page.more {
-            let in_memory = self.waiting.in_lane(place.lane);
-            self.unread.resume_lane(shard, place, in_memory);
+        for position in page.more {
+            let in_memory = self.waiting.in_lane(position.lane);
+            self.unread.resume_lane(shard, position, in_memory);
         }
         if let Some(from) = page.survey {
             self.unread.resume_survey(shard, from);
@@ -441,7 +441,7 @@ impl Queue {
                 at <= now
             });
             let has_room = self.waiting.count() < READ_BELOW;
-            let blockers = self.unread.blockers(now, next.as_ref().map(|n| &n.place), has_room);
+            let blockers = self.unread.blockers(now, next.as_ref().map(|n| &n.position), has_room);
             actions.extend(blockers.reads.into_iter().map(QueueAction::Read));
             if blockers.hold {
                 break;
@@ -474,7 +474,7 @@ impl Queue {
             return false;
         };
         self.limits.take(&next.key, weight, now);
-        self.unread.lane_holds(next.place.lane, self.waiting.in_lane(next.place.lane));
+        self.unread.lane_holds(next.position.lane, self.waiting.in_lane(next.position.lane));
         self.next_match += 1;
         let start = PendingStart { poll_id, weight, is_sync: false, offer: offer.clone() };
         self.starting.insert(self.next_match, start);

@@ -52,13 +52,13 @@ impl UnreadBacklog {
     }
 
     /// True if a shard's task is in the part that is still to be read.
-    pub(crate) fn covers(&self, shard: ShardId, place: &BacklogPosition) -> bool {
-        self.surveys.get(&shard).is_some_and(|from| from <= place)
+    pub(crate) fn covers(&self, shard: ShardId, position: &BacklogPosition) -> bool {
+        self.surveys.get(&shard).is_some_and(|from| from <= position)
             || self
                 .lanes
-                .get(&place.lane)
+                .get(&position.lane)
                 .and_then(|shards| shards.get(&shard))
-                .is_some_and(|from| from <= place)
+                .is_some_and(|from| from <= position)
     }
 
     /// A lane continues at `from`. `in_memory` of its tasks are in memory.
@@ -218,23 +218,23 @@ impl UnreadBacklog {
         let with_lane = lanes.iter().filter_map(|lane| self.lanes.get(lane)).map(BTreeMap::len);
         let shards = with_lane.max().unwrap_or(0) + self.reading.len();
         let page = (ALL_SHARDS_PAGE / shards.max(1)).min(BACKLOG_PAGE);
-        let mut places = Vec::with_capacity(lanes.len());
+        let mut positions = Vec::with_capacity(lanes.len());
         for lane in lanes {
             let Some(shards) = self.lanes.get_mut(lane) else { continue };
-            places.extend(shards.remove(&shard));
+            positions.extend(shards.remove(&shard));
             if shards.is_empty() {
                 self.lanes.remove(lane);
                 self.drained.remove(lane);
             }
         }
         let survey = if survey { self.surveys.remove(&shard) } else { None };
-        if let Some(least) = places.iter().copied().chain(survey).min() {
+        if let Some(least) = positions.iter().copied().chain(survey).min() {
             self.reading.insert(shard, least);
         }
-        let lane_limit = match (survey, places.len()) {
+        let lane_limit = match (survey, positions.len()) {
             (Some(_), 0) => SURVEY_LANE,
             (_, n) => (page / n.max(1)).max(LANE_MIN),
         };
-        BacklogRead { shard, lanes: places, survey, lane_limit }
+        BacklogRead { shard, lanes: positions, survey, lane_limit }
     }
 }

@@ -66,7 +66,7 @@ impl PriorityLevel {
 /// The position of the next task.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NextTask {
-    pub(crate) place: BacklogPosition,
+    pub(crate) position: BacklogPosition,
     pub(crate) key: Arc<str>,
 }
 
@@ -96,12 +96,12 @@ impl WaitingTasks {
 
     /// Adds a task, or replaces the one at its position.
     pub(crate) fn insert(&mut self, held: WaitingTask) {
-        let place = BacklogPosition::of(&held.offer);
+        let position = BacklogPosition::of(&held.offer);
         let key: Arc<str> = held.offer.priority.fairness_key.as_str().into();
-        let level = self.levels.entry(place.lane.priority).or_default();
-        if level.with(&key, |key| key.tasks.insert(place, held)).is_none() {
+        let level = self.levels.entry(position.lane.priority).or_default();
+        if level.with(&key, |key| key.tasks.insert(position, held)).is_none() {
             self.count += 1;
-            *self.lanes.entry(place.lane).or_default() += 1;
+            *self.lanes.entry(position.lane).or_default() += 1;
         }
     }
 
@@ -110,10 +110,10 @@ impl WaitingTasks {
         for level in self.levels.values() {
             for (_, _, key) in &level.turns {
                 if is_ready(key)
-                    && let Some((place, _)) =
+                    && let Some((position, _)) =
                         level.keys.get(key).and_then(|k| k.tasks.first_key_value())
                 {
-                    return Some(NextTask { place: *place, key: key.clone() });
+                    return Some(NextTask { position: *position, key: key.clone() });
                 }
             }
         }
@@ -122,16 +122,16 @@ impl WaitingTasks {
 
     /// The offer of the next task.
     pub(crate) fn peek(&self, next: &NextTask) -> Option<&Offer> {
-        let level = self.levels.get(&next.place.lane.priority)?;
-        level.keys.get(&next.key)?.tasks.get(&next.place).map(|held| &held.offer)
+        let level = self.levels.get(&next.position.lane.priority)?;
+        level.keys.get(&next.key)?.tasks.get(&next.position).map(|held| &held.offer)
     }
 
     /// Removes a task and counts a turn of its key. `weight` is in thousandths.
     pub(crate) fn take(&mut self, next: &NextTask, weight: u32) -> Option<WaitingTask> {
-        let level = self.levels.get_mut(&next.place.lane.priority)?;
+        let level = self.levels.get_mut(&next.position.lane.priority)?;
         let mut turn = None;
         let held = level.with(&next.key, |key| {
-            let held = key.tasks.remove(&next.place)?;
+            let held = key.tasks.remove(&next.position)?;
             turn = Some(key.pass);
             key.pass += (STRIDE / u64::from(weight.max(1))).max(1);
             Some(held)
@@ -147,7 +147,7 @@ impl WaitingTasks {
             // next turn.
             level.keys.retain(|_, key| !key.tasks.is_empty());
         }
-        self.removed(next.place.lane);
+        self.removed(next.position.lane);
         Some(held)
     }
 
@@ -179,7 +179,10 @@ impl WaitingTasks {
     /// The position of a key's last task that has a row in its shard.
     pub(crate) fn last_of(&self, priority: u8, key: &str) -> Option<BacklogPosition> {
         let key = self.levels.get(&priority)?.keys.get(key)?;
-        key.tasks.last_key_value().map(|(place, _)| *place).filter(|place| place.sequence > 0)
+        key.tasks
+            .last_key_value()
+            .map(|(position, _)| *position)
+            .filter(|position| position.sequence > 0)
     }
 
     /// Removes up to `count` of a key's last tasks that have rows.
@@ -188,7 +191,7 @@ impl WaitingTasks {
         let Some(level) = self.levels.get_mut(&priority) else { return taken };
         level.with(key, |key| {
             while taken.len() < count
-                && key.tasks.last_key_value().is_some_and(|(place, _)| place.sequence > 0)
+                && key.tasks.last_key_value().is_some_and(|(position, _)| position.sequence > 0)
             {
                 taken.extend(key.tasks.pop_last().map(|(_, held)| held.offer));
             }
@@ -240,7 +243,7 @@ impl WaitingTasks {
     pub(crate) fn oldest(&self) -> Option<Time> {
         let keys = self.levels.values().flat_map(|level| level.keys.values());
         keys.filter_map(|key| key.tasks.first_key_value())
-            .map(|(place, held)| match place.sequence {
+            .map(|(position, held)| match position.sequence {
                 0 => held.since,
                 nanos => Time::from_nanos(nanos),
             })

@@ -45,7 +45,7 @@ const ELECTION_STEP: usize = 3;
 /// Extra ticks for members that joined later, between and after those of the founders. The node's number
 /// selects one. Six consecutive nodes have different values. If two nodes have the same, their clocks drift
 /// apart over time.
-const ELECTION_PLACES: [usize; 6] = [1, 2, 4, 5, 7, 8];
+const LATER_MEMBER_EXTRA_TICKS: [usize; 6] = [1, 2, 4, 5, 7, 8];
 /// Ticks between a leader's heartbeats.
 pub(crate) const HEARTBEAT_TICKS: usize = 3;
 /// Ticks within which all reachable nodes answer a leader.
@@ -64,10 +64,11 @@ const DAMAGED_TICKS: usize = 5 * ELECTION_TICKS;
 const FETCH_TICKS: usize = 50;
 
 /// Ticks that a replica waits in addition to [`ELECTION_TICKS`].
-fn election_place(node: u64, founders: &[u64]) -> usize {
-    let place = founders.iter().position(|founder| node_of(*founder) == node_of(node));
-    let later = ELECTION_PLACES[(node_of(node) % ELECTION_PLACES.len() as u64) as usize];
-    place.map_or(later, |place| place * ELECTION_STEP)
+fn extra_election_ticks(node: u64, founders: &[u64]) -> usize {
+    let position = founders.iter().position(|founder| node_of(*founder) == node_of(node));
+    let later =
+        LATER_MEMBER_EXTRA_TICKS[(node_of(node) % LATER_MEMBER_EXTRA_TICKS.len() as u64) as usize];
+    position.map_or(later, |position| position * ELECTION_STEP)
 }
 
 /// Whether a group sleeps.
@@ -185,7 +186,7 @@ impl RaftGroup {
         let (log, is_new) = read(id, node, &founders, rows, engine)?;
         // A replica that was removed and returned does not know the other members yet.
         let is_alone = log.conf_state.voters == [node] && log.last() >= log.floor;
-        let election_tick = ELECTION_TICKS + election_place(node, &founders.voters);
+        let election_tick = ELECTION_TICKS + extra_election_ticks(node, &founders.voters);
         let config = raft::Config {
             id: node,
             election_tick: ELECTION_TICKS,

@@ -220,9 +220,11 @@ impl World {
         }
         let nodes = self.replicas.iter().filter_map(|r| r.node.as_ref());
         self.slept += nodes.map(|node| node.asleep() as u64).sum::<u64>();
-        for place in 0..self.replicas.len() {
-            if self.replicas[place].node.is_none() && self.replicas[place].returns_at <= self.now {
-                self.open(place)?;
+        for position in 0..self.replicas.len() {
+            if self.replicas[position].node.is_none()
+                && self.replicas[position].returns_at <= self.now
+            {
+                self.open(position)?;
             }
         }
         if self.are_faults_on {
@@ -230,13 +232,13 @@ impl World {
         }
         self.change_members();
         self.deliver()?;
-        for place in 0..self.replicas.len() {
+        for position in 0..self.replicas.len() {
             let is_slow = self.are_faults_on && self.rng.one_in(20);
-            let replica = &mut self.replicas[place];
+            let replica = &mut self.replicas[position];
             if let Some(node) = replica.node.as_mut().filter(|_| !is_slow) {
                 node.tick();
             }
-            self.work(place)?;
+            self.work(position)?;
         }
         Ok(())
     }

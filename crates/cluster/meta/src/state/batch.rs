@@ -357,10 +357,10 @@ impl Meta {
             ended.map(|(name, job)| (Reverse(job.close_time()), name.clone(), size(job))).collect();
         ended.sort();
         let mut bytes = 0;
-        let surplus = ended.into_iter().enumerate().filter(|(place, (_, _, size))| {
+        let surplus = ended.into_iter().enumerate().filter(|(position, (_, _, size))| {
             bytes += size;
             // Always keep the latest job, because its caller waits for the result.
-            *place > 0 && (*place >= ENDED_MAX || bytes > ENDED_BYTES_MAX)
+            *position > 0 && (*position >= ENDED_MAX || bytes > ENDED_BYTES_MAX)
         });
         for (_, (_, name, _)) in surplus.collect::<Vec<_>>() {
             self.forget_batch(&name, batch);

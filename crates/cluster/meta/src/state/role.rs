@@ -12,7 +12,7 @@ use super::{Meta, Snapshot, VERSION};
 /// The key of the row. Since `wire::CLUSTER_ROLES`.
 pub(crate) const ROLE: u8 = b'j';
 
-/// A writer's place in a timeline.
+/// A writer's position in a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineEpoch {
     pub timeline: Uuid,

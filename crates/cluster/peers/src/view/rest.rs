@@ -88,8 +88,8 @@ impl PeerTable {
         }
         self.peers.get_mut(&node).filter(|peer| peer.is_well(now))?.attention = Attention::Rests;
         let nanos = |count: usize| PROBE_INTERVAL.as_secs() * count as u64 * 1_000_000_000;
-        let (round, place) = (nanos(self.peers.len()), nanos(self.peers.range(..node).count()));
-        Some(Duration::from_nanos(round - (now.as_nanos() % round + place) % round))
+        let (round, offset) = (nanos(self.peers.len()), nanos(self.peers.range(..node).count()));
+        Some(Duration::from_nanos(round - (now.as_nanos() % round + offset) % round))
     }
 
     /// True if a peer gets no heartbeats now.

@@ -40,11 +40,11 @@ impl ThreeReplicas {
         let mut count = 0;
         loop {
             let mut messages = Vec::new();
-            for (place, (node, _)) in self.nodes.iter_mut().enumerate() {
+            for (position, (node, _)) in self.nodes.iter_mut().enumerate() {
                 for (_, event) in node.poll().unwrap() {
                     match event {
-                        LogEvent::Committed { index, .. } => self.reported[place] = index,
-                        LogEvent::Leader { .. } => self.leader = Some(place),
+                        LogEvent::Committed { index, .. } => self.reported[position] = index,
+                        LogEvent::Leader { .. } => self.leader = Some(position),
                         _ => {}
                     }
                 }
@@ -55,10 +55,10 @@ impl ThreeReplicas {
             }
             count += messages.len();
             for (_, message) in messages {
-                let Some(place) = REPLICAS.iter().position(|id| *id == message.to) else {
+                let Some(position) = REPLICAS.iter().position(|id| *id == message.to) else {
                     continue;
                 };
-                self.nodes[place].0.receive(GROUP, message).unwrap();
+                self.nodes[position].0.receive(GROUP, message).unwrap();
             }
         }
     }
@@ -92,8 +92,8 @@ fn followers_of_a_busy_group_are_told_with_the_next_entries() {
     three.tick();
     assert_eq!(three.propose(), 4);
     let last = three.reported[leader];
-    for (place, reported) in three.reported.iter().enumerate() {
-        assert_eq!(*reported, if place == leader { last } else { last - 1 });
+    for (position, reported) in three.reported.iter().enumerate() {
+        assert_eq!(*reported, if position == leader { last } else { last - 1 });
     }
     // No more entries come, so the next heartbeat has the commit index.
     for _ in 0..3 {
@@ -143,8 +143,8 @@ fn a_leader_learns_of_a_commit_from_a_replica_that_fetches_its_rows() {
             message.set_msg_type(MessageType::MsgSnapshot);
             let meta = message.mut_snapshot().mut_metadata();
             (meta.index, meta.term) = (entry.index, entry.term + u64::from(!is_same_entry));
-            let place = REPLICAS.iter().position(|id| *id == message.to).unwrap();
-            three.nodes[place].0.receive(GROUP, message).unwrap();
+            let position = REPLICAS.iter().position(|id| *id == message.to).unwrap();
+            three.nodes[position].0.receive(GROUP, message).unwrap();
         }
         for _ in 0..4 {
             three.tick();

@@ -4,11 +4,11 @@ use super::{ENOSPC, NODES, World};
 
 impl World {
     pub(crate) fn break_something(&mut self) {
-        let (now, place) = (self.now, self.rng.below(self.replicas.len() as u64) as usize);
+        let (now, position) = (self.now, self.rng.below(self.replicas.len() as u64) as usize);
         match self.rng.below(60) {
             0 => {
                 let seed = self.rng.next();
-                let replica = &mut self.replicas[place];
+                let replica = &mut self.replicas[position];
                 if replica.node.take().is_some() {
                     replica.disk.fs.crash(seed);
                     replica.leads = None;
@@ -22,7 +22,7 @@ impl World {
             }
             // Cut off from both others, or in one direction from one of them.
             1 => {
-                let (id, until) = (NODES[place], now + 5 + self.rng.below(60));
+                let (id, until) = (NODES[position], now + 5 + self.rng.below(60));
                 for other in NODES.into_iter().filter(|o| *o != id) {
                     self.cut.insert((id, other), until);
                     self.cut.insert((other, id), until);
@@ -30,11 +30,11 @@ impl World {
             }
             2 => {
                 let count = self.replicas.len();
-                let to = NODES[(place + 1 + self.rng.below(count as u64 - 1) as usize) % count];
-                self.cut.insert((NODES[place], to), now + 5 + self.rng.below(60));
+                let to = NODES[(position + 1 + self.rng.below(count as u64 - 1) as usize) % count];
+                self.cut.insert((NODES[position], to), now + 5 + self.rng.below(60));
             }
-            3 => self.replicas[place].disk.fs.fail_writes(Some(ENOSPC)),
-            4..=6 => self.replicas[place].disk.fs.fail_writes(None),
+            3 => self.replicas[position].disk.fs.fail_writes(Some(ENOSPC)),
+            4..=6 => self.replicas[position].disk.fs.fail_writes(None),
             _ => {}
         }
     }

@@ -29,8 +29,8 @@ fn a_majority_goes_on_and_a_minority_does_not() {
     }
     // Both other replicas are gone, so nothing is committed and the leader steps down.
     let leader = world.replicas.iter().position(|r| r.leads.is_some()).unwrap();
-    for place in (0..3).filter(|p| *p != leader) {
-        let replica = &mut world.replicas[place];
+    for position in (0..3).filter(|p| *p != leader) {
+        let replica = &mut world.replicas[position];
         (replica.node, replica.returns_at) = (None, u64::MAX);
         replica.disk.fs.crash(7);
     }
@@ -63,8 +63,8 @@ fn a_replica_with_damaged_rows_leads_only_where_no_other_can() {
                 assert!(world.now < until, "{seed}: no leader");
             }
         };
-        let end = |world: &mut World, place: usize| {
-            let replica = &mut world.replicas[place];
+        let end = |world: &mut World, position: usize| {
+            let replica = &mut world.replicas[position];
             (replica.node, replica.leads, replica.returns_at) = (None, None, u64::MAX);
             replica.pending.clear();
             replica.disk.fs.crash(seed);

@@ -28,14 +28,14 @@ impl World {
         while !due.is_empty() {
             let next = self.rng.below(due.len() as u64) as usize;
             let message = due.swap_remove(next);
-            let place = NODES.iter().position(|id| *id == message.to).unwrap();
-            let Some(node) = &mut self.replicas[place].node else { continue };
+            let position = NODES.iter().position(|id| *id == message.to).unwrap();
+            let Some(node) = &mut self.replicas[position].node else { continue };
             // Other errors mean that Raft no longer needs the message.
             if let Err(error @ Error::Corrupt(_)) = node.receive(GROUP, message) {
                 return Err(error.to_string());
             }
             if self.rng.one_in(3) {
-                self.work(place)?;
+                self.work(position)?;
             }
         }
         Ok(())

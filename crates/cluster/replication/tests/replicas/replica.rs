@@ -7,8 +7,8 @@ use super::{CheckResult, DELAY_MAX, GROUP, LEASE, NODES, SLEEP_TICKS, World};
 
 impl World {
     /// Opens a replica from its disk and its store.
-    pub(crate) fn open(&mut self, place: usize) -> CheckResult {
-        let replica = &mut self.replicas[place];
+    pub(crate) fn open(&mut self, position: usize) -> CheckResult {
+        let replica = &mut self.replicas[position];
         replica.disk.fs.fail_writes(None);
         let lag_bytes_max = 3_000;
         let (node_id, sleep_ticks) = (replica.id, SLEEP_TICKS);
@@ -28,11 +28,11 @@ impl World {
     }
 
     /// Proposes if the replica leads, writes, and handles the events.
-    pub(crate) fn work(&mut self, place: usize) -> CheckResult {
+    pub(crate) fn work(&mut self, position: usize) -> CheckResult {
         let wants =
             !self.is_calm && self.rng.one_in(4) && (self.are_faults_on || self.rng.one_in(10));
         let count = self.replicas.len() as u64;
-        let replica = &mut self.replicas[place];
+        let replica = &mut self.replicas[position];
         let Some(node) = &mut replica.node else { return Ok(()) };
         if let Some(term) = replica.leads.filter(|_| wants) {
             self.proposed += 1;
@@ -68,12 +68,12 @@ impl World {
         }
         for (group, event) in reported {
             assert_eq!(group, GROUP);
-            self.handle_event(place, event)?;
+            self.handle_event(position, event)?;
         }
         for (_, message) in messages {
             self.send(message);
         }
-        let id = self.replicas[place].id;
+        let id = self.replicas[position].id;
         for (to, beat) in beats {
             if let Some(delays) = self.travels(id, to) {
                 self.beats.extend(delays.map(|delay| (self.now + delay, id, to, beat.clone())));
@@ -81,7 +81,7 @@ impl World {
         }
         let writes = self.rng.one_in(15);
         let (fetches, signs) = (self.rng.one_in(8), self.rng.one_in(4));
-        let replica = &mut self.replicas[place];
+        let replica = &mut self.replicas[position];
         let id = replica.id;
         if let (Some((index, term, are_written)), Some(node)) =
             (replica.behind, replica.node.as_mut())
@@ -112,8 +112,8 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn handle_event(&mut self, place: usize, event: LogEvent) -> CheckResult {
-        let replica = &mut self.replicas[place];
+    pub(crate) fn handle_event(&mut self, position: usize, event: LogEvent) -> CheckResult {
+        let replica = &mut self.replicas[position];
         let id = replica.id;
         match event {
             LogEvent::Leader { term } => {
@@ -164,7 +164,7 @@ impl World {
                 // group transfers by itself here.
                 let stays = self.replicas.len() == 3;
                 if stays
-                    && self.replicas[place].leads.is_some()
+                    && self.replicas[position].leads.is_some()
                     && token > self.transferred_at + 4 * DELAY_MAX
                 {
                     let until = self.lease.map_or(0, |(_, until)| until);

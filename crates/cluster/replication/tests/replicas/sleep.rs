@@ -46,25 +46,25 @@ fn a_group_that_sleeps_is_silent_and_wakes() {
         }
         let leader = world.replicas.iter().position(|r| r.leads.is_some()).unwrap();
         let (follower, elections) = ((leader + 1) % 3, world.elections);
-        let place =
+        let position =
             if matches!(keep_awake, LeaderDies | LeaderIsCutOff) { leader } else { follower };
         let began = world.now;
         match keep_awake {
             Proposal => {}
             LeaderDies | FollowerDies => {
-                let replica = &mut world.replicas[place];
+                let replica = &mut world.replicas[position];
                 (replica.node, replica.leads) = (None, None);
                 replica.returns_at = u64::MAX;
                 replica.disk.fs.crash(seed);
             }
             LeaderIsCutOff | FollowerIsCutOff => {
                 for other in NODES {
-                    world.cut.insert((NODES[place], other), u64::MAX);
-                    world.cut.insert((other, NODES[place]), u64::MAX);
+                    world.cut.insert((NODES[position], other), u64::MAX);
+                    world.cut.insert((other, NODES[position]), u64::MAX);
                 }
             }
         }
-        if place == leader {
+        if position == leader {
             while world.elections == elections {
                 world.tick().unwrap();
                 assert!(world.now < began + 100, "{seed} {keep_awake:?}: nobody leads");
@@ -85,7 +85,7 @@ fn a_group_that_sleeps_is_silent_and_wakes() {
             assert!(world.now < now + WAIT_MAX, "{seed} {keep_awake:?}: nothing is committed");
         }
         // A node that returns gets all entries.
-        world.replicas[place].returns_at = 0;
+        world.replicas[position].returns_at = 0;
         world.run(0).unwrap();
         world.is_calm = true;
         sleep(&mut world, 3);
