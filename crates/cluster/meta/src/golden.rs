@@ -278,7 +278,7 @@ fn erasure_changes(namespace: everspan_types::NamespaceId) -> [crate::ArchiveCha
     let id = uuid::Uuid::from_u128(5);
     let order =
         |kind| ArchiveOrder { id, kind, runs: vec![("order".into(), everspan_types::RunId(id))] };
-    let place =
+    let location =
         ArchiveLocation { history_uri: "s3://a".into(), visibility_uri: "s3://b".into(), root: 7 };
     let retention = Some(std::time::Duration::from_secs(86_400));
     [
@@ -287,7 +287,7 @@ fn erasure_changes(namespace: everspan_types::NamespaceId) -> [crate::ArchiveCha
         ArchiveChange::Order(order(ArchiveOrderKind::Erase)),
         ArchiveChange::Order(order(ArchiveOrderKind::Undelete)),
         ArchiveChange::OrderDone(id),
-        ArchiveChange::Move(place.clone()),
-        ArchiveChange::Attach { place, retention, former: vec![namespace] },
+        ArchiveChange::Move(location.clone()),
+        ArchiveChange::Attach { place: location, retention, former: vec![namespace] },
     ]
 }

@@ -82,10 +82,10 @@ impl NamespaceArchive {
         [&self.history_uri, &self.visibility_uri]
     }
 
-    fn at(self, place: &ArchiveLocation) -> Self {
+    fn at(self, location: &ArchiveLocation) -> Self {
         Self {
-            history_uri: place.history_uri.clone(),
-            visibility_uri: place.visibility_uri.clone(),
+            history_uri: location.history_uri.clone(),
+            visibility_uri: location.visibility_uri.clone(),
             generation: self.generation + 1,
             ..self
         }
@@ -389,12 +389,12 @@ impl Meta {
                 let known = known(self).ok().filter(|_| has_given_up);
                 known.map(|known| NamespaceArchive { generation: known.generation + 1, ..known })
             }
-            ArchiveChange::Move(place) if place.root < known(self)?.promised_root => {
+            ArchiveChange::Move(location) if location.root < known(self)?.promised_root => {
                 return Err(Error::invalid("the archive has changed meanwhile: copy it again"));
             }
-            ArchiveChange::Move(place) => Some(known(self)?.at(place)),
-            ArchiveChange::Attach { place, retention, former } => {
-                self.attach_archive(id, place, *retention, former, &mut batch)?
+            ArchiveChange::Move(location) => Some(known(self)?.at(location)),
+            ArchiveChange::Attach { place: location, retention, former } => {
+                self.attach_archive(id, location, *retention, former, &mut batch)?
             }
             ArchiveChange::Forget => {
                 if !self.snapshot.by_id.contains_key(&id)
@@ -415,7 +415,7 @@ impl Meta {
     fn attach_archive(
         &mut self,
         id: NamespaceId,
-        place: &ArchiveLocation,
+        location: &ArchiveLocation,
         retention: Option<Duration>,
         former: &[NamespaceId],
         batch: &mut Batch,
@@ -426,7 +426,7 @@ impl Meta {
             .values()
             .filter(|other| other.namespace != id && !snapshot.is_archive_removed(other.namespace));
         if snapshot.is_archive_removed(id)
-            || others.any(|other| other.visibility_uri == place.visibility_uri)
+            || others.any(|other| other.visibility_uri == location.visibility_uri)
         {
             return Err(Error::FailedPrecondition("the namespaces have changed meanwhile".into()));
         }
@@ -440,7 +440,7 @@ impl Meta {
             None => snapshot.archive_after(id, &on)?.map(|new| NamespaceArchive {
                 retention,
                 is_begun: true,
-                promised_root: place.root,
+                promised_root: location.root,
                 ..new
             }),
         };
@@ -449,7 +449,7 @@ impl Meta {
             // It fails only if the cluster has forgotten that archive.
             batch.merge(self.change_archive(*deleted, &ArchiveChange::Abandon).unwrap_or_default());
         }
-        Ok(archive.map(|archive| NamespaceArchive { take_over, ..archive.at(place) }))
+        Ok(archive.map(|archive| NamespaceArchive { take_over, ..archive.at(location) }))
     }
 
     /// Makes a standby that becomes the primary the writer of the archives that its primary wrote.
