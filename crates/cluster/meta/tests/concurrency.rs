@@ -69,8 +69,8 @@ impl Stored {
         self.apply(|meta| meta.change_concurrency(NAMESPACE, &change))
     }
 
-    fn set(&mut self, scope: Scope, places: u32) -> Result<()> {
-        self.change(scope, ConcurrencyAction::set(PermitCount::AtMost(places)))
+    fn set(&mut self, scope: Scope, permits: u32) -> Result<()> {
+        self.change(scope, ConcurrencyAction::set(PermitCount::AtMost(permits)))
     }
 
     fn activate(&mut self, number: u64) {
@@ -113,8 +113,8 @@ fn by_customer() -> Scope {
     Scope::WorkflowsByAttribute { workflow_type: None, attribute: "Customer".into() }
 }
 
-fn overriding(keys: impl IntoIterator<Item = String>, places: PermitCount) -> ConcurrencyAction {
-    let overrides = keys.into_iter().map(|key| (key, Some(places))).collect();
+fn overriding(keys: impl IntoIterator<Item = String>, permits: PermitCount) -> ConcurrencyAction {
+    let overrides = keys.into_iter().map(|key| (key, Some(permits))).collect();
     ConcurrencyAction::Set { places: None, overrides }
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct Handler {
 /// Most connections of a kind that wait for their thread. If that hangs, other nodes dial again and again.
 const MOVING_MAX: usize = 16;
 
-/// Places for open connections on the way to their threads.
+/// Permits for open connections on the way to their threads.
 #[derive(Clone)]
 pub(crate) struct MovingConnections {
     log: Arc<Semaphore>,
@@ -58,8 +58,8 @@ pub(crate) struct MovingConnections {
 
 impl MovingConnections {
     pub(crate) fn new() -> Self {
-        let places = || Arc::new(Semaphore::new(MOVING_MAX));
-        Self { log: places(), requests: places() }
+        let permits = || Arc::new(Semaphore::new(MOVING_MAX));
+        Self { log: permits(), requests: permits() }
     }
 
     fn of(&self, kind: ConnectionKind) -> Arc<Semaphore> {
@@ -89,12 +89,12 @@ impl Handler {
             Err(late) => return late.into(),
         };
         let runtime = self.peers.runtime_of(kind);
-        let Ok(Ok(place)) = timeout(HANDSHAKE_MAX, self.moving.of(kind).acquire_owned()).await
+        let Ok(Ok(permit)) = timeout(HANDSHAKE_MAX, self.moving.of(kind).acquire_owned()).await
         else {
             return io::Error::other("the peer connection's thread is not responding");
         };
         let serving = async move {
-            drop(place);
+            drop(permit);
             match connection.on_current_runtime() {
                 Ok(connection) => self.serve_open(connection, node, kind).await,
                 Err(error) => error,

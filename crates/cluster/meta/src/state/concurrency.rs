@@ -26,8 +26,8 @@ use crate::{namespace::Namespace, queue_config::QueueName};
 pub const CONCURRENCY_LIMITS_MAX: usize = 100;
 /// Most overrides of a namespace's concurrency limits together. Every node has them in memory.
 pub const CONCURRENCY_OVERRIDES_MAX: usize = 2_000;
-/// Most places of a gate: the API's field has 31 bits.
-const PLACES_MAX: u32 = i32::MAX.unsigned_abs();
+/// Most permits of a gate: the API's field has 31 bits.
+const PERMITS_MAX: u32 = i32::MAX.unsigned_abs();
 /// Longest reason, identity, and name of a task queue or a type, in bytes.
 const TEXT_MAX: usize = 1_000;
 /// More numbers than a namespace can have used in the changes that a recovery of the meta group loses.
@@ -46,9 +46,9 @@ const SEVERAL_RATES_VERSION: u8 = 3;
 pub enum ConcurrencyAction {
     /// Creates or changes the limit. Absent fields keep their values.
     Set {
-        /// The places of each gate without an override. A new limit by key that lacks them is unlimited.
+        /// The permits of each gate without an override. A new limit by key that lacks them is unlimited.
         places: Option<PermitCount>,
-        /// Keys with their new places. None removes the override.
+        /// Keys with their new permits. None removes the override.
         overrides: Vec<(String, Option<PermitCount>)>,
     },
     /// Removes the limit, if there is one.
@@ -107,10 +107,10 @@ impl ConcurrencyAction {
         }
     }
 
-    /// Sets the places of each gate without an override.
+    /// Sets the permits of each gate without an override.
     #[must_use]
-    pub fn set(places: PermitCount) -> Self {
-        Self::Set { places: Some(places), overrides: Vec::new() }
+    pub fn set(permits: PermitCount) -> Self {
+        Self::Set { places: Some(permits), overrides: Vec::new() }
     }
 
     /// Sets the given fields, with the oldest action that has them all.
@@ -159,8 +159,8 @@ pub(super) fn change_of_queue(
     let action = match &update.concurrency_limit {
         Some(limit) => {
             let negative = |_| Error::invalid("ConcurrentTasks must be non-negative.");
-            let places = u32::try_from(limit.concurrent_tasks).map_err(negative)?;
-            ConcurrencyAction::set(PermitCount::AtMost(places))
+            let permits = u32::try_from(limit.concurrent_tasks).map_err(negative)?;
+            ConcurrencyAction::set(PermitCount::AtMost(permits))
         }
         // This API does not show the limit's rate, so it must not remove it.
         None if old.is_some_and(|old| !old.rates.is_empty()) => {
@@ -380,7 +380,7 @@ impl Meta {
         }
         check_int_keys(namespace, &new.scope, &overrides)?;
         check_int_keys(namespace, &new.scope, &rate_overrides)?;
-        set_overrides(&new.scope, &mut new.overrides, &overrides, |places| checked(*places))?;
+        set_overrides(&new.scope, &mut new.overrides, &overrides, |permits| checked(*permits))?;
         set_overrides(&new.scope, &mut new.rate_overrides, &rate_overrides, checked_rates)?;
         let has_effect = new.places != PermitCount::Unlimited
             || new.override_count() > 0
@@ -436,7 +436,7 @@ impl Meta {
         Ok(ConcurrencyLimit::new(last + 1, scope.clone(), PermitCount::Unlimited))
     }
 
-    /// Records that all shards have counted for a limit, so its gates may grant places. Does nothing if the limit is
+    /// Records that all shards have counted for a limit, so its gates may grant permits. Does nothing if the limit is
     /// active or gone.
     pub fn activate_concurrency_limit(&mut self, namespace: NamespaceId, number: u64) -> Batch {
         let limit =
@@ -448,7 +448,7 @@ impl Meta {
         self.put_concurrency_limit(namespace, number, Some(active))
     }
 
-    /// Gives each limit a new number after shards have lost changes. So all runs claim or request their places again,
+    /// Gives each limit a new number after shards have lost changes. So all runs claim or request their permits again,
     /// at new gates. `recovered_at` is set if the meta group has lost changes too: shards may then know later numbers
     /// and revisions, in any namespace.
     pub fn recount_concurrency(&mut self, recovered_at: Option<Time>) -> Batch {
@@ -538,11 +538,11 @@ fn checked_rates(rates: &StartRates) -> Result<StartRates> {
     StartRates::new(rates.iter().copied())
 }
 
-fn checked(places: PermitCount) -> Result<PermitCount> {
-    if places.count().is_some_and(|count| count > PLACES_MAX) {
-        return Err(Error::invalid(format!("a limit can have at most {PLACES_MAX} permits")));
+fn checked(permits: PermitCount) -> Result<PermitCount> {
+    if permits.count().is_some_and(|count| count > PERMITS_MAX) {
+        return Err(Error::invalid(format!("a limit can have at most {PERMITS_MAX} permits")));
     }
-    Ok(places)
+    Ok(permits)
 }
 
 fn check_length(what: &str, text: &str) -> Result<()> {
