@@ -60,9 +60,9 @@ pub enum ClusterRole {
         offer: u64,
     },
     Standby {
-        /// None before the first moment.
+        /// None before the first restore point.
         timeline: Option<Uuid>,
-        /// The last manifest that all shards have; 0 before the first moment.
+        /// The last manifest that all shards have; 0 before the first restore point.
         applied: u64,
         /// The time of that manifest.
         taken_at: Time,
@@ -85,10 +85,10 @@ pub struct StandbyProgress {
     pub shards: u32,
     /// The latest follower that has begun to apply a manifest.
     pub follower: u64,
-    /// While this is set, the shards may be at different moments.
+    /// While this is set, the shards may be at different restore points.
     pub applying: Option<Applying>,
     pub promotion: Option<Promotion>,
-    /// Why it cannot apply the newest moment; empty if it can.
+    /// Why it cannot apply the newest restore point; empty if it can.
     pub problem: String,
 }
 
@@ -105,7 +105,7 @@ pub struct Applying {
 pub struct Promotion {
     /// When it gives up, unless it has a claim.
     pub until: Time,
-    /// Whether it may go on from an earlier moment if it cannot apply the newest.
+    /// Whether it may go on from an earlier restore point if it cannot apply the newest.
     pub accepts_loss: bool,
     /// How many claims it has lost to another writer.
     pub chases: u32,
@@ -217,7 +217,8 @@ impl Meta {
         batch.put(vec![ROLE], encode(VERSION, &(role, role_number, following)));
     }
 
-    /// The role once a shard is recreated empty, if that changes it. A standby then has no moment, and fills again.
+    /// The role once a shard is recreated empty, if that changes it. A standby then has no restore point, and fills
+    /// again.
     pub(crate) fn role_after_renewal(&self) -> Result<Option<ClusterRole>> {
         let changes_role = || {
             let what = "the cluster is changing its role, and the next primary would lack the shard's records";
