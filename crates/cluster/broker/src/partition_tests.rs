@@ -36,13 +36,13 @@ enum TestMessage {
     },
     Started {
         to: u32,
-        life: u32,
+        incarnation: u32,
         match_id: u64,
         is_there: bool,
     },
     Page {
         to: u32,
-        life: u32,
+        incarnation: u32,
         shard: ShardId,
         page: BacklogPage,
     },
@@ -83,7 +83,7 @@ struct PartitionHarness {
     /// Where each poll waits or goes.
     polls: BTreeMap<u64, u32>,
     next: u64,
-    lives: u32,
+    incarnations: u32,
     lent: usize,
 }
 
@@ -98,7 +98,7 @@ impl PartitionHarness {
             messages: Vec::new(),
             polls: BTreeMap::new(),
             next: 0,
-            lives: 0,
+            incarnations: 0,
             lent: 0,
         };
         world.open();
@@ -112,20 +112,20 @@ impl PartitionHarness {
     fn open(&mut self) {
         for number in 0..self.of() {
             if !self.partitions.contains_key(&number) {
-                self.lives += 1;
+                self.incarnations += 1;
                 let assignment = (number, self.division.clone());
                 let new = Partition::new(self.now, assignment, &SHARDS, Arc::default(), RATE_MAX);
-                self.partitions.insert(number, (new, self.lives));
+                self.partitions.insert(number, (new, self.incarnations));
                 self.work(number, |partition, now| partition.with(now, |_| Vec::new()));
             }
         }
     }
 
     fn work(&mut self, number: u32, f: impl FnOnce(&mut Partition, Time) -> PartitionEffects) {
-        let Some((partition, life)) = self.partitions.get_mut(&number) else { return };
-        let (work, life) = (f(partition, self.now), *life);
+        let Some((partition, incarnation)) = self.partitions.get_mut(&number) else { return };
+        let (work, incarnation) = (f(partition, self.now), *incarnation);
         for action in work.actions {
-            self.act(number, life, action);
+            self.act(number, incarnation, action);
         }
         for step in work.steps {
             match step {
@@ -143,12 +143,17 @@ impl PartitionHarness {
         }
     }
 
-    fn act(&mut self, number: u32, life: u32, action: QueueAction) {
+    fn act(&mut self, number: u32, incarnation: u32, action: QueueAction) {
         match action {
             QueueAction::Start { match_id, offer, .. } => {
                 let rows = self.rows.get_mut(&offer.shard).expect("a shard");
                 let is_there = rows.remove(&BacklogPosition::of(&offer)).is_some();
-                self.messages.push(TestMessage::Started { to: number, life, match_id, is_there });
+                self.messages.push(TestMessage::Started {
+                    to: number,
+                    incarnation,
+                    match_id,
+                    is_there,
+                });
             }
             QueueAction::Answer { poll_id, task, .. } => {
                 self.polls.remove(&poll_id);
@@ -169,7 +174,12 @@ impl PartitionHarness {
                     all.extend(found.map(|(position, offer)| (*position, offer.clone())));
                 }
                 page.offers = all.into_values().collect();
-                self.messages.push(TestMessage::Page { to: number, life, shard: read.shard, page });
+                self.messages.push(TestMessage::Page {
+                    to: number,
+                    incarnation,
+                    shard: read.shard,
+                    page,
+                });
             }
             QueueAction::StickyUnavailable(_) => unreachable!("nothing is sticky"),
         }
@@ -203,9 +213,9 @@ impl PartitionHarness {
         }
         let (left, released) = partition.leave(self.now);
         let is_over = !partition.queue.is_starting();
-        let life = self.partitions[&number].1;
+        let incarnation = self.partitions[&number].1;
         for action in released {
-            self.act(number, life, action);
+            self.act(number, incarnation, action);
         }
         self.pass_on(left);
         if is_over {
@@ -214,8 +224,8 @@ impl PartitionHarness {
     }
 
     fn arrive(&mut self, message: TestMessage) {
-        let lives = |world: &Self, to: u32, life: u32| {
-            world.partitions.get(&to).is_some_and(|(_, now)| *now == life)
+        let is_current = |world: &Self, to: u32, incarnation: u32| {
+            world.partitions.get(&to).is_some_and(|(_, now)| *now == incarnation)
         };
         match message {
             TestMessage::Offer { to, offer } => {
@@ -234,7 +244,9 @@ impl PartitionHarness {
                 let to = if to < self.of() { to } else { self.division.partition_of(shard) };
                 self.work(to, |p, now| p.take_over_shards(now, &[shard]));
             }
-            TestMessage::Started { to, life, match_id, is_there } if lives(self, to, life) => {
+            TestMessage::Started { to, incarnation, match_id, is_there }
+                if is_current(self, to, incarnation) =>
+            {
                 let outcome = match is_there {
                     true => StartOutcome::Task(StartedTask::Activity(Box::default())),
                     false => StartOutcome::Stale,
@@ -244,7 +256,9 @@ impl PartitionHarness {
                     self.settle(to);
                 }
             }
-            TestMessage::Page { to, life, shard, page } if lives(self, to, life) => {
+            TestMessage::Page { to, incarnation, shard, page }
+                if is_current(self, to, incarnation) =>
+            {
                 self.work(to, |p, now| p.with(now, |queue| queue.backlog(now, shard, page)));
             }
             TestMessage::Divided { to } => self.settle(to),

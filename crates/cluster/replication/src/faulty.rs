@@ -31,7 +31,7 @@ pub struct FaultyFs {
 struct DiskState {
     files: BTreeMap<PathBuf, Contents>,
     /// Number of crashes. Handles from before a crash no longer work.
-    life: u64,
+    generation: u64,
     /// Writes and syncs left before all others fail.
     left: Option<u64>,
     capacity: Option<u64>,
@@ -93,8 +93,8 @@ impl Contents {
 
 impl DiskState {
     /// Counts one write or sync.
-    fn step(&mut self, life: u64) -> Result<()> {
-        if life != self.life {
+    fn step(&mut self, generation: u64) -> Result<()> {
+        if generation != self.generation {
             return Err(Error::other("the machine has crashed since"));
         }
         match &mut self.left {
@@ -133,7 +133,7 @@ impl FaultyFs {
         for contents in state.files.values_mut() {
             contents.crash(&mut seed);
         }
-        state.life += 1;
+        state.generation += 1;
         (state.left, state.capacity) = (None, None);
         (state.fail_writes, state.fail_syncs, state.skip_sync) = (None, None, false);
     }
@@ -221,14 +221,14 @@ impl FaultyFs {
 #[derive(Debug)]
 pub struct FaultyHandle {
     path: PathBuf,
-    life: u64,
+    generation: u64,
     state: Arc<Mutex<DiskState>>,
 }
 
 impl Handle for FaultyHandle {
     fn truncate(&self, offset: usize) -> Result<()> {
         let mut state = self.state.lock();
-        state.step(self.life)?;
+        state.step(self.generation)?;
         let contents = state.contents(&self.path)?;
         let length = contents.live.len();
         contents.live.resize(offset, 0);
@@ -242,7 +242,7 @@ impl Handle for FaultyHandle {
 
     fn sync(&self) -> Result<()> {
         let mut state = self.state.lock();
-        state.step(self.life)?;
+        state.step(self.generation)?;
         if let Some(errno) = state.fail_syncs {
             // As in Linux, unwritten data counts as written after a failed sync.
             state.contents(&self.path)?.dirty.clear();
@@ -295,8 +295,8 @@ impl Write for Cursor {
         if let Some((_, released)) = state.blocked.take_if(|(bytes, _)| contains(bytes)) {
             let _ = MutexGuard::unlocked(&mut state, || released.recv());
         }
-        let stopped = state.step(self.handle.life);
-        if state.life != self.handle.life {
+        let stopped = state.step(self.handle.generation);
+        if state.generation != self.handle.generation {
             return stopped.map(|()| 0);
         }
         if let Some(errno) = state.fail_writes {
@@ -337,7 +337,7 @@ impl WriteExt for Cursor {
 
     fn allocate(&mut self, offset: usize, size: usize) -> Result<()> {
         let mut state = self.handle.state.lock();
-        state.step(self.handle.life)?;
+        state.step(self.handle.generation)?;
         let free = state.capacity.map_or(u64::MAX, |c| c.saturating_sub(state.used()));
         let contents = state.contents(&self.handle.path)?;
         let length = contents.live.len();
@@ -359,37 +359,37 @@ impl FileSystem for FaultyFs {
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<FaultyHandle> {
         let path = path.as_ref().to_owned();
         let mut state = self.state.lock();
-        let life = state.life;
-        state.step(life)?;
+        let generation = state.generation;
+        state.step(generation)?;
         if let Some(errno) = state.fail_writes {
             return Err(failure(errno));
         }
         fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
         state.files.entry(path.clone()).or_default();
-        Ok(FaultyHandle { path, life, state: self.state.clone() })
+        Ok(FaultyHandle { path, generation, state: self.state.clone() })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, _: Permission) -> Result<FaultyHandle> {
         let path = path.as_ref().to_owned();
         let mut state = self.state.lock();
         state.contents(&path)?;
-        let life = state.life;
+        let generation = state.generation;
         drop(state);
-        Ok(FaultyHandle { path, life, state: self.state.clone() })
+        Ok(FaultyHandle { path, generation, state: self.state.clone() })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
         let mut state = self.state.lock();
-        let life = state.life;
-        state.step(life)?;
+        let generation = state.generation;
+        state.step(generation)?;
         state.files.remove(path.as_ref());
         fs::remove_file(path)
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> Result<()> {
         let mut state = self.state.lock();
-        let life = state.life;
-        state.step(life)?;
+        let generation = state.generation;
+        state.step(generation)?;
         if let Some(contents) = state.files.remove(from.as_ref()) {
             state.files.insert(to.as_ref().to_owned(), contents);
         }

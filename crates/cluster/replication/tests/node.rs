@@ -180,14 +180,14 @@ fn a_crash_keeps_what_was_told_in_order() {
         // All proposals, and the reported entries by index.
         let mut reported: Vec<String> = Vec::new();
         let mut applied = 0;
-        for life in 0..5u64 {
+        for restart in 0..5u64 {
             let mut node = disk.open();
             node.add_group(1, applied).unwrap();
             let mut pending = std::collections::BTreeMap::new();
             let mut here = applied;
             disk.fs.stop_after(random(60));
             for n in 0..12 {
-                let seq = life * 100 + n;
+                let seq = restart * 100 + n;
                 if node.propose(1, seq, data(1, seq)).is_ok() {
                     pending.insert(seq, format!("1/{seq}"));
                 }
@@ -219,7 +219,7 @@ fn a_crash_keeps_what_was_told_in_order() {
                     }
                 }
             }
-            disk.fs.crash(seed * 10 + life);
+            disk.fs.crash(seed * 10 + restart);
             drop(node);
         }
         let (_node, events) = disk.open_group(1, applied);
