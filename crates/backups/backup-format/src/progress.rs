@@ -146,12 +146,12 @@ impl Progress {
 
     /// The newest manifest, if the next one builds on it.
     #[must_use]
-    pub fn continued(&self) -> Option<&Manifest> {
+    pub fn continued_manifest(&self) -> Option<&Manifest> {
         self.last.as_ref().filter(|_| self.is_continued)
     }
 
     fn before(&self, shard: ShardId) -> Option<&ShardPosition> {
-        self.continued()?.shards.get((shard.0 as usize).checked_sub(1)?)
+        self.continued_manifest()?.shards.get((shard.0 as usize).checked_sub(1)?)
     }
 
     /// The entry after which shipping goes on. `None` if the shard has a gap anyway.
@@ -287,7 +287,7 @@ impl Progress {
             };
             self.can_copy(at.shard) && at.base.as_ref().is_none_or(is_outdated)
         };
-        let shards = self.continued().into_iter().flat_map(|last| &last.shards);
+        let shards = self.continued_manifest().into_iter().flat_map(|last| &last.shards);
         let mut due: Vec<&ShardPosition> = shards.filter(is_due).collect();
         due.sort_by_key(|at| at.base.as_ref().map(|snapshot| snapshot.began_at));
         due.into_iter().map(|at| at.shard).collect()

@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    fn kept(&self) -> impl DoubleEndedIterator<Item = &Manifest> {
+    fn kept_manifests(&self) -> impl DoubleEndedIterator<Item = &Manifest> {
         (self.oldest.max(1)..self.progress.number()).map(|number| self.manifest(number))
     }
 
@@ -209,7 +209,8 @@ impl World {
     fn promote(&mut self) {
         let epoch = self.progress.last().map_or(0, |last| last.epoch);
         let skipped = self.below(12);
-        let restore_points = self.kept().rev().filter(|m| m.is_moment() && m.epoch == epoch);
+        let restore_points =
+            self.kept_manifests().rev().filter(|m| m.is_moment() && m.epoch == epoch);
         let Some(applied) = restore_points.take(skipped + 1).last().cloned() else { return };
         let rows = self.cuts[&applied.number].clone();
         let log = |start: &Rows| Log { start: *start, entries: vec![(None, 7)], first: 1 };
@@ -231,9 +232,9 @@ impl World {
 
     fn expire(&mut self) {
         let is_due = |m: &&Manifest| m.is_moment() && m.taken_at <= self.now - KEEP;
-        let Some(oldest) = self.kept().rfind(is_due) else { return };
+        let Some(oldest) = self.kept_manifests().rfind(is_due) else { return };
         let is_later = |m: &&Manifest| m.number > oldest.number && m.kind == ManifestKind::TakeOver;
-        let take_overs: Vec<Manifest> = self.kept().filter(is_later).cloned().collect();
+        let take_overs: Vec<Manifest> = self.kept_manifests().filter(is_later).cloned().collect();
         let expiry = Expiry::new(oldest, &take_overs).unwrap();
         self.oldest = oldest.number;
         self.store.retain(|name, _| !expiry.is_expired(name));
@@ -272,7 +273,7 @@ impl World {
     }
 
     fn check(&self) -> usize {
-        let restore_points = self.kept().filter(|manifest| manifest.is_moment());
+        let restore_points = self.kept_manifests().filter(|manifest| manifest.is_moment());
         let check = |m: &&Manifest| assert_eq!(self.restore(m), self.cuts[&m.number], "{m:?}");
         restore_points.inspect(check).count()
     }
@@ -289,10 +290,10 @@ impl World {
                 self.logs[shard] = Log { start: [3; KEYS], entries: entries.collect(), first: 1 };
             }
             (2, _) if self.logs.len() < 6 => self.logs.push(Log::default()),
-            (3, Some(last)) if self.progress.continued().is_some() => {
+            (3, Some(last)) if self.progress.continued_manifest().is_some() => {
                 (self.progress, self.meta) = (Progress::resume(last, writer()), None);
             }
-            (4, Some(_)) if self.progress.continued().is_some() => self.promote(),
+            (4, Some(_)) if self.progress.continued_manifest().is_some() => self.promote(),
             (5, Some(last)) => self.progress = Progress::take_over(last, writer()),
             (6, Some(last)) => {
                 let snapshot = last.shards.get(shard).and_then(|at| at.base.as_ref());
@@ -340,7 +341,7 @@ fn every_kept_restore_point_restores_its_cut() {
         let before: Vec<String> = world.store.keys().cloned().collect();
         world.settle();
         assert!(world.progress.last().unwrap().is_moment());
-        assert!(world.kept().next().unwrap().taken_at <= world.now - KEEP);
+        assert!(world.kept_manifests().next().unwrap().taken_at <= world.now - KEEP);
         assert!(world.check() > 0);
         let left: Vec<_> = before.iter().filter(|name| world.store.contains_key(*name)).collect();
         assert!(left.is_empty(), "expiry left {left:?}");

@@ -48,7 +48,7 @@ impl AsRef<[u8]> for CountedBody {
 }
 
 /// Counts an object until its last slice is dropped.
-pub(crate) fn counted(body: Bytes) -> Bytes {
+pub(crate) fn with_memory_accounting(body: Bytes) -> Bytes {
     let _memory = budget().force(Claim::new(Pool::Backup, body.len()));
     Bytes::from_owner(CountedBody { body, _memory })
 }

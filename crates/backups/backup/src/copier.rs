@@ -117,7 +117,7 @@ pub(super) struct Copier {
     pub(super) permits: Arc<Semaphore>,
 }
 
-fn gone() -> Error {
+fn client_gone_error() -> Error {
     Error::unavailable("the client of the backup has disconnected")
 }
 
@@ -154,7 +154,7 @@ impl Copier {
 
     async fn send(&mut self, part: BackupPart) -> Result<()> {
         let part = BackupPart { shard: self.shard.0, ..part };
-        self.parts.send(Ok(part)).await.map_err(|_| gone())
+        self.parts.send(Ok(part)).await.map_err(|_| client_gone_error())
     }
 
     /// Sends rows and deletions in parts. Histories leave uncompressed, so that a cluster without compression can restore

@@ -95,7 +95,7 @@ impl Manifest {
     /// The description of a backup with these parts.
     pub(super) fn new(info: BackupInfo, parts: impl Iterator<Item = Part>) -> io::Result<Self> {
         let parts = parts.map(|part| (name(part.shard), part)).collect();
-        Self { format: FORMAT, info, parts, sum: 0 }.summed()
+        Self { format: FORMAT, info, parts, sum: 0 }.with_checksum()
     }
 
     /// Size of all files except `backup.json`, in bytes.
@@ -103,7 +103,7 @@ impl Manifest {
         self.parts.values().map(|part| part.bytes).sum()
     }
 
-    fn summed(mut self) -> io::Result<Self> {
+    fn with_checksum(mut self) -> io::Result<Self> {
         self.sum = 0;
         self.sum = crc32fast::hash(&serde_json::to_vec(&self)?);
         Ok(self)
@@ -275,7 +275,7 @@ impl BackupReader {
         }
         let manifest: Manifest =
             serde_json::from_slice(&text).map_err(|e| damaged(e.to_string()))?;
-        let summed = manifest.clone().summed().map_err(|e| damaged(e.to_string()))?;
+        let summed = manifest.clone().with_checksum().map_err(|e| damaged(e.to_string()))?;
         if summed != manifest {
             return Err(damaged("its checksum is wrong".into()));
         }
@@ -434,7 +434,7 @@ mod tests {
         let opens = |change: &dyn Fn(&mut Manifest)| {
             let mut other = whole.clone();
             change(&mut other);
-            let text = serde_json::to_vec(&other.summed().unwrap()).unwrap();
+            let text = serde_json::to_vec(&other.with_checksum().unwrap()).unwrap();
             fs::write(dir.join(MANIFEST), text).unwrap();
             BackupReader::open(&dir).is_ok()
         };

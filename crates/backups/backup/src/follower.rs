@@ -49,7 +49,7 @@ impl Follower {
     /// Creates those of the shards up to `count` that are missing, frozen.
     pub async fn add_shards(&self, count: u32) -> Result<()> {
         let placement = &self.placement;
-        let mut added = SourceLayout::new(placement.founded, count)?.added(placement);
+        let mut added = SourceLayout::new(placement.founded, count)?.added_shards(placement);
         let known = placement.meta.snapshot().clone();
         added.retain(|shard, _| !known.added.contains_key(shard));
         if added.is_empty() {

@@ -34,7 +34,7 @@ impl SourceLayout {
     }
 
     /// The shards beyond this cluster's founding, with the nodes where they start.
-    pub(crate) fn added(self, placement: &Placement) -> BTreeMap<ShardId, Vec<u64>> {
+    pub(crate) fn added_shards(self, placement: &Placement) -> BTreeMap<ShardId, Vec<u64>> {
         let states = placement.meta.snapshot().states(&placement.founders);
         let up = states.into_iter().filter(|(_, state)| *state == MemberState::Up);
         let up: Vec<u64> = up.map(|(node, _)| node).collect();

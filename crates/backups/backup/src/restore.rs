@@ -205,7 +205,7 @@ impl<'a> RestoreAttempt<'a> {
         // Check all shards before changing anything.
         let checks = (1..=*founded).map(|id| shards.fill(ShardId(id), Fill::Check { backup }));
         try_join_all(checks).await?;
-        meta.begin_restore(backup, self.layout.added(placement)).await?;
+        meta.begin_restore(backup, self.layout.added_shards(placement)).await?;
         placement.follow().await;
         try_join_all(self.all().map(|id| shards.fill(id, Fill::Begin { backup, attempt }))).await?;
         if is_frozen {

@@ -129,7 +129,7 @@ impl RowChecker {
     }
 
     async fn check_until_done(&self, is_requested: bool) {
-        if !is_requested && unreplicated(&self.placement).is_empty() {
+        if !is_requested && unreplicated_shards(&self.placement).is_empty() {
             return;
         }
         let began = Instant::now();
@@ -162,7 +162,7 @@ impl RowChecker {
 }
 
 /// The shards with one replica.
-pub(crate) fn unreplicated(placement: &Placement) -> Vec<ShardId> {
+pub(crate) fn unreplicated_shards(placement: &Placement) -> Vec<ShardId> {
     let routes = &placement.routes;
     routes.shards().filter(|shard| routes.replicas(*shard).len() <= 1).collect()
 }

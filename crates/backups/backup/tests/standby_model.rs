@@ -164,7 +164,7 @@ impl Model {
         usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).unwrap()
     }
 
-    fn stored(&self, number: u64) -> &(Manifest, Rows) {
+    fn stored_manifest(&self, number: u64) -> &(Manifest, Rows) {
         &self.store[usize::try_from(number).unwrap() - 1]
     }
 
@@ -248,7 +248,10 @@ impl Model {
                 ClusterRole::Standby { applied: applied @ 1.., progress, .. }
                     if progress.applying.is_none() =>
                 {
-                    ensure(cluster.rows == self.stored(*applied).1, "a standby has other rows")?;
+                    ensure(
+                        cluster.rows == self.stored_manifest(*applied).1,
+                        "a standby has other rows",
+                    )?;
                 }
                 _ if self.has_promotions => {}
                 ClusterRole::Primary { .. } => {
@@ -419,7 +422,7 @@ impl Model {
             let mut later = self.store.iter().map(|(manifest, _)| manifest);
             succession.take_over = later.find(|manifest| manifest.epoch > writes.epoch).cloned();
             succession.previous =
-                succession.take_over.as_ref().map(|m| self.stored(m.previous).0.clone());
+                succession.take_over.as_ref().map(|m| self.stored_manifest(m.previous).0.clone());
         }
         let seen = Observation {
             now: self.now,
@@ -441,11 +444,12 @@ impl Model {
                 Request::Cut(ManifestKind::HandOver { to, until: *until }, Some(number))
             }
             (NextStep::Offer { .. }, _) => panic!("{role:?} offers the timeline"),
-            (NextStep::Withdraw, _) => {
-                Request::Create(withdrawal(&head.newest), self.stored(head.number).1.clone())
-            }
+            (NextStep::Withdraw, _) => Request::Create(
+                withdrawal(&head.newest),
+                self.stored_manifest(head.number).1.clone(),
+            ),
             (NextStep::TakeOver(claim), ClusterRole::Standby { applied, .. }) => {
-                let (applied, rows) = self.stored(*applied);
+                let (applied, rows) = self.stored_manifest(*applied);
                 let logs = [LogPosition::default(); 2];
                 Request::Create(
                     take_over(applied, claim, writer(at), self.now, &logs),
@@ -470,7 +474,7 @@ impl Model {
         let manifest = torn.filter(|torn| !torn.is_refill).map_or(newest, |torn| torn.manifest);
         let mut ancestor = manifest;
         while ancestor > from {
-            ancestor = self.stored(ancestor).0.previous;
+            ancestor = self.stored_manifest(ancestor).0.previous;
         }
         // Expiry or a damaged object may force a refill at any time.
         let is_refill = from == 0
@@ -482,12 +486,12 @@ impl Model {
             requests.extend([Request::BeginFollower, Request::Fence(0), Request::Fence(1)]);
         }
         requests.push_back(Request::Tear { from, next: Applying { manifest, is_refill } });
-        let (target, rows) = self.stored(manifest);
+        let (target, rows) = self.stored_manifest(manifest);
         for (shard, rows) in rows.iter().enumerate() {
             if is_refill {
                 requests.extend([Request::Wipe(shard), Request::Add(shard, rows.clone())]);
             } else {
-                let new = rows - &self.stored(from).1[shard];
+                let new = rows - &self.stored_manifest(from).1[shard];
                 requests.extend((!new.is_empty()).then_some(Request::Add(shard, new)));
             }
         }

@@ -265,7 +265,7 @@ impl Coordinator {
         let claim = self.claim();
         let is_blocked = claim.as_ref().and_then(StoreClaim::lasting_block).is_some();
         if let Some(progress) = self.progress.as_ref().filter(|_| !is_blocked) {
-            let continued = progress.continued();
+            let continued = progress.continued_manifest();
             let (next, last) = tokio::try_join!(read(progress.number()), async {
                 match continued {
                     Some(last) => read(last.number).await,
@@ -311,7 +311,7 @@ impl Coordinator {
 
     /// Lets the status show the last restore point before a gap.
     async fn find_newest_restore_point(&self, timeline: &Timeline) {
-        let last = self.progress.as_ref().and_then(Progress::continued);
+        let last = self.progress.as_ref().and_then(Progress::continued_manifest);
         if last.is_some_and(|last| !last.is_moment())
             && let Ok(found) = timeline.newest_moment().await
             && found.manifest.writer.cluster_id == self.context.writer().cluster_id
@@ -323,7 +323,9 @@ impl Coordinator {
 
     /// Shows the newest manifest to the status and to the upkeep.
     fn publish(&mut self) {
-        let Some(last) = self.progress.as_ref().and_then(Progress::continued) else { return };
+        let Some(last) = self.progress.as_ref().and_then(Progress::continued_manifest) else {
+            return;
+        };
         let mut view = self.context.view.lock();
         view.last = Some(Arc::new(last.clone()));
         if last.is_moment() {
@@ -338,7 +340,7 @@ impl Coordinator {
 
     /// Stores in the role which epoch this cluster writes, so that it recognises a successor.
     async fn record_epoch(&self) -> Result<(), RoundError> {
-        let Some(last) = self.progress.as_ref().and_then(Progress::continued) else {
+        let Some(last) = self.progress.as_ref().and_then(Progress::continued_manifest) else {
             return Ok(());
         };
         self.set_writes(Some(TimelineEpoch { timeline: last.timeline, epoch: last.epoch })).await
@@ -376,7 +378,7 @@ impl Coordinator {
         if number.is_some_and(|number| number != progress.number()) {
             return Err(RoundError::Overtaken);
         }
-        let last = progress.continued().cloned();
+        let last = progress.continued_manifest().cloned();
         let must_hold = progress.has_news() || self.snapshots.has_copied() || number.is_some();
         let cut = ClusterCut::take(&mut self.cutter, &context, last.as_ref(), must_hold).await;
         let cut = cut.map_err(RoundError::Void)?;
@@ -463,7 +465,7 @@ impl Coordinator {
     fn commit(&mut self, manifest: Manifest) {
         self.unsettled = None;
         let Some(progress) = &mut self.progress else { return };
-        if progress.continued().is_some() {
+        if progress.continued_manifest().is_some() {
             let gaps = manifest.shards.iter().filter(|at| at.continuous_since == manifest.number);
             let shards: Vec<u32> = gaps.map(|at| at.shard.0).collect();
             if !shards.is_empty() {
@@ -480,7 +482,7 @@ impl Coordinator {
 
     fn record_loss(&mut self, loss: Loss) {
         let Some(progress) = &mut self.progress else { return };
-        let last = progress.continued();
+        let last = progress.continued_manifest();
         let snapshots = last.iter().flat_map(|last| &last.shards).filter_map(|at| at.base.clone());
         let (object, lost): (_, Vec<_>) = match loss {
             Loss::Meta(name) => {

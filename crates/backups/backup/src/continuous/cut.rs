@@ -41,7 +41,7 @@ impl ClusterCut {
         let positions = last.map_or(&[][..], |last| &last.shards);
         let kept: Vec<_> = positions.iter().map(|at| (at.shard, at.index)).collect();
         let log_report = shards.survey(&kept).await.map_err(VoidCut::into_error)?;
-        let unchanged = unchanged(positions, &log_report).filter(|_| !must_hold);
+        let unchanged = unchanged_cut(positions, &log_report).filter(|_| !must_hold);
         let is_idle = unchanged.is_some();
         let cut = match unchanged {
             Some(cut) => cut,
@@ -63,7 +63,7 @@ impl ClusterCut {
 }
 
 /// The manifest's positions, if they are still a cut.
-fn unchanged(positions: &[ShardPosition], log_report: &LogSurvey) -> Option<Vec<CutPosition>> {
+fn unchanged_cut(positions: &[ShardPosition], log_report: &LogSurvey) -> Option<Vec<CutPosition>> {
     let position = |(at, log): (&ShardPosition, &SurveyedShard)| {
         let ShardPosition { shard, index, fingerprint, .. } = *at;
         let kept = LogPosition { index, fingerprint: log.kept_fingerprint };

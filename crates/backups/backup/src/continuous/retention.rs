@@ -57,7 +57,7 @@ pub(super) async fn settle(
     };
     let known = match stored {
         Some(stored) => stored,
-        None => StoredRetention { keep: inherited(store, owner).await?, owner, setting },
+        None => StoredRetention { keep: inherited_retention(store, owner).await?, owner, setting },
     };
     let desired = known.for_owner(owner, setting);
     if stored != Some(desired) {
@@ -67,7 +67,10 @@ pub(super) async fn settle(
 }
 
 /// How long a former owner that left no record has kept restore points, at least.
-async fn inherited(store: &ObjectStore, owner: Uuid) -> Result<Duration, RestorePointError> {
+async fn inherited_retention(
+    store: &ObjectStore,
+    owner: Uuid,
+) -> Result<Duration, RestorePointError> {
     match Timeline::new(store.clone()).oldest_moment().await {
         Ok(oldest) if oldest.manifest.writer.cluster_id != owner => {
             Ok(everspan_clock::now().since(oldest.manifest.taken_at))

@@ -41,7 +41,8 @@ impl Shipper {
         progress: &mut Progress,
         cut: &[CutPosition],
     ) -> Result<(), RoundError> {
-        let Some((timeline, manifest)) = progress.continued().map(|m| (m.timeline, m.number))
+        let Some((timeline, manifest)) =
+            progress.continued_manifest().map(|m| (m.timeline, m.number))
         else {
             return Ok(());
         };

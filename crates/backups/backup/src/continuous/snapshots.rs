@@ -86,7 +86,8 @@ impl SnapshotCopies {
             }
             is_awaited
         });
-        let Some((timeline, manifest)) = progress.continued().map(|m| (m.timeline, m.number))
+        let Some((timeline, manifest)) =
+            progress.continued_manifest().map(|m| (m.timeline, m.number))
         else {
             return;
         };

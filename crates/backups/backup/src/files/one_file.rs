@@ -10,7 +10,7 @@ use super::{BackupError, Manifest, Part};
 #[derive(Debug, Default)]
 pub(super) struct OneFile(BTreeMap<u32, u64>);
 
-fn damaged(path: &Path, reason: impl ToString) -> BackupError {
+fn damage_error(path: &Path, reason: impl ToString) -> BackupError {
     let reason = reason.to_string();
     BackupError::Damaged { dir: path.to_owned(), reason }
 }
@@ -18,7 +18,7 @@ fn damaged(path: &Path, reason: impl ToString) -> BackupError {
 fn begin(path: &Path) -> Result<BackupParts<BufReader<File>>, BackupError> {
     let opened = File::open(path).and_then(|file| BackupParts::begin(BufReader::new(file)));
     opened
-        .map_err(|e| damaged(path, e))?
+        .map_err(|e| damage_error(path, e))?
         .ok_or_else(|| BackupError::NoFile { path: path.to_owned() })
 }
 
@@ -29,9 +29,9 @@ impl OneFile {
         let (mut begins, mut shards) = (BTreeMap::new(), BTreeMap::<u32, Part>::new());
         let mut info: Option<BackupInfo> = None;
         let mut at = file.at();
-        while let Some(part) = file.next_part().map_err(|e| damaged(path, e))? {
+        while let Some(part) = file.next_part().map_err(|e| damage_error(path, e))? {
             if info.is_some() {
-                return Err(damaged(path, "there is unexpected data after its end"));
+                return Err(damage_error(path, "there is unexpected data after its end"));
             }
             if part.begins {
                 begins.insert(part.shard, at);
@@ -43,19 +43,26 @@ impl OneFile {
             if info.is_none() {
                 let known = shards.get_mut(&part.shard);
                 known
-                    .ok_or_else(|| damaged(path, "the first part of a shard is missing"))?
+                    .ok_or_else(|| damage_error(path, "the first part of a shard is missing"))?
                     .bytes += length;
             }
         }
         let info = info.ok_or_else(|| {
-            damaged(path, "it ends too early, because the download was interrupted. Save it again")
+            damage_error(
+                path,
+                "it ends too early, because the download was interrupted. Save it again",
+            )
         })?;
         let is_whole = shards.len() == info.shards as usize + 1
             && shards.last_key_value().is_some_and(|(last, _)| *last == info.shards);
         if !is_whole {
-            return Err(damaged(path, format!("it does not have all of {} shards", info.shards)));
+            return Err(damage_error(
+                path,
+                format!("it does not have all of {} shards", info.shards),
+            ));
         }
-        let manifest = Manifest::new(info, shards.into_values()).map_err(|e| damaged(path, e))?;
+        let manifest =
+            Manifest::new(info, shards.into_values()).map_err(|e| damage_error(path, e))?;
         Ok((Self(begins), manifest))
     }
 
@@ -67,7 +74,7 @@ impl OneFile {
     ) -> Result<(), BackupError> {
         let mut file = begin(path)?;
         let mut at = file.at();
-        while let Some(part) = file.next_part().map_err(|e| damaged(path, e))? {
+        while let Some(part) = file.next_part().map_err(|e| damage_error(path, e))? {
             let from = std::mem::replace(&mut at, file.at());
             let is_valid = self.0.get(&part.shard).is_some_and(|begins| from >= *begins);
             if part.info.is_some() || !is_valid || part.rows.is_empty() {

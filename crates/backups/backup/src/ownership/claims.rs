@@ -31,7 +31,7 @@ pub(super) fn beat_after(last: BeatId) -> BeatId {
 }
 
 /// The block of a cluster that cannot tell whether it is still the primary.
-pub(super) fn unconfirmed(why: &str) -> StoreBlock {
+pub(super) fn unconfirmed_block(why: &str) -> StoreBlock {
     let reason = format!(
         "{why}, so a standby may have taken over. The cluster serves again once the backup storage shows that none \
          has. If you know that, `everspan cluster promote --without-fencing` lets it serve now"
@@ -40,7 +40,7 @@ pub(super) fn unconfirmed(why: &str) -> StoreBlock {
 }
 
 /// The block of a new cluster whose store has not shown its owner. It may be a former primary without its disks.
-pub(super) fn unexamined() -> StoreBlock {
+pub(super) fn unexamined_block() -> StoreBlock {
     let reason = "this cluster is new, and its storage has not shown yet whether another cluster owns it. If you \
         know that none does, `everspan cluster promote --without-fencing` lets it serve now";
     StoreBlock { cause: BlockCause::Unused, reason: reason.into() }
@@ -191,7 +191,8 @@ pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
     let is_limited = !lease.is_zero() && (!claim.is_forced || claim.lease_end.is_some());
     claim.lease_end = is_limited.then(|| claim.lease_end.unwrap_or_else(|| now() + lease));
     if claim.block.is_none() && claim.lease_end.is_some_and(|end| now() >= end) {
-        claim.block = Some(unconfirmed("the backup storage has not renewed this cluster's lease"));
+        claim.block =
+            Some(unconfirmed_block("the backup storage has not renewed this cluster's lease"));
     }
     claim
 }

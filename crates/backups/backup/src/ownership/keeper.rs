@@ -14,7 +14,7 @@ use everspan_types::{Error, Result};
 use tokio::time::Instant;
 
 use super::{
-    claims::{beat_after, set_claim, unexamined},
+    claims::{beat_after, set_claim, unexamined_block},
     guard::{BackupOwner, is_leased_to_another},
     heartbeat::Heartbeat,
     judge::{Authorship, BeatReader, authorship},
@@ -289,7 +289,7 @@ impl Keeper {
         let (newest, other) = (&owner.head.newest, owner.cluster());
         let writer =
             store_writer(snapshot.cluster_id, snapshot.role.writes(), newest, owner.head.number);
-        let is_first_sight = claim.block.as_ref().is_none_or(|block| *block == unexamined());
+        let is_first_sight = claim.block.as_ref().is_none_or(|block| *block == unexamined_block());
         let finding = match writer {
             StoreWriter::This => own,
             StoreWriter::Successor => return Err(unavailable(format!("{other} has taken over"))),

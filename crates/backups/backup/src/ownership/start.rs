@@ -12,7 +12,10 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::{
-    claims::{block_recovered, drop_unused_claims, set_claim, unconfirmed, unexamined, with_lease},
+    claims::{
+        block_recovered, drop_unused_claims, set_claim, unconfirmed_block, unexamined_block,
+        with_lease,
+    },
     guard::BackupOwner,
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
@@ -135,9 +138,9 @@ async fn check_backup(
             cause: BlockCause::Unconfirmed,
             reason: "this data directory has just been in use elsewhere. The next seconds show whether it still is".into(),
         }),
-        Err(_) if facts.is_new && before.is_none() && !options.lease.is_zero() => Some(unexamined()),
+        Err(_) if facts.is_new && before.is_none() && !options.lease.is_zero() => Some(unexamined_block()),
         Err(_) if claim.has_standby && !claim.is_forced && claim.block.is_none() => {
-            Some(unconfirmed("the backup storage did not show this cluster's backup at its start"))
+            Some(unconfirmed_block("the backup storage did not show this cluster's backup at its start"))
         }
         _ => with_lease(claim.clone(), options.lease).block,
     };

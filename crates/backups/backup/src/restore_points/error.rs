@@ -57,7 +57,7 @@ pub enum RestorePointError {
     #[error("the backup storage has no manifests")]
     Empty,
     /// No readable manifest in the searched range is a restore point.
-    #[error("the backup storage has no such restore point{}", listed(.unreadable))]
+    #[error("the backup storage has no such restore point{}", format_faults(.unreadable))]
     NoMoment { unreadable: Vec<Fault> },
     /// The manifest is no restore point, and a shard needs its snapshot.
     #[error("manifest {number} is not a restore point: shard {shard} has no snapshot yet")]
@@ -67,7 +67,7 @@ pub enum RestorePointError {
     Expired { number: u64, oldest: u64 },
 }
 
-fn listed(faults: &[Fault]) -> String {
+fn format_faults(faults: &[Fault]) -> String {
     const SHOWN_MAX: usize = 3;
     let shown: String = faults.iter().take(SHOWN_MAX).map(|fault| format!("; {fault}")).collect();
     match faults.len().saturating_sub(SHOWN_MAX) {

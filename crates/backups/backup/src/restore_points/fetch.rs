@@ -15,7 +15,7 @@ use super::{
     error::RestorePointError,
     timeline::{REQUESTS_MAX, Timeline},
 };
-use crate::buffers::{buffer_bytes, counted};
+use crate::buffers::{buffer_bytes, with_memory_accounting};
 
 /// The size to expect before any object has arrived.
 const FIRST_OBJECT_BYTES: usize = 8 << 20;
@@ -51,7 +51,7 @@ impl Fetcher {
             self.running.push_back(tokio::spawn(async move {
                 let body = timeline.get(&name).await?;
                 expected.fetch_max(body.len(), Relaxed);
-                Ok(counted(body))
+                Ok(with_memory_accounting(body))
             }));
         }
         let Some(task) = self.running.front_mut() else { return Ok(Bytes::new()) };

@@ -19,7 +19,7 @@ pub struct FoundManifest {
     pub unreadable: Vec<Fault>,
 }
 
-fn found(
+fn search_result(
     manifest: Option<Manifest>,
     unreadable: Vec<Fault>,
 ) -> Result<FoundManifest, RestorePointError> {
@@ -147,7 +147,7 @@ impl Timeline {
     pub async fn newest_manifest(&self) -> Result<FoundManifest, RestorePointError> {
         let newest = self.newest_number().await?.ok_or(RestorePointError::Empty)?;
         let mut faults = Vec::new();
-        found(self.last_readable(1, newest, &mut faults).await?, faults)
+        search_result(self.last_readable(1, newest, &mut faults).await?, faults)
     }
 
     /// The newest restore point.
@@ -212,7 +212,7 @@ impl Timeline {
                 found => found,
             };
         }
-        found(last, faults)
+        search_result(last, faults)
     }
 
     /// The oldest restore point that expiry keeps.
@@ -224,13 +224,13 @@ impl Timeline {
         let mut faults = Vec::new();
         while let Some(first) = self.first_readable(low, newest, &mut faults).await? {
             if first.is_moment() {
-                return found(Some(first), faults);
+                return search_result(Some(first), faults);
             }
             let is_same_gap = |later: &Manifest| shares_a_gap(&first, later);
             let (last, _) = self.last_where(first.number + 1, newest, is_same_gap).await?;
             low = last.map_or(first.number, |last| last.number) + 1;
         }
-        found(None, faults)
+        search_result(None, faults)
     }
 }
 

@@ -22,7 +22,7 @@ use tracing::info;
 
 use super::{
     decide::{after_applying, before_applying, is_applied, newer_protocol, shard_count},
-    head::{readable, succession},
+    head::{readable_manifest, succession},
 };
 use crate::{
     buffers::{BufferAccount, buffer_bytes},
@@ -208,7 +208,7 @@ impl Applier {
         }
         let role = self.placement.meta.snapshot().role.clone();
         let ClusterRole::Standby { timeline, applied, .. } = &role else {
-            return Err(deposed().into());
+            return Err(deposed_error().into());
         };
         let is_later = restore_point.number > *applied
             && timeline.is_none_or(|own| own == restore_point.timeline);
@@ -224,7 +224,7 @@ impl Applier {
             other => return other,
         };
         if is_later
-            && let Some(own) = readable(&self.timeline, *applied).await?
+            && let Some(own) = readable_manifest(&self.timeline, *applied).await?
             && is_applied(&role, &own)
             && self.attempt(own, true).await.is_ok()
         {
@@ -328,7 +328,8 @@ impl Applier {
             let rows = ops.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
             follower.apply_meta(rows, target.founded_shards, layout.1).await?;
         }
-        let finish = |role: &_| after_applying(role, follower.number(), target).ok_or_else(deposed);
+        let finish =
+            |role: &_| after_applying(role, follower.number(), target).ok_or_else(deposed_error);
         update_role(&self.placement.meta, finish).await?;
         if !plan.refilled.is_empty() {
             info!(
@@ -343,14 +344,15 @@ impl Applier {
 
     /// True if the writer of `target` has all that the applied manifest had.
     async fn descends(&self, target: &Manifest, applied: u64) -> Result<bool, RestorePointError> {
-        let Some(Manifest { mut epoch, .. }) = readable(&self.timeline, applied).await? else {
+        let Some(Manifest { mut epoch, .. }) = readable_manifest(&self.timeline, applied).await?
+        else {
             return Ok(matches!(&self.placement.meta.snapshot().role,
                 ClusterRole::Standby { primary, .. } if primary.cluster_id == target.writer.cluster_id));
         };
         let head =
             StoreHead { number: target.number, newest: target.clone(), fault: String::new() };
         while epoch < target.epoch {
-            match succession(&self.timeline, &head, epoch).await?.inherited() {
+            match succession(&self.timeline, &head, epoch).await?.standby_take_over() {
                 Some(take_over) if take_over.previous >= applied => epoch = take_over.epoch,
                 _ => return Ok(false),
             }
@@ -360,7 +362,7 @@ impl Applier {
 
     /// True if the store has lost the applied manifest, and the primary has used its number again.
     async fn is_replaced(&self, applied: u64) -> Result<bool, RestorePointError> {
-        let stored = readable(&self.timeline, applied).await?;
+        let stored = readable_manifest(&self.timeline, applied).await?;
         Ok(stored.is_some_and(|stored| !is_applied(&self.placement.meta.snapshot().role, &stored)))
     }
 
@@ -387,7 +389,7 @@ impl Applier {
                 matches!(role, ClusterRole::Standby { applied, .. } if *applied == planned_from);
             before_applying(role, follower.number(), next)
                 .filter(|_| is_planned)
-                .ok_or_else(deposed)
+                .ok_or_else(deposed_error)
         };
         let known = match update_role(&self.placement.meta, begin).await? {
             ClusterRole::Standby { progress, .. } => progress.shards,
@@ -409,7 +411,7 @@ impl Applier {
     }
 }
 
-fn deposed() -> Error {
+fn deposed_error() -> Error {
     Error::unavailable("another node follows the primary now, or the standby is being promoted")
 }
 

@@ -31,7 +31,7 @@ pub struct Succession {
 
 impl Succession {
     /// The take-over, if its writer was a standby. Any other cluster begins without snapshots, since it has other rows.
-    pub(super) fn inherited(&self) -> Option<&Manifest> {
+    pub(super) fn standby_take_over(&self) -> Option<&Manifest> {
         self.take_over.as_ref().filter(|take_over| take_over.is_moment())
     }
 }
@@ -99,11 +99,13 @@ pub fn decide(seen: &Observation<'_>) -> NextStep {
     let successor = |writes| seen.head.filter(|head| head.succeeds(seen.me, writes));
     match seen.role {
         ClusterRole::Primary { writes: Some(writes) } => match successor(writes) {
-            Some(head) => NextStep::SetRole(fenced(*writes, head, seen.succession)),
+            Some(head) => NextStep::SetRole(fenced_role(*writes, head, seen.succession)),
             None => NextStep::Wait,
         },
         ClusterRole::HandingOver { writes, to, until, offer } => match successor(writes) {
-            Some(head) => NextStep::SetRole(relieved(*writes, *offer, head, seen.succession)),
+            Some(head) => {
+                NextStep::SetRole(role_after_hand_over(*writes, *offer, head, seen.succession))
+            }
             None => hand_over(seen, *writes, to, *until, *offer),
         },
         ClusterRole::Standby { timeline, applied, progress, .. } => {
@@ -115,14 +117,14 @@ pub fn decide(seen: &Observation<'_>) -> NextStep {
     }
 }
 
-fn fenced(writes: TimelineEpoch, head: &StoreHead, succession: &Succession) -> ClusterRole {
-    let last_own = succession.inherited().map_or(0, |take_over| take_over.previous);
+fn fenced_role(writes: TimelineEpoch, head: &StoreHead, succession: &Succession) -> ClusterRole {
+    let last_own = succession.standby_take_over().map_or(0, |take_over| take_over.previous);
     ClusterRole::Fenced { writes, by: cluster_of(&head.newest.writer), last_own }
 }
 
 /// The role of a cluster that was handing over when another took over. It may follow from its own rows only if the
 /// other went on from the offer, since no other manifest has exactly these rows.
-fn relieved(
+fn role_after_hand_over(
     writes: TimelineEpoch,
     offer: u64,
     head: &StoreHead,
@@ -131,9 +133,10 @@ fn relieved(
     let is_offer = |previous: &&Manifest| {
         previous.number == offer && matches!(previous.kind, ManifestKind::HandOver { .. })
     };
-    let Some(offered) = succession.inherited().and(succession.previous.as_ref()).filter(is_offer)
+    let Some(offered) =
+        succession.standby_take_over().and(succession.previous.as_ref()).filter(is_offer)
     else {
-        return fenced(writes, head, succession);
+        return fenced_role(writes, head, succession);
     };
     ClusterRole::Standby {
         timeline: Some(writes.timeline),
@@ -182,7 +185,7 @@ fn hand_over(
 }
 
 /// A standby's role with a change.
-pub(super) fn changed(
+pub(super) fn with_progress(
     role: &ClusterRole,
     change: impl FnOnce(&mut StandbyProgress),
 ) -> ClusterRole {
@@ -199,10 +202,11 @@ fn follow(
     applied: u64,
     progress: &StandbyProgress,
 ) -> NextStep {
-    let promote = |promotion| NextStep::SetRole(changed(seen.role, |p| p.promotion = promotion));
+    let promote =
+        |promotion| NextStep::SetRole(with_progress(seen.role, |p| p.promotion = promotion));
     let report = |problem: String| match problem == progress.problem {
         true => NextStep::Wait,
-        false => NextStep::SetRole(changed(seen.role, |p| p.problem = problem)),
+        false => NextStep::SetRole(with_progress(seen.role, |p| p.problem = problem)),
     };
     let promotion = progress.promotion;
     let would_lose = |p: &Promotion| !p.accepts_loss && !progress.problem.is_empty();
@@ -303,7 +307,7 @@ pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Opt
         && !role.is_taking_over()
         && (next.manifest > *applied || (next.is_refill && next.manifest == *applied))
         && progress.applying.is_none_or(covers);
-    may.then(|| changed(role, |p| (p.follower, p.applying) = (follower, Some(next))))
+    may.then(|| with_progress(role, |p| (p.follower, p.applying) = (follower, Some(next))))
 }
 
 /// The role to store once all rows of `manifest` are applied. None if another follower has begun meanwhile.

@@ -34,7 +34,7 @@ pub(super) async fn newest_restore_point(
 }
 
 /// A manifest, unless it is missing or damaged.
-pub(super) async fn readable(
+pub(super) async fn readable_manifest(
     timeline: &Timeline,
     number: u64,
 ) -> Result<Option<Manifest>, RestorePointError> {
@@ -53,7 +53,7 @@ pub(super) async fn succession(
     let (mut first, mut low) = (head.newest.clone(), 1);
     while low < first.number {
         let middle = low.midpoint(first.number);
-        match readable(timeline, middle).await? {
+        match readable_manifest(timeline, middle).await? {
             Some(later) if later.epoch > epoch => first = later,
             _ => low = middle + 1,
         }
@@ -62,7 +62,7 @@ pub(super) async fn succession(
         return Ok(Succession::default());
     }
     // If it builds on a later epoch, then the take-over in question has expired.
-    match readable(timeline, first.previous).await? {
+    match readable_manifest(timeline, first.previous).await? {
         Some(previous) if previous.epoch <= epoch => {
             Ok(Succession { take_over: Some(first), previous: Some(previous) })
         }

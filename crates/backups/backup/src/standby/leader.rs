@@ -20,10 +20,10 @@ use super::{
     apply::{Applier, StepError, update_role},
     check::CheckVerdict,
     decide::{
-        NextStep, Observation, Succession, changed, decide, is_applied, take_over, withdrawal,
-        without_snapshots,
+        NextStep, Observation, Succession, decide, is_applied, take_over, with_progress,
+        withdrawal, without_snapshots,
     },
-    head::{HeadReader, readable, succession},
+    head::{HeadReader, readable_manifest, succession},
     metrics,
     repair::{CHECKING, RECHECKING, REFILLING, known_damage},
     service::{
@@ -422,7 +422,7 @@ impl Leader<'_> {
         if !matches!(self.service.role(), ClusterRole::Standby { progress, .. } if progress.problem == problem)
         {
             error!(problem, "the standby cannot follow its primary");
-            let report = |role: &_| Ok(changed(role, |p| p.problem.clone_from(&problem)));
+            let report = |role: &_| Ok(with_progress(role, |p| p.problem.clone_from(&problem)));
             update_role(&self.service.placement.meta, report).await?;
         }
         Ok(true)
@@ -445,8 +445,10 @@ impl Leader<'_> {
         newest: &Manifest,
     ) -> Result<(), StepError> {
         let ClusterRole::Standby { applied, .. } = role else { return Ok(()) };
-        let (stored, kept_from) =
-            tokio::try_join!(readable(&self.timeline, *applied), self.timeline.kept_from())?;
+        let (stored, kept_from) = tokio::try_join!(
+            readable_manifest(&self.timeline, *applied),
+            self.timeline.kept_from()
+        )?;
         let applied =
             stored.filter(|stored| is_applied(role, stored) && stored.number >= kept_from);
         let placement = &self.service.placement;

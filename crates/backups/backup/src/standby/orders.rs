@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_meta::{ClusterRole, OtherCluster, Promotion, StandbyProgress, TimelineEpoch};
 use everspan_types::{Error, Result, Time};
 
-use super::{decide::changed, repair::is_transient};
+use super::{decide::with_progress, repair::is_transient};
 use crate::{ownership::GuardError, standby_record::StandbyRecord, store_head::StoreHead};
 
 /// A promotion that has claimed no number after this time is dropped, so that it cannot surprise anybody later.
@@ -21,23 +21,23 @@ fn wait<T>(what: String) -> Result<T> {
     Err(Error::Unavailable(what))
 }
 
-pub(super) fn named(cluster: &OtherCluster) -> String {
+pub(super) fn describe_cluster(cluster: &OtherCluster) -> String {
     match cluster.name.as_str() {
         "" => format!("at {}", cluster.address),
         name => format!("{name} at {}", cluster.address),
     }
 }
 
-fn frozen<T>() -> Result<T> {
+fn refuse_as_frozen<T>() -> Result<T> {
     refuse(
         "this cluster is a frozen restore: `everspan cluster promote` makes it the primary".into(),
     )
 }
 
-fn fenced<T>(by: &OtherCluster) -> Result<T> {
+fn refuse_as_fenced<T>(by: &OtherCluster) -> Result<T> {
     refuse(format!(
         "this cluster is permanently fenced: the primary is {}. See `everspan cluster unshipped`",
-        named(by)
+        describe_cluster(by)
     ))
 }
 
@@ -65,10 +65,10 @@ impl PromoteOrder {
             ClusterRole::Primary { .. } => refuse("this cluster is the primary".into()),
             ClusterRole::HandingOver { to, .. } => refuse(format!(
                 "this cluster is handing over to the standby {}: wait for that, or promote the standby",
-                named(to)
+                describe_cluster(to)
             )),
-            ClusterRole::Frozen => frozen(),
-            ClusterRole::Fenced { by, .. } => fenced(by),
+            ClusterRole::Frozen => refuse_as_frozen(),
+            ClusterRole::Fenced { by, .. } => refuse_as_fenced(by),
         }
     }
 
@@ -96,7 +96,7 @@ impl PromoteOrder {
         }
         let until = self.now + PROMOTION_MAX;
         let claim = progress.promotion.and_then(|promotion| promotion.claim);
-        Ok(changed(role, |progress| {
+        Ok(with_progress(role, |progress| {
             let (accepts_loss, epoch) = (self.accepts_loss, head.newest.epoch);
             progress.promotion = Some(Promotion { until, accepts_loss, chases: 0, claim, epoch });
             // The standby tries once more to get further.
@@ -111,7 +111,7 @@ impl PromoteOrder {
         let best = further.max_by_key(|record| record.applied)?;
         Some(format!(
             "The standby {} has a restore point that is {} s newer: promote that one if it works",
-            named(&best.cluster),
+            describe_cluster(&best.cluster),
             best.taken_at.since(*taken_at).as_secs()
         ))
     }
@@ -161,11 +161,12 @@ impl SwitchOverOrder<'_> {
                 "this cluster is a standby: send the command to its primary, with --address {}",
                 primary.address
             )),
-            ClusterRole::HandingOver { to, .. } => {
-                refuse(format!("this cluster is already handing over to the standby {}", named(to)))
-            }
-            ClusterRole::Frozen => frozen(),
-            ClusterRole::Fenced { by, .. } => fenced(by),
+            ClusterRole::HandingOver { to, .. } => refuse(format!(
+                "this cluster is already handing over to the standby {}",
+                describe_cluster(to)
+            )),
+            ClusterRole::Frozen => refuse_as_frozen(),
+            ClusterRole::Fenced { by, .. } => refuse_as_fenced(by),
         }
     }
 
@@ -180,7 +181,7 @@ impl SwitchOverOrder<'_> {
         records: &[StandbyRecord],
     ) -> Result<ClusterRole> {
         let (writes, standby) = self.candidate(role, head, records)?;
-        let name = named(&standby.cluster);
+        let name = describe_cluster(&standby.cluster);
         if !standby.problem.is_empty() {
             return wait(format!("the standby {name} is not ready yet: {}", standby.problem));
         }
@@ -220,7 +221,7 @@ impl SwitchOverOrder<'_> {
             }
         };
         let standby = self.choose(head, records)?;
-        let name = named(&standby.cluster);
+        let name = describe_cluster(&standby.cluster);
         if !standby.problem.is_empty() && !is_transient(&standby.problem) {
             return refuse(format!(
                 "the standby {name} does not follow the primary: {}",
@@ -255,7 +256,7 @@ impl SwitchOverOrder<'_> {
             ([only], _) => Ok(only),
             ([], Some(last)) => refuse(format!(
                 "the standby {} has not reported for {} s",
-                named(&last.cluster),
+                describe_cluster(&last.cluster),
                 silence(last).as_secs()
             )),
             ([], None) if self.to.is_empty() => {
@@ -264,7 +265,7 @@ impl SwitchOverOrder<'_> {
             ([], None) => refuse(format!("no standby {} follows this cluster", self.to)),
             (several, _) => {
                 let one = |r: &&StandbyRecord| {
-                    format!("{} ({})", r.cluster.cluster_id, named(&r.cluster))
+                    format!("{} ({})", r.cluster.cluster_id, describe_cluster(&r.cluster))
                 };
                 let all: Vec<String> = several.iter().map(one).collect();
                 refuse(format!(

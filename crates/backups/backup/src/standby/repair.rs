@@ -17,7 +17,7 @@ use super::{
     apply::{Applier, StepError},
     service::{FAULT_POLLS, StandbyService, accepts_loss},
 };
-use crate::row_check::{check_rows, unreplicated};
+use crate::row_check::{check_rows, unreplicated_shards};
 
 /// After a failed repair, the standby only follows for so many times as long.
 const REPAIR_REST_FACTOR: u32 = 4;
@@ -101,7 +101,7 @@ impl StandbyService {
         let is_torn = progress.applying.is_some();
         if role.is_taking_over()
             || (accepts_loss(role) && !is_torn)
-            || unreplicated(placement).is_empty()
+            || unreplicated_shards(placement).is_empty()
         {
             return None;
         }

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{
-    head::{readable, succession},
+    head::{readable_manifest, succession},
     service::StandbyService,
 };
 use crate::{
@@ -91,7 +91,7 @@ impl StandbyService {
         let timeline = Timeline::new(self.store()?.clone());
         let failed =
             |error| Error::unavailable(format!("the backup storage does not respond: {error}"));
-        let mut last = readable(&timeline, *last_own).await.map_err(failed)?;
+        let mut last = readable_manifest(&timeline, *last_own).await.map_err(failed)?;
         if let Some(time) = since {
             let found = timeline.restore_point_at(time).await;
             last =

@@ -73,7 +73,7 @@ async fn check_primary_once(
 }
 
 /// The reply of a standby that had this role last.
-fn promoted(standby: &ClusterRole) -> Promoted {
+fn promotion_reply(standby: &ClusterRole) -> Promoted {
     let ClusterRole::Standby { applied, taken_at, primary, progress, .. } = standby else {
         return Promoted::default();
     };
@@ -146,7 +146,7 @@ impl StandbyService {
             GuardError::Other(other) => return other,
         };
         let damage = known_damage(&self.placement).await.map(|damage| damage.to_string());
-        for problem in [damage.unwrap_or_default(), promoted(&self.role()).problem] {
+        for problem in [damage.unwrap_or_default(), promotion_reply(&self.role()).problem] {
             if !what.contains(&problem) {
                 what = format!("{what}. Also, {problem}");
             }
@@ -164,7 +164,7 @@ impl StandbyService {
         let (Error::FailedPrecondition(what), Some(store)) = (&error, self.backup.store()) else {
             return error;
         };
-        if promoted(&role).problem.is_empty() {
+        if promotion_reply(&role).problem.is_empty() {
             return error;
         }
         let read = timeout(OPTIONAL_READ_MAX, StandbyRecord::read_all(store, self.me())).await;
@@ -267,7 +267,7 @@ impl StandbyService {
                         ))
                         .into());
                     }
-                    let problem = promoted(&role).problem;
+                    let problem = promotion_reply(&role).problem;
                     if !accepts_loss && !problem.is_empty() {
                         return Err(GuardError::Overridable(format!(
                             "this standby cannot apply the newest restore point: {problem}. To continue from an \
@@ -283,7 +283,7 @@ impl StandbyService {
                 }
             }
         };
-        let mut reply = Promoted { epoch, ..promoted(&last) };
+        let mut reply = Promoted { epoch, ..promotion_reply(&last) };
         // This node may have missed the standby's last state, which the take-over names.
         let timeline = Timeline::new(store.clone());
         let read = async {
@@ -328,7 +328,7 @@ impl StandbyService {
                 Err(error) => return Err(error),
                 Ok(()) => {
                     warn!("this cluster is the primary now, and has not fenced the other cluster");
-                    let reply = promoted(&role);
+                    let reply = promotion_reply(&role);
                     let skipped_manifests =
                         if reply.manifest == 0 { 0 } else { newest.saturating_sub(reply.manifest) };
                     return Ok(Promoted { skipped_manifests, ..reply });

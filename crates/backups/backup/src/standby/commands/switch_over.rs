@@ -19,7 +19,7 @@ use crate::{
     restore_points::Timeline,
     standby::{
         check::{CheckRecord, CommandCheck},
-        orders::{SwitchOverOrder, named},
+        orders::{SwitchOverOrder, describe_cluster},
         service::{StandbyService, role_changed},
     },
     standby_record::StandbyRecord,
@@ -106,7 +106,7 @@ impl StandbyService {
                 && checked != Some(cluster.cluster_id)
             {
                 let (standby, name, limit) =
-                    (cluster.cluster_id, named(cluster), limit.max(TAKE_OVER_DEFAULT));
+                    (cluster.cluster_id, describe_cluster(cluster), limit.max(TAKE_OVER_DEFAULT));
                 let poll = || async move {
                     CheckRecord::poll(store, standby, check.id, limit).await.map_err(unavailable)
                 };
