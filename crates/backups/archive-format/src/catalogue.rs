@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     deletions::{DayExpiry, DeletedRuns, ErasuresFile},
-    error::{FormatError, Result, damaged, verify},
+    error::{FormatError, Result, damage_error, verify},
     index::IndexFile,
     order::{Day, MicrosRange},
     table::Table,
@@ -97,10 +97,10 @@ impl Root {
     /// If it is damaged, or from a later release.
     pub fn decode(bytes: &[u8]) -> Result<Root> {
         const PART: &str = "the root file";
-        let invalid = |e| damaged(PART, e);
+        let invalid = |e| damage_error(PART, e);
         match serde_json::from_slice(bytes).map_err(invalid)? {
             Version { version: 1..=VERSION } => {}
-            Version { version: 0 } => return Err(damaged(PART, "version 0")),
+            Version { version: 0 } => return Err(damage_error(PART, "version 0")),
             Version { version } => return Err(FormatError::NewerVersion(version)),
         }
         let checked: CheckedRoot<'_> = serde_json::from_slice(bytes).map_err(invalid)?;
@@ -181,7 +181,7 @@ impl DayCatalogue {
     pub fn decode(entry: &DayEntry, bytes: &[u8]) -> Result<DayCatalogue> {
         const PART: &str = "the catalogue of a day";
         verify(PART, bytes, entry.checksum)?;
-        serde_json::from_slice(bytes).map_err(|e| damaged(PART, e))
+        serde_json::from_slice(bytes).map_err(|e| damage_error(PART, e))
     }
 
     /// The files of one table.

@@ -19,7 +19,7 @@ pub enum FormatError {
 /// The result of reading or writing the format.
 pub type Result<T, E = FormatError> = std::result::Result<T, E>;
 
-pub(crate) fn damaged(part: &'static str, reason: impl Display) -> FormatError {
+pub(crate) fn damage_error(part: &'static str, reason: impl Display) -> FormatError {
     FormatError::Damaged { part, reason: reason.to_string() }
 }
 
@@ -28,5 +28,9 @@ pub(crate) fn unwritable(reason: impl Display) -> FormatError {
 }
 
 pub(crate) fn verify(part: &'static str, bytes: &[u8], checksum: u32) -> Result<()> {
-    if crc32fast::hash(bytes) == checksum { Ok(()) } else { Err(damaged(part, "wrong checksum")) }
+    if crc32fast::hash(bytes) == checksum {
+        Ok(())
+    } else {
+        Err(damage_error(part, "wrong checksum"))
+    }
 }

@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 
 use crate::{
     columns::workflows as at,
-    error::{Result, damaged},
+    error::{Result, damage_error},
     table::{Cell, ColumnSet, Table},
     workflows::{record_of, status_number},
 };
@@ -64,9 +64,8 @@ impl RowFilter {
     /// If the row has a value that no run has.
     pub fn matches(&self, row: &[Cell]) -> Result<bool> {
         let record = match self.columns {
-            Some(_) => {
-                partial_record(row).ok_or_else(|| damaged("a row", "it does not describe a run"))?
-            }
+            Some(_) => partial_record(row)
+                .ok_or_else(|| damage_error("a row", "it does not describe a run"))?,
             None => record_of(self.namespace, row)?,
         };
         Ok(self.query.matches(&record))

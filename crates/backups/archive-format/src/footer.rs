@@ -24,7 +24,7 @@ use crate::{
     catalogue::TableFile,
     columns::{Column, ColumnKind},
     deletions::{DeletedRuns, DeletionMark},
-    error::{Result, damaged, verify},
+    error::{Result, damage_error, verify},
     order::{MicrosRange, RunKey},
     table::{Cell, ColumnSet, Row, Table},
 };
@@ -75,14 +75,14 @@ impl Footer {
     pub fn decode(file: &TableFile, bytes: impl AsRef<[u8]>) -> Result<Footer> {
         verify(PART, bytes.as_ref(), file.footer_checksum)?;
         let footer: Footer =
-            serde_json::from_slice(bytes.as_ref()).map_err(|e| damaged(PART, e))?;
+            serde_json::from_slice(bytes.as_ref()).map_err(|e| damage_error(PART, e))?;
         let fits = |group: &RowGroup| {
             group.rows <= GROUP_ROWS_MAX
                 && group.chunks.len() == footer.columns.len()
                 && group.chunks.iter().all(|chunk| chunk.0 <= chunk.1 && chunk.1 <= file.bytes)
         };
         if footer.table != file.table || !footer.groups.iter().all(fits) {
-            return Err(damaged(PART, "its footer does not match the catalogue"));
+            return Err(damage_error(PART, "its footer does not match the catalogue"));
         }
         Ok(footer)
     }
@@ -107,7 +107,7 @@ impl Footer {
     pub fn decode_group(&self, group: usize, columns: ColumnSet, bytes: Bytes) -> Result<Vec<Row>> {
         let range = self.range(group, columns);
         if bytes.len() as u64 != range.end - range.start {
-            return Err(damaged(PART, "wrong length"));
+            return Err(damage_error(PART, "wrong length"));
         }
         let count = self.groups.get(group).map_or(0, |group| group.rows);
         let mut rows = vec![self.table.empty_row(); count];
@@ -116,7 +116,7 @@ impl Footer {
             verify(PART, &chunk, checksum)?;
             let column = &self.table.columns()[position];
             let cells = rows.iter_mut().map(|row| &mut row[position]).collect();
-            decode_column(column, chunk, cells).map_err(|e| damaged(PART, e))?;
+            decode_column(column, chunk, cells).map_err(|e| damage_error(PART, e))?;
         }
         Ok(rows)
     }
@@ -157,10 +157,10 @@ pub fn decode_table(file: &TableFile, whole: &Bytes) -> Result<Vec<Row>> {
 pub fn recover_table_file(table: Table, number: u64, whole: &Bytes) -> Result<TableFile> {
     const START: &[u8] = br#"{"table":"#;
     let start = whole.windows(START.len()).rposition(|window| window == START);
-    let start = start.ok_or_else(|| damaged(PART, "it has no footer"))?;
+    let start = start.ok_or_else(|| damage_error(PART, "it has no footer"))?;
     let mut values = serde_json::Deserializer::from_slice(&whole[start..]);
     let json = <&serde_json::value::RawValue>::deserialize(&mut values)
-        .map_err(|e| damaged(PART, e))?
+        .map_err(|e| damage_error(PART, e))?
         .get();
     let mut file = TableFile {
         table,
@@ -185,7 +185,7 @@ pub fn recover_table_file(table: Table, number: u64, whole: &Bytes) -> Result<Ta
         if [rows.first(), rows.last()].map(|row| table.key(row?))
             != [Some(group.first), Some(group.last)]
         {
-            return Err(damaged(PART, "its footer does not match its rows"));
+            return Err(damage_error(PART, "its footer does not match its rows"));
         }
         file.rows += rows.len() as u64;
         (file.closes, file.starts) =
@@ -202,7 +202,7 @@ pub fn recover_table_file(table: Table, number: u64, whole: &Bytes) -> Result<Ta
 fn slice(bytes: &Bytes, range: Range<u64>) -> Result<Bytes> {
     let ends = usize::try_from(range.start).ok().zip(usize::try_from(range.end).ok());
     let part = ends.and_then(|(start, end)| bytes.get(start..end));
-    part.map(|part| bytes.slice_ref(part)).ok_or_else(|| damaged(PART, "it is too short"))
+    part.map(|part| bytes.slice_ref(part)).ok_or_else(|| damage_error(PART, "it is too short"))
 }
 
 /// A column's type in the Parquet schema.

@@ -9,7 +9,7 @@ use std::io::Write;
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
-use crate::error::{Result, damaged, unwritable};
+use crate::error::{Result, damage_error, unwritable};
 
 /// A block ends before the history that would make it larger than this, in bytes before compression.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -136,7 +136,7 @@ pub fn block_size(block: &[u8]) -> Result<u64> {
         block.starts_with(&FRAME_MAGIC) && block.get(4).is_some_and(|b| b & HAS_CHECKSUM != 0);
     let size = zstd::zstd_safe::get_frame_content_size(block).ok().flatten();
     size.filter(|size| is_checked && *size <= BLOCK_BYTES_MAX)
-        .ok_or_else(|| damaged(PART, "wrong header"))
+        .ok_or_else(|| damage_error(PART, "wrong header"))
 }
 
 /// The histories of a block, each an encoded `History`. They share one buffer.
@@ -144,12 +144,12 @@ pub fn block_size(block: &[u8]) -> Result<u64> {
 /// # Errors
 /// If the block is damaged.
 pub fn decode_block(block: &[u8]) -> Result<Vec<Bytes>> {
-    let size = usize::try_from(block_size(block)?).map_err(|e| damaged(PART, e))?;
-    let content = zstd::bulk::decompress(block, size).map_err(|e| damaged(PART, e))?;
+    let size = usize::try_from(block_size(block)?).map_err(|e| damage_error(PART, e))?;
+    let content = zstd::bulk::decompress(block, size).map_err(|e| damage_error(PART, e))?;
     let history = |item: &Bytes| first_fields(item)?.pop();
     first_fields(&content.into())
         .and_then(|items| items.iter().map(history).collect())
-        .ok_or_else(|| damaged(PART, "it holds no histories"))
+        .ok_or_else(|| damage_error(PART, "it holds no histories"))
 }
 
 /// The block with which an object, or the rest of one, begins.
@@ -160,7 +160,7 @@ pub fn first_block(object: &[u8]) -> Result<&[u8]> {
     let length = zstd::zstd_safe::find_frame_compressed_size(object).ok();
     length
         .and_then(|length| object.get(..length))
-        .ok_or_else(|| damaged(PART, "its end is missing"))
+        .ok_or_else(|| damage_error(PART, "its end is missing"))
 }
 
 /// Verifies the checksums of all blocks of an object.
@@ -168,7 +168,7 @@ pub fn first_block(object: &[u8]) -> Result<&[u8]> {
 /// # Errors
 /// If a block is damaged.
 pub fn verify_blocks(object: &[u8]) -> Result<()> {
-    zstd::stream::copy_decode(object, std::io::sink()).map_err(|e| damaged(PART, e))
+    zstd::stream::copy_decode(object, std::io::sink()).map_err(|e| damage_error(PART, e))
 }
 
 /// The encoded events of an encoded `History`. They share its buffer.
@@ -176,7 +176,7 @@ pub fn verify_blocks(object: &[u8]) -> Result<()> {
 /// # Errors
 /// If the bytes are no history.
 pub fn split_events(history: &Bytes) -> Result<Vec<Bytes>> {
-    first_fields(history).ok_or_else(|| damaged("a history", "it holds no events"))
+    first_fields(history).ok_or_else(|| damage_error("a history", "it holds no events"))
 }
 
 /// The values of a message that has only its first field. They share its buffer.

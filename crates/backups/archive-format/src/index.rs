@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    error::{Result, damaged, verify},
+    error::{Result, damage_error, verify},
     order::RunKey,
 };
 
@@ -123,12 +123,12 @@ impl IndexFile {
     pub fn decode_pages(&self, pages: Range<usize>, bytes: &[u8]) -> Result<Vec<IndexEntry>> {
         let range = self.range(pages);
         if Some(bytes.len() as u64) != range.end.checked_sub(range.start) {
-            return Err(damaged(PART, "wrong length"));
+            return Err(damage_error(PART, "wrong length"));
         }
         let mut entries = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
         for page in bytes.chunks(PAGE_BYTES) {
             let (content, checksum) =
-                page.split_last_chunk().ok_or_else(|| damaged(PART, "wrong length"))?;
+                page.split_last_chunk().ok_or_else(|| damage_error(PART, "wrong length"))?;
             verify(PART, content, u32::from_be_bytes(*checksum))?;
             entries.extend(content.chunks_exact(ENTRY_BYTES).map(|mut entry| IndexEntry {
                 workflow_hash: entry.get_u64(),

@@ -12,7 +12,7 @@ use prost::{
 
 use crate::{
     columns::{activities as activity, children as child, timers as timer},
-    error::{Result, damaged},
+    error::{Result, damage_error},
     histories::first_field_slices,
     order::micros,
     table::{Cell, Row, Table},
@@ -69,10 +69,10 @@ impl Steps {
     /// If the bytes are no history.
     pub fn add_encoded(&mut self, history: &Bytes) -> Result<()> {
         for event in first_field_slices(history) {
-            let event = event.ok_or_else(|| damaged("a history", "it holds no events"))?;
+            let event = event.ok_or_else(|| damage_error("a history", "it holds no events"))?;
             if may_be_step(event) {
                 let event = HistoryEvent::decode(history.slice_ref(event));
-                self.add(&event.map_err(|e| damaged("a history", e))?);
+                self.add(&event.map_err(|e| damage_error("a history", e))?);
             }
         }
         Ok(())

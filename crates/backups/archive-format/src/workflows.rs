@@ -14,7 +14,7 @@ use serde_json::{Value as Json, value::RawValue};
 
 use crate::{
     columns::workflows as at,
-    error::{Result, damaged},
+    error::{Result, damage_error},
     histories::HistoryLocation,
     order::micros,
     table::{Cell, Row, Table},
@@ -125,7 +125,7 @@ pub fn set_history_location(row: &mut [Cell], location: Option<HistoryLocation>)
 /// # Errors
 /// If the row lacks a column of [`crate::ColumnSet::FILTER`], or has a value that no run has.
 pub fn record_of(namespace: NamespaceId, row: &[Cell]) -> Result<Record> {
-    rebuild(namespace, row).ok_or_else(|| damaged(PART, "it does not describe a run"))
+    rebuild(namespace, row).ok_or_else(|| damage_error(PART, "it does not describe a run"))
 }
 
 pub(crate) fn status_number(name: &str) -> Option<i32> {
@@ -206,7 +206,7 @@ pub fn description_of(namespace: NamespaceId, row: &[Cell]) -> Result<Descriptio
     let listed =
         WorkflowExecutionInfo { first_run_id: record.first_run_id.to_string(), ..record.to_info() };
     let stored = row.get(at::DESCRIPTION).and_then(Cell::as_bytes).map_or(&[][..], |raw| raw);
-    let mut description = Description::decode(stored).map_err(|e| damaged(PART, e))?;
+    let mut description = Description::decode(stored).map_err(|e| damage_error(PART, e))?;
     let memo = listed.memo.clone();
     description.workflow_execution_info.get_or_insert(listed).memo = memo;
     Ok(description)

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use everspan_objects::{PlainFolder, StoreError};
 
-use crate::memory::counted;
+use crate::memory::with_memory_accounting;
 
 /// A folder of objects, with the methods of [`PlainFolder`]. Tests have one that fails and stops between requests.
 #[async_trait]
@@ -31,11 +31,11 @@ impl Folder for PlainFolder {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
-        self.get(name).await.map(counted)
+        self.get(name).await.map(with_memory_accounting)
     }
 
     async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        self.get_range(name, range).await.map(counted)
+        self.get_range(name, range).await.map(with_memory_accounting)
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {

@@ -22,7 +22,7 @@ pub(crate) fn count(bytes: usize) -> Reservation {
 }
 
 /// The same bytes. They count with their copies for as long as any part of them exists.
-pub(crate) fn counted(bytes: Bytes) -> Bytes {
+pub(crate) fn with_memory_accounting(bytes: Bytes) -> Bytes {
     Bytes::from_owner(CountedObject { _memory: count(COPIES * bytes.len()), bytes })
 }
 

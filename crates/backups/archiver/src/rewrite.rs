@@ -107,10 +107,10 @@ pub(crate) fn files_of(
 fn part(whole: &Bytes, start: u64, end: u64) -> Result<Bytes> {
     let range = usize::try_from(start).ok().zip(usize::try_from(end).ok());
     let found = range.and_then(|(start, end)| whole.get(start..end));
-    found.map(|found| whole.slice_ref(found)).ok_or_else(|| damaged("it is too short"))
+    found.map(|found| whole.slice_ref(found)).ok_or_else(|| damage_error("it is too short"))
 }
 
-fn damaged(reason: &str) -> FormatError {
+fn damage_error(reason: &str) -> FormatError {
     FormatError::Damaged { part: "an object", reason: reason.into() }
 }
 

@@ -13,7 +13,7 @@ use prost::Message;
 use crate::samples::{NOON_MILLIS, failure, history, record};
 
 /// The cells after the run's, with times as seconds after noon.
-fn shown(rows: &[Row]) -> Vec<String> {
+fn format_rows(rows: &[Row]) -> Vec<String> {
     let cell = |cell: &Cell| match cell {
         Cell::Null => "-".to_owned(),
         Cell::Text(text) if text.len() > 100 => format!("{}B", text.len()),
@@ -32,15 +32,21 @@ fn each_step_of_a_closed_run_has_a_row() {
     steps.add_encoded(&history().encode_to_vec().into()).unwrap();
     let rows = steps.finish();
     assert_eq!(
-        shown(&rows.activities),
+        format_rows(&rows.activities),
         [
             "1 a Charge Failed work @1 @5 @6 1s 5s 4s 1 w1 Declined 999B",
             "2 b Charge Completed work @2 @3 @4 1s 2s - 3 w2 Busy later",
             "7 c Charge Unfinished work @7 - - - - - - - - -",
         ]
     );
-    assert_eq!(shown(&rows.children), ["8 child its-run Ship TimedOut work @8 @9 @12 3s - -"]);
-    assert_eq!(shown(&rows.timers), ["10 t Fired @10 @11 1s 1.5s", "13 u Unfinished @13 - - 1.5s"]);
+    assert_eq!(
+        format_rows(&rows.children),
+        ["8 child its-run Ship TimedOut work @8 @9 @12 3s - -"]
+    );
+    assert_eq!(
+        format_rows(&rows.timers),
+        ["10 t Fired @10 @11 1s 1.5s", "13 u Unfinished @13 - - 1.5s"]
+    );
     assert_eq!(Table::Timers.key(&rows.timers[0]), everspan_archive_format::RunKey::of(&record(1)));
 }
 
@@ -49,8 +55,8 @@ fn the_steps_of_an_open_run_are_pending() {
     let mut steps = Steps::new(&Record { close_time: None, ..record(1) });
     history().events[..9].iter().for_each(|event| steps.add(event));
     let rows = steps.finish();
-    assert!(shown(&rows.activities)[2].contains("Pending"));
-    assert!(shown(&rows.children)[0].contains("Running"));
+    assert!(format_rows(&rows.activities)[2].contains("Pending"));
+    assert!(format_rows(&rows.children)[0].contains("Running"));
     assert_eq!(Table::Children.key(&rows.children[0]), None);
 }
 
@@ -76,7 +82,7 @@ fn an_activity_without_an_end_has_the_attempts_of_the_description() {
             last_failure: (attempt > 1).then(|| failure("Busy", "again")),
             ..Default::default()
         }]);
-        shown(&steps.finish().activities)
+        format_rows(&steps.finish().activities)
     };
     assert_eq!(activities("c", 1, false)[2], "7 c Charge Unfinished work @7 - - - - - - - - -");
     assert_eq!(activities("c", 1, true)[2], "7 c Charge Unfinished work @7 @9 - - - 2s 1 w3 - -");
@@ -91,7 +97,7 @@ fn a_clock_that_goes_back_gives_no_negative_duration() {
     let (mut steps, mut events) = (Steps::new(&record(1)), history().events);
     events[10].event_time = Some(Time::from_millis(NOON_MILLIS).to_proto());
     events.iter().for_each(|event| steps.add(event));
-    assert_eq!(shown(&steps.finish().timers)[0], "10 t Fired @10 @0 0s 1.5s");
+    assert_eq!(format_rows(&steps.finish().timers)[0], "10 t Fired @10 @0 0s 1.5s");
 }
 
 /// SQL and the web UI's page for a workflow type both count these rows.
@@ -108,7 +114,7 @@ fn an_activity_that_ended_before_a_reset_has_no_second_row() {
         history.events[4].set_event_type(EventType::WorkflowTaskFailed);
         history.events[4].attributes = Some(Attributes::WorkflowTaskFailedEventAttributes(reset));
         steps.add_encoded(&history.encode_to_vec().into()).unwrap();
-        shown(&steps.finish().activities).iter().map(|row| &row[2..3]).collect::<String>()
+        format_rows(&steps.finish().activities).iter().map(|row| &row[2..3]).collect::<String>()
     };
     assert_eq!(activities("new"), "ac");
     assert_eq!(activities(""), "abc", "a worker that reports this cause resets nothing");

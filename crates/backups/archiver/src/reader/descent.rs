@@ -183,7 +183,7 @@ impl<'a> Descent<'a> {
         let name = names::table_file(file.table, self.day, file.number);
         let (entry, memory) =
             (format!("{name} {group} {columns:?}"), footer.groups()[group].memory);
-        let all = match self.source.cached::<Vec<(RunKey, Row)>>(&entry) {
+        let all = match self.source.get_cached::<Vec<(RunKey, Row)>>(&entry) {
             Some(all) => all,
             None => {
                 let bytes =

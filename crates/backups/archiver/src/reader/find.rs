@@ -95,7 +95,7 @@ impl PartSource {
         // A page or a replayer reads one run in many calls.
         let commit = (root.number, root.days.last().map(|entry| entry.checksum));
         let name = format!("run {commit:?} {run:?} {workflow_id}");
-        if let Some(known) = self.cached::<Option<ArchivedRun>>(&name) {
+        if let Some(known) = self.get_cached::<Option<ArchivedRun>>(&name) {
             return Ok((*known).clone());
         }
         let found = self.search(root, workflow_id, run).await?;

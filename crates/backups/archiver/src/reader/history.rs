@@ -95,8 +95,8 @@ impl PartSource {
         let object = names::histories(run.key.day(), location.object);
         let name = format!("{object} {} {}", location.offset, location.item);
         let name_of = |window: Range<usize>| format!("{name} {window:?}");
-        let known = self.cached::<WindowLayout>(&name).and_then(|layout| {
-            let window = self.cached::<EventWindow>(&name_of(layout.window(range)))?;
+        let known = self.get_cached::<WindowLayout>(&name).and_then(|layout| {
+            let window = self.get_cached::<EventWindow>(&name_of(layout.window(range)))?;
             Some((layout, window))
         });
         let (layout, window) = match known {

@@ -98,7 +98,7 @@ struct FetchedRoot {
 }
 
 impl PartSource {
-    pub(super) fn cached<T: Any + Send + Sync>(&self, name: &str) -> Option<Arc<T>> {
+    pub(super) fn get_cached<T: Any + Send + Sync>(&self, name: &str) -> Option<Arc<T>> {
         self.node.cache.get(self.namespace, name)
     }
 
@@ -152,7 +152,7 @@ impl PartSource {
         if size > SMALL_FILE_BYTES || range.end > size || range.is_empty() {
             return self.get_range(&self.folders.tables, name, range).await;
         }
-        let whole = match self.cached::<Bytes>(name) {
+        let whole = match self.get_cached::<Bytes>(name) {
             Some(whole) if whole.len() as u64 == size => whole,
             _ => {
                 let whole = self.get_range(&self.folders.tables, name, 0..size).await?;
@@ -170,7 +170,7 @@ impl PartSource {
 
     /// The root that this node has fetched within the last seconds.
     pub(super) fn recent_root(&self) -> Option<Arc<Root>> {
-        let known = self.cached::<FetchedRoot>(names::ROOTS)?;
+        let known = self.get_cached::<FetchedRoot>(names::ROOTS)?;
         (known.fetched.elapsed() < ROOT_AGE_MAX).then(|| known.root.clone())
     }
 
@@ -202,7 +202,7 @@ impl PartSource {
 
     pub(super) async fn catalogue(&self, entry: &DayEntry) -> ReadResult<Arc<DayCatalogue>> {
         let name = names::day_catalogue(entry.day, entry.number);
-        if let Some(known) = self.cached(&name) {
+        if let Some(known) = self.get_cached(&name) {
             return Ok(known);
         }
         let bytes = self.request(GET_TIME_MAX, self.folders.tables.get(&name)).await?;
@@ -213,7 +213,7 @@ impl PartSource {
 
     pub(super) async fn erased_runs(&self, file: ErasuresFile) -> ReadResult<Arc<Vec<RunId>>> {
         let name = names::erasures(file.number);
-        if let Some(known) = self.cached(&name) {
+        if let Some(known) = self.get_cached(&name) {
             return Ok(known);
         }
         let bytes = self.request(GET_TIME_MAX, self.folders.tables.get(&name)).await?;
@@ -225,7 +225,7 @@ impl PartSource {
     pub(super) async fn footer(&self, day: Day, file: &TableFile) -> ReadResult<Arc<Footer>> {
         let name = names::table_file(file.table, day, file.number);
         let key = format!("{name} footer");
-        if let Some(known) = self.cached(&key) {
+        if let Some(known) = self.get_cached(&key) {
             return Ok(known);
         }
         let bytes = self.part(&name, file.bytes, file.footer_range()).await?;

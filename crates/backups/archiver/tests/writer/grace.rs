@@ -7,8 +7,8 @@ use everspan_archiver::{ArchivePolicy, ArchiveSession, WriteError, WriterClaim, 
 use everspan_types::Time;
 
 use crate::{
-    NO_EXPIRY, beside_roots, claim, count, filled, finish,
-    runs::{committed, name, run},
+    NO_EXPIRY, beside_roots, claim, count, filled_archive, finish,
+    runs::{committed_contents, name, run},
     session, settle,
     store::Store,
     take_over::advance,
@@ -26,8 +26,8 @@ pub(crate) fn policy_on(day: u32) -> ArchivePolicy {
     }
 }
 
-fn upgraded() -> (Arc<Store>, ArchiveSession) {
-    let (store, mut session) = filled(0..2);
+fn upgraded_archive() -> (Arc<Store>, ArchiveSession) {
+    let (store, mut session) = filled_archive(0..2);
     session.set_policy(policy_on(10));
     finish(session.store_settings()).unwrap();
     (store, session)
@@ -39,7 +39,7 @@ fn root(store: &Store) -> Root {
 
 /// The runs whose bytes the store has, and how many runs readers see.
 fn contents(store: &Store) -> (Vec<u64>, u64) {
-    let (runs, named) = committed(&store.objects());
+    let (runs, named) = committed_contents(&store.objects());
     assert_eq!(named, beside_roots(store));
     let visible = root(store).unexpired_days().iter().map(|day| day.runs - day.deleted.runs).sum();
     (runs.into_iter().collect(), visible)
@@ -52,7 +52,7 @@ fn delete(session: &mut ArchiveSession, numbers: &[u64]) {
 
 #[test]
 fn each_deletion_has_its_own_grace_period_through_merges() {
-    let (store, mut session) = upgraded();
+    let (store, mut session) = upgraded_archive();
     delete(&mut session, &[0, 1, 2]);
     session.set_policy(policy_on(12));
     delete(&mut session, &[0, 4]);
@@ -70,7 +70,7 @@ fn each_deletion_has_its_own_grace_period_through_merges() {
 
 #[test]
 fn expired_days_come_back_with_a_longer_retention() {
-    let (store, mut session) = upgraded();
+    let (store, mut session) = upgraded_archive();
     for (day, first_day, kept, visible) in
         [(10, 2, 8, 0), (11, 1, 8, 4), (12, 2, 8, 0), (17, 2, 4, 0), (18, 0, 4, 4), (30, 0, 4, 4)]
     {
@@ -86,7 +86,7 @@ fn expired_days_come_back_with_a_longer_retention() {
 #[test]
 fn a_take_over_undoes_later_deletions_but_no_erasure() {
     for requests in (0..40).step_by(3) {
-        let (store, mut east) = upgraded();
+        let (store, mut east) = upgraded_archive();
         delete(&mut east, &[0]);
         let promised_root = east.root_number();
         delete(&mut east, &[1, 2, 3]);
@@ -112,7 +112,7 @@ fn a_take_over_undoes_later_deletions_but_no_erasure() {
 
 #[test]
 fn a_deleted_namespace_keeps_its_archive_for_the_grace_period() {
-    let (store, _) = upgraded();
+    let (store, _) = upgraded_archive();
     for (day, is_over) in [(10, false), (16, false), (17, true)] {
         let mut session = session(&store, 9);
         session.set_policy(policy_on(day));
@@ -126,7 +126,7 @@ fn a_deleted_namespace_keeps_its_archive_for_the_grace_period() {
 
 #[test]
 fn a_deleted_namespace_leaves_an_archive_that_another_has_attached() {
-    let (store, _) = upgraded();
+    let (store, _) = upgraded_archive();
     let mut session = session(&store, 9);
     session.set_policy(ArchivePolicy { namespace_id: "former".into(), ..policy_on(10) });
     let retired = finish(session.retire(&WriterClaim { is_begun: true, ..claim("east") }));
@@ -151,7 +151,7 @@ fn a_store_of_histories_that_has_gone_back_is_noticed() {
 
 #[test]
 fn a_damaged_catalogue_is_rebuilt_only_from_all_its_files() {
-    let (store, mut first) = upgraded();
+    let (store, mut first) = upgraded_archive();
     delete(&mut first, &[1]);
     let timers = store.objects().into_iter().find(|(name, _)| name.starts_with("timers")).unwrap();
     store

@@ -22,7 +22,7 @@ use everspan_archiver::{AddedRuns, ArchiveSession, WriteError, WriterClaim};
 use everspan_types::Time;
 
 use crate::{
-    runs::{committed, name, run},
+    runs::{committed_contents, name, run},
     store::{Draw, Objects, Store, StoreState, pause},
 };
 
@@ -45,7 +45,7 @@ struct Shards {
 
 impl Shards {
     fn check(&self, store: &Store) -> BTreeSet<String> {
-        let (runs, named) = committed(&store.objects());
+        let (runs, named) = committed_contents(&store.objects());
         assert!(self.acknowledged.is_subset(&runs), "an acknowledged run is missing");
         assert!(self.erased.is_disjoint(&runs), "an erased run is there");
         named
@@ -183,7 +183,7 @@ fn play(seed: u64) -> (usize, usize) {
     }
     settle(&mut last, Day(2), NO_EXPIRY);
     let shards = shards.borrow();
-    assert_eq!(committed(&store.objects()).0, shards.acknowledged);
+    assert_eq!(committed_contents(&store.objects()).0, shards.acknowledged);
     assert_eq!(shards.check(&store), beside_roots(&store), "garbage is left");
     done
 }
@@ -199,7 +199,7 @@ fn runs_are_archived_once_whatever_happens_to_writers() {
     assert!(totals.0 > 60 && totals.1 > 5, "the writers did too little: {totals:?}");
 }
 
-fn filled(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
+fn filled_archive(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
     let store = Arc::new(Store::default());
     let mut session = session(&store, 0);
     finish(session.refresh(&claim("east"))).unwrap();
@@ -213,7 +213,7 @@ fn filled(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
 
 #[test]
 fn objects_that_arrive_again_after_an_erasure_are_swept() {
-    let (store, mut session) = filled(0..1);
+    let (store, mut session) = filled_archive(0..1);
     let mut late = store.objects();
     late.retain(|name, _| !name.starts_with("roots/"));
     assert_eq!(finish(session.erase(&[name(1)])).unwrap().count, 1);
@@ -221,7 +221,7 @@ fn objects_that_arrive_again_after_an_erasure_are_swept() {
         store.0.lock().unwrap().objects.extend(late.clone());
         session.sweep_changed();
         settle(&mut session, Day(0), NO_EXPIRY);
-        committed(&store.objects()).1 != beside_roots(&store)
+        committed_contents(&store.objects()).1 != beside_roots(&store)
     };
     // The first sweep may come right after the change, so a second one follows. Then the archive is idle.
     assert!(!has_garbage_after_sweep());
@@ -231,11 +231,11 @@ fn objects_that_arrive_again_after_an_erasure_are_swept() {
 
 #[test]
 fn files_stay_few_and_days_expire_whole() {
-    let (store, mut session) = filled(0..40);
+    let (store, mut session) = filled_archive(0..40);
     let count =
         |folder: &str| beside_roots(&store).iter().filter(|n| n.starts_with(folder)).count();
     assert!(count("workflows") <= 2 * 8 && count("histories") <= 2 * 8 && count("index") <= 4);
-    assert_eq!(committed(&store.objects()).0, (0..160).collect());
+    assert_eq!(committed_contents(&store.objects()).0, (0..160).collect());
     settle(&mut session, Day(2), NO_EXPIRY);
     assert_eq!([count("workflows"), count("timers"), count("histories")], [2, 2, 2]);
 
@@ -252,7 +252,7 @@ fn files_stay_few_and_days_expire_whole() {
 
 #[test]
 fn a_writer_leaves_what_is_not_its_own() {
-    let (store, _) = filled(0..2);
+    let (store, _) = filled_archive(0..2);
     let before = store.objects();
     assert_eq!(finish(session(&store, 9).refresh(&claim("west"))), Err(WriteError::Foreign));
     assert_eq!(finish(session(&store, 9).remove_some(&claim("west"))), Err(WriteError::Foreign));
@@ -295,22 +295,22 @@ fn count(store: &Store, prefix: &str) -> usize {
 
 #[test]
 fn runs_get_their_histories_later() {
-    let (store, mut session) = filled(0..1);
+    let (store, mut session) = filled_archive(0..1);
     for (numbers, keeps_histories, new) in [(4..8, false, 4), (8..12, false, 4), (0..14, true, 2)] {
         let runs: Vec<_> = numbers.map(run).collect();
         assert_eq!(finish(session.add(runs, keeps_histories, NO_EXPIRY)).unwrap().count, new);
     }
-    assert_eq!(committed(&store.objects()), ((0..14).collect(), beside_roots(&store)));
+    assert_eq!(committed_contents(&store.objects()), ((0..14).collect(), beside_roots(&store)));
     assert_eq!(erase(&mut session, &[5]).0, [5]);
     settle(&mut session, Day(2), NO_EXPIRY);
-    assert_eq!(committed(&store.objects()).0, (0..14).filter(|n| *n != 5).collect());
+    assert_eq!(committed_contents(&store.objects()).0, (0..14).filter(|n| *n != 5).collect());
 }
 
 #[test]
 fn a_damaged_day_holds_up_no_other() {
     for folder in ["catalogue", "workflows", "timers", "histories"] {
         for is_missing in [true, false] {
-            let (store, _) = filled(0..3);
+            let (store, _) = filled_archive(0..3);
             let mut bad = store.objects();
             // The writer would rebuild a catalogue whose tables are whole.
             let folders = [folder, if folder == "catalogue" { "timers" } else { folder }];
@@ -338,7 +338,7 @@ fn a_damaged_day_holds_up_no_other() {
             assert_eq!(erase(&mut session, &[1]).0, [1], "{folder}");
             settle(&mut session, Day(2), NO_EXPIRY);
             let kept = [0, 3, 5, 6, 7, 8, 9, 10, 11, 20].into();
-            assert_eq!(committed(&store.objects()), (kept, beside_roots(&store)));
+            assert_eq!(committed_contents(&store.objects()), (kept, beside_roots(&store)));
             assert_eq!((session.damage(), count(&store, "workflows")), (None, 2));
         }
     }
@@ -346,7 +346,7 @@ fn a_damaged_day_holds_up_no_other() {
 
 #[test]
 fn a_damaged_index_is_rebuilt_once_all_days_can_be_read() {
-    let (store, mut session) = filled(0..1);
+    let (store, mut session) = filled_archive(0..1);
     let first = |folder| store.objects().into_iter().find(|(n, _)| n.starts_with(folder)).unwrap();
     let ((bad, _), table) = (first("index"), first("workflows"));
     store.0.lock().unwrap().objects.retain(|name, _| *name != bad && *name != table.0);
@@ -360,18 +360,18 @@ fn a_damaged_index_is_rebuilt_once_all_days_can_be_read() {
     session.retry_damaged();
     settle(&mut session, Day(0), NO_EXPIRY);
     assert_eq!((erase(&mut session, &[0]).0, session.damage()), (vec![0], None));
-    assert_eq!(committed(&store.objects()).0.len(), 15);
+    assert_eq!(committed_contents(&store.objects()).0.len(), 15);
 }
 
 #[test]
 fn a_large_erasure_takes_several_changes() {
-    let (store, _) = filled(0..6);
+    let (store, _) = filled_archive(0..6);
     let mut session = ArchiveSession::new(store.clone(), store.clone(), 1 << 10, 99);
     finish(session.refresh(&claim("east"))).unwrap();
     let numbers: Vec<u64> = (2..24).collect();
     let (done, changes) = erase(&mut session, &numbers);
     assert!(done == numbers && changes > 2, "{done:?} in {changes} changes");
-    assert_eq!(committed(&store.objects()), ([0, 1].into(), beside_roots(&store)));
+    assert_eq!(committed_contents(&store.objects()), ([0, 1].into(), beside_roots(&store)));
 }
 
 #[test]
@@ -396,7 +396,7 @@ fn a_store_of_histories_that_is_gone_is_noticed() {
 /// The older object has the only copy of some histories, and also that of an erased run.
 #[test]
 fn histories_that_have_gone_back_are_not_swept() {
-    let (store, mut first) = filled(0..1);
+    let (store, mut first) = filled_archive(0..1);
     let histories = |store: &Store| {
         Objects::from_iter(store.objects().into_iter().filter(|(n, _)| n.starts_with("histories/")))
     };
@@ -422,7 +422,7 @@ fn histories_that_have_gone_back_are_not_swept() {
 
 #[test]
 fn a_deposed_writer_brings_no_removed_archive_back() {
-    let (store, mut deposed) = filled(0..0);
+    let (store, mut deposed) = filled_archive(0..0);
     let mut remover = session(&store, 9);
     while finish(remover.remove_some(&claim("east"))).unwrap() {}
     assert_eq!(finish(deposed.add(vec![run(0)], true, NO_EXPIRY)), Err(WriteError::Overtaken));
@@ -431,12 +431,12 @@ fn a_deposed_writer_brings_no_removed_archive_back() {
 
 #[test]
 fn lost_histories_are_written_again() {
-    let (store, mut session) = filled(0..2);
+    let (store, mut session) = filled_archive(0..2);
     store.0.lock().unwrap().objects.retain(|name, _| !name.starts_with("histories/"));
     for numbers in [0..3, 0..8] {
         let runs: Vec<_> = numbers.map(run).collect();
         assert_eq!(finish(session.add(runs, true, NO_EXPIRY)), Ok(AddedRuns::default()));
     }
-    assert_eq!(committed(&store.objects()), ((0..8).collect(), beside_roots(&store)));
+    assert_eq!(committed_contents(&store.objects()), ((0..8).collect(), beside_roots(&store)));
     assert_eq!(erase(&mut session, &[2, 5]).0, [2, 5]);
 }

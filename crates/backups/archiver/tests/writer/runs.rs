@@ -66,7 +66,7 @@ pub(crate) fn run(number: u64) -> Box<ClosedRun> {
 }
 
 /// The runs of the newest root, and all objects that it names. Checks that its parts agree.
-pub(crate) fn committed(objects: &Objects) -> (BTreeSet<u64>, BTreeSet<String>) {
+pub(crate) fn committed_contents(objects: &Objects) -> (BTreeSet<u64>, BTreeSet<String>) {
     let (mut runs, mut named, mut entries) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let Some((_, root)) = objects.iter().rfind(|(name, _)| name.starts_with("roots/")) else {
         return (runs, named);

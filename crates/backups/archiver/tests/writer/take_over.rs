@@ -11,8 +11,8 @@ use everspan_archiver::{ArchiveSession, WriteError, WriterClaim};
 use everspan_types::Time;
 
 use crate::{
-    NO_EXPIRY, beside_roots, claim, erase, filled, finish,
-    runs::{committed, run},
+    NO_EXPIRY, beside_roots, claim, erase, filled_archive, finish,
+    runs::{committed_contents, run},
     session, settle,
     store::Store,
 };
@@ -35,7 +35,7 @@ fn a_take_over_continues_from_the_older_state() {
     for (has_unfounded_root, steps) in
         [false, true].into_iter().flat_map(|b| (0..20).map(move |n| (b, n)))
     {
-        let (store, mut first) = filled(0..1);
+        let (store, mut first) = filled_archive(0..1);
         let older = store.objects();
         finish(first.add(vec![run(4)], true, NO_EXPIRY)).unwrap();
         let promised_root = first.root_number();
@@ -55,7 +55,7 @@ fn a_take_over_continues_from_the_older_state() {
         // Lost roots that return are not the newest, and replace none.
         assert!(last.root_number() > promised_root + 1, "after {steps} requests");
         assert!(!store.objects().contains_key(&names::root(promised_root)));
-        assert_eq!(committed(&store.objects()).0, (0..4).collect());
+        assert_eq!(committed_contents(&store.objects()).0, (0..4).collect());
     }
 }
 
@@ -64,7 +64,7 @@ fn a_take_over_continues_from_the_older_state() {
 fn roots_of_the_former_owner_that_return_replace_none() {
     let at = |minute: u64| Time::from_millis(1_800_000_000_000 + minute * 60_000);
     for (is_inheriting, is_lost) in [(false, false), (false, true), (true, false)] {
-        let (store, _) = filled(0..1);
+        let (store, _) = filled_archive(0..1);
         let older = if is_lost { Default::default() } else { store.objects() };
         // Those roots have skipped numbers too.
         let mut north = session(&store, 8);
@@ -81,7 +81,7 @@ fn roots_of_the_former_owner_that_return_replace_none() {
             false => finish(west.take_over(&claim)).unwrap(),
         }
         finish(west.add(vec![run(20)], true, NO_EXPIRY)).unwrap();
-        let before = committed(&store.objects());
+        let before = committed_contents(&store.objects());
 
         store.0.lock().unwrap().objects.extend(newer.clone());
         let mut west = session(&store, 10);
@@ -93,13 +93,13 @@ fn roots_of_the_former_owner_that_return_replace_none() {
             assert!(!has_runs || kept.values().any(|other| *other == body), "{name} is gone");
         }
         store.0.lock().unwrap().objects.retain(|name, _| !name.starts_with(names::ORPHANS));
-        assert_eq!(committed(&store.objects()), (before.0, beside_roots(&store)));
+        assert_eq!(committed_contents(&store.objects()), (before.0, beside_roots(&store)));
     }
 }
 
 #[test]
 fn a_promoted_standby_leaves_what_its_primary_has_lost_to_another_cluster() {
-    let (store, _) = filled(0..1);
+    let (store, _) = filled_archive(0..1);
     finish(session(&store, 8).take_over(&claim("north"))).unwrap();
     let (heir, before) =
         (WriterClaim { predecessors: vec!["east".into()], ..claim("west") }, store.objects());
@@ -112,7 +112,7 @@ fn a_promoted_standby_leaves_what_its_primary_has_lost_to_another_cluster() {
 #[test]
 fn a_take_over_loses_nothing_of_an_owner_at_work() {
     for (before, after) in (0..12).flat_map(|before| (0..12).map(move |after| (before, after))) {
-        let (store, mut east) = filled(0..1);
+        let (store, mut east) = filled_archive(0..1);
         let (mut west, claim_of_west) = (session(&store, 9), claim("west"));
         let mut take_over = Box::pin(west.take_over(&claim_of_west));
         let has_ended = advance(&mut take_over, before).is_some();
@@ -124,7 +124,11 @@ fn a_take_over_loses_nothing_of_an_owner_at_work() {
         if !has_ended {
             advance(&mut take_over, after);
         }
-        assert_eq!(committed(&store.objects()).0, (0..count).collect(), "{before} and {after}");
+        assert_eq!(
+            committed_contents(&store.objects()).0,
+            (0..count).collect(),
+            "{before} and {after}"
+        );
         finish(session(&store, 10).take_over(&claim_of_west)).unwrap();
         assert_eq!(finish(east.refresh(&claim("east"))), Err(WriteError::Foreign));
     }
