@@ -27,7 +27,7 @@ impl IdentityClaims<'_> {
         keys: &Keys,
         now: f64,
     ) -> Result<(), AccessError> {
-        let (claims, _) = tokens.verified(token, keys, now).map_err(|error| match error {
+        let (claims, _) = tokens.verify_claims(token, keys, now).map_err(|error| match error {
             AccessError::Untimely { what, seconds } => bad(format!(
                 "{what}, although it is new: the clocks of this server and of the provider differ by {seconds:.0} s \
                  or more"

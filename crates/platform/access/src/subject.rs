@@ -22,7 +22,7 @@ pub(crate) fn attributes(text: &str) -> Result<Vec<(String, String)>, String> {
     let attribute = |part: &str| {
         let (name, value) = part.split_once('=').ok_or_else(|| part.to_owned())?;
         let (name, value) = (name.trim(), value.trim());
-        let value = if is_path { value.to_owned() } else { unescaped(value) };
+        let value = if is_path { value.to_owned() } else { unescape(value) };
         if value.is_empty() { Err(part.to_owned()) } else { Ok((name.to_owned(), value)) }
     };
     parts.into_iter().map(attribute).collect()
@@ -56,7 +56,7 @@ fn begins_attribute(text: &str) -> bool {
 
 /// The value without quotes and backslashes. `\C3\BC` stands for a character that is not ASCII. A backslash before
 /// anything else is one, as in `DOMAIN\user`.
-fn unescaped(text: &str) -> String {
+fn unescape(text: &str) -> String {
     let in_quotes = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let raw = in_quotes.unwrap_or(text).as_bytes();
     let (mut value, mut at) = (Vec::new(), 0);

@@ -167,7 +167,7 @@ impl Tokens {
     /// # Errors
     /// If the token is invalid.
     pub fn check(&self, token: &str, keys: &Keys, now: f64) -> Result<VerifiedCaller, AccessError> {
-        let (claims, until) = self.verified(token, keys, now)?;
+        let (claims, until) = self.verify_claims(token, keys, now)?;
         self.check_audience(&claims)?;
         // The example in the Temporal server's documentation has no subject.
         let name = ["sub", "iss"].into_iter().find_map(|claim| claims.get(claim)?.as_str());
@@ -179,7 +179,7 @@ impl Tokens {
     }
 
     /// Verifies a token except for its audience, and returns its claims and when it expires.
-    pub(crate) fn verified(
+    pub(crate) fn verify_claims(
         &self,
         token: &str,
         keys: &Keys,
@@ -191,7 +191,8 @@ impl Tokens {
         }
         let header = decode_header(token).map_err(|e| refusal(&e))?;
         let id = header.kid.ok_or_else(|| bad("the token has no key ID (kid)"))?;
-        let claims = self.signed(token, keys.0.get(&id).ok_or(AccessError::UnknownKey)?)?;
+        let claims =
+            self.verify_signature(token, keys.0.get(&id).ok_or(AccessError::UnknownKey)?)?;
         let time = |claim| match claims.get(claim) {
             None | Some(Value::Null) => Ok(None),
             Some(time) => {
@@ -216,7 +217,11 @@ impl Tokens {
     }
 
     /// The claims of a token, if one of these keys verifies it and may vouch for its issuer.
-    fn signed(&self, token: &str, keys: &[TokenKey]) -> Result<Map<String, Value>, AccessError> {
+    fn verify_signature(
+        &self,
+        token: &str,
+        keys: &[TokenKey],
+    ) -> Result<Map<String, Value>, AccessError> {
         let (mut claims, mut signers) = (Map::new(), Vec::new());
         let mut refused = AccessError::UnknownKey;
         for key in keys {

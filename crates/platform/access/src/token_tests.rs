@@ -202,7 +202,7 @@ fn set(address: &'static str, key: usize, vouches: &'static [&'static str]) -> K
 }
 
 impl KeySetCase {
-    fn named(self, issuer: &'static str) -> Self {
+    fn with_configured_issuer(self, issuer: &'static str) -> Self {
         Self { named: Some(issuer), ..self }
     }
 
@@ -252,7 +252,7 @@ fn each_setting_names_issuers() {
     assert_eq!(vouch(&[A], None, &[set(FILE, 0, &[A])]), 0);
     assert_eq!(vouch(&[], Some(A), &[set(FILE, 0, &[A])]), 0);
     assert_eq!(vouch(&[], Some("https://idp.test/realms/a/"), &[set(A_KEYS, 0, &[A])]), 0);
-    assert_eq!(vouch(&[], None, &[set(FILE, 0, &[A]).named(A)]), 0);
+    assert_eq!(vouch(&[], None, &[set(FILE, 0, &[A]).with_configured_issuer(A)]), 0);
     assert_eq!(vouch(&[B], Some(A), &[set(FILE, 0, &[A, B])]), 0);
 }
 
@@ -270,12 +270,19 @@ fn keys_for_which_no_issuer_is_named_vouch_for_all() {
 fn a_key_vouches_for_its_own_issuer() {
     vouch(&[A, B], None, &[set(A_KEYS, 0, &[A]), set(B_KEYS, 1, &[B])]);
     vouch(&[B], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[A, B])]);
-    vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[B]).named(B)]);
+    vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[B]).with_configured_issuer(B)]);
     vouch(&[A, B], None, &[set(FILE, 0, &[A]).of(A), set(FILE, 1, &[B]).of(B)]);
     vouch(&[], None, &[set(FILE, 0, &[A]).of(A)]);
     // Two names of one provider.
     vouch(&[A, B], None, &[set(A_KEYS, 0, &[A, B])]);
-    vouch(&[], None, &[set(FILE, 0, &[A, B]).named(A), set(FILE, 0, &[A, B]).of(A).named(B)]);
+    vouch(
+        &[],
+        None,
+        &[
+            set(FILE, 0, &[A, B]).with_configured_issuer(A),
+            set(FILE, 0, &[A, B]).of(A).with_configured_issuer(B),
+        ],
+    );
 }
 
 #[test]

@@ -430,7 +430,7 @@ mod tests {
 
     use super::*;
 
-    fn translated(given: &[(&str, &str)]) -> TranslatedSettings {
+    fn translate_pairs(given: &[(&str, &str)]) -> TranslatedSettings {
         let value = |value: &str| {
             serde_json::from_str(value).unwrap_or_else(|_| Value::String(value.to_owned()))
         };
@@ -449,11 +449,11 @@ mod tests {
     #[test]
     fn each_known_key_is_applied_or_named() {
         for (key, _) in [NUMBERS, TIMES, SWITCHES, LISTS, DIFFERENT].concat() {
-            let all = translated(&[(key, "7")]);
+            let all = translate_pairs(&[(key, "7")]);
             assert_ne!(all.settings.is_empty(), all.unused.is_empty(), "{key}");
         }
         for key in ALWAYS_ON.iter().chain(INTERNAL) {
-            let all = translated(&[(key, "false")]);
+            let all = translate_pairs(&[(key, "false")]);
             assert_eq!(all.unused.len() + all.internal.len(), 1, "{key}");
         }
     }
@@ -462,7 +462,7 @@ mod tests {
     fn zero_means_no_limit() {
         let is_meant = |key: &&str| ZERO_IS_UNLIMITED.iter().any(|start| key.starts_with(start));
         let keys = NUMBERS.iter().map(|(key, _)| *key).filter(is_meant);
-        let all = translated(&keys.map(|key| (key, "0")).collect::<Vec<_>>());
+        let all = translate_pairs(&keys.map(|key| (key, "0")).collect::<Vec<_>>());
         let limits = crate::Config::load(None, all.settings).unwrap().limits;
         assert_eq!((limits.signals_max, limits.pending_children_max), (100_000_000, 1_000_000));
         assert_eq!((limits.updates_max, limits.suggest_continue_as_new_updates), (100_000, 90_000));
@@ -482,7 +482,7 @@ mod tests {
     #[test]
     fn the_longer_of_two_times_counts_for_drainage() {
         let drainage = |refresh, grace| {
-            let all = translated(&[
+            let all = translate_pairs(&[
                 ("matching.wv.VersionDrainageStatusRefreshInterval", refresh),
                 ("matching.wv.VersionDrainageStatusVisibilityGracePeriod", grace),
             ]);
@@ -496,7 +496,7 @@ mod tests {
 
     #[test]
     fn the_last_value_of_a_key_counts() {
-        let all = translated(&[("worker.batcherRPS", "5"), ("WORKER.batcherrps", "7.5")]);
+        let all = translate_pairs(&[("worker.batcherRPS", "5"), ("WORKER.batcherrps", "7.5")]);
         assert_eq!(all.settings["EVERSPAN_LIMITS_BATCH_EXECUTIONS_PER_SECOND_MAX"], "8");
     }
 
@@ -504,7 +504,7 @@ mod tests {
     fn fewer_updates_suggest_continue_as_new_earlier() {
         let suggested = |given: &[(&str, &str)]| {
             let name = "EVERSPAN_LIMITS_SUGGEST_CONTINUE_AS_NEW_UPDATES";
-            translated(given).settings.get(name).cloned()
+            translate_pairs(given).settings.get(name).cloned()
         };
         let (most, share) = ("history.maxTotalUpdates", MAX_UPDATES_SHARE);
         assert_eq!(suggested(&[(most, "5")]).unwrap(), "5");
@@ -516,7 +516,7 @@ mod tests {
 
     #[test]
     fn only_what_differs_is_named() {
-        let quiet = translated(&[
+        let quiet = translate_pairs(&[
             ("frontend.enableUpdateWorkflowExecution", "true"),
             ("frontend.ListWorkersEnabled", "True"),
             ("history.workflowIdReuseMinimalInterval", "0s"),
@@ -524,7 +524,7 @@ mod tests {
             ("system.forceSearchAttributesCacheRefreshOnRead", "true"),
         ]);
         assert!(quiet.unused.is_empty() && quiet.settings.is_empty(), "{quiet:?}");
-        let translation = translated(&[
+        let translation = translate_pairs(&[
             ("frontend.enableSchedules", "false"),
             ("frontend.workerVersioningDataAPIs", "true"),
             ("history.unheardOf", "x"),

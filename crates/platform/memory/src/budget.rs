@@ -79,13 +79,13 @@ impl Budget {
 
     /// Bytes in all pools.
     #[must_use]
-    pub fn pooled(&self) -> usize {
+    pub fn pooled_bytes(&self) -> usize {
         self.used.iter().map(|used| used.load(Relaxed)).sum()
     }
 
     /// Records how many bytes of the process are resident.
     pub fn record_resident(&'static self, bytes: usize) {
-        self.other.store(bytes.saturating_sub(self.pooled()), Relaxed);
+        self.other.store(bytes.saturating_sub(self.pooled_bytes()), Relaxed);
         self.grant();
     }
 
@@ -98,12 +98,12 @@ impl Budget {
     /// How close the process is to its budget now.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        Pressure::of(self.pooled() + self.other(), self.limit())
+        Pressure::of(self.pooled_bytes() + self.other(), self.limit())
     }
 
     /// The used part of the budget.
     pub(crate) fn percent(&self) -> usize {
-        (self.pooled() + self.other()) / (self.limit() / 100).max(1)
+        (self.pooled_bytes() + self.other()) / (self.limit() / 100).max(1)
     }
 
     /// The bytes that a pool may take now.
@@ -202,7 +202,7 @@ pub(crate) mod tests {
         queues.set(22 * MB);
         assert_eq!((budget.pressure(), budget.fill(Pool::Runs)), (Pressure::Evict, Fill::Double));
         drop(queues);
-        assert_eq!((budget.pooled(), budget.fill(Pool::Runs)), (34 * MB, Fill::Half));
+        assert_eq!((budget.pooled_bytes(), budget.fill(Pool::Runs)), (34 * MB, Fill::Half));
     }
 
     #[test]

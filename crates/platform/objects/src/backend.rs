@@ -38,7 +38,7 @@ pub(crate) trait Backend: Send + Sync {
 }
 
 /// Runs work that blocks, or that takes long, off the runtime's threads.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BackendError> {
     let stopped = |_| BackendError::Failed("the process is stopping".into());

@@ -17,7 +17,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, path::Path};
 
 use crate::{
     CloudVariables, StoreError, StoreOptions,
-    backend::{Backend, BackendError, WriteMode, blocking},
+    backend::{Backend, BackendError, WriteMode, run_blocking},
     clouds::Connection,
     location::{Bucket, Cloud},
     transport::{Refusal, Transport},
@@ -105,7 +105,9 @@ impl BucketBackend {
 
     async fn session(&self) -> Result<Arc<BucketSession>, BackendError> {
         let shared = self.0.clone();
-        blocking(move || shared.session()).await?.map_err(|e| BackendError::Failed(e.to_string()))
+        run_blocking(move || shared.session())
+            .await?
+            .map_err(|e| BackendError::Failed(e.to_string()))
     }
 
     fn path(&self, name: &str) -> Path {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{
-    backend::{Backend, BackendError, WriteMode, blocking},
+    backend::{Backend, BackendError, WriteMode, run_blocking},
     envelope::STORED_BYTES_MAX,
 };
 
@@ -62,7 +62,7 @@ impl Directory {
     ) -> Result<T, BackendError> {
         let done = async {
             let (root, thread) = (self.root.clone(), self.threads.clone().acquire_owned().await);
-            blocking(move || {
+            run_blocking(move || {
                 let _thread = thread;
                 root.check()?;
                 work(&root)

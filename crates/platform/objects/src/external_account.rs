@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use url::form_urlencoded;
 
-use crate::{StoreError, backend::blocking, secret_file, transport::Transport};
+use crate::{StoreError, backend::run_blocking, secret_file, transport::Transport};
 
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 /// Lifetime of a token in seconds, unless the file or the reply has another.
@@ -135,7 +135,7 @@ impl ExternalAccount {
         let TokenSource { file, url, headers, format, .. } = &self.file.credential_source;
         let text = if let Some(path) = file.clone() {
             let read = move || secret_file::read("the token", &path, |text| Ok(text.to_owned()));
-            blocking(read)
+            run_blocking(read)
                 .await
                 .map_err(|_| "the process is stopping")?
                 .map_err(|e| e.to_string())?

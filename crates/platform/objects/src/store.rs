@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::{
     StoreError, StoreLocation, StoreOptions,
-    backend::{Backend, BackendError, WriteMode, blocking},
+    backend::{Backend, BackendError, WriteMode, run_blocking},
     bucket::BucketBackend,
     directory::Directory,
     envelope::{seal, unseal},
@@ -272,7 +272,7 @@ impl ObjectStore {
     ) -> Result<T, StoreError> {
         let store = self.0.clone();
         let run = move || work(&keys::read(store.key_file.as_deref())?, store.allows_unencrypted);
-        blocking(run).await.map_err(|error| self.failure("process", name, error))?
+        run_blocking(run).await.map_err(|error| self.failure("process", name, error))?
     }
 
     pub(crate) fn failure(&self, verb: &str, name: &str, error: BackendError) -> StoreError {

@@ -28,14 +28,14 @@ impl fmt::Debug for SignIn {
     }
 }
 
-fn encoded(bytes: impl AsRef<[u8]>) -> String {
+fn encode_base64(bytes: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
 impl SignIn {
     /// `to` is where the reader wants to go.
     pub(crate) fn new(seed: [u8; SEED_BYTES], to: &str) -> Self {
-        Self { seed: encoded(seed), to: to.to_owned() }
+        Self { seed: encode_base64(seed), to: to.to_owned() }
     }
 
     /// Finds the sign-in to which a state belongs. `None` if the cookie is that of another one.
@@ -55,7 +55,7 @@ impl SignIn {
     /// What the provider sends back with its answer.
     #[must_use]
     pub fn state(&self) -> String {
-        encoded(digest(&SHA256, self.cookie().as_bytes()))
+        encode_base64(digest(&SHA256, self.cookie().as_bytes()))
     }
 
     /// What the provider puts into the ID token.
@@ -71,7 +71,7 @@ impl SignIn {
 
     fn secret(&self, what: &str) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.seed.as_bytes());
-        encoded(hmac::sign(&key, what.as_bytes()))
+        encode_base64(hmac::sign(&key, what.as_bytes()))
     }
 
     /// Where the reader wants to go.
@@ -89,7 +89,7 @@ impl SignIn {
         scopes: &[String],
         parameters: &[(String, String)],
     ) -> Url {
-        let challenge = encoded(digest(&SHA256, self.verifier().as_bytes()));
+        let challenge = encode_base64(digest(&SHA256, self.verifier().as_bytes()));
         let mut url = authorization.clone();
         url.query_pairs_mut()
             .append_pair("response_type", "code")
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(text("scope"), "openid offline_access");
         assert_eq!((text("state"), text("nonce")), (&*begun.state(), &*begun.nonce()));
         assert_eq!(text("code_challenge_method"), "S256");
-        let challenge = encoded(digest(&SHA256, begun.verifier().as_bytes()));
+        let challenge = encode_base64(digest(&SHA256, begun.verifier().as_bytes()));
         assert_eq!(text("code_challenge"), challenge);
         assert!(!url.as_str().contains(&begun.verifier()));
     }

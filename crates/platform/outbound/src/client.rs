@@ -135,7 +135,8 @@ impl HttpClient {
         plain.set_fragment(None);
         *request.uri_mut() = plain.as_str().parse().map_err(|e| Error::Failed(format!("{e}")))?;
         let answer = async {
-            let (parts, body) = self.pool.request(request).await.map_err(failed)?.into_parts();
+            let (parts, body) =
+                self.pool.request(request).await.map_err(connection_error)?.into_parts();
             // Nobody reads the body of a redirect.
             let bytes_max = if parts.status.is_redirection() { 0 } else { bytes_max };
             let body = match Limited::new(body, bytes_max).collect().await {
@@ -160,7 +161,7 @@ pub(crate) fn pool<B: Body<Data: Send> + Send>(connector: Connector) -> Pool<Con
 }
 
 /// The error of a connection.
-pub(crate) fn failed(error: impl std::error::Error + 'static) -> Error {
+pub(crate) fn connection_error(error: impl std::error::Error + 'static) -> Error {
     Error::Failed(innermost(&error))
 }
 

@@ -49,7 +49,7 @@ pub async fn get_document(
 ) -> Result<Bytes, DocumentError> {
     let (mut url, until) = (url.clone(), Instant::now() + time);
     for _ in 0..=REDIRECTS_MAX {
-        let client = trusting(&url);
+        let client = client_for(&url);
         let header = HeaderMap::from_iter([(ACCEPT_ENCODING, GZIP)]);
         let left = until.saturating_duration_since(Instant::now());
         let answer = client.send(Method::GET, &url, header, Bytes::new(), bytes_max, left).await;
@@ -58,8 +58,8 @@ pub async fn get_document(
             other => other,
         })?;
         match answer.status().as_u16() {
-            200 => return decoded(answer, bytes_max),
-            301 | 302 | 303 | 307 | 308 => url = redirected(&url, answer.headers())?,
+            200 => return decode_body(answer, bytes_max),
+            301 | 302 | 303 | 307 | 308 => url = redirect_target(&url, answer.headers())?,
             status => return Err(DocumentError::Status(status)),
         }
     }
@@ -79,16 +79,16 @@ pub async fn post_form(
     time: Duration,
 ) -> Result<Response<Bytes>, Error> {
     header.insert(CONTENT_TYPE, FORM);
-    trusting(url).post(url, header, form.into(), bytes_max, time).await
+    client_for(url).post(url, header, form.into(), bytes_max, time).await
 }
 
 /// A client for the host and port of one address.
-fn trusting(url: &Url) -> HttpClient {
+fn client_for(url: &Url) -> HttpClient {
     HttpClient::with_proxies(Policy::trusting(url), Some(Proxies::of_environment()))
 }
 
 /// The address to which a redirect leads.
-fn redirected(from: &Url, header: &HeaderMap) -> Result<Url, DocumentError> {
+fn redirect_target(from: &Url, header: &HeaderMap) -> Result<Url, DocumentError> {
     let to = header.get(LOCATION).and_then(|to| to.to_str().ok()).unwrap_or_default();
     let next = from.join(to).ok().filter(|_| !to.is_empty());
     let next = next.ok_or(DocumentError::RedirectToNothing)?;
@@ -97,7 +97,7 @@ fn redirected(from: &Url, header: &HeaderMap) -> Result<Url, DocumentError> {
     if is_fine { Ok(next) } else { Err(DocumentError::RedirectWithoutTls) }
 }
 
-fn decoded(answer: Response<Bytes>, bytes_max: usize) -> Result<Bytes, DocumentError> {
+fn decode_body(answer: Response<Bytes>, bytes_max: usize) -> Result<Bytes, DocumentError> {
     let coding = answer.headers().get(CONTENT_ENCODING).map(HeaderValue::as_bytes);
     match coding.unwrap_or_default().to_ascii_lowercase().as_slice() {
         b"" | b"identity" => Ok(answer.into_body()),
@@ -125,7 +125,7 @@ mod tests {
     fn redirects_stay_with_tls() {
         let next = |from: &str, to: &'static str| {
             let header = HeaderMap::from_iter([(LOCATION, HeaderValue::from_static(to))]);
-            redirected(&from.parse().unwrap(), &header).map(String::from)
+            redirect_target(&from.parse().unwrap(), &header).map(String::from)
         };
         assert_eq!(next("https://me:secret@a/x", "//b/y").unwrap(), "https://b/y");
         assert_eq!(next("https://a/x/y", "z?q").unwrap(), "https://a/x/z?q");
@@ -143,7 +143,7 @@ mod tests {
         let packed = Bytes::from(packed.finish().unwrap());
         let answer =
             || Response::builder().header(CONTENT_ENCODING, "GZIP").body(packed.clone()).unwrap();
-        assert_eq!(decoded(answer(), 1_000).unwrap().len(), 1_000);
-        assert!(decoded(answer(), 999).unwrap_err().to_string().contains("too large"));
+        assert_eq!(decode_body(answer(), 1_000).unwrap().len(), 1_000);
+        assert!(decode_body(answer(), 999).unwrap_err().to_string().contains("too large"));
     }
 }

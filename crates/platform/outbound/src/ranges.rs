@@ -17,7 +17,7 @@ impl AddressRange {
             None => text.parse::<IpAddr>().ok()?.into(),
         };
         // An IPv4 address in IPv6 notation is compared as IPv4.
-        match embedded(range.addr()).zip(range.prefix_len().checked_sub(96)) {
+        match embedded_ipv4(range.addr()).zip(range.prefix_len().checked_sub(96)) {
             Some((inner, bits)) => IpNet::new(inner, bits).ok().map(Self),
             None => Some(Self(range)),
         }
@@ -31,7 +31,7 @@ impl AddressRange {
 
 /// The IPv4 address that an IPv6 address contains. It is mapped (`::ffff:0:0/96`), or the network translates
 /// it (`64:ff9b::/96`, RFC 6052).
-fn embedded(address: IpAddr) -> Option<IpAddr> {
+fn embedded_ipv4(address: IpAddr) -> Option<IpAddr> {
     let IpAddr::V6(address) = address else { return None };
     let [a, b, 0, 0, 0, c, high, low] = address.segments() else { return None };
     let is_embedded = matches!((a, b, c), (0, 0, 0xffff) | (0x64, 0xff9b, 0));
@@ -41,7 +41,7 @@ fn embedded(address: IpAddr) -> Option<IpAddr> {
 
 /// The form in which an address is compared: IPv4 if it leads to an IPv4 address.
 pub(crate) fn plain(address: IpAddr) -> IpAddr {
-    embedded(address).unwrap_or(address)
+    embedded_ipv4(address).unwrap_or(address)
 }
 
 /// True if an address belongs to the public internet, where anybody could call it. The addresses that IANA

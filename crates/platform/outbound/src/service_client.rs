@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     Error, Policy,
-    client::{Connector, failed, pool},
+    client::{Connector, connection_error, pool},
     proxy::Proxies,
     upload_pace::{MEASURED_BYTES_MIN, UploadPace},
 };
@@ -66,7 +66,7 @@ impl ServiceClient {
         let (began, response) = loop {
             let (began, limit) = (Instant::now(), silence_max + pace.time_for(sent));
             match timeout(limit, self.pool.request(request.clone().map(Full::new))).await {
-                Ok(response) => break (began, response.map_err(failed)?),
+                Ok(response) => break (began, response.map_err(connection_error)?),
                 Err(_) if pace == UploadPace::SLOWEST => return Err(Error::TimedOut(limit)),
                 Err(_) => pace = pace.after_timeout(),
             }
@@ -80,7 +80,7 @@ impl ServiceClient {
         let mut received = BytesMut::with_capacity(announced);
         let silent = |_| Error::TimedOut(silence_max);
         while let Some(frame) = timeout(silence_max, body.frame()).await.map_err(silent)? {
-            let data = frame.map_err(failed)?.into_data().unwrap_or_default();
+            let data = frame.map_err(connection_error)?.into_data().unwrap_or_default();
             if received.len() + data.len() > bytes_max {
                 return Err(Error::TooLarge);
             }

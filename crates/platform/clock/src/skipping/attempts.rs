@@ -83,7 +83,7 @@ impl Attempts {
     }
 
     /// Records the connection of the worker that got an attempt; `None` if it has ended.
-    pub(super) fn given(&mut self, id: AttemptId, worker: Option<ConnectionId>) {
+    pub(super) fn record_worker(&mut self, id: AttemptId, worker: Option<ConnectionId>) {
         if let Some(attempt) = self.0.get_mut(&id) {
             attempt.worker = worker;
             attempt.is_lost = worker.is_none();

@@ -202,7 +202,7 @@ impl Skipping {
     /// Records the connection of the worker that got an attempt.
     pub fn record_given(&mut self, attempt: AttemptId, worker: ConnectionId) {
         let worker = Some(worker).filter(|id| self.connections.is_open(*id));
-        self.attempts.given(attempt, worker);
+        self.attempts.record_worker(attempt, worker);
     }
 
     /// Records a new client connection.

@@ -20,7 +20,7 @@ fn ms(millis: u64) -> Duration {
 }
 
 /// Starts with one lock, as when an SDK starts the server.
-fn locked() -> Skipping {
+fn locked_state() -> Skipping {
     Skipping::new(1)
 }
 
@@ -34,7 +34,7 @@ impl Skipping {
 
 #[test]
 fn locks_are_counted() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Locked);
     skipping.lock(None);
     skipping.unlock(ms(0), None).unwrap();
@@ -51,7 +51,7 @@ fn locks_are_counted() {
 
 #[test]
 fn several_clients_await_results_at_a_time() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     for waiting in 1..=3 {
         skipping.unlock(ms(0), None).unwrap();
         assert_eq!(skipping.decide(ms(0), waiting), SkipDecision::Skip(at(9)));
@@ -66,7 +66,7 @@ fn several_clients_await_results_at_a_time() {
 
 #[test]
 fn time_stands_before_and_after_the_wait_that_it_was_unlocked_for() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(20), 0), SkipDecision::Stays, "the client is about to wait");
     assert_eq!(skipping.decide(ms(40), 1), SkipDecision::Skip(at(9)));
@@ -77,7 +77,7 @@ fn time_stands_before_and_after_the_wait_that_it_was_unlocked_for() {
 
 #[test]
 fn who_unlocks_by_hand_does_not_wait() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(4_900), 0), SkipDecision::Stays);
     assert_eq!(skipping.decide(ms(5_000), 0), SkipDecision::Skip(at(9)));
@@ -90,7 +90,7 @@ fn who_unlocks_by_hand_does_not_wait() {
 
 #[test]
 fn who_sleeps_unlocked_locks_at_the_end() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     let long = skipping.sleep(at(50), ms(0), false).unwrap();
     assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Locked, "it waits as time goes on");
     let short = skipping.sleep(at(20), ms(0), true).unwrap();
@@ -108,7 +108,7 @@ fn who_sleeps_unlocked_locks_at_the_end() {
 
 #[test]
 fn an_activity_holds_time_unless_it_sleeps_itself() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     skipping.set_attempts(RUN, ms(10), &[(5, 1)]);
     assert_eq!(skipping.decide(ms(60_000), 1), SkipDecision::Stays);
@@ -129,7 +129,7 @@ fn an_activity_holds_time_unless_it_sleeps_itself() {
 
 /// An activity that began at 10 ms, and somebody who sleeps since 20 ms.
 fn with_sleeper() -> Skipping {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     skipping.set_attempts(RUN, ms(10), &[(5, 1)]);
     skipping.sleep(at(20), ms(20), true).unwrap();
     skipping
@@ -208,7 +208,7 @@ fn an_activity_may_await_a_result() {
 
 #[test]
 fn what_a_client_did_ends_when_it_is_cut_off() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     let (test, other) = (skipping.connect(), skipping.connect());
     skipping.unlock(ms(0), Some(test)).unwrap();
     skipping.begin_call(test);
@@ -232,7 +232,7 @@ fn what_a_client_did_ends_when_it_is_cut_off() {
 
 #[test]
 fn an_activity_does_not_outlive_its_worker() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     let worker = skipping.connect();
     skipping.set_attempts(RUN, ms(10), &[(5, 1)]);
@@ -248,7 +248,7 @@ fn an_activity_does_not_outlive_its_worker() {
 
 #[test]
 fn callers_are_limited() {
-    let mut skipping = locked();
+    let mut skipping = locked_state();
     for _ in 0..CALLERS_MAX {
         skipping.sleep(at(5), ms(0), false).unwrap();
         skipping.unlock(ms(0), None).unwrap();

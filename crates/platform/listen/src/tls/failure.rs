@@ -128,7 +128,7 @@ fn explain(error: &rustls::Error) -> TlsFailure {
             failure(kind, reason)
         }
         rustls::Error::NoCertificatesPresented => no_certificate(),
-        rustls::Error::AlertReceived(alert) => refused(*alert),
+        rustls::Error::AlertReceived(alert) => classify_alert(*alert),
         rustls::Error::InvalidMessage(_) => failure(TlsFailureKind::NoTls, "it does not speak TLS"),
         rustls::Error::PeerIncompatible(_) => failure(TlsFailureKind::Incompatible, error),
         other => failure(TlsFailureKind::Other, other),
@@ -173,7 +173,7 @@ fn certificate(error: &CertificateError) -> (TlsFailureKind, String) {
 }
 
 /// Classifies the alert that the other side sends before it closes the connection.
-fn refused(alert: Alert) -> TlsFailure {
+fn classify_alert(alert: Alert) -> TlsFailure {
     let why = match alert {
         Alert::CertificateRequired => {
             return failure(TlsFailureKind::Refused, "it requires a client certificate");

@@ -63,7 +63,7 @@ impl Simulation {
     fn new() -> Self {
         let (counted, now) = (Duration::from_secs(100), at(1_000));
         let callers = BTreeMap::new();
-        Self { skipping: locked(), counted, now, callers, is_ending: false }
+        Self { skipping: locked_state(), counted, now, callers, is_ending: false }
     }
 
     /// Tells `skipping` which activities have a worker.

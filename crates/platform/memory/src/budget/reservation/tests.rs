@@ -30,7 +30,7 @@ fn flood(budget: &'static Budget, claim: &Claim) -> Vec<Call> {
     (0..100).map(|_| Call::begin(budget, claim.clone())).collect()
 }
 
-fn granted(calls: &mut [Call]) -> usize {
+fn count_granted(calls: &mut [Call]) -> usize {
     calls.iter_mut().map(Call::is_granted).filter(|is| *is).count()
 }
 
@@ -38,12 +38,12 @@ fn granted(calls: &mut [Call]) -> usize {
 fn a_heavy_sender_waits_and_a_light_one_passes() {
     let (budget, heavy, light) = (hundred_mb(), Arc::default(), Arc::default());
     let mut calls = flood(budget, &request(&heavy, MB, Urgency::Normal));
-    assert_eq!((granted(&mut calls), budget.waiting(Pool::Requests)), (8, 92));
+    assert_eq!((count_granted(&mut calls), budget.waiting(Pool::Requests)), (8, 92));
     let mut others = flood(budget, &request(&light, MB, Urgency::Normal));
-    assert_eq!(granted(&mut others), 1);
+    assert_eq!(count_granted(&mut others), 1);
     // What the heavy one releases goes to the other, until both hold as much.
     calls.drain(..5);
-    assert_eq!((granted(&mut calls), granted(&mut others)), (4, 4));
+    assert_eq!((count_granted(&mut calls), count_granted(&mut others)), (4, 4));
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_namespace_with_many_connections_leaves_room_for_another() {
     };
     let (noisy, quiet) = (Arc::default(), Arc::default());
     let mut calls: Vec<Call> = (0..100).map(|_| Call::begin(budget, response(&noisy))).collect();
-    assert_eq!(granted(&mut calls), 11);
+    assert_eq!(count_granted(&mut calls), 11);
     assert!(Call::begin(budget, response(&quiet)).is_granted());
 }
 
@@ -67,7 +67,7 @@ fn work_finishes_while_new_work_holds_the_pool() {
     assert!(giant.is_granted());
     let mut results = flood(budget, &request(&connection, MB, Urgency::FinishesWork));
     while !results.is_empty() {
-        assert_eq!(granted(&mut results), 1);
+        assert_eq!(count_granted(&mut results), 1);
         results.remove(0);
     }
 }
@@ -121,7 +121,7 @@ proptest! {
             calls.retain_mut(|call| !call.is_granted());
             prop_assert!(calls.len() < before, "{before} calls wait for ever");
         }
-        prop_assert_eq!((budget.pooled(), budget.waiting(Pool::Requests)), (0, 0));
+        prop_assert_eq!((budget.pooled_bytes(), budget.waiting(Pool::Requests)), (0, 0));
         prop_assert!(connections.iter().all(|holder| holder.held(Pool::Requests) == 0));
     }
 }
