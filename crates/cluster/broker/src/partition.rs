@@ -125,7 +125,7 @@ impl Partition {
     }
 
     /// Another partition requests this many polls.
-    pub fn wanted(&mut self, now: Time, by: u32, polls: usize) -> PartitionEffects {
+    pub fn record_poll_request(&mut self, now: Time, by: u32, polls: usize) -> PartitionEffects {
         if by != self.number && self.of() > 1 {
             self.wanting.insert(by, (now + WANT_MEMORY, polls.min(WANT_MAX)));
         }

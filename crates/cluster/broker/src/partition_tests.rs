@@ -239,7 +239,9 @@ impl PartitionHarness {
                 let poller = Poller::default();
                 self.work(to, |p, now| p.with(now, |queue| queue.poll(now, id, poller, until)));
             }
-            TestMessage::Want { to, by, polls } => self.work(to, |p, now| p.wanted(now, by, polls)),
+            TestMessage::Want { to, by, polls } => {
+                self.work(to, |p, now| p.record_poll_request(now, by, polls))
+            }
             TestMessage::Refresh { to, shard } => {
                 let to = if to < self.of() { to } else { self.division.partition_of(shard) };
                 self.work(to, |p, now| p.take_over_shards(now, &[shard]));

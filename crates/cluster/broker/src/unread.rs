@@ -156,10 +156,10 @@ impl UnreadBacklog {
 
     /// When to retry a failed shard.
     pub(crate) fn next_retry(&self) -> Option<Time> {
-        let is_wanted = |shard: &ShardId| {
+        let is_needed = |shard: &ShardId| {
             self.surveys.contains_key(shard) || self.lanes.values().any(|l| l.contains_key(shard))
         };
-        self.retry.iter().filter(|(s, _)| is_wanted(s)).map(|(_, at)| *at).min()
+        self.retry.iter().filter(|(s, _)| is_needed(s)).map(|(_, at)| *at).min()
     }
 
     /// What to read before `best` may start, or before any task may if `best` is none. These are shards that
@@ -174,7 +174,7 @@ impl UnreadBacklog {
         has_room: bool,
     ) -> Blockers {
         let bound = best.map_or(u8::MAX, |b| b.lane.priority);
-        let is_wanted = |lane: &&Lane| match best {
+        let is_needed = |lane: &&Lane| match best {
             _ if has_room => lane.priority <= bound,
             Some(_) => lane.priority < bound,
             None => false,
@@ -182,24 +182,24 @@ impl UnreadBacklog {
         let mut reading = self.reading.iter().filter(|(shard, _)| !self.silent.contains(shard));
         let hold = reading.any(|(_, from)| from.lane.priority <= bound);
         let mut blockers = Blockers { hold, reads: Vec::new() };
-        let mut wanted: BTreeMap<ShardId, (Vec<Lane>, bool)> = BTreeMap::new();
+        let mut to_read: BTreeMap<ShardId, (Vec<Lane>, bool)> = BTreeMap::new();
         for (shard, from) in &self.surveys {
             if from.lane.priority <= bound {
-                wanted.entry(*shard).or_default().1 = true;
+                to_read.entry(*shard).or_default().1 = true;
             }
         }
-        for lane in self.drained.iter().take_while(is_wanted).take(LANES_AT_ONCE) {
+        for lane in self.drained.iter().take_while(is_needed).take(LANES_AT_ONCE) {
             for shard in self.lanes.get(lane).into_iter().flat_map(BTreeMap::keys) {
-                wanted.entry(*shard).or_default().0.push(*lane);
+                to_read.entry(*shard).or_default().0.push(*lane);
             }
         }
         if let Some(best) = best.filter(|_| has_room) {
             let shards = self.lanes.get(&best.lane).into_iter().flatten();
             for (shard, _) in shards.filter(|(_, from)| *from < best) {
-                wanted.entry(*shard).or_default().0.push(best.lane);
+                to_read.entry(*shard).or_default().0.push(best.lane);
             }
         }
-        for (shard, (lanes, survey)) in wanted {
+        for (shard, (lanes, survey)) in to_read {
             let is_awaited = !self.silent.contains(&shard);
             if self.reading.contains_key(&shard) {
                 blockers.hold |= is_awaited;

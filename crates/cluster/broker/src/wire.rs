@@ -109,7 +109,7 @@ pub enum PartitionMessage {
     /// A partition has tasks and no polls. It requests polls from the others.
     Want {
         by: u32,
-        /// Polls wanted from each other partition.
+        /// Polls requested from each other partition.
         polls: usize,
     },
     /// The partition must reread the backlogs of these shards.

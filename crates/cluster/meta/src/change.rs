@@ -233,7 +233,7 @@ impl Change {
             }
             Change::Reincarnate(node, dir, address) => meta.reincarnate(node, dir, &address),
             Change::SetMember(node, state, founding) => meta.set_member(node, state, &founding),
-            Change::SetNodes(wanted, known, now) => meta.set_nodes(wanted, &known, now),
+            Change::SetNodes(desired, known, now) => meta.set_nodes(desired, &known, now),
             Change::AdmitLate(node, now) => meta.admit_late(node, now),
             Change::Admit(node) => Ok(meta.admit(node)),
             Change::Place(shard, before, replicas) => meta.place(shard, &before, &replicas),

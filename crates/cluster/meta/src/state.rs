@@ -14,6 +14,7 @@ pub(crate) mod claim;
 pub(crate) mod concurrency;
 pub(crate) mod copysets;
 pub(crate) mod deployment;
+mod desired_nodes;
 pub(crate) mod endpoint;
 pub(crate) mod erasures;
 pub(crate) mod following;
@@ -30,7 +31,6 @@ pub(crate) mod rules;
 pub(crate) mod sizing;
 pub(crate) mod soft_deletion;
 pub(crate) mod subscriptions;
-mod wanted_nodes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -142,7 +142,7 @@ pub struct Snapshot {
     pub(crate) claims: claim::StoreClaims,
     pub(crate) incarnations: incarnations::Incarnations,
     /// None admits every node.
-    pub(crate) wanted_nodes: Option<wanted_nodes::WantedNodes>,
+    pub(crate) desired_nodes: Option<desired_nodes::DesiredNodes>,
 }
 
 impl Snapshot {
@@ -235,7 +235,7 @@ impl Meta {
         zone: Option<&str>,
     ) -> Result<Batch> {
         if !self.snapshot.admits(node) && !self.snapshot.members.contains_key(&node) {
-            return Err(wanted_nodes::excluded(node));
+            return Err(desired_nodes::excluded(node));
         }
         let mut batch = Batch::default();
         match self.snapshot.nodes.get(&node) {

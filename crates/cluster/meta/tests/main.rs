@@ -3,9 +3,9 @@
 mod archive;
 mod claims;
 mod concurrency;
+mod desired_nodes;
 mod erasures;
 mod golden;
 mod registry;
 mod roles;
 mod subscriptions;
-mod wanted_nodes;

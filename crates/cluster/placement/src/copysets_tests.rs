@@ -69,9 +69,9 @@ impl GrowingCluster {
             NodeFacts { is_reachable: true, can_take: true, zone, ..Default::default() };
     }
 
-    fn add_shard(&mut self, wanted: Vec<u64>) {
-        let (leader, caught_up) = (wanted[0], wanted.iter().copied().collect());
-        let facts = ShardFacts { wanted, leader, is_settled: true, caught_up, load: None };
+    fn add_shard(&mut self, desired: Vec<u64>) {
+        let (leader, caught_up) = (desired[0], desired.iter().copied().collect());
+        let facts = ShardFacts { wanted: desired, leader, is_settled: true, caught_up, load: None };
         self.shards.insert(ShardId(self.shards.len() as u32 + 1), facts);
     }
 
@@ -90,11 +90,11 @@ impl GrowingCluster {
     /// Puts each shard on random nodes.
     fn scatter(&mut self) {
         for _ in std::mem::take(&mut self.shards) {
-            let mut wanted = BTreeSet::new();
-            while wanted.len() < self.replicas.min(self.up().len()) {
-                wanted.insert(self.any_node());
+            let mut desired = BTreeSet::new();
+            while desired.len() < self.replicas.min(self.up().len()) {
+                desired.insert(self.any_node());
             }
-            self.add_shard(wanted.into_iter().collect());
+            self.add_shard(desired.into_iter().collect());
         }
     }
 
@@ -182,11 +182,14 @@ impl GrowingCluster {
         let (seed, up, count) = (self.seed, self.up(), self.replicas);
         let best = apart(&self.nodes, &up, count, |_| ()).expect("enough nodes");
         for shard in self.shards.values() {
-            let wanted = &shard.wanted;
-            assert!(wanted.len() == count && wanted.iter().all(|n| up.contains(n)), "seed {seed}");
-            assert_eq!(together(&self.nodes, wanted), together(&self.nodes, &best), "seed {seed}");
-            let sets: BTreeSet<usize> = wanted.iter().map(|n| self.nodes[n].copyset).collect();
-            assert_eq!(sets.len(), 1, "seed {seed}: {wanted:?} in {:?}", self.sets);
+            let desired = &shard.wanted;
+            assert!(
+                desired.len() == count && desired.iter().all(|n| up.contains(n)),
+                "seed {seed}"
+            );
+            assert_eq!(together(&self.nodes, desired), together(&self.nodes, &best), "seed {seed}");
+            let sets: BTreeSet<usize> = desired.iter().map(|n| self.nodes[n].copyset).collect();
+            assert_eq!(sets.len(), 1, "seed {seed}: {desired:?} in {:?}", self.sets);
         }
         assert_eq!(copysets(&self.sets, &self.nodes, &self.shards, count), self.sets);
         let partners = up.iter().map(|node| self.partners(*node)).max().unwrap_or(0);

@@ -135,7 +135,7 @@ impl Placement {
     }
 
     /// The nodes that should have each shard's replicas, as far as this node knows.
-    pub(crate) fn wanted(&self) -> BTreeMap<ShardId, Vec<u64>> {
+    pub(crate) fn desired_replicas(&self) -> BTreeMap<ShardId, Vec<u64>> {
         self.routes.shards().map(|id| (id, self.routes.wanted(id))).collect()
     }
 
@@ -156,7 +156,7 @@ impl Placement {
             view: &view,
             speaks: speaks.chain([(self.peers.me(), self.peers.speaks())]).collect(),
             protocol: self.peers.protocol(),
-            wanted: self.wanted(),
+            desired: self.desired_replicas(),
             founders: &self.founders,
             replicas: self.replicas,
             replace_after: self.replace_after,

@@ -46,7 +46,7 @@ pub struct ShardFacts {
     pub wanted: Vec<u64>,
     /// The leading node; 0 if unknown.
     pub leader: u64,
-    /// True if exactly the wanted nodes have replicas, according to the leader.
+    /// True if exactly the desired nodes have replicas, according to the leader.
     pub is_settled: bool,
     /// Nodes with all entries except the latest, according to the leader.
     pub caught_up: BTreeSet<u64>,

@@ -113,8 +113,8 @@ impl Placement {
 
     /// The facts about each shard.
     async fn facts(&self) -> BTreeMap<ShardId, ShardFacts> {
-        let wanted = self.wanted();
-        shard_facts(&self.statuses().await, &wanted)
+        let desired = self.desired_replicas();
+        shard_facts(&self.statuses().await, &desired)
     }
 
     /// Makes a node the leader of a shard, and waits until it leads.

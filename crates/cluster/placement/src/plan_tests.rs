@@ -16,9 +16,12 @@ impl ClusterModel {
         let there = NodeFacts { is_reachable: true, can_take: true, ..NodeFacts::default() };
         let shard = |n: u32| {
             let node = |k: u32| u64::from((n + k - 1) % 3 + 1);
-            let wanted: Vec<u64> = (0..3).map(node).collect();
-            let (leader, caught_up) = (wanted[0], wanted.iter().copied().collect());
-            (ShardId(n), ShardFacts { wanted, leader, is_settled: true, caught_up, load: None })
+            let desired: Vec<u64> = (0..3).map(node).collect();
+            let (leader, caught_up) = (desired[0], desired.iter().copied().collect());
+            (
+                ShardId(n),
+                ShardFacts { wanted: desired, leader, is_settled: true, caught_up, load: None },
+            )
         };
         Self {
             nodes: (1..=nodes).map(|node| (node, there.clone())).collect(),

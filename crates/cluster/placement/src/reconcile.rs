@@ -39,7 +39,7 @@ pub(crate) struct ClusterView<'a> {
     /// The protocol between the nodes.
     pub(crate) protocol: u8,
     /// The nodes that should have each shard's replicas.
-    pub(crate) wanted: BTreeMap<ShardId, Vec<u64>>,
+    pub(crate) desired: BTreeMap<ShardId, Vec<u64>>,
     pub(crate) founders: &'a [u64],
     /// Replicas that each shard should have.
     pub(crate) replicas: usize,
@@ -88,7 +88,7 @@ impl DriverMemory {
     /// Decides what to do now.
     pub(crate) fn decide(&mut self, now: Instant, cluster: &ClusterView<'_>) -> Decision {
         let leaders = leaders(cluster.statuses);
-        let mut shards = shard_facts(cluster.statuses, &cluster.wanted);
+        let mut shards = shard_facts(cluster.statuses, &cluster.desired);
         for (shard, (_, status)) in &leaders {
             self.loads.record(now, *shard, status.committed);
             if let Some(facts) = shards.get_mut(shard) {
@@ -199,28 +199,28 @@ pub fn leaders(
     leaders
 }
 
-/// The facts about each shard, from its leader's status. `wanted` lists the nodes that should have replicas.
+/// The facts about each shard, from its leader's status. `desired` lists the nodes that should have replicas.
 pub(crate) fn shard_facts(
     statuses: &Statuses,
-    wanted: &BTreeMap<ShardId, Vec<u64>>,
+    desired: &BTreeMap<ShardId, Vec<u64>>,
 ) -> BTreeMap<ShardId, ShardFacts> {
     let leaders = leaders(statuses);
     let all = statuses.iter().flat_map(|(node, all)| all.iter().map(move |s| (*node, s)));
     let unfit: BTreeSet<(u64, ShardId)> =
         all.filter(|(_, s)| !s.can_lead()).map(|(node, s)| (node, s.shard)).collect();
-    let facts = |(id, wanted): (&ShardId, &Vec<u64>)| {
+    let facts = |(id, desired): (&ShardId, &Vec<u64>)| {
         let leader = leaders.get(id);
         let caught_up = leader.into_iter().flat_map(|(_, s)| s.caught_up.iter().copied());
         let facts = ShardFacts {
-            wanted: wanted.clone(),
+            wanted: desired.clone(),
             leader: leader.map_or(0, |(node, _)| *node),
-            is_settled: leader.is_some_and(|(_, s)| s.is_settled_on(wanted)),
+            is_settled: leader.is_some_and(|(_, s)| s.is_settled_on(desired)),
             caught_up: caught_up.filter(|node| !unfit.contains(&(*node, *id))).collect(),
             load: None,
         };
         (*id, facts)
     };
-    wanted.iter().map(facts).collect()
+    desired.iter().map(facts).collect()
 }
 
 /// Slot moves that are complete.
@@ -331,7 +331,7 @@ mod tests {
                     view: &self.there,
                     speaks: self.speaks.clone(),
                     protocol: self.protocol,
-                    wanted: [1, 2].map(|id| (ShardId(id), vec![1, 2, 3])).into(),
+                    desired: [1, 2].map(|id| (ShardId(id), vec![1, 2, 3])).into(),
                     founders: &[1, 2, 3],
                     replicas: 3,
                     replace_after: Duration::from_secs(600),

@@ -27,7 +27,8 @@ pub(crate) struct RestartReport {
     pub(crate) statuses: Statuses,
     /// The other reachable nodes; `None` for those that did not answer.
     pub(crate) presences: BTreeMap<u64, Option<Presence>>,
-    /// The shards that are assigned to this node, with their wanted numbers of replicas. Empty if it never lost its log.
+    /// The shards that are assigned to this node, with their desired numbers of replicas. Empty if it never lost its
+    /// log.
     pub(crate) assigned: BTreeMap<ShardId, usize>,
 }
 
@@ -86,7 +87,7 @@ impl RestartMemory {
         let mut shards: BTreeSet<ShardId> = lagging.collect();
         // A recovery has removed the old incarnation. The new one votes only once all lost nodes are back.
         let lacks_copy = |ReplicaStatus { shard, voters, .. }: &ReplicaStatus| {
-            report.assigned.get(shard).is_some_and(|wanted| voters.len() < *wanted)
+            report.assigned.get(shard).is_some_and(|desired| voters.len() < *desired)
                 && !voters.contains(&report.me)
                 && !self.caught_up.contains_key(&(*shard, report.me))
         };

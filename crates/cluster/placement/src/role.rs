@@ -53,14 +53,14 @@ impl Placement {
             let snapshot = self.meta.snapshot().clone();
             self.shards.set_frozen(snapshot.freezes_shards());
             // A shard that is added or renewed begins thawed.
-            let wanted = (freeze_order(&snapshot), snapshot.added.len(), snapshot.renewed.clone());
-            let mut is_done = snapshot.freeze_number() == 0 || settled.as_ref() == Some(&wanted);
+            let desired = (freeze_order(&snapshot), snapshot.added.len(), snapshot.renewed.clone());
+            let mut is_done = snapshot.freeze_number() == 0 || settled.as_ref() == Some(&desired);
             if !is_done && self.meta.leads() {
                 tokio::select! {
                     result = self.settle_role() => match result {
                         Ok(()) => {
                             info!(role = snapshot.mode().name(), "all shards have switched to the cluster's role");
-                            (settled, is_done) = (Some(wanted), true);
+                            (settled, is_done) = (Some(desired), true);
                         }
                         Err(error) => warn!(%error, "a shard has not switched to the cluster's role yet"),
                     },

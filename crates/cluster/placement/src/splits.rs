@@ -26,7 +26,7 @@ impl Placement {
             founders: &self.founders,
             founded: self.founded,
             sizes,
-            wanted: self.wanted(),
+            wanted: self.desired_replicas(),
             is_settled,
         }
     }

@@ -62,23 +62,23 @@ fn gather(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFact
     let staying: Vec<u64> = nodes.keys().copied().filter(stays).collect();
     let mut fewest_pairs = BTreeMap::new();
     for (id, shard) in shards.iter().filter(|(_, shard)| shard.wanted.iter().all(stays)) {
-        let (wanted, home) = (&shard.wanted, copyset_of(moves, &shard.wanted));
-        let pairs = together(nodes, wanted);
-        let fewest = *fewest_pairs.entry(wanted.len()).or_insert_with(|| {
-            apart(nodes, &staying, wanted.len(), |_| ()).map_or(0, |best| together(nodes, &best))
+        let (desired, home) = (&shard.wanted, copyset_of(moves, &shard.wanted));
+        let pairs = together(nodes, desired);
+        let fewest = *fewest_pairs.entry(desired.len()).or_insert_with(|| {
+            apart(nodes, &staying, desired.len(), |_| ()).map_or(0, |best| together(nodes, &best))
         });
         if home.is_some() && pairs <= fewest {
             continue;
         }
         let option = |(set, members): (&usize, &Vec<u64>)| {
-            let own = wanted.iter().filter(|node| nodes[node].copyset == *set);
+            let own = desired.iter().filter(|node| nodes[node].copyset == *set);
             let candidates: Vec<u64> = own.chain(members).copied().collect();
-            let rank = |node| (node != shard.leader, !wanted.contains(&node), moves.count(node));
-            let replicas = apart(nodes, &candidates, wanted.len(), rank)?;
+            let rank = |node| (node != shard.leader, !desired.contains(&node), moves.count(node));
+            let replicas = apart(nodes, &candidates, desired.len(), rank)?;
             let has = homes.get(&Some(*set)).copied().unwrap_or(0);
             // A shard would have to leave a copyset again that has its share.
             let has_share = has * moves.counts.len() >= shards.len() * members.len();
-            let copies = without(&replicas, wanted).len();
+            let copies = without(&replicas, desired).len();
             Some((together(nodes, &replicas), has_share, copies, has, *set, replicas))
         };
         let Some((after, .., set, replicas)) = takers.iter().filter_map(option).min() else {
@@ -98,17 +98,17 @@ fn gather(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFact
 /// Moves single replicas within their copyset, from nodes with many to nodes with few.
 fn level_nodes(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFacts)]) {
     for (id, shard) in shards {
-        let wanted = &shard.wanted;
-        let Some(members) = copyset_of(moves, wanted).and_then(|set| takers.get(&set)) else {
+        let desired = &shard.wanted;
+        let Some(members) = copyset_of(moves, desired).and_then(|set| takers.get(&set)) else {
             continue;
         };
         let swapped = |from: u64, to: u64| -> Vec<u64> {
-            wanted.iter().map(|node| if *node == from { to } else { *node }).collect()
+            desired.iter().map(|node| if *node == from { to } else { *node }).collect()
         };
         let gain = |from: u64, to: u64| moves.count(from).saturating_sub(moves.count(to));
-        let pairs = together(moves.nodes, wanted);
-        let newcomers = members.iter().filter(|node| !wanted.contains(node));
-        let swaps = newcomers.flat_map(|to| wanted.iter().map(move |from| (*from, *to)));
+        let pairs = together(moves.nodes, desired);
+        let newcomers = members.iter().filter(|node| !desired.contains(node));
+        let swaps = newcomers.flat_map(|to| desired.iter().map(move |from| (*from, *to)));
         let best = swaps
             .filter(|(from, to)| gain(*from, *to) >= 2)
             .filter(|(from, to)| together(moves.nodes, &swapped(*from, *to)) <= pairs)
@@ -130,14 +130,14 @@ fn level_copysets(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &S
     // By number of replicas, until the next move.
     let mut emptiest = BTreeMap::new();
     for (id, shard) in shards {
-        let wanted = &shard.wanted;
-        let home = copyset_of(moves, wanted);
-        if home.is_none() || !wanted.iter().all(|node| moves.counts.contains_key(node)) {
+        let desired = &shard.wanted;
+        let home = copyset_of(moves, desired);
+        if home.is_none() || !desired.iter().all(|node| moves.counts.contains_key(node)) {
             continue;
         }
-        let target = emptiest.entry(wanted.len()).or_insert_with(|| {
+        let target = emptiest.entry(desired.len()).or_insert_with(|| {
             let option = |(set, members): (&usize, &Vec<u64>)| {
-                let replicas = apart(nodes, members, wanted.len(), |node| moves.count(node))?;
+                let replicas = apart(nodes, members, desired.len(), |node| moves.count(node))?;
                 Some((together(nodes, &replicas), fullest_first(moves, &replicas), *set, replicas))
             };
             takers.iter().filter_map(option).min()
@@ -145,8 +145,8 @@ fn level_copysets(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &S
         let Some((pairs, counts, set, replicas)) = target else { continue };
         let after = counts.iter().map(|count| count + 1);
         let is_better = home != Some(*set)
-            && *pairs <= together(nodes, wanted)
-            && after.lt(fullest_first(moves, wanted));
+            && *pairs <= together(nodes, desired)
+            && after.lt(fullest_first(moves, desired));
         if is_better && moves.start(*id, shard, replicas.clone(), Urgency::Optional) {
             emptiest.clear();
         }

@@ -175,9 +175,11 @@ impl Placement {
         );
         statuses.extend(own.ok().map(|own| (me, own)));
         let has_lost_log = self.meta.snapshot().incarnation(me) > 0;
-        let wanted =
-            self.wanted().into_iter().filter(|(_, nodes)| has_lost_log && nodes.contains(&me));
-        let assigned = wanted.map(|(shard, nodes)| (shard, nodes.len())).collect();
+        let desired = self
+            .desired_replicas()
+            .into_iter()
+            .filter(|(_, nodes)| has_lost_log && nodes.contains(&me));
+        let assigned = desired.map(|(shard, nodes)| (shard, nodes.len())).collect();
         RestartReport { me, statuses, presences, assigned }
     }
 

@@ -30,7 +30,7 @@ pub enum LogAction {
     SetDamaged(bool),
     /// Reports that this replica is still fetching rows from this node.
     Fetching(u64),
-    /// Sets the wanted members of the group.
+    /// Sets the desired members of the group.
     SetMembers(Members),
     /// Attaches a note to the next proposal, which has this number.
     Annotate { seq: u64, note: EntryNote },
@@ -52,7 +52,7 @@ impl Handle {
             LogAction::Restored(index) => self.restored(group, index),
             LogAction::SetDamaged(is_damaged) => self.set_damaged(group, is_damaged),
             LogAction::Fetching(from) => self.fetching(group, from),
-            LogAction::SetMembers(wanted) => self.set_members(group, wanted),
+            LogAction::SetMembers(desired) => self.set_members(group, desired),
         }
     }
 }

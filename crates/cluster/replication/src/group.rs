@@ -86,8 +86,8 @@ pub(crate) enum Sleep {
 /// This node's replica of a Raft group.
 pub(crate) struct RaftGroup {
     pub(crate) raw: RawNode<Log>,
-    /// The wanted members. The leader changes the membership to match.
-    pub(crate) wanted: Option<Members>,
+    /// The desired members. The leader changes the membership to match.
+    pub(crate) desired: Option<Members>,
     /// Why the replica is broken: a peer's message contradicted it, and raft-rs panicked.
     pub(crate) broken: Option<String>,
     /// Term of the last reported `Leader`; 0 if the leadership was lost since.
@@ -219,7 +219,7 @@ impl RaftGroup {
         let ticked_index = raw.raft.raft_log.last_index();
         Ok(RaftGroup {
             raw,
-            wanted: None,
+            desired: None,
             broken,
             reported_term,
             reported_index: applied,

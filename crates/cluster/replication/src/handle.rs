@@ -77,7 +77,7 @@ pub(crate) enum LogCall {
     },
     SetMembers {
         group: u64,
-        wanted: Members,
+        desired: Members,
     },
     Standings(Box<dyn FnOnce(Vec<GroupStatus>) + Send>),
     Silence {
@@ -387,8 +387,8 @@ impl Handle {
     }
 
     /// See [`crate::RaftNode::set_members`].
-    pub fn set_members(&self, group: u64, wanted: Members) {
-        let _ = self.tx.send(LogCall::SetMembers { group, wanted });
+    pub fn set_members(&self, group: u64, desired: Members) {
+        let _ = self.tx.send(LogCall::SetMembers { group, desired });
     }
 
     /// See [`crate::RaftNode::statuses`]. The log's thread calls `reply`, so it must not block.

@@ -1,6 +1,6 @@
 //! The members of a group, and how they change.
 //!
-//! [`crate::RaftNode::set_members`] sets the wanted members on every replica. With each tick, the leader takes the
+//! [`crate::RaftNode::set_members`] sets the desired members on every replica. With each tick, the leader takes the
 //! next step ([`next_step`]). A new replica starts as a learner, without a vote. Once it has all entries, one change
 //! gives it its vote and takes the vote from replicas that leave, by way of a joint membership. A leader that has to
 //! leave first hands over the leadership. (Raft, section 4; the joint form is in section 6 of Ongaro and Ousterhout's
@@ -37,7 +37,7 @@ pub(crate) const CLOSE: u64 = 256;
 /// The same in bytes, since a few entries can be large. Only those that no longer fit into memory count.
 pub(crate) const CLOSE_RETAINED_BYTES: u64 = 4 << 20;
 
-/// The wanted members of a group.
+/// The desired members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// Nodes that vote.
@@ -122,7 +122,7 @@ pub struct GroupStatus {
     pub votes: Votes,
     /// Nodes that do not vote.
     pub learners: BTreeSet<u64>,
-    /// True if the wanted membership is reached. Only a leader knows.
+    /// True if the desired membership is reached. Only a leader knows.
     pub is_settled: bool,
     /// Reachable nodes with all entries but the latest. Only a leader knows.
     pub caught_up: BTreeSet<u64>,
@@ -147,7 +147,7 @@ pub enum Trace {
 /// A leader's next step of a membership change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum MemberStep {
-    /// The wanted membership is reached.
+    /// The desired membership is reached.
     Done,
     /// Another step has to finish first.
     Wait,
@@ -170,11 +170,11 @@ fn change(changes: impl IntoIterator<Item = (ConfChangeType, u64)>) -> MemberSte
     MemberStep::Change(change)
 }
 
-/// Returns the leader's next step from the current to the wanted membership. `me` is the leader. `is_caught_up`
+/// Returns the leader's next step from the current to the desired membership. `me` is the leader. `is_caught_up`
 /// returns whether a node is reachable and has all entries but the latest.
 pub(crate) fn next_step(
     now: &ConfState,
-    wanted: &Members,
+    desired: &Members,
     me: u64,
     is_caught_up: impl Fn(u64) -> bool,
 ) -> MemberStep {
@@ -186,21 +186,21 @@ pub(crate) fn next_step(
     let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
     let (voters, learners) = (set(&now.voters), set(&now.learners));
     let is_member = |node: &u64| voters.contains(node) || learners.contains(node);
-    let mut newcomers = wanted.voters.union(&wanted.learners).filter(|node| !is_member(node));
+    let mut newcomers = desired.voters.union(&desired.learners).filter(|node| !is_member(node));
     if let Some(node) = newcomers.next() {
         return change([(ConfChangeType::AddLearnerNode, *node)]);
     }
-    let promoted: Vec<u64> = wanted.voters.difference(&voters).copied().collect();
+    let promoted: Vec<u64> = desired.voters.difference(&voters).copied().collect();
     if !promoted.iter().all(|node| is_caught_up(*node)) {
         return MemberStep::Wait;
     }
-    let mut leaving = voters.difference(&wanted.voters).filter(|node| **node != me).peekable();
-    let caught_up = wanted.voters.iter().filter(|node| is_caught_up(**node)).count();
-    if leaving.peek().is_some() && caught_up * 2 <= wanted.voters.len() {
+    let mut leaving = voters.difference(&desired.voters).filter(|node| **node != me).peekable();
+    let caught_up = desired.voters.iter().filter(|node| is_caught_up(**node)).count();
+    if leaving.peek().is_some() && caught_up * 2 <= desired.voters.len() {
         // Without the leaving nodes, the rest would have no majority.
         return MemberStep::Wait;
     }
-    let leaving = leaving.map(|node| match wanted.learners.contains(node) {
+    let leaving = leaving.map(|node| match desired.learners.contains(node) {
         true => (ConfChangeType::AddLearnerNode, *node),
         false => (ConfChangeType::RemoveNode, *node),
     });
@@ -209,14 +209,14 @@ pub(crate) fn next_step(
     if !changes.is_empty() {
         return change(changes);
     }
-    if !wanted.voters.contains(&me) {
-        if wanted.waits_to_transfer {
+    if !desired.voters.contains(&me) {
+        if desired.waits_to_transfer {
             return MemberStep::Wait;
         }
-        let successor = wanted.voters.iter().find(|node| is_caught_up(**node));
+        let successor = desired.voters.iter().find(|node| is_caught_up(**node));
         return successor.map_or(MemberStep::Wait, |node| MemberStep::Transfer(*node));
     }
-    match learners.difference(&wanted.learners).next() {
+    match learners.difference(&desired.learners).next() {
         Some(node) => change([(ConfChangeType::RemoveNode, *node)]),
         None => MemberStep::Done,
     }
@@ -296,26 +296,26 @@ mod tests {
         Members { voters: set(voters), learners: set(learners), ..Members::default() }
     }
 
-    fn step(now: &ConfState, wanted: &Members, caught_up: &[u64]) -> MemberStep {
-        next_step(now, wanted, 1, |node| node == 1 || caught_up.contains(&node))
+    fn step(now: &ConfState, desired: &Members, caught_up: &[u64]) -> MemberStep {
+        next_step(now, desired, 1, |node| node == 1 || caught_up.contains(&node))
     }
 
     #[test]
     fn one_step_follows_the_other() {
         use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
-        let wanted = members(&[1, 2, 4], &[]);
+        let desired = members(&[1, 2, 4], &[]);
         let (now, all) = (conf(&[1, 2, 3], &[]), &[2, 3, 4][..]);
         assert_eq!(step(&now, &members(&[1, 2, 3], &[]), all), MemberStep::Done);
-        assert_eq!(step(&now, &wanted, all), change([(AddLearnerNode, 4)]));
+        assert_eq!(step(&now, &desired, all), change([(AddLearnerNode, 4)]));
         let now = conf(&[1, 2, 3], &[4]);
-        assert_eq!(step(&now, &wanted, &[2, 3]), MemberStep::Wait, "it does not have all yet");
-        assert_eq!(step(&now, &wanted, all), change([(AddNode, 4), (RemoveNode, 3)]));
-        let too_few = step(&conf(&[1, 2, 3, 4], &[]), &wanted, &[3]);
+        assert_eq!(step(&now, &desired, &[2, 3]), MemberStep::Wait, "it does not have all yet");
+        assert_eq!(step(&now, &desired, all), change([(AddNode, 4), (RemoveNode, 3)]));
+        let too_few = step(&conf(&[1, 2, 3, 4], &[]), &desired, &[3]);
         assert_eq!(too_few, MemberStep::Wait, "3 is needed yet");
         let mut joint = conf(&[1, 2, 4], &[]);
         joint.voters_outgoing = vec![1, 2, 3];
-        assert_eq!(step(&joint, &wanted, all), MemberStep::Change(ConfChangeV2::default()));
-        assert_eq!(step(&conf(&[1, 2, 4], &[]), &wanted, all), MemberStep::Done);
+        assert_eq!(step(&joint, &desired, all), MemberStep::Change(ConfChangeV2::default()));
+        assert_eq!(step(&conf(&[1, 2, 4], &[]), &desired, all), MemberStep::Done);
     }
 
     #[test]
@@ -337,18 +337,18 @@ mod tests {
     #[test]
     fn a_leader_that_goes_hands_over_first() {
         use ConfChangeType::{AddLearnerNode, RemoveNode};
-        let wanted = members(&[2, 4], &[3]);
+        let desired = members(&[2, 4], &[3]);
         let now = conf(&[1, 2, 3, 4], &[5]);
-        assert_eq!(step(&now, &wanted, &[2, 4]), change([(AddLearnerNode, 3)]));
+        assert_eq!(step(&now, &desired, &[2, 4]), change([(AddLearnerNode, 3)]));
         let now = conf(&[1, 2, 4], &[3, 5]);
-        assert_eq!(step(&now, &wanted, &[4]), MemberStep::Transfer(4));
-        assert_eq!(step(&now, &wanted, &[]), MemberStep::Wait);
-        let stays = next_step(&now, &wanted, 4, |_| true);
+        assert_eq!(step(&now, &desired, &[4]), MemberStep::Transfer(4));
+        assert_eq!(step(&now, &desired, &[]), MemberStep::Wait);
+        let stays = next_step(&now, &desired, 4, |_| true);
         assert_eq!(stays, change([(RemoveNode, 1)]));
         assert_eq!(
-            next_step(&conf(&[2, 4], &[3, 5]), &wanted, 4, |_| true),
+            next_step(&conf(&[2, 4], &[3, 5]), &desired, 4, |_| true),
             change([(RemoveNode, 5)])
         );
-        assert_eq!(next_step(&conf(&[2, 4], &[3]), &wanted, 4, |_| true), MemberStep::Done);
+        assert_eq!(next_step(&conf(&[2, 4], &[3]), &desired, 4, |_| true), MemberStep::Done);
     }
 }

@@ -123,8 +123,8 @@ impl Drop for Runner {
     }
 }
 
-/// True if this node's checkpoints lag too far for more entries. The leader sends them again. No commit waits for entries
-/// that are committed already, so they yield first, before this node's own leaders must reject calls.
+/// True if this node's checkpoints lag too far for more entries. The leader sends them again. No commit waits for
+/// entries that are committed already, so they yield first, before this node's own leaders must reject calls.
 fn lacks_room_for(message: &crate::Message, tables: Fill) -> bool {
     message.entries.last().is_some_and(|last| {
         tables >= if last.index < message.commit { Fill::Full } else { Fill::Double }
@@ -289,9 +289,9 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 LogCall::OnAmnesia(hook) => self.on_amnesia = hook,
                 LogCall::Resign { group } => self.node.resign(group),
                 LogCall::Transfer { group, to } => self.node.transfer(group, to),
-                LogCall::SetMembers { group, wanted } => {
+                LogCall::SetMembers { group, desired } => {
                     self.has_peers = None;
-                    self.node.set_members(group, wanted);
+                    self.node.set_members(group, desired);
                 }
                 LogCall::Standings(reply) => reply(self.node.statuses()),
                 LogCall::Silence { group, is_silent } => self.node.silence(group, is_silent),

@@ -85,7 +85,7 @@ struct World {
     rng: Rng,
     /// Nodes that had replicas at first.
     founders: &'static [u64],
-    /// Wanted members. Other nodes may still have a replica for a while.
+    /// Desired members. Other nodes may still have a replica for a while.
     members: Members,
     changes: u64,
     removals: u64,

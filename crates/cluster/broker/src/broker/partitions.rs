@@ -174,7 +174,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     ) {
         match message {
             PartitionMessage::Want { by, polls } => {
-                self.work(at, to, |partition| partition.wanted(at.now, by, polls));
+                self.work(at, to, |partition| partition.record_poll_request(at.now, by, polls));
             }
             PartitionMessage::Refresh { shards }
                 if at.driver.plans().replacement_for(to).is_some() =>

@@ -59,20 +59,20 @@ impl MetaHandle {
         self.change(Change::SetMember(node, state, founding.to_vec())).await
     }
 
-    /// Stores the wanted nodes. Afterwards [`Self::votes`] has each vote that another node was about to get.
+    /// Stores the desired nodes. Afterwards [`Self::votes`] has each vote that another node was about to get.
     ///
     /// # Errors
     /// See [`crate::Meta::set_nodes`]. `UNIMPLEMENTED` until all nodes are upgraded. `UNAVAILABLE` while voters change.
     pub async fn set_nodes(
         &self,
-        wanted: BTreeSet<u64>,
+        desired: BTreeSet<u64>,
         known: BTreeSet<u64>,
         now: Time,
     ) -> Result<()> {
         if self.protocol() < wire::INCARNATIONS {
             return Err(Error::Unimplemented("some nodes run an earlier release".into()));
         }
-        let change = Change::SetNodes(wanted, known, now);
+        let change = Change::SetNodes(desired, known, now);
         self.change(change.clone()).await?;
         // The leader may have proposed a promotion behind that entry. A second entry follows the promotion.
         self.decide(change).await?;

@@ -280,7 +280,7 @@ impl Snapshot {
             None => return Err(Error::invalid("An archival URI needs archival to be enabled.")),
         };
         let uris = [(&r.history_uri, &new.history_uri), (&r.visibility_uri, &new.visibility_uri)];
-        if uris.iter().any(|(wanted, fixed)| !wanted.is_empty() && wanted != fixed) {
+        if uris.iter().any(|(requested, fixed)| !requested.is_empty() && requested != fixed) {
             // Code and message as in the Temporal server.
             return Err(Error::invalid("Cannot update existing archival URI"));
         }

@@ -86,7 +86,7 @@ impl Snapshot {
             cluster_id: own.cluster_id,
             nodes: own.nodes,
             incarnations: own.incarnations,
-            wanted_nodes: own.wanted_nodes,
+            desired_nodes: own.desired_nodes,
             added: own.added,
             copysets: own.copysets,
             lost: own.lost,
@@ -247,8 +247,8 @@ mod tests {
         };
         let older = rows(&[("na", "old"), ("oa", "a"), ("ob", "b"), ("ta", "5"), ("tb", "7")]);
         let newer = rows(&[("na", "new"), ("oa", "a"), ("oc", "c"), ("ta", "6"), ("tc", "1")]);
-        let wanted = rows(&[("na", "new"), ("oa", "a"), ("oc", "c"), ("ta", "5")]);
-        assert_eq!(rows_as_of_a_cut(older, newer), wanted);
+        let expected = rows(&[("na", "new"), ("oa", "a"), ("oc", "c"), ("ta", "5")]);
+        assert_eq!(rows_as_of_a_cut(older, newer), expected);
     }
 
     #[test]

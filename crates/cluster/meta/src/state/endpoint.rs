@@ -233,7 +233,7 @@ mod tests {
         let endpoint = meta.snapshot.endpoint_named("out").unwrap();
         let shown = meta.snapshot.describe_endpoint(endpoint).unwrap().spec.unwrap();
         let external = api::endpoint_target::External { url: url.into() };
-        let wanted = api::endpoint_target::Variant::External(external);
-        assert_eq!(shown.target.unwrap().variant, Some(wanted));
+        let expected = api::endpoint_target::Variant::External(external);
+        assert_eq!(shown.target.unwrap().variant, Some(expected));
     }
 }

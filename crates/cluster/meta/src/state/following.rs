@@ -41,7 +41,7 @@ impl Meta {
             return Err(Error::FailedPrecondition("another node follows the primary now".into()));
         }
         let mut new = load_backed_up(rows)?;
-        let mut wanted: BTreeMap<Bytes, Bytes> = rows.iter().cloned().collect();
+        let mut desired: BTreeMap<Bytes, Bytes> = rows.iter().cloned().collect();
         let mut own_keys = BTreeSet::new();
         for id in &following.own_keys {
             let Some(key) = self.snapshot.api_keys.get(id) else { continue };
@@ -59,19 +59,19 @@ impl Meta {
                 let Some(same) = same.filter(|_| is_first) else { continue };
                 key.namespace = Some(same.id);
             }
-            wanted.extend([api_keys::stored(&key)]);
+            desired.extend([api_keys::stored(&key)]);
             own_keys.insert(id.clone());
             new.load_api_key(key);
         }
         let mut batch = Batch::default();
         for (key, value) in own {
-            match wanted.get(&key) {
+            match desired.get(&key) {
                 None => batch.delete(key),
-                Some(same) if *same == value => drop(wanted.remove(&key)),
+                Some(same) if *same == value => drop(desired.remove(&key)),
                 Some(_) => {}
             }
         }
-        batch.ops.extend(wanted.into_iter().map(|(key, value)| (key, Some(value))));
+        batch.ops.extend(desired.into_iter().map(|(key, value)| (key, Some(value))));
         self.snapshot = new.snapshot.with_own_rows_of(std::mem::take(&mut self.snapshot));
         if (follower, &own_keys) != (following.follower, &following.own_keys) {
             self.put_role(&mut batch, |stored| {

@@ -70,8 +70,8 @@ impl Meta {
             _ if key == super::incarnations::INCARNATIONS => {
                 self.snapshot.incarnations = decode(VERSION, value)?;
             }
-            _ if key == super::wanted_nodes::WANTED_NODES => {
-                self.snapshot.wanted_nodes = Some(decode(VERSION, value)?);
+            _ if key == super::desired_nodes::DESIRED_NODES => {
+                self.snapshot.desired_nodes = Some(decode(VERSION, value)?);
             }
             Some((b'g', _)) => self.snapshot.lost = decode(VERSION, value)?,
             Some((&COPYSETS, _)) => self.snapshot.copysets = decode(VERSION, value)?,

@@ -75,7 +75,7 @@ fn clusters(count: u32, states: &[State]) -> impl Iterator<Item = Vec<State>> {
 fn nodes_that_stop_together_leave_a_majority_or_all_go() {
     for states in [3, 5].into_iter().flat_map(|n| clusters(n, &[Gone, Lags, Serves, Waits, Leaves]))
     {
-        let count = |wanted: &[State]| states.iter().filter(|state| wanted.contains(state)).count();
+        let count = |kinds: &[State]| states.iter().filter(|state| kinds.contains(state)).count();
         let nodes = || (1..).zip(states.iter().copied());
         let go = nodes().filter(|(me, state)| *state == Leaves && may_stop(&report(*me, &states)));
         let (go, most) = (go.count(), states.len() / 2 + 1);

@@ -21,10 +21,10 @@ pub(crate) fn see_to(me: u64, group: &mut RaftGroup, witness: &Witness) -> bool 
     if group.broken.is_some() || !group.leads() || group.raw.raft.has_pending_conf() {
         return false;
     }
-    let Some(wanted) = &group.wanted else { return false };
+    let Some(desired) = &group.desired else { return false };
     let store = group.raw.store();
-    let wanted = &wanted.by_id(store.conf_state(), witness);
-    match next_step(store.conf_state(), wanted, me, |node| is_caught_up(group, node)) {
+    let desired = &desired.by_id(store.conf_state(), witness);
+    match next_step(store.conf_state(), desired, me, |node| is_caught_up(group, node)) {
         MemberStep::Done | MemberStep::Wait => false,
         // The next tick retries a refused change.
         MemberStep::Change(change) => propose(&mut group.raw, change),
@@ -81,12 +81,12 @@ pub(crate) fn apply_once(id: u64, group: &mut RaftGroup, entry: &Entry) -> bool 
 }
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Sets the wanted members of a group. Call it on all of them. The leader changes the membership step by
+    /// Sets the desired members of a group. Call it on all of them. The leader changes the membership step by
     /// step, for as long as it takes. It waits for a future voter that is unreachable.
-    pub fn set_members(&mut self, group: u64, wanted: Members) {
-        let found = self.groups.get_mut(&group).filter(|_| !wanted.voters.is_empty());
-        if let Some(found) = found.filter(|found| found.wanted.as_ref() != Some(&wanted)) {
-            found.wanted = Some(wanted);
+    pub fn set_members(&mut self, group: u64, desired: Members) {
+        let found = self.groups.get_mut(&group).filter(|_| !desired.voters.is_empty());
+        if let Some(found) = found.filter(|found| found.desired.as_ref() != Some(&desired)) {
+            found.desired = Some(desired);
             self.keep_awake(group);
         }
     }
@@ -97,8 +97,8 @@ impl<F: FileSystem> RaftNode<F> {
         let status = |(id, group): (&u64, &RaftGroup)| {
             let (raft, conf) = (&group.raw.raft, group.raw.store().conf_state());
             let does_lead = group.leads();
-            let is_done = |wanted: &Members| {
-                next_step(conf, &wanted.by_id(conf, &self.witness), self.id, |node| {
+            let is_done = |desired: &Members| {
+                next_step(conf, &desired.by_id(conf, &self.witness), self.id, |node| {
                     is_caught_up(group, node)
                 }) == MemberStep::Done
             };
@@ -117,7 +117,7 @@ impl<F: FileSystem> RaftNode<F> {
                 voters: votes.all(),
                 votes,
                 learners: conf.learners.iter().copied().filter_map(node).collect(),
-                is_settled: does_lead && group.wanted.as_ref().is_none_or(is_done),
+                is_settled: does_lead && group.desired.as_ref().is_none_or(is_done),
                 caught_up: all()
                     .filter(|id| does_lead && is_caught_up(group, *id))
                     .filter_map(node)

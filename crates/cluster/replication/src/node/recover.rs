@@ -103,7 +103,7 @@ impl<F: FileSystem> RaftNode<F> {
                 last: self.engine.last_index(group).unwrap_or(0),
                 committed: hard_state.commit,
             });
-            // All others drop out, so the leader adds the wanted ones again at once. That change tells every
+            // All others drop out, so the leader adds the desired ones again at once. That change tells every
             // replica of these voters, even one that first receives an older change.
             let voters = survivors.into_iter().collect();
             put_members(&mut batch, group, &ConfState { voters, ..ConfState::default() }, 0)?;

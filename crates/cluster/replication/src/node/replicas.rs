@@ -267,8 +267,8 @@ impl<F: FileSystem> RaftNode<F> {
     #[must_use]
     pub fn has_peers(&self) -> bool {
         let is_to_have = |group: &RaftGroup| {
-            let wanted = group.wanted.as_ref();
-            wanted.is_some_and(|wanted| wanted.voters.len() + wanted.learners.len() > 1)
+            let desired = group.desired.as_ref();
+            desired.is_some_and(|desired| desired.voters.len() + desired.learners.len() > 1)
         };
         self.groups.values().any(|group| group.has_peers() || is_to_have(group))
     }

@@ -95,10 +95,10 @@ impl RaftGroup {
                 return None;
             }
         }
-        let is_settled = |wanted: &Members| {
-            next_step(conf, &wanted.by_id(conf, witness), me, |_| false) == MemberStep::Done
+        let is_settled = |desired: &Members| {
+            next_step(conf, &desired.by_id(conf, witness), me, |_| false) == MemberStep::Done
         };
-        if !raft.prs().has_quorum(&there) || !self.wanted.as_ref().is_none_or(is_settled) {
+        if !raft.prs().has_quorum(&there) || !self.desired.as_ref().is_none_or(is_settled) {
             return None;
         }
         there.remove(&me);

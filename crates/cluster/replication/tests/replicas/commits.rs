@@ -156,8 +156,8 @@ fn a_leader_learns_of_a_commit_from_a_replica_that_fetches_its_rows() {
 #[test]
 fn a_restarted_replica_knows_the_commit_of_its_membership() {
     let mut three = ThreeReplicas::new();
-    let wanted = Members { voters: REPLICAS.into(), learners: [9].into(), ..Members::default() };
-    three.nodes[three.leader.unwrap()].0.set_members(GROUP, wanted);
+    let desired = Members { voters: REPLICAS.into(), learners: [9].into(), ..Members::default() };
+    three.nodes[three.leader.unwrap()].0.set_members(GROUP, desired);
     for _ in 0..4 {
         three.tick();
     }

@@ -5,12 +5,12 @@ use everspan_replication::{RaftNode, RowsAt, Trace};
 use super::{DELAY_MAX, GROUP, NODES, REPLICAS, World};
 
 impl World {
-    /// True if the leader reports that the wanted membership is reached.
+    /// True if the leader reports that the desired membership is reached.
     pub(crate) fn is_settled(&self) -> bool {
         self.settled_at().is_some()
     }
 
-    /// The commit index of a leader that has reached the wanted membership.
+    /// The commit index of a leader that has reached the desired membership.
     pub(crate) fn settled_at(&self) -> Option<u64> {
         let nodes = self.replicas.iter().filter_map(|r| r.node.as_ref());
         let statuses = nodes.flat_map(RaftNode::statuses).filter(|s| s.group == GROUP);
@@ -18,7 +18,7 @@ impl World {
         settled.map(|s| s.committed).max()
     }
 
-    /// Changes the wanted members from time to time, and removes replicas of former members.
+    /// Changes the desired members from time to time, and removes replicas of former members.
     pub(crate) fn change_members(&mut self) {
         if self.replicas.len() == 3 {
             return;

@@ -302,7 +302,7 @@ impl DeploymentEdit<'_> {
     }
 
     /// Finds the version that should get tasks. Creates it if the caller allows that.
-    fn wanted(&mut self, build_id: Option<&String>, settings: &Settings) -> Result<()> {
+    fn ensure_version(&mut self, build_id: Option<&String>, settings: &Settings) -> Result<()> {
         match build_id {
             Some(build_id) if settings.allow_no_pollers => self.add_version(build_id).map(drop),
             Some(build_id) => self.known_version(build_id).map(drop),
@@ -319,7 +319,7 @@ impl DeploymentEdit<'_> {
         }
         self.check_token(settings)?;
         self.check_manager(&settings.identity)?;
-        self.wanted(build_id.as_ref(), settings)?;
+        self.ensure_version(build_id.as_ref(), settings)?;
         self.record_modifier(settings);
         if is_same {
             return Ok(());
@@ -359,7 +359,7 @@ impl DeploymentEdit<'_> {
             return refused(format!("requested ramping version {version} is already current"));
         }
         self.check_manager(&settings.identity)?;
-        self.wanted(ramping.as_ref().and_then(Option::as_ref), settings)?;
+        self.ensure_version(ramping.as_ref().and_then(Option::as_ref), settings)?;
         self.record_modifier(settings);
         if is_same && has_part {
             return Ok(());

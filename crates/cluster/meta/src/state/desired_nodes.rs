@@ -17,14 +17,14 @@ use super::{
 };
 
 /// The key of the row. Since `wire::INCARNATIONS`.
-pub(crate) const WANTED_NODES: &[u8] = b"gw";
+pub(crate) const DESIRED_NODES: &[u8] = b"gw";
 /// Most nodes that one call may name.
 const NODES_MAX: usize = 10_000;
 /// Time that the caller has to stop the nodes that have yet to join.
 const EXCLUSION: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WantedNodes {
+pub(crate) struct DesiredNodes {
     nodes: BTreeSet<u64>,
     set_at: Time,
 }
@@ -39,33 +39,33 @@ impl Snapshot {
     /// True if a node may join, and get new replicas.
     #[must_use]
     pub fn admits(&self, node: u64) -> bool {
-        self.wanted_nodes.as_ref().is_none_or(|wanted| wanted.nodes.contains(&node))
+        self.desired_nodes.as_ref().is_none_or(|desired| desired.nodes.contains(&node))
     }
 }
 
 impl Meta {
-    /// Drains all but the `wanted` nodes, and admits no others. The caller has checked that the cluster can spare the
+    /// Drains all but the `desired` nodes, and admits no others. The caller has checked that the cluster can spare the
     /// others among the `known` ones. It always writes a row.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if a further node has joined, a wanted one was removed, or no member would stay.
+    /// `FAILED_PRECONDITION` if a further node has joined, a desired one was removed, or no member would stay.
     /// `INVALID_ARGUMENT` for too many nodes.
     pub fn set_nodes(
         &mut self,
-        wanted: BTreeSet<u64>,
+        desired: BTreeSet<u64>,
         known: &BTreeSet<u64>,
         now: Time,
     ) -> Result<Batch> {
-        if wanted.len() > NODES_MAX {
+        if desired.len() > NODES_MAX {
             return Err(Error::invalid(format!("a cluster can have at most {NODES_MAX} nodes")));
         }
         let members = self.snapshot.members.clone();
-        if !members.keys().any(|node| wanted.contains(node)) {
+        if !members.keys().any(|node| desired.contains(node)) {
             return Err(Error::FailedPrecondition("none of these nodes has joined".into()));
         }
         let mut batch = Batch::default();
         for (node, member) in members {
-            let state = match (member.state, wanted.contains(&node)) {
+            let state = match (member.state, desired.contains(&node)) {
                 (MemberState::Removed, true) => return Err(removed(node)),
                 (MemberState::Removed, false) => continue,
                 (_, true) => MemberState::Up,
@@ -78,9 +78,9 @@ impl Meta {
                 self.put_member(node, Member { state, ..member }, &mut batch);
             }
         }
-        let wanted = WantedNodes { nodes: wanted, set_at: now };
-        batch.put(WANTED_NODES, encode(VERSION, &wanted));
-        self.snapshot.wanted_nodes = Some(wanted);
+        let desired = DesiredNodes { nodes: desired, set_at: now };
+        batch.put(DESIRED_NODES, encode(VERSION, &desired));
+        self.snapshot.desired_nodes = Some(desired);
         Ok(batch)
     }
 
@@ -89,19 +89,19 @@ impl Meta {
     /// # Errors
     /// `NOT_FOUND` within a minute after [`Meta::set_nodes`].
     pub fn admit_late(&mut self, node: u64, now: Time) -> Result<Batch> {
-        match &self.snapshot.wanted_nodes {
-            Some(wanted) if now < wanted.set_at + EXCLUSION => Err(excluded(node)),
+        match &self.snapshot.desired_nodes {
+            Some(desired) if now < desired.set_at + EXCLUSION => Err(excluded(node)),
             _ => Ok(self.admit(node)),
         }
     }
 
-    /// Adds a node to the wanted ones, if there is such a set.
+    /// Adds a node to the desired ones, if there is such a set.
     pub fn admit(&mut self, node: u64) -> Batch {
         let mut batch = Batch::default();
-        if let Some(wanted) = &mut self.snapshot.wanted_nodes
-            && wanted.nodes.insert(node)
+        if let Some(desired) = &mut self.snapshot.desired_nodes
+            && desired.nodes.insert(node)
         {
-            batch.put(WANTED_NODES, encode(VERSION, &*wanted));
+            batch.put(DESIRED_NODES, encode(VERSION, &*desired));
         }
         batch
     }
