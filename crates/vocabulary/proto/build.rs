@@ -77,9 +77,10 @@ fn main() -> Result<(), Error> {
     // That set's messages know no options of the API's own, so the copy for run time is
     // filtered on the wire.
     let raw = compiler.encode_file_descriptor_set();
-    let descriptors = kept(&raw, |package| is_kept(package) && package != TESTS)?;
+    let descriptors = filter_descriptors(&raw, |package| is_kept(package) && package != TESTS)?;
     fs::write(out.join("descriptors.bin"), descriptors)?;
-    let of_tests = kept(&raw, |package| package == TESTS || package == "google.protobuf")?;
+    let of_tests =
+        filter_descriptors(&raw, |package| package == TESTS || package == "google.protobuf")?;
     fs::write(out.join("descriptors_of_tests.bin"), of_tests)?;
     for name in OPENAPI {
         let text = fs::read(protos.join(INCLUDES[0]).join("openapi").join(name))?;
@@ -138,7 +139,7 @@ fn metadata(flags: &[&str]) -> Result<serde_json::Value, Error> {
 
 /// The kept files of an encoded `FileDescriptorSet`, without comments, and without imports of
 /// files that are not kept: pools of descriptors and clients of reflection refuse those.
-fn kept(raw: &[u8], is_kept: impl Fn(&str) -> bool) -> Result<Vec<u8>, Error> {
+fn filter_descriptors(raw: &[u8], is_kept: impl Fn(&str) -> bool) -> Result<Vec<u8>, Error> {
     let mut files = Vec::new();
     for (_, body) in fields(raw)?.into_iter().filter(|(n, _)| *n == FILE) {
         let file = fields(body)?;

@@ -25,7 +25,7 @@ impl Form {
 
     /// The first known format in a list of media types, as in `Accept` and `Content-Type`. `None` if there is only
     /// plain `application/json`, or none of ours.
-    fn named(header: &str) -> Option<Form> {
+    fn from_header(header: &str) -> Option<Form> {
         header.split(',').find_map(|kind| {
             let kind = kind.split(';').next().unwrap_or_default().trim();
             [(true, true), (false, false), (true, false)]
@@ -42,7 +42,7 @@ impl Form {
         accept: &str,
         parameters: impl Iterator<Item = &'q str>,
     ) -> (Form, Form) {
-        let body = Form::named(content_type).unwrap_or(Form::DEFAULT);
+        let body = Form::from_header(content_type).unwrap_or(Form::DEFAULT);
         let (mut pretty, mut long) = (false, false);
         for name in parameters {
             pretty |= name == "pretty";
@@ -51,7 +51,7 @@ impl Form {
         let answer = if pretty || long {
             Form { pretty, shorthand: !long }
         } else {
-            Form::named(accept).unwrap_or(body)
+            Form::from_header(accept).unwrap_or(body)
         };
         (body, answer)
     }

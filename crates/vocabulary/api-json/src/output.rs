@@ -229,7 +229,7 @@ fn map_entry<'m>(key: &Kind, kind: &Kind, entry: WireValue<'m>) -> Option<(Strin
         WireValue::Bytes(text) => std::str::from_utf8(text).ok()?.to_owned(),
         WireValue::Varint(n) | WireValue::Fixed(n) => match key {
             Kind::Bool => (n != 0).to_string(),
-            kind => signed(kind, n).map_or_else(|| n.to_string(), |n| n.to_string()),
+            kind => signed_value(kind, n).map_or_else(|| n.to_string(), |n| n.to_string()),
         },
     };
     Some((name, value))
@@ -237,7 +237,7 @@ fn map_entry<'m>(key: &Kind, kind: &Kind, entry: WireValue<'m>) -> Option<(Strin
 
 /// The number of a field with a signed type, as it is encoded. `None` for other types.
 #[allow(clippy::cast_possible_wrap, clippy::cast_possible_truncation)]
-fn signed(kind: &Kind, n: u64) -> Option<i64> {
+fn signed_value(kind: &Kind, n: u64) -> Option<i64> {
     match kind {
         Kind::Int32 | Kind::Sfixed32 | Kind::Enum(_) => Some(i64::from(n as i32)),
         Kind::Int64 | Kind::Sfixed64 => Some(n as i64),
@@ -294,7 +294,7 @@ fn number<S: Serializer>(kind: &Kind, n: u64, serializer: S) -> Result<S::Ok, S:
             }
         }
         kind => {
-            let n = signed(kind, n).ok_or_else(|| S::Error::custom(DAMAGED))?;
+            let n = signed_value(kind, n).ok_or_else(|| S::Error::custom(DAMAGED))?;
             match kind {
                 Kind::Enum(kind) => match kind.get_value(n as i32) {
                     Some(value) => serializer.serialize_str(value.name()),

@@ -173,12 +173,12 @@ mod tests {
         shorten(payload).map(|short| serde_json::to_value(short).unwrap())
     }
 
-    fn expanded(value: &Json) -> Result<Payload, String> {
+    fn expand_json(value: &Json) -> Result<Payload, String> {
         expand(&value.to_string())
     }
 
     fn back(value: &Json) -> Json {
-        short(&expanded(value).unwrap()).unwrap()
+        short(&expand_json(value).unwrap()).unwrap()
     }
 
     #[test]
@@ -192,7 +192,7 @@ mod tests {
         let data = STANDARD.encode(&list);
         let in_full =
             json!({"metadata": {"encoding": STANDARD.encode("json/plain")}, "data": data});
-        assert_eq!(expanded(&in_full).unwrap(), of("json/plain", &list));
+        assert_eq!(expand_json(&in_full).unwrap(), of("json/plain", &list));
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
     fn plain_values_go_there_and_back() {
         for value in [json!(1), json!("a"), json!([]), json!({"a": [null, 1.5]}), json!(false)] {
             assert_eq!(back(&value), value);
-            let payload = expanded(&value).unwrap();
+            let payload = expand_json(&value).unwrap();
             assert_eq!(payload, of("json/plain", &value.to_string()));
         }
     }
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn null_is_binary_null() {
         let null = json!({"metadata": {"encoding": "YmluYXJ5L251bGw="}});
-        assert_eq!(expanded(&Json::Null).unwrap(), of("binary/null", ""));
+        assert_eq!(expand_json(&Json::Null).unwrap(), of("binary/null", ""));
         assert_eq!(back(&Json::Null), null);
         assert_eq!(back(&null), null);
         assert_eq!(short(&of("json/plain", "null")).unwrap(), null);
@@ -241,10 +241,10 @@ mod tests {
     #[test]
     fn protobuf_values_name_their_type() {
         let value = json!({"_protoMessageType": "a.B", "x": 1});
-        let payload = expanded(&value).unwrap();
+        let payload = expand_json(&value).unwrap();
         assert_eq!(payload.data, r#"{"x":1}"#);
         assert_eq!(short(&payload).unwrap(), value);
-        assert!(expanded(&json!({"_protoMessageType": 1})).is_err());
+        assert!(expand_json(&json!({"_protoMessageType": 1})).is_err());
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
         // "encoding": "json/plain", unpadded and in the other alphabet too.
         for metadata in ["anNvbi9wbGFpbg==", "anNvbi9wbGFpbg"] {
             let value = json!({"metadata": {"encoding": metadata}, "data": "Im9uZSI="});
-            assert_eq!(expanded(&value).unwrap(), of("json/plain", "\"one\""));
+            assert_eq!(expand_json(&value).unwrap(), of("json/plain", "\"one\""));
         }
     }
 

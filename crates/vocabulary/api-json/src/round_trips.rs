@@ -176,23 +176,23 @@ fn scalar_key(kind: &Kind) -> Option<MapKey> {
 }
 
 /// Path of a field in which two messages differ. An empty message equals a missing one.
-fn differing(a: &DynamicMessage, b: &DynamicMessage) -> Option<String> {
+fn first_difference(a: &DynamicMessage, b: &DynamicMessage) -> Option<String> {
     let fields = a.descriptor().fields().collect::<Vec<_>>();
     let is_set = |field: &&FieldDescriptor| a.has_field(field) || b.has_field(field);
     fields.iter().filter(is_set).find_map(|field| {
         let (one, other) = (a.get_field(field), b.get_field(field));
         let deeper = match (one.as_ref(), other.as_ref()) {
             _ if a.has_field(field) != b.has_field(field) => Some(String::new()),
-            (Value::Message(a), Value::Message(b)) => differing(a, b),
+            (Value::Message(a), Value::Message(b)) => first_difference(a, b),
             (Value::List(a), Value::List(b)) if a.len() == b.len() => {
                 a.iter().zip(b).find_map(|(a, b)| match (a, b) {
-                    (Value::Message(a), Value::Message(b)) => differing(a, b),
+                    (Value::Message(a), Value::Message(b)) => first_difference(a, b),
                     (a, b) => (a != b).then(|| format!("{a:?} {b:?}")),
                 })
             }
             (Value::Map(a), Value::Map(b)) if a.len() == b.len() => {
                 a.iter().find_map(|(key, a)| match (a, b.get(key)) {
-                    (Value::Message(a), Some(Value::Message(b))) => differing(a, b),
+                    (Value::Message(a), Some(Value::Message(b))) => first_difference(a, b),
                     (a, b) => (Some(a) != b).then(|| format!("{a:?} {b:?}")),
                 })
             }
@@ -219,13 +219,13 @@ fn every_message_comes_back_from_json() {
             let read = input::read(&kind, &text, form.shorthand);
             let read = read.unwrap_or_else(|e| panic!("{}: {e}: {json_text}", kind.name()));
             let read = DynamicMessage::decode(kind.clone(), &read[..]).unwrap();
-            let other = differing(&sent, &read);
+            let other = first_difference(&sent, &read);
             assert!(other.is_none(), "{}: {other:?} in {json_text}", kind.name());
         }
     }
 }
 
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
@@ -240,7 +240,7 @@ fn every_route_has_its_ids_whole() {
             let path = route.path_with(|field| {
                 let id = dice.of(TEXTS);
                 ids.push((field.to_owned(), id));
-                encoded(id)
+                percent_encode(id)
             });
             let RouteMatch::Route(found, fields) = routes.find(route.method(), &path) else {
                 panic!("{path} leads nowhere");

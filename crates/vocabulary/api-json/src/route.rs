@@ -256,7 +256,7 @@ mod tests {
         }
     }
 
-    fn found(method: &str, path: &str) -> String {
+    fn describe_match(method: &str, path: &str) -> String {
         match routes().find(method, path) {
             RouteMatch::Route(route, fields) => {
                 let rpc = route.rpc.rsplit('/').next().unwrap();
@@ -286,37 +286,37 @@ mod tests {
     fn both_paths_of_an_rpc() {
         for prefix in ["", "/api/v1"] {
             assert_eq!(
-                found("GET", &format!("{prefix}/namespaces/n/workflows/w/history")),
+                describe_match("GET", &format!("{prefix}/namespaces/n/workflows/w/history")),
                 "GetWorkflowExecutionHistory namespace=n execution.workflow_id=w"
             );
         }
-        assert_eq!(found("GET", "/cluster"), "GetClusterInfo");
-        assert_eq!(found("GET", "/api/v1/cluster-info"), "GetClusterInfo");
+        assert_eq!(describe_match("GET", "/cluster"), "GetClusterInfo");
+        assert_eq!(describe_match("GET", "/api/v1/cluster-info"), "GetClusterInfo");
     }
 
     #[test]
     fn fields_are_decoded_after_the_path_is_split() {
         assert_eq!(
-            found("POST", "/namespaces/a%20b/workflows/x%2Fy+z/signal/%C3%A4"),
+            describe_match("POST", "/namespaces/a%20b/workflows/x%2Fy+z/signal/%C3%A4"),
             "SignalWorkflowExecution namespace=a b workflow_execution.workflow_id=x/y+z signal_name=ä"
         );
         for bad in ["/namespaces/%", "/namespaces/%4", "/namespaces/%zz", "/namespaces/%ff"] {
-            assert_eq!(found("GET", bad), "Malformed");
+            assert_eq!(describe_match("GET", bad), "Malformed");
         }
     }
 
     #[test]
     fn an_empty_segment_is_an_empty_field() {
         assert_eq!(
-            found("GET", "/namespaces/n/workflows/"),
+            describe_match("GET", "/namespaces/n/workflows/"),
             "DescribeWorkflowExecution namespace=n execution.workflow_id="
         );
     }
 
     #[test]
     fn no_route_or_no_such_method() {
-        assert_eq!(found("GET", "/no/such/route/at/all"), "Nothing");
-        assert_eq!(found("DELETE", "/namespaces/n/workflows/w/history"), "OtherMethod");
+        assert_eq!(describe_match("GET", "/no/such/route/at/all"), "Nothing");
+        assert_eq!(describe_match("DELETE", "/namespaces/n/workflows/w/history"), "OtherMethod");
     }
 
     #[test]

@@ -60,13 +60,14 @@ pub(crate) fn number(kind: &Kind, n: JsonNumber) -> Option<Value> {
 
 /// Finds an enum value by its full name, or in camel case without the enum's prefix.
 pub(crate) fn enum_value(kind: &EnumDescriptor, text: &str) -> Option<i32> {
-    let long = || format!("{}_{}", screaming(kind.name()), screaming(text));
+    let long =
+        || format!("{}_{}", to_screaming_snake_case(kind.name()), to_screaming_snake_case(text));
     let value = kind.get_value_by_name(text).or_else(|| kind.get_value_by_name(&long()))?;
     Some(value.number())
 }
 
 /// Converts `TimedOut` to `TIMED_OUT`.
-fn screaming(camel: &str) -> String {
+fn to_screaming_snake_case(camel: &str) -> String {
     let chars: Vec<char> = camel.chars().collect();
     let mut out = String::with_capacity(camel.len() + 8);
     for (i, c) in chars.iter().enumerate() {
@@ -131,7 +132,7 @@ mod tests {
             ("ALREADY_SO", "ALREADY_SO"),
             ("running", "RUNNING"),
         ] {
-            assert_eq!(screaming(camel), expected);
+            assert_eq!(to_screaming_snake_case(camel), expected);
         }
     }
 }

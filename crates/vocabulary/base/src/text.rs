@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     /// A text in the encodings of different programs.
-    fn saved(text: &str, mark: bool) -> [Vec<u8>; 3] {
+    fn in_each_encoding(text: &str, mark: bool) -> [Vec<u8>; 3] {
         let marked = format!("{}{text}", if mark { "\u{feff}" } else { "" });
         let units = || marked.encode_utf16();
         [
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn a_text_is_the_same_however_it_is_saved() {
         for text in ["", "a", "[grpc]\r\naddress = \"ü😀\"\r\n"] {
-            for raw in saved(text, true) {
+            for raw in in_each_encoding(text, true) {
                 assert_eq!(read(&raw).as_deref(), Ok(text));
             }
             assert_eq!(read(text.as_bytes()).as_deref(), Ok(text));
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn what_is_not_in_utf8_is_named() {
         for mark in [true, false] {
-            let [utf8_, little, big] = saved("{}", mark);
+            let [utf8_, little, big] = in_each_encoding("{}", mark);
             assert_eq!(utf8(&utf8_), Ok(&b"{}"[..]));
             assert_eq!(utf8(&little), Err("UTF-16LE"));
             assert_eq!(utf8(&big), Err("UTF-16BE"));

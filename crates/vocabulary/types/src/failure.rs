@@ -121,7 +121,7 @@ impl FailureRecord {
     /// The error in a few words: "KeyError: 'customer'". Never empty.
     #[must_use]
     pub fn headline(&self) -> String {
-        let line = joined(&self.error_type, &self.message);
+        let line = join_type_and_message(&self.error_type, &self.message);
         if line.is_empty() { "no reason given".to_owned() } else { line }
     }
 
@@ -171,7 +171,7 @@ pub fn is_benign(failure: &Failure) -> bool {
 #[must_use]
 pub fn headline(failure: &Failure) -> String {
     let (error_type, message) = error(failure);
-    joined(&shortened(error_type), &shortened(&message))
+    join_type_and_message(&shortened(error_type), &shortened(&message))
 }
 
 /// A text at the length that records allow.
@@ -203,7 +203,8 @@ fn error(failure: &Failure) -> (&str, String) {
         "" | ENCODED_MESSAGE => inner_type == error_type && message.contains(inner_message),
         _ => message.contains(inner_message),
     };
-    let more = if is_told { String::new() } else { joined(inner_type, inner_message) };
+    let more =
+        if is_told { String::new() } else { join_type_and_message(inner_type, inner_message) };
     let between = if message.is_empty() || more.is_empty() { "" } else { ": " };
     (error_type, format!("{message}{between}{more}"))
 }
@@ -247,7 +248,7 @@ fn type_and_line(failure: &Failure) -> (&str, &str) {
 }
 
 /// A message after its type, unless the type says nothing more.
-fn joined(error_type: &str, message: &str) -> String {
+fn join_type_and_message(error_type: &str, message: &str) -> String {
     let is_needless = message.starts_with(error_type)
         || matches!(
             error_type,

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use crate::golden::RecordKind;
 
-    fn failed(attempts: i32) -> ActivityErrors {
+    fn errors_after(attempts: i32) -> ActivityErrors {
         let (activity_id, activity_type) = ("1".into(), "charge".into());
         let mut errors = ActivityErrors {
             scheduled_event_id: 5,
@@ -128,13 +128,16 @@ mod tests {
     fn the_first_and_the_latest_errors_are_kept() {
         let attempts =
             |errors: &ActivityErrors| errors.kept.iter().map(|e| e.attempt).collect::<Vec<_>>();
-        assert_eq!((attempts(&failed(4)), failed(4).omitted), (vec![1, 2, 3, 4], 0));
-        assert_eq!((attempts(&failed(90)), failed(90).omitted), (vec![1, 88, 89, 90], 86));
+        assert_eq!((attempts(&errors_after(4)), errors_after(4).omitted), (vec![1, 2, 3, 4], 0));
+        assert_eq!(
+            (attempts(&errors_after(90)), errors_after(90).omitted),
+            (vec![1, 88, 89, 90], 86)
+        );
     }
 
     #[test]
     fn golden_activity_errors() {
-        let (sample, manifest_dir) = (failed(5), env!("CARGO_MANIFEST_DIR"));
+        let (sample, manifest_dir) = (errors_after(5), env!("CARGO_MANIFEST_DIR"));
         let kind = RecordKind { manifest_dir, name: "activity-errors", version: VERSION };
         let rows = vec![(Vec::new(), sample.to_bytes())];
         kind.check(&sample, &rows, |rows| ActivityErrors::from_bytes(&rows[0].1));

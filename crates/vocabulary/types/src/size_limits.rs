@@ -125,7 +125,7 @@ impl SizeOverrides {
 }
 
 /// `value` times `new / old`.
-fn scaled<T: TryFrom<u128> + TryInto<u128> + Copy>(value: T, new: u64, old: u64) -> T {
+fn scale<T: TryFrom<u128> + TryInto<u128> + Copy>(value: T, new: u64, old: u64) -> T {
     let scaled =
         value.try_into().ok().map(|value: u128| value * u128::from(new) / u128::from(old.max(1)));
     scaled.and_then(|scaled| T::try_from(scaled.max(1)).ok()).unwrap_or(value)
@@ -140,7 +140,7 @@ impl Limits {
         if let Some(new) = own.payload_bytes {
             let (to, old) = (limits.to_mut(), self.blob_size_max as u64);
             to.blob_size_max = usize::try_from(new).unwrap_or(usize::MAX);
-            to.blob_size_warn = scaled(to.blob_size_warn, new, old);
+            to.blob_size_warn = scale(to.blob_size_warn, new, old);
             let two_payloads = if new > old { to.blob_size_max.saturating_mul(2) } else { 0 };
             for sum in [
                 &mut to.buffered_bytes_max,
@@ -154,19 +154,19 @@ impl Limits {
         if let Some(new) = own.history_bytes {
             let (to, old) = (limits.to_mut(), self.history_bytes_max.unsigned_abs());
             to.history_bytes_max = i64::try_from(new).unwrap_or(i64::MAX);
-            to.history_bytes_warn = scaled(to.history_bytes_warn, new, old);
-            to.suggest_continue_as_new_bytes = scaled(to.suggest_continue_as_new_bytes, new, old);
+            to.history_bytes_warn = scale(to.history_bytes_warn, new, old);
+            to.suggest_continue_as_new_bytes = scale(to.suggest_continue_as_new_bytes, new, old);
         }
         if let Some(new) = own.history_events {
             let (to, old) = (limits.to_mut(), self.history_events_max.unsigned_abs());
             to.history_events_max = i64::try_from(new).unwrap_or(i64::MAX);
-            to.history_events_warn = scaled(to.history_events_warn, new, old);
-            to.suggest_continue_as_new_events = scaled(to.suggest_continue_as_new_events, new, old);
+            to.history_events_warn = scale(to.history_events_warn, new, old);
+            to.suggest_continue_as_new_events = scale(to.suggest_continue_as_new_events, new, old);
             let new = new.max(old);
-            to.signals_max = scaled(to.signals_max, new, old);
-            to.updates_max = scaled(to.updates_max, new, old);
+            to.signals_max = scale(to.signals_max, new, old);
+            to.updates_max = scale(to.updates_max, new, old);
             to.suggest_continue_as_new_updates =
-                scaled(to.suggest_continue_as_new_updates, new, old);
+                scale(to.suggest_continue_as_new_updates, new, old);
         }
         limits
     }

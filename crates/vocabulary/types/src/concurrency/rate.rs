@@ -38,7 +38,7 @@ impl StartRate {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the number of starts or the period is out of range.
-    pub fn checked(self) -> Result<Self> {
+    pub fn validate(self) -> Result<Self> {
         if !STARTS.contains(&self.starts) {
             let hint = if self.starts == 0 { "; to block all starts, set 0 permits" } else { "" };
             let max = STARTS.end();
@@ -87,7 +87,7 @@ impl FromStr for StartRate {
         let period = duration::parse(&format!("{one}{period}")).map_err(|_| malformed())?;
         let starts = u32::try_from(starts).unwrap_or(u32::MAX);
         let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
-        let rate = Self { starts, period_ms }.checked()?;
+        let rate = Self { starts, period_ms }.validate()?;
         if rate.period() != period {
             return Err(Error::invalid("the period of a rate must be whole milliseconds"));
         }
@@ -105,7 +105,7 @@ impl StartRates {
     /// # Errors
     /// `INVALID_ARGUMENT` if a rate is out of range, two have the same period, or there are too many.
     pub fn new(rates: impl IntoIterator<Item = StartRate>) -> Result<Self> {
-        let mut rates = rates.into_iter().map(StartRate::checked).collect::<Result<Vec<_>>>()?;
+        let mut rates = rates.into_iter().map(StartRate::validate).collect::<Result<Vec<_>>>()?;
         rates.sort_by_key(|rate| rate.period_ms);
         if let Some([one, other]) =
             rates.windows(2).find(|two| two[0].period_ms == two[1].period_ms)

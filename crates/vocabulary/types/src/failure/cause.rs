@@ -19,7 +19,7 @@ const UNITS: [&str; 5] = ["bytes", "milliseconds", "ms", "s", "seconds"];
 /// splits the causes of earlier runs from those of later ones.
 #[must_use]
 pub fn cause_of(step: &str, error_type: &str, message: &str) -> String {
-    let text = format!("{step}\0{error_type}\0{}", masked(message));
+    let text = format!("{step}\0{error_type}\0{}", mask_message(message));
     format!("{:016x}", Uuid::new_v5(&Uuid::NAMESPACE_OID, text.as_bytes()).as_u64_pair().1)
 }
 
@@ -30,7 +30,7 @@ pub fn common_words(one: &str, other: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-fn masked(message: &str) -> String {
+fn mask_message(message: &str) -> String {
     // Some languages put no space before a number, so other letters than ASCII are words of their own.
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"-_./#".contains(c);
     let mut words = Vec::new();
