@@ -59,7 +59,7 @@ impl MetaGroup {
     /// Opens the replica and its rows. Inputs then drive the task.
     pub(crate) fn open(
         peers: Peers,
-        founders: &[u64],
+        initial_members: &[u64],
         log: Handle,
         store: Arc<dyn Store>,
         inputs: mpsc::UnboundedSender<Input<MetaReplySender>>,
@@ -75,7 +75,7 @@ impl MetaGroup {
         let rows = RowsAt { applied: table.applied(), restored };
         let options = MetaReplicaOptions {
             me: peers.me(),
-            founders: founders.to_vec(),
+            founders: initial_members.to_vec(),
             is_alone: peers.is_alone(),
             cluster_id: Uuid::new_v4(),
             is_system,
@@ -86,7 +86,7 @@ impl MetaGroup {
             // The receiver lives as long as the server.
             let _ = events.send(Input::LogEvents(batch));
         });
-        log.register(GROUP, rows, founders, sink).map_err(|e| internal(e.to_string()))?;
+        log.register(GROUP, rows, initial_members, sink).map_err(|e| internal(e.to_string()))?;
         let (snapshot, status) = (Arc::default(), watch::channel(MetaGroupStatus::default()).0);
         let mut this = Self { replica, store, log, peers, snapshot, status, inputs };
         let actions = this.replica.begin();

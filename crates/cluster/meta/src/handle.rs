@@ -446,7 +446,7 @@ impl MetaHandle {
     ) -> RawResponse {
         let request: MetaPeerRequest = wire::from_bytes(&request)?;
         Ok(match request {
-            // A new node knows only the founders, and the leader may be another node.
+            // A new node knows only the initial members, and the leader may be another node.
             MetaPeerRequest::Change(change @ (Change::Join(..) | Change::AdmitLate(..))) => {
                 wire::to_bytes(&self.decide(change).await)
             }

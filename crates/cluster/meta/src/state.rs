@@ -279,7 +279,7 @@ impl Meta {
     pub fn set_member(&mut self, node: u64, state: MemberState, founding: &[u64]) -> Result<Batch> {
         let refuse = |what: String| Err(Error::FailedPrecondition(what));
         let known = self.snapshot.members.get(&node).cloned();
-        // A founder may never have started.
+        // An initial member may never have started.
         let known = known.or_else(|| founding.contains(&node).then(Member::default));
         let Some(mut member) = known else {
             return Err(Error::not_found(format!("there is no node {node}")));

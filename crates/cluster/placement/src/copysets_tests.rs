@@ -40,8 +40,8 @@ impl GrowingCluster {
             random: seed,
         };
         (0..nodes).for_each(|_| cluster.join());
-        let founders = cluster.up();
-        (1..=shards).for_each(|id| cluster.add_shard(founding(&founders, ShardId(id))));
+        let initial_members = cluster.up();
+        (1..=shards).for_each(|id| cluster.add_shard(founding(&initial_members, ShardId(id))));
         cluster
     }
 

@@ -157,7 +157,7 @@ impl Placement {
             speaks: speaks.chain([(self.peers.me(), self.peers.speaks())]).collect(),
             protocol: self.peers.protocol(),
             desired: self.desired_replicas(),
-            founders: &self.founders,
+            initial_members: &self.founders,
             replicas: self.replicas,
             replace_after: self.replace_after,
         };

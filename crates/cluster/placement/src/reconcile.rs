@@ -40,7 +40,7 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) protocol: u8,
     /// The nodes that should have each shard's replicas.
     pub(crate) desired: BTreeMap<ShardId, Vec<u64>>,
-    pub(crate) founders: &'a [u64],
+    pub(crate) initial_members: &'a [u64],
     /// Replicas that each shard should have.
     pub(crate) replicas: usize,
     /// How long a node may be unreachable before its replicas move to other nodes.
@@ -179,7 +179,7 @@ impl DriverMemory {
                 },
             )
         };
-        snapshot.states(cluster.founders).into_iter().map(facts).collect()
+        snapshot.states(cluster.initial_members).into_iter().map(facts).collect()
     }
 }
 
@@ -332,7 +332,7 @@ mod tests {
                     speaks: self.speaks.clone(),
                     protocol: self.protocol,
                     desired: [1, 2].map(|id| (ShardId(id), vec![1, 2, 3])).into(),
-                    founders: &[1, 2, 3],
+                    initial_members: &[1, 2, 3],
                     replicas: 3,
                     replace_after: Duration::from_secs(600),
                 },

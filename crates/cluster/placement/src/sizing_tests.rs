@@ -64,11 +64,11 @@ impl SizedCluster {
         self.node(1).shards = shards;
         let snapshot = self.meta.snapshot();
         let count = snapshot.added.last_key_value().map_or(self.founded, |(last, _)| last.0);
-        let founders: Vec<u64> = (1..=3).chain(self.nodes.keys().copied()).collect();
+        let initial_members: Vec<u64> = (1..=3).chain(self.nodes.keys().copied()).collect();
         let view = SizingView {
             policy: self.policy,
             snapshot,
-            founders: &founders,
+            founders: &initial_members,
             founded: self.founded,
             sizes: &self.nodes,
             wanted: (1..=count).map(|id| (ShardId(id), vec![1, 2, 3])).collect(),

@@ -19,7 +19,7 @@ use crate::{
 pub(crate) const HARD_STATE: &[u8] = b"hard-state";
 /// Key of the group's membership. It is empty after the replica was removed.
 pub(crate) const CONF_STATE: &[u8] = b"conf-state";
-/// Key of the index of the last membership change; missing if the founders are still the members.
+/// Key of the index of the last membership change; missing if the initial members are still the members.
 const CONF_INDEX: &[u8] = b"conf-index";
 /// Key of the index up to which a removed replica must have all entries again before it counts.
 pub(crate) const FLOOR: &[u8] = b"floor";
@@ -40,9 +40,9 @@ impl MessageExt for EntryExt {
 /// Ticks without a message of a leader after which a replica starts an election. Each replica of a group
 /// waits [`ELECTION_STEP`] longer than the one before it.
 pub(crate) const ELECTION_TICKS: usize = 10;
-/// Fixed rather than random: no two founders start an election at once, and a simulation can be replayed.
+/// Fixed rather than random: no two initial members start an election at once, and a simulation can be replayed.
 const ELECTION_STEP: usize = 3;
-/// Extra ticks for members that joined later, between and after those of the founders. The node's number
+/// Extra ticks for members that joined later, between and after those of the initial members. The node's number
 /// selects one. Six consecutive nodes have different values. If two nodes have the same, their clocks drift
 /// apart over time.
 const LATER_MEMBER_EXTRA_TICKS: [usize; 6] = [1, 2, 4, 5, 7, 8];
@@ -64,8 +64,8 @@ const DAMAGED_TICKS: usize = 5 * ELECTION_TICKS;
 const FETCH_TICKS: usize = 50;
 
 /// Ticks that a replica waits in addition to [`ELECTION_TICKS`].
-fn extra_election_ticks(node: u64, founders: &[u64]) -> usize {
-    let position = founders.iter().position(|founder| node_of(*founder) == node_of(node));
+fn extra_election_ticks(node: u64, initial_members: &[u64]) -> usize {
+    let position = initial_members.iter().position(|member| node_of(*member) == node_of(node));
     let later =
         LATER_MEMBER_EXTRA_TICKS[(node_of(node) % LATER_MEMBER_EXTRA_TICKS.len() as u64) as usize];
     position.map_or(later, |position| position * ELECTION_STEP)
@@ -143,16 +143,16 @@ pub(crate) struct RaftGroup {
 
 impl RaftGroup {
     /// Opens a group from the log, as replica `node`. `applied` is the index up to which its rows are
-    /// applied. `founders` are its voters if the log does not have the group.
+    /// applied. `initial_members` are its voters if the log does not have the group.
     pub(crate) fn open<F: FileSystem>(
         id: u64,
         node: u64,
-        founders: &[u64],
+        initial_members: &[u64],
         rows: RowsAt,
         engine: &Engine<F>,
         logger: &slog::Logger,
     ) -> Result<RaftGroup> {
-        let open = || Self::open_unguarded(id, node, founders, rows, engine, logger);
+        let open = || Self::open_unguarded(id, node, initial_members, rows, engine, logger);
         // raft-engine caches the last block that a thread read, and identifies it only by its position in its
         // file. If one process has the logs of several nodes, a thread could get another log's block. A new
         // thread has no cached block. It also contains panics: raft-engine slices by lengths that it reads,
@@ -176,17 +176,18 @@ impl RaftGroup {
     fn open_unguarded<F: FileSystem>(
         id: u64,
         node: u64,
-        founders: &[u64],
+        initial_members: &[u64],
         rows: RowsAt,
         engine: &Engine<F>,
         logger: &slog::Logger,
     ) -> Result<RaftGroup> {
         let applied = rows.applied;
-        let founders = ConfState { voters: founders.to_vec(), ..ConfState::default() };
-        let (log, is_new) = read(id, node, &founders, rows, engine)?;
+        let initial_members =
+            ConfState { voters: initial_members.to_vec(), ..ConfState::default() };
+        let (log, is_new) = read(id, node, &initial_members, rows, engine)?;
         // A replica that was removed and returned does not know the other members yet.
         let is_alone = log.conf_state.voters == [node] && log.last() >= log.floor;
-        let election_tick = ELECTION_TICKS + extra_election_ticks(node, &founders.voters);
+        let election_tick = ELECTION_TICKS + extra_election_ticks(node, &initial_members.voters);
         let config = raft::Config {
             id: node,
             election_tick: ELECTION_TICKS,
@@ -348,7 +349,7 @@ impl RaftGroup {
     }
 
     /// True if the replica was never removed, or has all entries again that it had then. After a removal it
-    /// starts again with the founders as members, and may be one of them. Two such replicas, without the
+    /// starts again with the initial members as members, and may be one of them. Two such replicas, without the
     /// entries committed since, could elect each other.
     pub(crate) fn may_vote(&self) -> bool {
         self.raw.store().last() >= self.raw.store().floor
@@ -494,7 +495,7 @@ pub(crate) fn trace<F: FileSystem>(id: u64, engine: &Engine<F>) -> Result<Trace>
     })
 }
 
-/// Index of the last membership change; `None` if the founders are still the members.
+/// Index of the last membership change; `None` if the initial members are still the members.
 pub(crate) fn read_conf_index<F: FileSystem>(id: u64, engine: &Engine<F>) -> Result<Option<u64>> {
     read_index(id, CONF_INDEX, engine)
 }
@@ -514,7 +515,7 @@ pub(crate) fn read_index<F: FileSystem>(
 fn read<F: FileSystem>(
     id: u64,
     node: u64,
-    founders: &ConfState,
+    initial_members: &ConfState,
     rows: RowsAt,
     engine: &Engine<F>,
 ) -> Result<(Log, bool)> {
@@ -528,7 +529,7 @@ fn read<F: FileSystem>(
         let conf_state: Option<ConfState> = engine.get_message(id, key)?;
         // A replica that was removed and started again has no members yet.
         let conf_state = conf_state.filter(|c| !c.voters.is_empty() || !c.learners.is_empty());
-        let conf_state = conf_state.unwrap_or_else(|| founders.clone());
+        let conf_state = conf_state.unwrap_or_else(|| initial_members.clone());
         hard_state.term = hard_state.term.max(term);
         hard_state.commit = index;
         let mut batch = LogBatch::default();
@@ -553,15 +554,15 @@ fn read<F: FileSystem>(
             if hard_state.is_some() {
                 return Err(corrupt("its membership is missing".into()));
             }
-            return Ok((Log { conf_state: founders.clone(), ..Log::default() }, true));
+            return Ok((Log { conf_state: initial_members.clone(), ..Log::default() }, true));
         };
         let hard_state = hard_state.unwrap_or_default();
         if matches!(trace(id, engine)?, Trace::Removed(_)) {
-            let conf_state = founders.clone();
+            let conf_state = initial_members.clone();
             return Ok((Log { hard_state, conf_state, floor, ..Log::default() }, true));
         }
-        // A single founder writes its membership with its first entry. One of several founders votes before
-        // it has any entry. A joining or returning replica first learns the leader's term.
+        // A single initial member writes its membership with its first entry. One of several initial members votes
+        // before it has any entry. A joining or returning replica first learns the leader's term.
         let is_only = conf_state.voters == [node] && floor == 0;
         if is_only || hard_state.commit > 0 {
             return Err(corrupt("its entries are missing".into()));

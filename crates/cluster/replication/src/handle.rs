@@ -45,7 +45,7 @@ pub(crate) enum LogCall {
     Register {
         group: u64,
         rows: RowsAt,
-        founders: Vec<u64>,
+        initial_members: Vec<u64>,
         sink: Sink,
         done: mpsc::Sender<Result<()>>,
     },
@@ -188,16 +188,22 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Opens this node's replica of a group, or creates the group with the voters `founders`. The log's
+    /// Opens this node's replica of a group, or creates the group with the voters `initial_members`. The log's
     /// thread passes the group's events to `sink`.
     ///
     /// # Errors
     /// See [`crate::RaftNode::add_replica`].
-    pub fn register(&self, group: u64, rows: RowsAt, founders: &[u64], sink: Sink) -> Result<()> {
+    pub fn register(
+        &self,
+        group: u64,
+        rows: RowsAt,
+        initial_members: &[u64],
+        sink: Sink,
+    ) -> Result<()> {
         let (done, opened) = mpsc::channel();
         let gone = || Error::Io("the log's thread has ended".into());
-        let founders = founders.to_vec();
-        let message = LogCall::Register { group, rows, founders, sink, done };
+        let initial_members = initial_members.to_vec();
+        let message = LogCall::Register { group, rows, initial_members, sink, done };
         self.tx.send(message).map_err(|_| gone())?;
         opened.recv().map_err(|_| gone())?
     }

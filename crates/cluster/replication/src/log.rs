@@ -20,7 +20,7 @@ pub(crate) const PROPOSAL_OVERHEAD: usize = 128;
 pub(crate) struct Log {
     pub(crate) hard_state: HardState,
     pub(crate) conf_state: ConfState,
-    /// Index of the last membership change; 0 if the founders are still the members.
+    /// Index of the last membership change; 0 if the initial members are still the members.
     pub(crate) conf_index: u64,
     /// Index and term of the last compacted entry.
     pub(crate) before: (u64, u64),

@@ -319,18 +319,19 @@ impl<F: FileSystem> RaftNode<F> {
         self.add_replica(group, RowsAt { applied, restored: None }, &[self.id])
     }
 
-    /// Opens this node's replica of a group, or creates it with the voters `founders`. All replicas must
-    /// always use the same founders in the same order. A node that is not a founder waits until the leader
-    /// makes it a member. The next polls report every committed entry after `rows.applied`. This writes only
-    /// if a crash came between the restore of a snapshot and its record in the log.
+    /// Opens this node's replica of a group, or creates it with the voters `initial_members`. All replicas must
+    /// always use the same initial members in the same order. A node that is not an initial member waits until the
+    /// leader makes it a member. The next polls report every committed entry after `rows.applied`. This writes only if
+    /// a crash came between the restore of a snapshot and its record in the log.
     ///
     /// # Errors
     /// [`Error::Corrupt`] if the log does not match the rows.
-    pub fn add_replica(&mut self, group: u64, rows: RowsAt, founders: &[u64]) -> Result<()> {
+    pub fn add_replica(&mut self, group: u64, rows: RowsAt, initial_members: &[u64]) -> Result<()> {
         if self.groups.contains_key(&group) {
             return Err(Error::Raft(format!("group {group} already exists on this node")));
         }
-        let opened = RaftGroup::open(group, self.id, founders, rows, &self.engine, &self.logger);
+        let opened =
+            RaftGroup::open(group, self.id, initial_members, rows, &self.engine, &self.logger);
         if let Some(reason) = self.doubt.reason() {
             return Err(Error::Unsynced(reason));
         }

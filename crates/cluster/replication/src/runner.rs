@@ -248,9 +248,9 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 return true;
             }
             match message {
-                LogCall::Register { group, rows, founders, sink, done } => {
+                LogCall::Register { group, rows, initial_members, sink, done } => {
                     self.has_peers = None;
-                    let opened = self.node.add_replica(group, rows, &founders);
+                    let opened = self.node.add_replica(group, rows, &initial_members);
                     if opened.is_ok() {
                         self.sinks.by_group.insert(group, sink);
                     }

@@ -29,7 +29,7 @@ fn a_new_group_leads_and_commits() {
     assert!(!node.has_peers());
 }
 
-/// A group moves away from its only founder, and later returns. The other replicas have the committed
+/// A group moves away from its only initial member, and later returns. The other replicas have the committed
 /// entries.
 #[test]
 fn who_comes_back_does_not_lead_with_nothing() {

@@ -84,7 +84,7 @@ struct Replica {
 struct World {
     rng: Rng,
     /// Nodes that had replicas at first.
-    founders: &'static [u64],
+    initial_members: &'static [u64],
     /// Desired members. Other nodes may still have a replica for a while.
     members: Members,
     changes: u64,
@@ -128,7 +128,7 @@ impl World {
         Self::of(seed, &REPLICAS, &REPLICAS)
     }
 
-    fn of(seed: u64, nodes: &[u64], founders: &'static [u64]) -> Self {
+    fn of(seed: u64, nodes: &[u64], initial_members: &'static [u64]) -> Self {
         let replica = |id| Replica {
             id,
             disk: Disk::new(),
@@ -146,8 +146,11 @@ impl World {
         Self {
             rng: Rng(seed),
             now: 0,
-            founders,
-            members: Members { voters: founders.iter().copied().collect(), ..Members::default() },
+            initial_members,
+            members: Members {
+                voters: initial_members.iter().copied().collect(),
+                ..Members::default()
+            },
             changes: 0,
             removals: 0,
             replicas: nodes.iter().copied().map(replica).collect(),

@@ -28,11 +28,11 @@ impl Group {
         Self::found(runner, &[1])
     }
 
-    fn found(runner: &Runner, founders: &[u64]) -> Self {
+    fn found(runner: &Runner, initial_members: &[u64]) -> Self {
         let (tx, events) = mpsc::channel();
         let handle = runner.handle();
         handle
-            .register(1, RowsAt::default(), founders, Box::new(move |e| drop(tx.send(e))))
+            .register(1, RowsAt::default(), initial_members, Box::new(move |e| drop(tx.send(e))))
             .unwrap();
         Self { handle, events, reported: Default::default() }
     }

@@ -40,11 +40,11 @@ pub(crate) fn removed(node: u64) -> Error {
 }
 
 impl Snapshot {
-    /// The state of each node. Includes founders that have not joined yet.
+    /// The state of each node. Includes initial members that have not joined yet.
     #[must_use]
-    pub fn states(&self, founders: &[u64]) -> BTreeMap<u64, MemberState> {
-        let founders = founders.iter().map(|node| (*node, MemberState::Up));
-        founders.chain(self.members.iter().map(|(node, m)| (*node, m.state))).collect()
+    pub fn states(&self, initial_members: &[u64]) -> BTreeMap<u64, MemberState> {
+        let initial_members = initial_members.iter().map(|node| (*node, MemberState::Up));
+        initial_members.chain(self.members.iter().map(|(node, m)| (*node, m.state))).collect()
     }
 
     /// The voters of the meta group, and the nodes that only follow it. Of three or more nodes, an odd number
@@ -52,8 +52,8 @@ impl Snapshot {
     /// zones as possible. A node that is draining or lost votes only if fewer than three others are
     /// available.
     #[must_use]
-    pub fn meta_members(&self, founders: &[u64]) -> (BTreeSet<u64>, BTreeSet<u64>) {
-        let states = self.states(founders);
+    pub fn meta_members(&self, initial_members: &[u64]) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let states = self.states(initial_members);
         let stays = |(_, state): &(&u64, &MemberState)| **state != MemberState::Removed;
         let stay: BTreeSet<u64> = states.iter().filter(stays).map(|(node, _)| *node).collect();
         let is_up = |node: &u64| states[node] == MemberState::Up;

@@ -45,7 +45,7 @@ impl World {
             let has_replica = node.statuses().iter().any(|s| s.group == GROUP);
             if !has_replica && is_member {
                 assert!(matches!(node.trace(GROUP).unwrap(), Trace::Removed(_)));
-                node.add_replica(GROUP, RowsAt::default(), self.founders).unwrap();
+                node.add_replica(GROUP, RowsAt::default(), self.initial_members).unwrap();
             }
             let Some(committed) = settled.filter(|_| !is_member && replica.leads.is_none()) else {
                 node.silence(GROUP, false);
@@ -69,9 +69,9 @@ fn members_change_whatever_happens() {
     let (mut acknowledged, mut changes, mut removals, mut copies) = (0, 0, 0, 0);
     let seeds = std::env::var("EVERSPAN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(150);
     for seed in 0..seeds {
-        // Groups with a single founder can grow too.
-        let founders = if seed % 3 == 0 { &REPLICAS[..1] } else { &REPLICAS };
-        let mut world = World::of(seed, &NODES, founders);
+        // Groups with a single initial member can grow too.
+        let initial_members = if seed % 3 == 0 { &REPLICAS[..1] } else { &REPLICAS };
+        let mut world = World::of(seed, &NODES, initial_members);
         if let Err(found) = world.run(600) {
             panic!("seed {seed}, tick {}: {found}", world.now);
         }

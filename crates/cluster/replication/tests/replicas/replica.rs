@@ -18,7 +18,7 @@ impl World {
             let is_removed = matches!(node.trace(GROUP)?, Trace::Removed(_));
             assert!(!is_removed || rows.applied == 0);
             node.set_retained_bytes_max(self.retained_bytes_max);
-            node.add_replica(GROUP, rows, self.founders)?;
+            node.add_replica(GROUP, rows, self.initial_members)?;
             Ok(node)
         });
         replica.reported = replica.applied;
