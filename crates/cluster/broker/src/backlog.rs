@@ -123,7 +123,7 @@ pub struct BacklogRead {
     /// Known lanes to continue, each from its position.
     pub lanes: Vec<BacklogPosition>,
     /// Where the search for unknown lanes starts.
-    pub survey: Option<BacklogPosition>,
+    pub lane_scan: Option<BacklogPosition>,
     /// Most tasks of one lane.
     pub lane_limit: usize,
 }

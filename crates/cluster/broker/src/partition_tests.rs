@@ -167,7 +167,7 @@ impl PartitionHarness {
                 let mut page = BacklogPage::default();
                 let mut all: BTreeMap<BacklogPosition, Offer> = BTreeMap::new();
                 let lanes = read.lanes.iter().map(|from| (*from, Some(from.lane)));
-                for (from, lane) in lanes.chain(read.survey.map(|from| (from, None::<Lane>))) {
+                for (from, lane) in lanes.chain(read.lane_scan.map(|from| (from, None::<Lane>))) {
                     let is_meant =
                         |position: &BacklogPosition| lane.is_none_or(|lane| position.lane == lane);
                     let found = rows.range(from..).filter(|(position, _)| is_meant(position));

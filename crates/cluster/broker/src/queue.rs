@@ -338,7 +338,7 @@ impl Queue {
             self.unread.resume_lane(shard, position, in_memory);
         }
         if let Some(from) = page.survey {
-            self.unread.resume_survey(shard, from);
+            self.unread.resume_lane_scan(shard, from);
         }
         for offer in page.offers {
             self.take_in(now, offer);

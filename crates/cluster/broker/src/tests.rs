@@ -147,7 +147,7 @@ impl QueueHarness {
                     Vec::new()
                 }
                 QueueAction::Read(read) => {
-                    let page = self.read(read.shard, &read.lanes, read.survey, read.lane_limit);
+                    let page = self.read(read.shard, &read.lanes, read.lane_scan, read.lane_limit);
                     self.rows_read += page.offers.len();
                     self.queue.backlog(self.now, read.shard, page)
                 }
@@ -171,7 +171,7 @@ impl QueueHarness {
         &self,
         shard: ShardId,
         lanes: &[BacklogPosition],
-        survey: Option<BacklogPosition>,
+        lane_scan: Option<BacklogPosition>,
         lane_limit: usize,
     ) -> BacklogPage {
         let rows = &self.rows[&shard];
@@ -182,7 +182,7 @@ impl QueueHarness {
             page.more.extend(in_lane.next().map(|(p, _)| *p));
         };
         lanes.iter().for_each(|from| lane(*from));
-        let mut from = survey;
+        let mut from = lane_scan;
         let mut seen = 0;
         while let Some(at) = from {
             let Some((first, _)) = rows.range(at..).next() else {

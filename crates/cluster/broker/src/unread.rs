@@ -9,8 +9,8 @@ use crate::backlog::{BACKLOG_PAGE, BacklogPosition, BacklogRead, Lane};
 
 /// Most lanes in one read of a shard.
 const LANES_AT_ONCE: usize = 64;
-/// Most tasks of one lane in a survey. A survey discovers lanes and does not drain them.
-const SURVEY_LANE: usize = 32;
+/// Most tasks of one lane in a lane scan. A lane scan discovers lanes and does not drain them.
+const LANE_SCAN_TASKS_MAX: usize = 32;
 /// Fewest tasks of a lane that a read requests.
 const LANE_MIN: usize = 16;
 /// Most tasks of a lane that all shards together are asked for. More would be evicted, and read again.
@@ -20,7 +20,7 @@ const ALL_SHARDS_PAGE: usize = 4 * BACKLOG_PAGE;
 #[derive(Debug, Default)]
 pub(crate) struct UnreadBacklog {
     /// Where a shard may have lanes that the queue has not seen yet.
-    surveys: BTreeMap<ShardId, BacklogPosition>,
+    lane_scans: BTreeMap<ShardId, BacklogPosition>,
     /// Lanes with more tasks in a shard, and where they continue.
     lanes: BTreeMap<Lane, BTreeMap<ShardId, BacklogPosition>>,
     /// The lanes among them without any task in memory.
@@ -46,14 +46,14 @@ impl UnreadBacklog {
     /// Assumes that every shard has tasks.
     pub(crate) fn everything(shards: &[ShardId]) -> Self {
         Self {
-            surveys: shards.iter().map(|s| (*s, BacklogPosition::FIRST)).collect(),
+            lane_scans: shards.iter().map(|s| (*s, BacklogPosition::FIRST)).collect(),
             ..Self::default()
         }
     }
 
     /// True if a shard's task is in the part that is still to be read.
     pub(crate) fn covers(&self, shard: ShardId, position: &BacklogPosition) -> bool {
-        self.surveys.get(&shard).is_some_and(|from| from <= position)
+        self.lane_scans.get(&shard).is_some_and(|from| from <= position)
             || self
                 .lanes
                 .get(&position.lane)
@@ -77,9 +77,9 @@ impl UnreadBacklog {
         }
     }
 
-    /// A survey continues at `from`.
-    pub(crate) fn resume_survey(&mut self, shard: ShardId, from: BacklogPosition) {
-        let at = self.surveys.entry(shard).or_insert(from);
+    /// A lane scan continues at `from`.
+    pub(crate) fn resume_lane_scan(&mut self, shard: ShardId, from: BacklogPosition) {
+        let at = self.lane_scans.entry(shard).or_insert(from);
         *at = from.min(*at);
     }
 
@@ -95,7 +95,10 @@ impl UnreadBacklog {
     /// True if there is a shard from which to read more tasks.
     pub(crate) fn is_readable(&self, now: Time) -> bool {
         let rests = |shard: &ShardId| self.retry.get(shard).is_some_and(|at| *at > now);
-        self.surveys.keys().chain(self.lanes.values().flat_map(BTreeMap::keys)).any(|s| !rests(s))
+        self.lane_scans
+            .keys()
+            .chain(self.lanes.values().flat_map(BTreeMap::keys))
+            .any(|s| !rests(s))
     }
 
     /// Stops tracking the shards that `is_kept` rejects. Returns those that had more tasks.
@@ -112,7 +115,7 @@ impl UnreadBacklog {
         for shard in self.reading.keys() {
             is_kept(shard);
         }
-        self.surveys.retain(|shard, _| is_kept(shard));
+        self.lane_scans.retain(|shard, _| is_kept(shard));
         for shards in self.lanes.values_mut() {
             shards.retain(|shard, _| is_kept(shard));
         }
@@ -126,7 +129,7 @@ impl UnreadBacklog {
     /// A shard failed to answer. Reads all of it again, but not before `at`.
     pub(crate) fn failed(&mut self, shard: ShardId, at: Time) {
         self.reading.remove(&shard);
-        self.surveys.insert(shard, BacklogPosition::FIRST);
+        self.lane_scans.insert(shard, BacklogPosition::FIRST);
         self.retry.insert(shard, at);
         self.silent.insert(shard);
     }
@@ -134,7 +137,7 @@ impl UnreadBacklog {
     /// Reads all of a shard again, without waiting for a retry.
     pub(crate) fn restart_shard(&mut self, shard: ShardId) {
         self.retry.remove(&shard);
-        self.surveys.insert(shard, BacklogPosition::FIRST);
+        self.lane_scans.insert(shard, BacklogPosition::FIRST);
     }
 
     /// Makes failed shards available again when their delay is over.
@@ -151,13 +154,14 @@ impl UnreadBacklog {
 
     /// True if the whole backlog is in memory.
     pub(crate) fn is_empty(&self) -> bool {
-        self.surveys.is_empty() && self.lanes.is_empty() && self.reading.is_empty()
+        self.lane_scans.is_empty() && self.lanes.is_empty() && self.reading.is_empty()
     }
 
     /// When to retry a failed shard.
     pub(crate) fn next_retry(&self) -> Option<Time> {
         let is_needed = |shard: &ShardId| {
-            self.surveys.contains_key(shard) || self.lanes.values().any(|l| l.contains_key(shard))
+            self.lane_scans.contains_key(shard)
+                || self.lanes.values().any(|l| l.contains_key(shard))
         };
         self.retry.iter().filter(|(s, _)| is_needed(s)).map(|(_, at)| *at).min()
     }
@@ -183,7 +187,7 @@ impl UnreadBacklog {
         let hold = reading.any(|(_, from)| from.lane.priority <= bound);
         let mut blockers = Blockers { hold, reads: Vec::new() };
         let mut to_read: BTreeMap<ShardId, (Vec<Lane>, bool)> = BTreeMap::new();
-        for (shard, from) in &self.surveys {
+        for (shard, from) in &self.lane_scans {
             if from.lane.priority <= bound {
                 to_read.entry(*shard).or_default().1 = true;
             }
@@ -199,7 +203,7 @@ impl UnreadBacklog {
                 to_read.entry(*shard).or_default().0.push(best.lane);
             }
         }
-        for (shard, (lanes, survey)) in to_read {
+        for (shard, (lanes, lane_scan)) in to_read {
             let is_awaited = !self.silent.contains(&shard);
             if self.reading.contains_key(&shard) {
                 blockers.hold |= is_awaited;
@@ -209,12 +213,12 @@ impl UnreadBacklog {
                 continue;
             }
             blockers.hold |= is_awaited;
-            blockers.reads.push(self.begin(shard, &lanes, survey));
+            blockers.reads.push(self.begin(shard, &lanes, lane_scan));
         }
         blockers
     }
 
-    fn begin(&mut self, shard: ShardId, lanes: &[Lane], survey: bool) -> BacklogRead {
+    fn begin(&mut self, shard: ShardId, lanes: &[Lane], lane_scan: bool) -> BacklogRead {
         let with_lane = lanes.iter().filter_map(|lane| self.lanes.get(lane)).map(BTreeMap::len);
         let shards = with_lane.max().unwrap_or(0) + self.reading.len();
         let page = (ALL_SHARDS_PAGE / shards.max(1)).min(BACKLOG_PAGE);
@@ -227,14 +231,14 @@ impl UnreadBacklog {
                 self.drained.remove(lane);
             }
         }
-        let survey = if survey { self.surveys.remove(&shard) } else { None };
-        if let Some(least) = positions.iter().copied().chain(survey).min() {
+        let lane_scan = if lane_scan { self.lane_scans.remove(&shard) } else { None };
+        if let Some(least) = positions.iter().copied().chain(lane_scan).min() {
             self.reading.insert(shard, least);
         }
-        let lane_limit = match (survey, positions.len()) {
-            (Some(_), 0) => SURVEY_LANE,
+        let lane_limit = match (lane_scan, positions.len()) {
+            (Some(_), 0) => LANE_SCAN_TASKS_MAX,
             (_, n) => (page / n.max(1)).max(LANE_MIN),
         };
-        BacklogRead { shard, lanes: positions, survey, lane_limit }
+        BacklogRead { shard, lanes: positions, lane_scan, lane_limit }
     }
 }

@@ -18,7 +18,7 @@ fn polled() -> (Queue, Vec<QueueAction>) {
 }
 
 fn reads_the_shard(actions: &[QueueAction]) -> bool {
-    matches!(actions, [QueueAction::Read(read)] if read.shard == SHARD && read.survey.is_some())
+    matches!(actions, [QueueAction::Read(read)] if read.shard == SHARD && read.lane_scan.is_some())
 }
 
 #[test]
