@@ -33,7 +33,7 @@ pub(crate) struct Dispatcher {
     pub(crate) owners: Owners<Peers>,
     /// The actors of this node. Empty while the node is starting.
     handles: Arc<OnceLock<Vec<BrokerHandle>>>,
-    lanes: Arc<Mutex<BTreeMap<u64, OfferBuffer>>>,
+    offer_buffers: Arc<Mutex<BTreeMap<u64, OfferBuffer>>>,
 }
 
 /// Tasks on their way to one node.
@@ -50,7 +50,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Dispatcher {
     pub(crate) fn new(peers: Peers) -> Self {
-        Self { owners: Owners::new(peers), handles: Arc::default(), lanes: Arc::default() }
+        Self { owners: Owners::new(peers), handles: Arc::default(), offer_buffers: Arc::default() }
     }
 
     /// Sets the actors of this node.
@@ -167,16 +167,16 @@ impl Dispatcher {
     /// Offers a task to another node's broker. Tasks that arrive while a message is on its way share the next
     /// one.
     fn offer_there(&self, node: u64, offer: Offer) {
-        let mut lanes = locked(&self.lanes);
-        let lane = lanes.entry(node).or_insert_with(|| {
+        let mut offer_buffers = locked(&self.offer_buffers);
+        let buffer = offer_buffers.entry(node).or_insert_with(|| {
             let (offers, rx) = mpsc::channel(OFFERS_MAX);
             let unsent = Arc::default();
             tokio::spawn(self.clone().feed(node, rx, Arc::clone(&unsent)));
             OfferBuffer { offers, unsent }
         });
         // The receiver is gone only if its arbiter stopped, together with the node.
-        if let Err(TrySendError::Full(offer)) = lane.offers.try_send(offer) {
-            locked(&lane.unsent).insert(offer.shard);
+        if let Err(TrySendError::Full(offer)) = buffer.offers.try_send(offer) {
+            locked(&buffer.unsent).insert(offer.shard);
         }
     }
 
