@@ -42,14 +42,14 @@ pub(crate) struct MetaReport {
 
 /// What a node waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Obstacles {
+pub(crate) struct RestartBlockers {
     /// The shards that hold it up; 0 is the meta group.
     pub(crate) shards: BTreeSet<ShardId>,
     /// The nodes that are absent or behind.
     pub(crate) nodes: BTreeSet<u64>,
 }
 
-impl Obstacles {
+impl RestartBlockers {
     pub(crate) fn is_empty(&self) -> bool {
         self.shards.is_empty() && self.nodes.is_empty()
     }
@@ -75,7 +75,7 @@ impl RestartMemory {
     /// What a starting node waits for: its replicas that vote and lag, and nodes that do not reach it yet.
     ///
     /// A shard whose other replicas are gone does not count. It would keep the node from serving all other shards.
-    pub(crate) fn before_ready(&mut self, now: Instant, report: &RestartReport) -> Obstacles {
+    pub(crate) fn before_ready(&mut self, now: Instant, report: &RestartReport) -> RestartBlockers {
         let replicas = self.record(now, report);
         let leaders = leaders(&report.statuses);
         let lags = |(shard, voters): &(ShardId, &BTreeSet<u64>)| {
@@ -112,7 +112,7 @@ impl RestartMemory {
         if !report.statuses.contains_key(&report.me) {
             nodes.insert(report.me);
         }
-        Obstacles { shards, nodes }
+        RestartBlockers { shards, nodes }
     }
 
     /// What a stopping node waits for: the groups that have a majority with it, and none without it.
@@ -124,12 +124,12 @@ impl RestartMemory {
         now: Instant,
         report: &RestartReport,
         meta: &MetaReport,
-    ) -> Obstacles {
+    ) -> RestartBlockers {
         let (me, replicas) = (report.me, self.record(now, report));
-        let mut obstacles = Obstacles::default();
+        let mut blockers = RestartBlockers::default();
         // A node that cannot write is in no majority.
         if !report.statuses.get(&me).is_some_and(|own| own.iter().all(|s| s.can_write)) {
-            return obstacles;
+            return blockers;
         }
         // A fourth node would take over as the relay.
         let is_only_relay = report.presences.len() <= 2;
@@ -149,8 +149,8 @@ impl RestartMemory {
                 // Of one or two replicas, none can ever be spared.
                 && is_majority(voters, |node| node != me);
             if is_needed {
-                obstacles.shards.insert(shard);
-                obstacles.nodes.extend(voters.iter().filter(|node| **node != me && !helps(**node)));
+                blockers.shards.insert(shard);
+                blockers.nodes.extend(voters.iter().filter(|node| **node != me && !helps(**node)));
             }
         };
         if meta.voters.contains(&me) {
@@ -162,7 +162,7 @@ impl RestartMemory {
                     && replicas.get(&(shard, node)).is_some_and(|replica| replica.can_lead())
             });
         }
-        obstacles
+        blockers
     }
 
     /// Remembers a report, and returns its replicas by shard and node.

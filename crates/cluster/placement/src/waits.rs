@@ -1,4 +1,4 @@
-//! Makes a starting or stopping node wait. It polls the other nodes until [`crate::restart`] finds no obstacle.
+//! Makes a starting or stopping node wait. It polls the other nodes until [`crate::restart`] finds no blocker.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use crate::{
     driver::Placement,
-    restart::{MetaReport, Obstacles, RestartMemory, RestartReport, first_in_need_of},
+    restart::{MetaReport, RestartBlockers, RestartMemory, RestartReport, first_in_need_of},
 };
 
 /// Interval between two rounds of requests.
@@ -40,11 +40,11 @@ impl Reminder {
 }
 
 /// The shards of a log message.
-fn shown(obstacles: &Obstacles) -> String {
-    let shards = obstacles.shards.iter().take(SHARDS_SHOWN_MAX);
+fn shown(blockers: &RestartBlockers) -> String {
+    let shards = blockers.shards.iter().take(SHARDS_SHOWN_MAX);
     let names = shards.map(|shard| if shard.0 == 0 { "meta".into() } else { shard.to_string() });
     let names = names.collect::<Vec<String>>().join(",");
-    match obstacles.shards.len().saturating_sub(SHARDS_SHOWN_MAX) {
+    match blockers.shards.len().saturating_sub(SHARDS_SHOWN_MAX) {
         0 => names,
         more => format!("{names} and {more} more"),
     }
@@ -79,15 +79,15 @@ impl Placement {
         let mut memory = RestartMemory::default();
         loop {
             let report = self.restart_report().await;
-            let obstacles = memory.before_ready(Instant::now(), &report);
+            let blockers = memory.before_ready(Instant::now(), &report);
             let votes = timeout(LOG_MAX, self.meta.votes()).await.unwrap_or_default();
-            if obstacles.is_empty() && !votes.has(former(report.me)) {
+            if blockers.is_empty() && !votes.has(former(report.me)) {
                 return;
             }
             if reminder.is_due() {
                 info!(
-                    shards = shown(&obstacles),
-                    nodes = ?obstacles.nodes,
+                    shards = shown(&blockers),
+                    nodes = ?blockers.nodes,
                     "not ready yet: waiting until these shards have caught up here, and these nodes reach this one"
                 );
             }
@@ -98,7 +98,7 @@ impl Placement {
     /// Waits until this node can stop without any group losing its quorum, but no longer than `at_most`. The
     /// node works as usual meanwhile. It has to stop afterwards, because the others no longer count on it.
     pub async fn await_dispensable(&self, at_most: Duration) {
-        let mut last = Obstacles::default();
+        let mut last = RestartBlockers::default();
         let is_waiting = !self.peers.is_alone() && !at_most.is_zero();
         if is_waiting && timeout(at_most, self.negotiate_stop(at_most, &mut last)).await.is_err() {
             warn!(
@@ -139,7 +139,7 @@ impl Placement {
 
     /// A node announces that it leaves before it polls the others. So if two decide at the same time, at least
     /// one sees the other's announcement.
-    async fn negotiate_stop(&self, at_most: Duration, last: &mut Obstacles) {
+    async fn negotiate_stop(&self, at_most: Duration, last: &mut RestartBlockers) {
         let (mut memory, mut reminder) = (RestartMemory::default(), Reminder::new());
         let mut stage = StopStage::Leaves;
         self.peers.set_stop_stage(stage);

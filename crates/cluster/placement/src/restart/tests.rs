@@ -102,12 +102,12 @@ fn a_stopping_node_names_what_it_waits_for() {
         let reported = report(2, &[Serves, Leaves, other]);
         let found =
             RestartMemory::default().before_stop(Instant::now(), &reported, &MetaReport::default());
-        assert_eq!(found, Obstacles { shards: [SHARD].into(), nodes: [3].into() });
+        assert_eq!(found, RestartBlockers { shards: [SHARD].into(), nodes: [3].into() });
     }
     let reported = report(2, &[Serves, Leaves, Serves]);
     let meta = MetaReport { voters: [1, 2, 3].into(), caught_up: [3].into() };
     let found = RestartMemory::default().before_stop(Instant::now(), &reported, &meta);
-    assert_eq!(found, Obstacles { shards: [ShardId(0)].into(), nodes: [1].into() });
+    assert_eq!(found, RestartBlockers { shards: [ShardId(0)].into(), nodes: [1].into() });
 }
 
 #[test]
