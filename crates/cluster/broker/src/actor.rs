@@ -21,7 +21,7 @@ use crate::{
         message::{Action, Broadcast, BrokerContext, Driver, Input},
     },
     config::{QueueConfig, QueueConfigs},
-    division::ShardLeaders,
+    partitioning::ShardLeaders,
     plans::{PartitionKey, Plans},
     polled::PolledQueue,
     queue::QueueStatus,

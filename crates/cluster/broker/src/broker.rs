@@ -22,9 +22,9 @@ use self::{
 };
 use crate::{
     backlog::{BACKLOG_PAGE, BacklogRequest},
-    division::Division,
     metrics,
     partition::{Partition, PartitionEffects},
+    partitioning::Partitioning,
     plans::PartitionKey,
     polled::{POLLED_QUEUES_MAX, PolledQueue},
     queue::{self, Queue, QueueStatus, StartOutcome},
@@ -349,11 +349,11 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             return;
         }
         let config = at.driver.config(&key.queue);
-        let mut division = at.driver.plans().division(&key.queue);
-        if key.number >= division.partitions() {
-            division = Division::plain(key.number + 1);
+        let mut partitioning = at.driver.plans().partitioning(&key.queue);
+        if key.number >= partitioning.partitions() {
+            partitioning = Partitioning::plain(key.number + 1);
         }
-        let assignment = (key.number, division);
+        let assignment = (key.number, partitioning);
         let unread = if reads_shards { &shards[..] } else { &[] };
         let slot = Slot {
             partition: Partition::new(at.now, assignment, unread, config, self.rate_max),

@@ -9,7 +9,7 @@ use everspan_types::{
 use uuid::Uuid;
 
 use crate::{
-    Division, PolledQueue, PollerInfo, QueueStatus, ShardLeaders,
+    Partitioning, PolledQueue, PollerInfo, QueueStatus, ShardLeaders,
     plans::PartitionKey,
     wire::{BrokerRequest, PartitionMessage, PollReply, PollRequest},
 };
@@ -90,7 +90,7 @@ fn golden_broker_questions() {
             poll(sticky).for_protocol(15),
             BrokerRequest::Polled { namespace: queue().namespace },
         ])
-        .and([BrokerRequest::plan(queue(), &Division::beside(&leaders, 2), 9)])
+        .and([BrokerRequest::plan(queue(), &Partitioning::beside(&leaders, 2), 9)])
         .and([poll(authenticated).for_protocol(15)])
         .and([poll(controlled).for_protocol(15)])
         .check(env!("CARGO_MANIFEST_DIR"), "broker-questions");

@@ -20,8 +20,8 @@
 //!
 //! Queue = waiting (tasks in memory, in order) + unread (where the shards have more)
 //!       + pollers + config and rate (limits)
-//! Partition = Queue + the requests of the others; scale: the number of partitions; division: their shards and nodes
-//! Broker = the partitions of one thread: inputs in, actions out
+//! Partition = Queue + the requests of the others; scale: the number of partitions; partitioning: their shards and
+//! nodes Broker = the partitions of one thread: inputs in, actions out
 //! ```
 //!
 //! Architecture invariants:
@@ -38,7 +38,6 @@ mod backlog;
 pub mod broker;
 mod brokers;
 mod config;
-mod division;
 mod eviction;
 #[cfg(test)]
 mod golden;
@@ -47,6 +46,7 @@ pub mod owners;
 mod partition;
 #[cfg(test)]
 mod partition_tests;
+mod partitioning;
 mod plans;
 mod poll_search;
 mod polled;
@@ -67,11 +67,11 @@ pub use backlog::{
 pub use broker::Broker;
 pub use brokers::Brokers;
 pub use config::{QueueConfig, QueueConfigs};
-pub use division::{Division, PartitionLayout, ShardLeaders};
 pub use eviction::{CONNECTION_KEY, CacheId, EVICTION_EVENT_ID};
 pub use metrics::count_eager;
 pub use owners::Owners;
 pub use partition::{Partition, PartitionEffects, PartitionStep};
+pub use partitioning::{PartitionLayout, Partitioning, ShardLeaders};
 pub use plans::{OpenPoll, PartitionKey, Plans};
 pub use poll_search::{PollSearch, PollStep};
 pub use polled::{POLLED_QUEUES_MAX, PolledQueue};

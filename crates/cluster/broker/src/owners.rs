@@ -16,7 +16,7 @@ use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Ti
 
 use crate::{
     broker::message::{Broadcast, Input},
-    division::{Division, ShardLeaders},
+    partitioning::{Partitioning, ShardLeaders},
     plans::{PartitionKey, Plans},
     wire::{BrokerRequest, PartitionMessage, PollRequest},
 };
@@ -123,7 +123,7 @@ impl<N: Nodes> Owners<N> {
 
     /// The partition that a task goes to.
     fn partition(&self, offer: &Offer) -> PartitionKey {
-        let number = self.plans.division(&offer.queue).partition_of(offer.shard);
+        let number = self.plans.partitioning(&offer.queue).partition_of(offer.shard);
         PartitionKey { queue: offer.queue.clone(), number }
     }
 
@@ -265,10 +265,10 @@ impl<N: Nodes> Owners<N> {
                 vec![BrokerMessage::Local(Input::Abandon(partition))]
             }
             BrokerRequest::Plan { queue, partitions, version } => {
-                self.learn(now, queue, Division::plain(partitions), version)
+                self.learn(now, queue, Partitioning::plain(partitions), version)
             }
             BrokerRequest::PlanWith { queue, layout, version } => {
-                self.learn(now, queue, Division::with_layout(layout), version)
+                self.learn(now, queue, Partitioning::with_layout(layout), version)
             }
             BrokerRequest::ToPartition { to, message } => {
                 vec![BrokerMessage::Local(Input::ToPartition { to, message })]
@@ -283,10 +283,10 @@ impl<N: Nodes> Owners<N> {
         &self,
         now: Time,
         queue: QueueKey,
-        division: Division,
+        partitioning: Partitioning,
         version: u64,
     ) -> Vec<BrokerMessage<C>> {
-        let is_new = self.plans.learn(now, &queue, division, version);
+        let is_new = self.plans.learn(now, &queue, partitioning, version);
         is_new.then_some(BrokerMessage::AllLocal(Broadcast::Planned(queue))).into_iter().collect()
     }
 
@@ -344,7 +344,7 @@ mod tests {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         let (queue, first) = queue(&owners);
         let leaders = ShardLeaders { me: first, nodes: vec![1, 2, 3, 1] };
-        let plan = BrokerRequest::plan(queue.clone(), &Division::beside(&leaders, 4), 1);
+        let plan = BrokerRequest::plan(queue.clone(), &Partitioning::beside(&leaders, 4), 1);
         owners.receive::<()>(Time::ZERO, plan);
         let node = |owners: &Owners<_>, shard| match owners
             .offer::<()>(Offer { queue: queue.clone(), ..offer(shard, 1, 3, "") })

@@ -1,7 +1,7 @@
 //! One partition of a task queue, and its relation to the others.
 //!
 //! A queue has one partition, or several while its load requires them ([`crate::scale`]). Each partition has
-//! the tasks of some shards ([`Division`]) and matches them like a separate queue. Polls spread over the
+//! the tasks of some shards ([`Partitioning`]) and matches them like a separate queue. Polls spread over the
 //! partitions. A partition with waiting tasks and no polls requests polls from the others. Partitions with
 //! polls and no tasks redirect their polls to it. So no poll waits for long while a task waits elsewhere.
 //! Partitions that have both send nothing.
@@ -12,7 +12,7 @@ use everspan_types::{Backoff, ShardId, Time};
 
 use crate::{
     config::QueueConfig,
-    division::Division,
+    partitioning::Partitioning,
     queue::{Handover, Queue, QueueAction, Surplus},
 };
 
@@ -49,7 +49,7 @@ pub struct PartitionEffects {
 pub struct Partition {
     pub queue: Queue,
     number: u32,
-    division: Division,
+    partitioning: Partitioning,
     /// Partitions that want polls: how many, and until when the request is valid.
     wanting: BTreeMap<u32, (Time, usize)>,
     /// When this partition next requests polls.
@@ -65,22 +65,22 @@ impl Partition {
     #[must_use]
     pub fn new(
         now: Time,
-        (number, division): (u32, Division),
+        (number, partitioning): (u32, Partitioning),
         shards: &[ShardId],
         config: Arc<QueueConfig>,
         rate_max: f64,
     ) -> Self {
-        let own = |shard: &&ShardId| division.partition_of(**shard) == number;
+        let own = |shard: &&ShardId| partitioning.partition_of(**shard) == number;
         let own: Vec<ShardId> = shards.iter().filter(own).copied().collect();
         let mut queue = Queue::new(now, &own, config, rate_max);
-        if division.partitions() > 1 {
-            queue.divide(now, division.partitions());
+        if partitioning.partitions() > 1 {
+            queue.divide(now, partitioning.partitions());
         }
         let wanting = BTreeMap::new();
         Self {
             queue,
             number,
-            division,
+            partitioning,
             wanting,
             next_want: None,
             want_every: WANT_AFTER,
@@ -91,13 +91,13 @@ impl Partition {
     /// The number of partitions that this one knows of.
     #[must_use]
     pub fn of(&self) -> u32 {
-        self.division.partitions()
+        self.partitioning.partitions()
     }
 
     /// True if this partition has the shard's tasks.
     #[must_use]
     pub fn has(&self, shard: ShardId) -> bool {
-        self.division.partition_of(shard) == self.number
+        self.partitioning.partition_of(shard) == self.number
     }
 
     /// Runs `f` on the queue, then checks for surplus polls and tasks.
@@ -138,25 +138,25 @@ impl Partition {
         self.with(now, |queue| shards.iter().flat_map(|shard| queue.refresh(now, *shard)).collect())
     }
 
-    /// Applies a division. Reads the shards that this partition gains, and hands over the tasks of those it
-    /// loses. Even if the division is unchanged, the partition may hold tasks of other shards, because another
-    /// node used an outdated division. `shards` lists all shards.
+    /// Applies a partitioning. Reads the shards that this partition gains, and hands over the tasks of those it
+    /// loses. Even if the partitioning is unchanged, the partition may hold tasks of other shards, because another
+    /// node used an outdated partitioning. `shards` lists all shards.
     pub fn divide(
         &mut self,
         now: Time,
-        division: &Division,
+        partitioning: &Partitioning,
         shards: &[ShardId],
     ) -> (Handover, PartitionEffects) {
-        let (number, of) = (self.number, division.partitions());
-        let before = std::mem::replace(&mut self.division, division.clone());
+        let (number, of) = (self.number, partitioning.partitions());
+        let before = std::mem::replace(&mut self.partitioning, partitioning.clone());
         if of != before.partitions() {
             self.wanting.clear();
             self.wants_nothing();
             self.queue.divide(now, of);
         }
-        let left = self.queue.keep(|shard| division.partition_of(shard) == number);
+        let left = self.queue.keep(|shard| partitioning.partition_of(shard) == number);
         let is_new = |shard: &&ShardId| {
-            division.partition_of(**shard) == number && before.partition_of(**shard) != number
+            partitioning.partition_of(**shard) == number && before.partition_of(**shard) != number
         };
         let new: Vec<ShardId> = shards.iter().filter(is_new).copied().collect();
         let work = self.with(now, |queue| {

@@ -6,7 +6,7 @@ use everspan_types::{Offer, Poller, ShardId, StartedTask, Time};
 use proptest::prelude::*;
 
 use crate::{
-    BacklogPage, BacklogPosition, Division, Lane, ShardLeaders,
+    BacklogPage, BacklogPosition, Lane, Partitioning, ShardLeaders,
     partition::{Partition, PartitionEffects, PartitionStep},
     queue::{Handover, QueueAction, StartOutcome},
     tests::{RATE_MAX, T0, offer},
@@ -46,7 +46,7 @@ enum TestMessage {
         shard: ShardId,
         page: BacklogPage,
     },
-    /// A partition learns the new division.
+    /// A partition learns the new partitioning.
     Divided {
         to: u32,
     },
@@ -66,7 +66,7 @@ enum TestEvent {
     Lose(prop::sample::Index),
     Pass(u64),
     /// The partitions change. Shards and workers learn it at once, or later.
-    Divide(Division, bool),
+    Divide(Partitioning, bool),
     /// The broker of a partition dies.
     Die(prop::sample::Index),
 }
@@ -76,9 +76,9 @@ struct PartitionHarness {
     now: Time,
     rows: BTreeMap<ShardId, BTreeMap<BacklogPosition, Offer>>,
     partitions: BTreeMap<u32, (Partition, u32)>,
-    division: Division,
-    /// The division that shards and workers know.
-    known: Division,
+    partitioning: Partitioning,
+    /// The partitioning that shards and workers know.
+    known: Partitioning,
     messages: Vec<TestMessage>,
     /// Where each poll waits or goes.
     polls: BTreeMap<u64, u32>,
@@ -93,8 +93,8 @@ impl PartitionHarness {
             now: T0,
             rows: SHARDS.iter().map(|shard| (*shard, BTreeMap::new())).collect(),
             partitions: BTreeMap::new(),
-            division: Division::plain(of),
-            known: Division::plain(of),
+            partitioning: Partitioning::plain(of),
+            known: Partitioning::plain(of),
             messages: Vec::new(),
             polls: BTreeMap::new(),
             next: 0,
@@ -106,14 +106,14 @@ impl PartitionHarness {
     }
 
     fn of(&self) -> u32 {
-        self.division.partitions()
+        self.partitioning.partitions()
     }
 
     fn open(&mut self) {
         for number in 0..self.of() {
             if !self.partitions.contains_key(&number) {
                 self.incarnations += 1;
-                let assignment = (number, self.division.clone());
+                let assignment = (number, self.partitioning.clone());
                 let new = Partition::new(self.now, assignment, &SHARDS, Arc::default(), RATE_MAX);
                 self.partitions.insert(number, (new, self.incarnations));
                 self.work(number, |partition, now| partition.with(now, |_| Vec::new()));
@@ -194,17 +194,18 @@ impl PartitionHarness {
 
     fn pass_on(&mut self, left: Handover) {
         assert!(left.offers.is_empty(), "all tasks have rows");
-        let refresh = |shard| TestMessage::Refresh { to: self.division.partition_of(shard), shard };
+        let refresh =
+            |shard| TestMessage::Refresh { to: self.partitioning.partition_of(shard), shard };
         self.messages.extend(left.shards.into_iter().map(refresh));
     }
 
     fn settle(&mut self, number: u32) {
         let Some((partition, _)) = self.partitions.get_mut(&number) else { return };
-        if number < self.division.partitions() {
+        if number < self.partitioning.partitions() {
             let mut left = Handover::default();
-            let division = self.division.clone();
+            let partitioning = self.partitioning.clone();
             self.work(number, |partition, now| {
-                let (others, work) = partition.divide(now, &division, &SHARDS);
+                let (others, work) = partition.divide(now, &partitioning, &SHARDS);
                 left = others;
                 work
             });
@@ -243,7 +244,7 @@ impl PartitionHarness {
                 self.work(to, |p, now| p.record_poll_request(now, by, polls))
             }
             TestMessage::Refresh { to, shard } => {
-                let to = if to < self.of() { to } else { self.division.partition_of(shard) };
+                let to = if to < self.of() { to } else { self.partitioning.partition_of(shard) };
                 self.work(to, |p, now| p.take_over_shards(now, &[shard]));
             }
             TestMessage::Started { to, incarnation, match_id, is_there }
@@ -316,11 +317,11 @@ impl PartitionHarness {
                     self.reconcile();
                 }
             }
-            TestEvent::Divide(division, is_known) => {
+            TestEvent::Divide(partitioning, is_known) => {
                 if is_known {
-                    self.known = division.clone();
+                    self.known = partitioning.clone();
                 }
-                self.division = division;
+                self.partitioning = partitioning;
                 let all = self.partitions.keys().map(|to| TestMessage::Divided { to: *to });
                 self.messages.extend(all.collect::<Vec<_>>());
                 self.open();
@@ -346,7 +347,7 @@ impl PartitionHarness {
                 // As whenever nodes join or leave.
                 for (number, shard) in numbers.iter().flat_map(|n| SHARDS.map(|shard| (*n, shard)))
                 {
-                    if self.division.partition_of(shard) == number {
+                    if self.partitioning.partition_of(shard) == number {
                         self.messages.push(TestMessage::Refresh { to: number, shard });
                     }
                 }
@@ -356,7 +357,7 @@ impl PartitionHarness {
 
     /// Runs until nothing changes.
     fn rest(&mut self) {
-        self.known = self.division.clone();
+        self.known = self.partitioning.clone();
         for _ in 0..200 {
             self.arrive_all();
             self.now = self.now + Duration::from_millis(50);
@@ -393,11 +394,11 @@ impl Partition {
     }
 }
 
-fn divisions() -> impl Strategy<Value = Division> {
+fn partitionings() -> impl Strategy<Value = Partitioning> {
     let leaders = prop::option::of(prop::collection::vec(0..4_u64, 4..8));
     (1..6_u32, leaders).prop_map(|(partitions, leaders)| match leaders {
-        Some(nodes) => Division::beside(&ShardLeaders { me: 1, nodes }, partitions),
-        None => Division::plain(partitions),
+        Some(nodes) => Partitioning::beside(&ShardLeaders { me: 1, nodes }, partitions),
+        None => Partitioning::plain(partitions),
     })
 }
 
@@ -409,7 +410,7 @@ fn events() -> impl Strategy<Value = Vec<TestEvent>> {
         8 => prop::collection::vec(index(), 1..12).prop_map(TestEvent::Arrive),
         2 => index().prop_map(TestEvent::Lose),
         4 => (1..3_000_u64).prop_map(TestEvent::Pass),
-        1 => (divisions(), any::<bool>()).prop_map(|(new, known)| TestEvent::Divide(new, known)),
+        1 => (partitionings(), any::<bool>()).prop_map(|(new, known)| TestEvent::Divide(new, known)),
         1 => index().prop_map(TestEvent::Die),
     ];
     prop::collection::vec(event, 1..120)
@@ -492,7 +493,7 @@ fn the_rate_of_the_queue_is_that_of_all_partitions_together() {
 #[test]
 fn a_partition_whose_shard_does_not_answer_has_something_to_do_later_only() {
     let mut partition =
-        Partition::new(T0, (1, Division::plain(2)), &SHARDS, Arc::default(), RATE_MAX);
+        Partition::new(T0, (1, Partitioning::plain(2)), &SHARDS, Arc::default(), RATE_MAX);
     let until = T0 + Duration::from_millis(10);
     let work = partition.with(T0, |q| q.poll(T0, 1, Poller::default(), until));
     for action in work.actions {
@@ -511,11 +512,12 @@ fn a_partition_whose_shard_does_not_answer_has_something_to_do_later_only() {
 
 #[test]
 fn a_task_that_went_to_another_shard_goes_with_that_one() {
-    let halves = Division::plain(2);
+    let halves = Partitioning::plain(2);
     let of = |number| SHARDS.into_iter().find(|shard| halves.partition_of(*shard) == number);
     let (here, there) = (of(0).expect("a shard"), of(1).expect("a shard"));
     for (first, last, gone) in [(here, there, vec![there]), (there, here, vec![])] {
-        let mut partition = Partition::new(T0, (0, Division::WHOLE), &[], Arc::default(), RATE_MAX);
+        let mut partition =
+            Partition::new(T0, (0, Partitioning::WHOLE), &[], Arc::default(), RATE_MAX);
         for shard in [first, last] {
             partition.with(T0, |queue| queue.offer(T0, offer(shard.0, 1, 3, "")));
         }

@@ -1,6 +1,6 @@
 //! The partitions of each queue, as one node knows them.
 //!
-//! The first partition of a queue decides their number ([`crate::scale`]) and their shards ([`Division`]), and
+//! The first partition of a queue decides their number ([`crate::scale`]) and their shards ([`Partitioning`]), and
 //! broadcasts this plan to all nodes every few seconds. A queue without a known plan has one partition. For a
 //! moment, nodes may know different plans. So a partition accepts every offer, and hands tasks of other shards over
 //! to the right partition.
@@ -17,7 +17,7 @@ use std::{
 use everspan_types::{QueueKey, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::division::Division;
+use crate::partitioning::Partitioning;
 
 /// How long a plan is valid unless a node repeats it. The node that decided it may be gone.
 const PLAN_MEMORY: Duration = Duration::from_secs(20);
@@ -33,7 +33,7 @@ pub struct PartitionKey {
 /// The partitions of one queue.
 #[derive(Debug)]
 struct Plan {
-    division: Division,
+    partitioning: Partitioning,
     /// The plan with the highest version applies.
     version: AtomicU64,
     /// When the plan expires, in nanoseconds since the epoch.
@@ -98,18 +98,18 @@ impl Plans {
     /// The number of a queue's partitions.
     #[must_use]
     pub fn partitions(&self, queue: &QueueKey) -> u32 {
-        self.get(queue).map_or(1, |plan| plan.division.partitions())
+        self.get(queue).map_or(1, |plan| plan.partitioning.partitions())
     }
 
     /// The partitions of a queue.
     #[must_use]
-    pub fn division(&self, queue: &QueueKey) -> Division {
-        self.get(queue).map_or(Division::WHOLE, |plan| plan.division.clone())
+    pub fn partitioning(&self, queue: &QueueKey) -> Partitioning {
+        self.get(queue).map_or(Partitioning::WHOLE, |plan| plan.partitioning.clone())
     }
 
     /// The node that the plan names for a partition.
     pub(crate) fn home(&self, partition: &PartitionKey) -> Option<u64> {
-        self.get(&partition.queue)?.division.home(partition.number)
+        self.get(&partition.queue)?.partitioning.home(partition.number)
     }
 
     /// The partition that replaces one that no longer exists. Its number is always lower, so tasks and polls
@@ -124,37 +124,45 @@ impl Plans {
     }
 
     /// Renews a queue's plan, and returns its partitions and its version to broadcast. None if the queue has one
-    /// partition. The version rises, so that the plan replaces any that another node decided while this one was cut off.
-    pub fn renew(&self, now: Time, queue: &QueueKey) -> Option<(Division, u64)> {
-        let plan = self.get(queue).filter(|plan| plan.division.partitions() > 1)?;
+    /// partition. The version rises, so that the plan replaces any that another node decided while this one was cut
+    /// off.
+    pub fn renew(&self, now: Time, queue: &QueueKey) -> Option<(Partitioning, u64)> {
+        let plan = self.get(queue).filter(|plan| plan.partitioning.partitions() > 1)?;
         plan.renew(now, now.as_nanos());
-        Some((plan.division.clone(), plan.version()))
+        Some((plan.partitioning.clone(), plan.version()))
     }
 
     /// Sets a queue's partitions, and returns the version of the plan.
-    pub fn decide(&self, now: Time, queue: &QueueKey, division: Division) -> u64 {
+    pub fn decide(&self, now: Time, queue: &QueueKey, partitioning: Partitioning) -> u64 {
         let before = self.get(queue).map_or(0, |plan| plan.version());
         let version = now.as_nanos().max(before + 1);
-        self.learn(now, queue, division, version);
+        self.learn(now, queue, partitioning, version);
         version
     }
 
     /// Applies a plan from another node. True if the partitions changed.
-    pub fn learn(&self, now: Time, queue: &QueueKey, division: Division, version: u64) -> bool {
+    pub fn learn(
+        &self,
+        now: Time,
+        queue: &QueueKey,
+        partitioning: Partitioning,
+        version: u64,
+    ) -> bool {
         let mut known = self.write();
         let before = known.get(queue);
         if let Some(plan) =
-            before.filter(|plan| version <= plan.version() || division == plan.division)
+            before.filter(|plan| version <= plan.version() || partitioning == plan.partitioning)
         {
             if version >= plan.version() {
                 plan.renew(now, version);
             }
             return false;
         }
-        let is_changed = division != *before.map_or(&Division::WHOLE, |plan| &plan.division);
+        let is_changed =
+            partitioning != *before.map_or(&Partitioning::WHOLE, |plan| &plan.partitioning);
         let plan = Plan {
-            polls: (0..division.partitions()).map(|_| AtomicU32::new(0)).collect(),
-            division,
+            polls: (0..partitioning.partitions()).map(|_| AtomicU32::new(0)).collect(),
+            partitioning,
             version: AtomicU64::new(version),
             until: AtomicU64::new((now + PLAN_MEMORY).as_nanos()),
             next: AtomicUsize::new(0),
@@ -180,7 +188,7 @@ impl Plans {
         if self.count.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
-        let is_divided = |plan: &Arc<Plan>| plan.division.partitions() > 1;
+        let is_divided = |plan: &Arc<Plan>| plan.partitioning.partitions() > 1;
         let known = self.read();
         let divided = known.iter().filter(|(_, plan)| is_divided(plan));
         let mut queues: Vec<QueueKey> = divided.map(|(queue, _)| queue.clone()).collect();
@@ -225,15 +233,15 @@ mod tests {
     fn the_latest_plan_holds_and_is_forgotten_unless_told_again() {
         let plans = Plans::default();
         assert_eq!(plans.partitions(&queue()), 1);
-        assert!(plans.learn(T0, &queue(), Division::plain(4), 7));
-        assert!(!plans.learn(T0, &queue(), Division::plain(2), 6), "an older one that is late");
+        assert!(plans.learn(T0, &queue(), Partitioning::plain(4), 7));
+        assert!(!plans.learn(T0, &queue(), Partitioning::plain(2), 6), "an older one that is late");
         assert_eq!(plans.partitions(&queue()), 4);
         assert!(
-            plans.decide(Time::ZERO, &queue(), Division::plain(8)) > 7,
+            plans.decide(Time::ZERO, &queue(), Partitioning::plain(8)) > 7,
             "whatever the clock says"
         );
-        let (division, version) = plans.renew(T0, &queue()).expect("a plan");
-        assert!(!plans.learn(T0 + PLAN_MEMORY, &queue(), division, version));
+        let (partitioning, version) = plans.renew(T0, &queue()).expect("a plan");
+        assert!(!plans.learn(T0 + PLAN_MEMORY, &queue(), partitioning, version));
         plans.expire(T0 + PLAN_MEMORY);
         assert_eq!(plans.divided(), [queue()]);
         plans.expire(T0 + PLAN_MEMORY * 2);
@@ -242,13 +250,13 @@ mod tests {
 
     #[test]
     fn the_plan_of_an_owner_that_returns_replaces_one_from_its_absence() {
-        for meanwhile in [Division::WHOLE, Division::plain(4)] {
+        for meanwhile in [Partitioning::WHOLE, Partitioning::plain(4)] {
             let (owner, other) = (Plans::default(), Plans::default());
-            owner.decide(T0, &queue(), Division::plain(2));
+            owner.decide(T0, &queue(), Partitioning::plain(2));
             other.decide(T0 + Duration::from_secs(5), &queue(), meanwhile);
             let back = T0 + Duration::from_secs(10);
-            let (division, version) = owner.renew(back, &queue()).expect("a plan");
-            assert!(other.learn(back, &queue(), division, version));
+            let (partitioning, version) = owner.renew(back, &queue()).expect("a plan");
+            assert!(other.learn(back, &queue(), partitioning, version));
             assert_eq!(other.partitions(&queue()), 2);
         }
     }
@@ -257,12 +265,15 @@ mod tests {
     fn polls_go_where_the_fewest_wait() {
         let plans = Plans::default();
         assert_eq!(plans.open_poll(&queue(), None).number, 0);
-        plans.learn(T0, &queue(), Division::plain(3), 1);
+        plans.learn(T0, &queue(), Partitioning::plain(3), 1);
         let mut open: Vec<OpenPoll> = (0..9).map(|_| plans.open_poll(&queue(), None)).collect();
         let at = |open: &[OpenPoll], n| open.iter().filter(|poll| poll.number == n).count();
         assert_eq!([at(&open, 0), at(&open, 1), at(&open, 2)], [3; 3]);
         open.retain(|poll| poll.number != 1);
-        assert!(!plans.learn(T0, &queue(), Division::plain(3), 2), "a renewal keeps the counts");
+        assert!(
+            !plans.learn(T0, &queue(), Partitioning::plain(3), 2),
+            "a renewal keeps the counts"
+        );
         open.extend((0..3).map(|_| plans.open_poll(&queue(), None)));
         assert_eq!([at(&open, 0), at(&open, 1), at(&open, 2)], [3; 3]);
         assert_eq!(plans.open_poll(&queue(), Some(2)).number, 2);

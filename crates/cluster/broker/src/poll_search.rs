@@ -74,14 +74,14 @@ mod tests {
     use everspan_types::{NamespaceId, RunId, TaskKind, Time};
 
     use super::*;
-    use crate::division::Division;
+    use crate::partitioning::Partitioning;
 
     #[test]
     fn a_poll_goes_where_it_is_sent_until_its_time_is_over() {
         let namespace = NamespaceId(RunId::FIRST.0);
         let queue = QueueKey { namespace, kind: TaskKind::Activity, name: "queue".into() };
         let (plans, at) = (Plans::default(), Time::from_millis);
-        plans.learn(at(0), &queue, Division::plain(4), 1);
+        plans.learn(at(0), &queue, Partitioning::plain(4), 1);
         let mut poll = PollSearch::new(queue, at(1_000));
         poll.next(&plans);
         assert_eq!(poll.answered(at(10), PollReply::At(3)), PollStep::PollAgain(Duration::ZERO));

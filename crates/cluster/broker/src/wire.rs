@@ -6,7 +6,7 @@ use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, StartedTask}
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    division::{Division, PartitionLayout},
+    partitioning::{PartitionLayout, Partitioning},
     plans::PartitionKey,
 };
 
@@ -84,10 +84,10 @@ pub enum BrokerRequest {
 impl BrokerRequest {
     /// The request that carries a plan: `PlanWith` or `Plan`.
     #[must_use]
-    pub fn plan(queue: QueueKey, division: &Division, version: u64) -> Self {
-        match division.layout() {
+    pub fn plan(queue: QueueKey, partitioning: &Partitioning, version: u64) -> Self {
+        match partitioning.layout() {
             Some(layout) => Self::PlanWith { queue, layout: layout.clone(), version },
-            None => Self::Plan { queue, partitions: division.partitions(), version },
+            None => Self::Plan { queue, partitions: partitioning.partitions(), version },
         }
     }
 }

@@ -72,7 +72,7 @@ impl Dispatcher {
         let round = match partition.number as usize {
             0 => 0,
             number if peers.is_alone() => number,
-            number => match self.owners.plans.division(&partition.queue).layout() {
+            number => match self.owners.plans.partitioning(&partition.queue).layout() {
                 Some(layout) => layout.neighbours_before(number),
                 None => number / peers.view().count().max(1),
             },

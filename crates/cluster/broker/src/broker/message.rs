@@ -9,7 +9,7 @@ use everspan_types::{
 use crate::{
     backlog::{BacklogPage, BacklogRequest},
     config::QueueConfig,
-    division::ShardLeaders,
+    partitioning::ShardLeaders,
     plans::{PartitionKey, Plans},
     source::StartError,
     wire::{BrokerRequest, PartitionMessage, PollReply},

@@ -9,9 +9,9 @@ use super::{
     message::{Action, BrokerContext, Bug},
 };
 use crate::{
-    division::Division,
     metrics,
     partition::PartitionStep,
+    partitioning::Partitioning,
     plans::PartitionKey,
     queue::Handover,
     scale::PartitionLimits,
@@ -72,13 +72,15 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         for key in self.keys() {
             if self.settle(at, &key)
                 && key.number == 0
-                && let Some((division, version)) = plans.renew(at.now, &key.queue)
+                && let Some((partitioning, version)) = plans.renew(at.now, &key.queue)
             {
-                if let Some(better) = at.driver.leaders().and_then(|led| division.improved(&led)) {
+                if let Some(better) =
+                    at.driver.leaders().and_then(|led| partitioning.improved(&led))
+                {
                     self.actions.extend(replan(at, &key.queue, better));
                     continue;
                 }
-                let plan = BrokerRequest::plan(key.queue.clone(), &division, version);
+                let plan = BrokerRequest::plan(key.queue.clone(), &partitioning, version);
                 self.actions.push(Action::AnnouncePlan(plan));
             }
         }
@@ -87,8 +89,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Moves or divides a partition according to the node's plans. True if it stays here.
     fn settle(&mut self, at: BrokerContext<'_>, key: &PartitionKey) -> bool {
-        let division = at.driver.plans().division(&key.queue);
-        let partitions = division.partitions();
+        let partitioning = at.driver.plans().partitioning(&key.queue);
+        let partitions = partitioning.partitions();
         let is_local = key.number < partitions && at.driver.is_local(key);
         let Some(slot) = self.slots.get_mut(key) else { return false };
         let was_leaving = std::mem::replace(&mut slot.is_leaving, !is_local);
@@ -98,7 +100,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             let shards = at.driver.shards();
             let mut left = Handover::default();
             self.work(at, key, |partition| {
-                let (others, work) = partition.divide(at.now, &division, &shards);
+                let (others, work) = partition.divide(at.now, &partitioning, &shards);
                 left = others;
                 work
             });
@@ -131,10 +133,10 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Hands tasks and shards over to the partitions that are responsible for them now.
     pub(super) fn pass_on(&mut self, at: BrokerContext<'_>, key: &PartitionKey, left: Handover) {
         self.actions.extend(left.offers.into_iter().map(Action::Offer));
-        let division = at.driver.plans().division(&key.queue);
+        let partitioning = at.driver.plans().partitioning(&key.queue);
         let mut refreshes: BTreeMap<u32, Vec<ShardId>> = BTreeMap::new();
         for shard in left.shards {
-            refreshes.entry(division.partition_of(shard)).or_default().push(shard);
+            refreshes.entry(partitioning.partition_of(shard)).or_default().push(shard);
         }
         for (number, shards) in refreshes {
             let to = PartitionKey { queue: key.queue.clone(), number };
@@ -193,7 +195,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 if at.driver.plans().partitions(&to.queue) == 1 && at.driver.is_local(to) {
                     // The sender follows a plan that this node lacks, as after a restart. Polls would wait there
                     // beside the tasks here, until that plan expires.
-                    self.actions.extend(replan(at, &to.queue, Division::WHOLE));
+                    self.actions.extend(replan(at, &to.queue, Partitioning::WHOLE));
                 }
             }
         }
@@ -230,19 +232,23 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                     partitions,
                     "changing the number of a task queue's partitions"
                 );
-                let division = match at.driver.leaders() {
-                    Some(leaders) => Division::beside(&leaders, partitions),
-                    None => Division::plain(partitions),
+                let partitioning = match at.driver.leaders() {
+                    Some(leaders) => Partitioning::beside(&leaders, partitions),
+                    None => Partitioning::plain(partitions),
                 };
-                self.actions.extend(replan(at, queue, division));
+                self.actions.extend(replan(at, queue, partitioning));
             }
         }
     }
 }
 
 /// Gives a queue a new plan. Returns the actions that notify all brokers.
-fn replan<C>(at: BrokerContext<'_>, queue: &QueueKey, division: Division) -> [Action<C>; 2] {
-    let version = at.driver.plans().decide(at.now, queue, division.clone());
-    let plan = BrokerRequest::plan(queue.clone(), &division, version);
+fn replan<C>(
+    at: BrokerContext<'_>,
+    queue: &QueueKey,
+    partitioning: Partitioning,
+) -> [Action<C>; 2] {
+    let version = at.driver.plans().decide(at.now, queue, partitioning.clone());
+    let plan = BrokerRequest::plan(queue.clone(), &partitioning, version);
     [Action::AnnouncePlan(plan), Action::Planned(queue.clone())]
 }

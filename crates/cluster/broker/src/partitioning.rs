@@ -13,7 +13,7 @@ const GAIN_SHARE: usize = 8;
 
 /// The partitions of a queue. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Division {
+pub struct Partitioning {
     partitions: u32,
     /// Without one, the remainder of a shard's ID selects its partition, and a hash selects the node.
     layout: Option<Arc<PartitionLayout>>,
@@ -45,11 +45,11 @@ impl PartitionLayout {
     }
 }
 
-impl Division {
+impl Partitioning {
     /// One partition with all shards.
     pub const WHOLE: Self = Self { partitions: 1, layout: None };
 
-    /// A division that ignores which nodes lead the shards.
+    /// A partitioning that ignores which nodes lead the shards.
     #[must_use]
     pub fn plain(partitions: u32) -> Self {
         Self { partitions: partitions.max(1), layout: None }
@@ -143,33 +143,36 @@ mod tests {
     fn partitions_go_to_the_leaders_of_their_shards() {
         for me in 1..=3 {
             let leaders = leaders(me, &[1, 2, 3, 1]);
-            assert_eq!(Division::beside(&leaders, 4).at_home(&leaders), 4);
-            assert_eq!(Division::beside(&leaders, 2).at_home(&leaders), 3);
+            assert_eq!(Partitioning::beside(&leaders, 4).at_home(&leaders), 4);
+            assert_eq!(Partitioning::beside(&leaders, 2).at_home(&leaders), 3);
         }
         let layout = PartitionLayout { homes: vec![1, 2, 1, 2, 2], shards: Vec::new() };
         assert_eq!([0, 1, 2, 3, 4].map(|number| layout.neighbours_before(number)), [0, 0, 1, 1, 2]);
         let many = leaders(2, &[1, 2, 3].repeat(16));
-        assert_eq!(Division::beside(&many, 8).at_home(&many), 44);
+        assert_eq!(Partitioning::beside(&many, 8).at_home(&many), 44);
     }
 
     #[test]
     fn partitions_follow_leaders_if_enough_of_them_moved() {
         let mut leaders = leaders(1, &[1, 2, 3, 4].repeat(4));
-        let division = Division::plain(4).improved(&leaders).expect("a layout");
-        assert_eq!(division.improved(&leaders), None);
+        let partitioning = Partitioning::plain(4).improved(&leaders).expect("a layout");
+        assert_eq!(partitioning.improved(&leaders), None);
         leaders.nodes.swap(0, 1);
-        let followed = division.improved(&leaders).expect("two of 16 gain");
+        let followed = partitioning.improved(&leaders).expect("two of 16 gain");
         assert_eq!(followed.at_home(&leaders), 16);
         leaders.nodes[..4].copy_from_slice(&[1, 2, 3, 3]);
-        assert_eq!(division.improved(&leaders), None, "no partition has room for the shard");
+        assert_eq!(partitioning.improved(&leaders), None, "no partition has room for the shard");
         leaders.nodes.fill(0);
-        assert_eq!(division.improved(&leaders), None, "an election is no reason");
+        assert_eq!(partitioning.improved(&leaders), None, "an election is no reason");
     }
 
     #[test]
     fn every_shard_has_a_partition_whatever_the_layout_says() {
         let layout = |homes: &[u64], shards: &[u32]| {
-            Division::with_layout(PartitionLayout { homes: homes.into(), shards: shards.into() })
+            Partitioning::with_layout(PartitionLayout {
+                homes: homes.into(),
+                shards: shards.into(),
+            })
         };
         let odd = layout(&[1, 0], &[1, 7]);
         assert_eq!([0, 1, 2, 3, 4].map(|shard| odd.partition_of(ShardId(shard))), [0, 1, 1, 1, 0]);
@@ -184,14 +187,14 @@ mod tests {
             nodes in prop::collection::vec(0..6_u64, 1..70), me in 1..6_u64, partitions in 1..9_u32
         ) {
             let leaders = leaders(me, &nodes);
-            let division = Division::beside(&leaders, partitions);
+            let partitioning = Partitioning::beside(&leaders, partitions);
             let mut sizes = vec![0; partitions as usize];
             for (shard, _) in (1..).zip(&nodes) {
-                sizes[division.partition_of(ShardId(shard)) as usize] += 1;
+                sizes[partitioning.partition_of(ShardId(shard)) as usize] += 1;
             }
             let least = nodes.len() / sizes.len();
             prop_assert!(sizes.iter().all(|size| (least..=least + 1).contains(size)), "{sizes:?}");
-            prop_assert_eq!(division.improved(&leaders), None);
+            prop_assert_eq!(partitioning.improved(&leaders), None);
         }
     }
 }
