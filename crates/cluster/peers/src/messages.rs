@@ -29,7 +29,7 @@ pub enum Topic {
     Frontend,
     /// Drills, in which nodes fail on purpose. Earlier releases refuse this topic.
     Drills,
-    /// Sign-ins to the web page. Earlier releases refuse this topic.
+    /// Sign-ins to the web UI. Earlier releases refuse this topic.
     Page,
     /// The continuous backup. Earlier releases refuse this topic.
     Backup,
