@@ -17,14 +17,15 @@ use crate::{
 };
 
 /// Delay before a partition without polls requests some. Usually the next poll arrives earlier.
-const WANT_AFTER: Duration = Duration::from_millis(5);
+const POLL_REQUEST_DELAY: Duration = Duration::from_millis(5);
 /// Intervals between two requests for polls.
-const WANT_EVERY: Backoff = Backoff { first: WANT_AFTER, max: Duration::from_secs(1) };
+const POLL_REQUEST_BACKOFF: Backoff =
+    Backoff { first: POLL_REQUEST_DELAY, max: Duration::from_secs(1) };
 /// How long a request for polls is valid. The other partition repeats it before that.
-const WANT_MEMORY: Duration = Duration::from_secs(2);
+const POLL_REQUEST_TTL: Duration = Duration::from_secs(2);
 /// How long a partition that moves away still passes on the shards that others handed to it. After that, the
 /// new owner has read all shards.
-const HANDOVER_MEMORY: Duration = Duration::from_secs(30);
+const HANDOVER_TTL: Duration = Duration::from_secs(30);
 /// Most polls requested from each partition at a time.
 const WANT_MAX: usize = 100;
 
@@ -83,7 +84,7 @@ impl Partition {
             partitioning,
             wanting,
             next_want: None,
-            want_every: WANT_AFTER,
+            want_every: POLL_REQUEST_DELAY,
             handed_over_at: None,
         }
     }
@@ -127,7 +128,7 @@ impl Partition {
     /// Another partition requests this many polls.
     pub fn record_poll_request(&mut self, now: Time, by: u32, polls: usize) -> PartitionEffects {
         if by != self.number && self.of() > 1 {
-            self.wanting.insert(by, (now + WANT_MEMORY, polls.min(WANT_MAX)));
+            self.wanting.insert(by, (now + POLL_REQUEST_TTL, polls.min(WANT_MAX)));
         }
         self.with(now, |_| Vec::new())
     }
@@ -170,8 +171,7 @@ impl Partition {
     pub fn leave(&mut self, now: Time) -> (Handover, Vec<QueueAction>) {
         self.next_want = None;
         let mut left = self.queue.keep(|_| false);
-        let is_recent_handover =
-            self.handed_over_at.is_some_and(|at| now.since(at) < HANDOVER_MEMORY);
+        let is_recent_handover = self.handed_over_at.is_some_and(|at| now.since(at) < HANDOVER_TTL);
         if !is_recent_handover && !self.queue.was_offered(now) {
             left.shards.clear();
         }
@@ -187,8 +187,10 @@ impl Partition {
             Surplus::Tasks(tasks) => self.want(now, tasks),
             Surplus::Held => {
                 // Ticks continue only while one is due. So schedule one to check again.
-                self.next_want =
-                    self.next_want.filter(|at| *at > now).or(Some(now + WANT_EVERY.max / 2));
+                self.next_want = self
+                    .next_want
+                    .filter(|at| *at > now)
+                    .or(Some(now + POLL_REQUEST_BACKOFF.max / 2));
                 Vec::new()
             }
             Surplus::Nothing => {
@@ -200,15 +202,15 @@ impl Partition {
 
     fn wants_nothing(&mut self) {
         self.next_want = None;
-        self.want_every = WANT_AFTER;
+        self.want_every = POLL_REQUEST_DELAY;
     }
 
     fn want(&mut self, now: Time, tasks: usize) -> Vec<PartitionStep> {
-        let at = *self.next_want.get_or_insert(now + WANT_AFTER);
+        let at = *self.next_want.get_or_insert(now + POLL_REQUEST_DELAY);
         if at > now {
             return Vec::new();
         }
-        self.want_every = WANT_EVERY.after(self.want_every);
+        self.want_every = POLL_REQUEST_BACKOFF.after(self.want_every);
         self.next_want = Some(now + self.want_every);
         let others = self.of() as usize - 1;
         vec![PartitionStep::Want { polls: tasks.div_ceil(others).min(WANT_MAX) }]

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::partitioning::Partitioning;
 
 /// How long a plan is valid unless a node repeats it. The node that decided it may be gone.
-const PLAN_MEMORY: Duration = Duration::from_secs(20);
+const PLAN_TTL: Duration = Duration::from_secs(20);
 
 /// One partition of one queue.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ impl Plan {
 
     fn renew(&self, now: Time, version: u64) {
         self.version.fetch_max(version, Ordering::Relaxed);
-        self.until.store((now + PLAN_MEMORY).as_nanos(), Ordering::Relaxed);
+        self.until.store((now + PLAN_TTL).as_nanos(), Ordering::Relaxed);
     }
 }
 
@@ -164,7 +164,7 @@ impl Plans {
             polls: (0..partitioning.partitions()).map(|_| AtomicU32::new(0)).collect(),
             partitioning,
             version: AtomicU64::new(version),
-            until: AtomicU64::new((now + PLAN_MEMORY).as_nanos()),
+            until: AtomicU64::new((now + PLAN_TTL).as_nanos()),
             next: AtomicUsize::new(0),
         };
         known.insert(queue.clone(), Arc::new(plan));
@@ -241,10 +241,10 @@ mod tests {
             "whatever the clock says"
         );
         let (partitioning, version) = plans.renew(T0, &queue()).expect("a plan");
-        assert!(!plans.learn(T0 + PLAN_MEMORY, &queue(), partitioning, version));
-        plans.expire(T0 + PLAN_MEMORY);
+        assert!(!plans.learn(T0 + PLAN_TTL, &queue(), partitioning, version));
+        plans.expire(T0 + PLAN_TTL);
         assert_eq!(plans.divided(), [queue()]);
-        plans.expire(T0 + PLAN_MEMORY * 2);
+        plans.expire(T0 + PLAN_TTL * 2);
         assert_eq!(plans.partitions(&queue()), 1);
     }
 

@@ -34,7 +34,7 @@ const EVICT: usize = 100;
 /// Time without polls after which a sticky queue gives its tasks back. As in the Temporal server.
 pub const STICKY_WINDOW: Duration = Duration::from_secs(10);
 /// Delay before a failed read of a shard is retried.
-const SHARD_RETRY: Duration = Duration::from_millis(500);
+const SHARD_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Wait after which a poller is advised to scale down. As in the Temporal server.
 const SCALE_DOWN_WAIT: Duration = Duration::from_secs(1);
 /// Age of a task from which a poller is advised to scale up. As in the Temporal server.
@@ -283,10 +283,10 @@ impl Queue {
             }
             StartOutcome::Unavailable => {
                 self.limits.give_back(&start.offer.priority.fairness_key, start.weight);
-                self.unread.failed(start.offer.shard, now + SHARD_RETRY);
+                self.unread.failed(start.offer.shard, now + SHARD_RETRY_DELAY);
                 // The shard's backlog has no row for this task. It is a query, for example.
                 if BacklogPosition::of(&start.offer).sequence == 0 {
-                    self.later.push((now + SHARD_RETRY, start.offer));
+                    self.later.push((now + SHARD_RETRY_DELAY, start.offer));
                 }
                 self.pollers.wait_again(start.poll_id);
             }
@@ -348,7 +348,7 @@ impl Queue {
 
     /// A shard failed to read its backlog.
     pub fn backlog_failed(&mut self, now: Time, shard: ShardId) -> Vec<QueueAction> {
-        self.unread.failed(shard, now + SHARD_RETRY);
+        self.unread.failed(shard, now + SHARD_RETRY_DELAY);
         self.work(now)
     }
 

@@ -12,7 +12,7 @@ const SHRINK_AFTER: Duration = Duration::from_secs(30);
 /// and forth.
 const SHRINK_AT: f64 = 0.75;
 /// How long a partition's reported load is valid.
-const LOAD_MEMORY: Duration = Duration::from_secs(5);
+const LOAD_TTL: Duration = Duration::from_secs(5);
 
 /// Limits for the partitions of each queue.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -50,7 +50,7 @@ impl Scale {
         current: u32,
         limits: PartitionLimits,
     ) -> u32 {
-        self.others.retain(|n, (at, _)| *n < current && now.since(*at) < LOAD_MEMORY);
+        self.others.retain(|n, (at, _)| *n < current && now.since(*at) < LOAD_TTL);
         let load = load + self.others.values().map(|(_, load)| load).sum::<f64>();
         let max = limits.max.max(1);
         if current > max {
@@ -126,7 +126,7 @@ mod tests {
         let now = Time::from_millis(1);
         scale.record_load(now, 1, 1_000.0);
         assert_eq!(scale.decide(now, 0.0, 2, LIMITS), 2);
-        let later = now + LOAD_MEMORY;
+        let later = now + LOAD_TTL;
         assert_eq!(scale.decide(later, 0.0, 2, LIMITS), 2);
         assert_eq!(scale.decide(later + SHRINK_AFTER, 0.0, 2, LIMITS), 1);
         assert_eq!(scale.decide(later, 0.0, 8, PartitionLimits { max: 3, ..LIMITS }), 3);

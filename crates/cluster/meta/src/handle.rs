@@ -45,17 +45,17 @@ use crate::{
 };
 
 /// How long to search for a leader after the last one was lost.
-const SEARCH_MAX: Duration = Duration::from_secs(8);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a reader waits for a leader.
-const LED_MAX: Duration = Duration::from_secs(5);
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Delay between two attempts to find a leader.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for another node to decide on a change.
-const CHANGE_MAX: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change waits for the reachable nodes to see it before it is acknowledged.
-const SEEN_MAX: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between log messages of a node that waits for the others.
-const REMIND: Duration = Duration::from_secs(10);
+const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The error for an answer of the wrong kind, which is a bug.
 fn misfit(answer: &MetaReply) -> Error {
@@ -111,7 +111,7 @@ impl MetaHandle {
         };
         let mut status = this.status.clone();
         loop {
-            match tokio::time::timeout(REMIND, status.wait_for(is_open)).await {
+            match tokio::time::timeout(WAIT_LOG_INTERVAL, status.wait_for(is_open)).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(_)) => {
                     return Err(Error::internal(
@@ -143,7 +143,7 @@ impl MetaHandle {
     /// # Errors
     /// `UNAVAILABLE` if there is none.
     pub async fn snapshot_if_led(&self) -> Result<Arc<Snapshot>> {
-        let until = Instant::now() + LED_MAX;
+        let until = Instant::now() + LEADER_WAIT_MAX;
         loop {
             let leader = self.leader();
             let is_led = leader == self.peers.me() || self.peers.is_reachable(leader);
@@ -155,7 +155,7 @@ impl MetaHandle {
                      `everspan cluster nodes`";
                 return Err(Error::unavailable(what));
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -208,7 +208,7 @@ impl MetaHandle {
         let index = self.decide(Change::Found(cluster_id)).await?;
         let mut status = self.status.clone();
         let seen = status.wait_for(|now| now.applied >= index);
-        match tokio::time::timeout(SEEN_MAX, seen).await {
+        match tokio::time::timeout(PROPAGATION_TIMEOUT, seen).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Error::unavailable("this node's copy of the cluster metadata is out of date")),
         }
@@ -224,7 +224,8 @@ impl MetaHandle {
     pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
         let request = wire::to_bytes(&MetaPeerRequest::AwaitIndex(self.status.borrow().applied));
         let requests = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
-            let answer = self.peers.request(*node, Topic::Meta, request.clone(), SEEN_MAX).await;
+            let answer =
+                self.peers.request(*node, Topic::Meta, request.clone(), PROPAGATION_TIMEOUT).await;
             answer.is_ok().then_some(*node)
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()
@@ -252,7 +253,7 @@ impl MetaHandle {
     async fn decide_at_any(peers: &Peers, founded: &[u64], change: Change) -> Result<()> {
         let request = wire::to_bytes(&MetaPeerRequest::Change(change));
         for node in founded {
-            let answer = peers.request(*node, Topic::Meta, request.clone(), CHANGE_MAX).await;
+            let answer = peers.request(*node, Topic::Meta, request.clone(), CHANGE_TIMEOUT).await;
             let Ok(answer) = answer else { continue };
             match wire::from_bytes::<Result<u64>>(&answer) {
                 Ok(Ok(_)) => return Ok(()),
@@ -324,12 +325,12 @@ impl MetaHandle {
             if self.log.has_failed() || is_refused_by_mode {
                 return Err(Error::Unavailable(reason));
             }
-            if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REMIND) {
+            if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= WAIT_LOG_INTERVAL) {
                 logged_at = Some(Instant::now());
                 let there: Vec<u64> = self.peers.statuses().into_keys().collect();
                 info!(?there, reason, "waiting until the cluster accepts writes");
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -340,8 +341,9 @@ impl MetaHandle {
         if !self.peers.is_alone() {
             let request = wire::to_bytes(&MetaPeerRequest::AwaitIndex(index));
             let others = self.peers.statuses().into_keys();
-            let seen =
-                others.map(|node| self.peers.request(node, Topic::Meta, request.clone(), SEEN_MAX));
+            let seen = others.map(|node| {
+                self.peers.request(node, Topic::Meta, request.clone(), PROPAGATION_TIMEOUT)
+            });
             // Unreachable nodes see the change later.
             let _ = futures::future::join_all(seen).await;
         }
@@ -354,12 +356,12 @@ impl MetaHandle {
         let mut status = self.status.clone();
         let seen = status.wait_for(|now| now.applied >= index);
         // A node that lags far behind sees the change later.
-        let _ = tokio::time::timeout(SEEN_MAX, seen).await;
+        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, seen).await;
         Ok(index)
     }
 
     async fn decide(&self, change: Change) -> Result<u64> {
-        let mut search_limit = SearchLimit::new(Instant::now(), SEARCH_MAX);
+        let mut search_limit = SearchLimit::new(Instant::now(), LEADER_SEARCH_TIMEOUT);
         loop {
             let leader = self.leader();
             search_limit.record_attempt(Instant::now());
@@ -373,7 +375,7 @@ impl MetaHandle {
             if now >= search_limit.refused(now) {
                 return Err(Error::unavailable("the metadata Raft group has no leader now"));
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -386,7 +388,8 @@ impl MetaHandle {
     }
 
     async fn decide_locally(&self, change: Change) -> Result<u64> {
-        match tokio::time::timeout(CHANGE_MAX, self.request(MetaRequest::Change(change))).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, self.request(MetaRequest::Change(change))).await
+        {
             Ok(Ok(MetaReply::Committed(index))) => Ok(index),
             Ok(Ok(other)) => Err(misfit(&other)),
             Ok(Err(error)) => Err(error),
@@ -398,7 +401,7 @@ impl MetaHandle {
 
     async fn decide_there(&self, leader: u64, change: &Change) -> Result<u64> {
         let request = wire::to_bytes(&MetaPeerRequest::Change(change.clone()));
-        let answer = self.peers.request(leader, Topic::Meta, request, CHANGE_MAX).await;
+        let answer = self.peers.request(leader, Topic::Meta, request, CHANGE_TIMEOUT).await;
         let answer = answer.map_err(|e| match e {
             PeerRequestError::NotSent(_) => Error::Moved { shard: ShardId(0), leader: 0 },
             PeerRequestError::Unknown(reason) => Error::unavailable(reason),

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Delay before a failed step is tried again.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Most changes in one entry.
 const CHANGES_MAX: usize = 100;
 
@@ -370,7 +370,7 @@ impl<C> Replica<C> {
             Err(RowsError::Now(reason)) => {
                 if !is_due_later {
                     warn!(reason, "the metadata Raft group's records cannot be read; trying again");
-                    self.act(MetaAction::After(AGAIN, MetaSelfMessage::Reread));
+                    self.act(MetaAction::After(RETRY_DELAY, MetaSelfMessage::Reread));
                 }
                 return Ok(());
             }

@@ -70,7 +70,7 @@ use crate::{
 /// The format version of all rows.
 pub(crate) const VERSION: u8 = 1;
 /// Least time between the timestamps of two renewals of a shard.
-const RENEWALS_APART: Duration = Duration::from_secs(3_600);
+const RENEWAL_GAP_MIN: Duration = Duration::from_secs(3_600);
 
 /// The committed state, for all readers on a node. A copy costs the same however many namespaces there are.
 #[derive(Clone, Debug, Default)]
@@ -443,7 +443,7 @@ impl Meta {
         }
         let role = self.role_after_renewal()?;
         // Another node's clock may be behind, and the shard has used numbers since the last renewal.
-        let last = self.snapshot.renewed.get(&shard).map(|renewal| renewal.at + RENEWALS_APART);
+        let last = self.snapshot.renewed.get(&shard).map(|renewal| renewal.at + RENEWAL_GAP_MIN);
         let at = last.map_or(now, |last| now.max(last));
         let mut batch = self.place(shard, before, nodes)?;
         // No previous node has the shard's data.

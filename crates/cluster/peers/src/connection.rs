@@ -41,7 +41,7 @@ const OPENING_MAX: usize = 64 << 10;
 /// Bytes that one read may take.
 const READ: usize = 64 << 10;
 /// Interval between signs of life.
-const SIGN_EVERY: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection ends after this many such intervals without a byte. A pause of this process counts as two at most.
 const SILENT_MAX: u32 = 4;
 
@@ -136,7 +136,7 @@ async fn read_all(
     mut reader: FramedRead<impl AsyncRead + Unpin, LengthDelimitedCodec>,
     mut take: impl FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut ticks, mut silence) = (ticks(SIGN_EVERY), Silence::default());
+    let (mut ticks, mut silence) = (ticks(KEEPALIVE_INTERVAL), Silence::default());
     loop {
         tokio::select! {
             biased;
@@ -176,9 +176,10 @@ impl Silence {
 /// Ticks that begin after `delay`. All connections tick together, so that their thread wakes once for all of them.
 fn ticks(delay: Duration) -> Interval {
     static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let past = u64::try_from(FIRST.elapsed().as_nanos() % SIGN_EVERY.as_nanos()).unwrap_or(0);
-    let next = Instant::now() + delay + SIGN_EVERY - Duration::from_nanos(past);
-    let mut ticks = interval_at(next, SIGN_EVERY);
+    let past =
+        u64::try_from(FIRST.elapsed().as_nanos() % KEEPALIVE_INTERVAL.as_nanos()).unwrap_or(0);
+    let next = Instant::now() + delay + KEEPALIVE_INTERVAL - Duration::from_nanos(past);
+    let mut ticks = interval_at(next, KEEPALIVE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }

@@ -28,7 +28,7 @@ use tokio::{
 };
 
 /// Longer than any test takes.
-const LONG: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SLOW_REQUEST: &str = "slow";
 
@@ -107,7 +107,7 @@ async fn relay(to: SocketAddr) -> (String, Arc<AtomicUsize>) {
 async fn exchange(from: &Peers, to: &mut TestNode) {
     let (other, long) = (to.peers.me(), Bytes::from(vec![7; 3 << 20]));
     let answer = loop {
-        match from.request(other, Topic::Shards, long.clone(), LONG).await {
+        match from.request(other, Topic::Shards, long.clone(), TEST_TIMEOUT).await {
             Err(PeerRequestError::NotSent(_)) => sleep(POLL_INTERVAL).await,
             answer => break answer,
         }
@@ -129,8 +129,8 @@ async fn nodes_use_connections_if_both_have_them() {
         let (address, connections) = relay(two.listener.address()).await;
         two.peers.know(1, &one.listener.address().to_string()).unwrap();
         one.peers.know(2, &address).unwrap();
-        timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
-        timeout(LONG, exchange(&two.peers, &mut one)).await.unwrap();
+        timeout(TEST_TIMEOUT, exchange(&one.peers, &mut two)).await.unwrap();
+        timeout(TEST_TIMEOUT, exchange(&two.peers, &mut one)).await.unwrap();
         assert_eq!(connections.load(Relaxed) >= 2, near == far, "protocols {near} and {far}");
     }
 }
@@ -147,12 +147,12 @@ async fn a_connection_opens_only_for_a_member() {
         .await
         .unwrap();
     let mut received = Vec::new();
-    timeout(LONG, connection.read_to_end(&mut received)).await.unwrap().unwrap();
+    timeout(TEST_TIMEOUT, connection.read_to_end(&mut received)).await.unwrap().unwrap();
     let received = String::from_utf8_lossy(&received);
     assert!(received.contains("node 1 is not a member of this cluster"), "{received}");
     assert!(two.batches.is_empty());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
-    timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+    timeout(TEST_TIMEOUT, exchange(&one.peers, &mut two)).await.unwrap();
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn the_wait_for_a_page_grows_until_it_arrives_on_a_connection() {
         let (address, connections) = relay(two.listener.address()).await;
         two.peers.know(1, &one.listener.address().to_string()).unwrap();
         one.peers.know(2, &address).unwrap();
-        timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+        timeout(TEST_TIMEOUT, exchange(&one.peers, &mut two)).await.unwrap();
         let before = connections.load(Relaxed);
         let wait = || one.peers.bulk_wait(2, POLL_INTERVAL);
         let fetch = async {
@@ -170,7 +170,7 @@ async fn the_wait_for_a_page_grows_until_it_arrives_on_a_connection() {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(LONG, fetch).await.unwrap();
+        timeout(TEST_TIMEOUT, fetch).await.unwrap();
         assert!(wait() > POLL_INTERVAL && connections.load(Relaxed) > before);
     }
 }
@@ -202,12 +202,12 @@ async fn open_connections_need_only_their_own_threads() {
     let (one, mut two) = (start(1).await.unwrap(), start(2).await.unwrap());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
-    timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+    timeout(TEST_TIMEOUT, exchange(&one.peers, &mut two)).await.unwrap();
 
     let _held = (block(&links.0).await, block(&requests.0).await);
     one.peers.send(2, Bytes::from_static(b"alone"));
     let arrival = async { while !two.batches.recv().await.unwrap().ends_with(b"alone") {} };
-    timeout(LONG, arrival).await.unwrap();
+    timeout(TEST_TIMEOUT, arrival).await.unwrap();
 }
 
 #[tokio::test]
@@ -225,11 +225,11 @@ async fn a_log_that_hangs_stops_no_requests_and_gets_its_messages_afterwards() {
             one.peers.send(2, Bytes::from_static(b"b"));
             sleep(POLL_INTERVAL).await;
         }
-        while one.peers.request(2, Topic::Shards, Bytes::new(), LONG).await.is_err() {
+        while one.peers.request(2, Topic::Shards, Bytes::new(), TEST_TIMEOUT).await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(LONG, hanging).await.unwrap();
+    timeout(TEST_TIMEOUT, hanging).await.unwrap();
     assert!(two.batches.is_empty());
     drop(held);
     let arrival = async {
@@ -238,5 +238,5 @@ async fn a_log_that_hangs_stops_no_requests_and_gets_its_messages_afterwards() {
             sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(LONG, arrival).await.unwrap();
+    timeout(TEST_TIMEOUT, arrival).await.unwrap();
 }

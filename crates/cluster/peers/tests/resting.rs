@@ -21,12 +21,12 @@ use tokio::{
 
 const NODES: u64 = 10;
 /// Longer than any step takes.
-const LONG: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes a second of an idle node: heartbeats to two nodes, and keepalives on their connections, make about 50. Open
 /// connections to all nine others add as many.
 const IDLE_WRITES_MAX: f64 = 70.0;
 /// Far less than the heartbeats to resting peers take to come round.
-const NOTICED_MAX: Duration = Duration::from_secs(5);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers each request with itself, and passes batches on.
 struct Echoing(mpsc::UnboundedSender<Bytes>);
@@ -96,7 +96,7 @@ async fn until_quiet() {
         if each < IDLE_WRITES_MAX {
             return;
         }
-        assert!(began.elapsed() < LONG, "the nodes stay busy");
+        assert!(began.elapsed() < TEST_TIMEOUT, "the nodes stay busy");
     }
 }
 
@@ -112,14 +112,14 @@ async fn idle_nodes_talk_to_few_others_and_still_notice_changes() {
     }
     let all: Vec<Peers> = nodes.iter().map(|node| node.peers.clone()).collect();
     let see = |count: u64, peers: &[Peers]| peers.iter().all(|p| p.view().count() as u64 == count);
-    until(LONG, "all meet", || see(NODES, &all)).await;
+    until(TEST_TIMEOUT, "all meet", || see(NODES, &all)).await;
     until_quiet().await;
 
     // The first messages on closed connections arrive.
     let (one, text) = (&all[0], Bytes::from_static(b"text"));
-    assert_eq!(one.request(5, Topic::Shards, text.clone(), LONG).await, Ok(text.clone()));
+    assert_eq!(one.request(5, Topic::Shards, text.clone(), TEST_TIMEOUT).await, Ok(text.clone()));
     one.send(5, text.clone());
-    assert_eq!(timeout(LONG, nodes[4].batches.recv()).await.unwrap(), Some(text.clone()));
+    assert_eq!(timeout(TEST_TIMEOUT, nodes[4].batches.recv()).await.unwrap(), Some(text.clone()));
 
     let usage = NodeUsage { disk_bytes: 7, ..NodeUsage::default() };
     all[5].set_usage(usage);
@@ -127,33 +127,33 @@ async fn idle_nodes_talk_to_few_others_and_still_notice_changes() {
     assert_eq!(one.statuses()[&6].usage, Some(usage));
 
     all[9].open(false);
-    until(NOTICED_MAX, "all see that a node stops", || see(NODES - 1, &all)).await;
+    until(DETECTION_TIMEOUT, "all see that a node stops", || see(NODES - 1, &all)).await;
     all[9].open(true);
-    until(NOTICED_MAX, "all see that it stays", || see(NODES, &all)).await;
+    until(DETECTION_TIMEOUT, "all see that it stays", || see(NODES, &all)).await;
 
     // Node 10 falls silent together with both nodes that watch it.
     for node in &nodes[7..] {
         node.cuts.set(Cut { from: (1..=NODES).collect(), to: (1..=NODES).collect() });
     }
-    until(NOTICED_MAX, "all drop two silent nodes", || {
+    until(DETECTION_TIMEOUT, "all drop two silent nodes", || {
         all[..7].iter().all(|peers| !peers.view().has(8) && !peers.view().has(9))
     })
     .await;
-    until(NOTICED_MAX, "all drop the third", || see(7, &all[..7]) && see(1, &all[7..])).await;
+    until(DETECTION_TIMEOUT, "all drop the third", || see(7, &all[..7]) && see(1, &all[7..])).await;
     nodes.iter().for_each(|node| node.cuts.set(Cut::default()));
-    until(LONG, "all meet again", || see(NODES, &all)).await;
+    until(TEST_TIMEOUT, "all meet again", || see(NODES, &all)).await;
 
     // Nobody watches this link, so a request finds that it is broken.
     nodes[0].cuts.set(Cut { from: [7].into(), to: [7].into() });
-    assert!(one.request(7, Topic::Shards, text.clone(), LONG).await.is_err());
-    until(LONG, "a third node relays", || one.relayed() == [7] && one.view().has(7)).await;
+    assert!(one.request(7, Topic::Shards, text.clone(), TEST_TIMEOUT).await.is_err());
+    until(TEST_TIMEOUT, "a third node relays", || one.relayed() == [7] && one.view().has(7)).await;
     let relayed = async {
-        while one.request(7, Topic::Shards, text.clone(), LONG).await != Ok(text.clone())
+        while one.request(7, Topic::Shards, text.clone(), TEST_TIMEOUT).await != Ok(text.clone())
             || nodes[6].batches.try_recv().is_err()
         {
             one.send(7, text.clone());
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(LONG, relayed).await.unwrap();
+    timeout(TEST_TIMEOUT, relayed).await.unwrap();
 }

@@ -10,7 +10,7 @@ use everspan_types::ShardId;
 use crate::facts::{PlacementAction, ShardFacts};
 
 /// How long a shard is watched before its load counts. A short peak is not worth a move.
-const WATCHED: Duration = Duration::from_secs(60);
+const LOAD_WINDOW: Duration = Duration::from_secs(60);
 /// Shortest interval between two measurements.
 const MEASURE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Load of a node, in entries a second, below which it is never relieved.
@@ -45,7 +45,7 @@ impl Loads {
         }
         let rate = committed.saturating_sub(seen.committed) as f64 / passed.as_secs_f64();
         seen.watched += passed;
-        let share = passed.as_secs_f64() / seen.watched.min(WATCHED).as_secs_f64();
+        let share = passed.as_secs_f64() / seen.watched.min(LOAD_WINDOW).as_secs_f64();
         seen.per_second += (rate - seen.per_second) * share.min(1.0);
         (seen.at, seen.committed) = (now, committed);
     }
@@ -54,7 +54,7 @@ impl Loads {
     /// watched for that long.
     #[must_use]
     pub fn of(&self, shard: ShardId) -> Option<u64> {
-        let seen = self.seen.get(&shard).filter(|seen| seen.watched >= WATCHED)?;
+        let seen = self.seen.get(&shard).filter(|seen| seen.watched >= LOAD_WINDOW)?;
         Some(seen.per_second.round() as u64)
     }
 }

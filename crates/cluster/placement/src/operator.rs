@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// How long a node may take to become a shard's leader, and the interval between checks.
-const LED_MAX: Duration = Duration::from_secs(5);
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Placement {
@@ -82,7 +82,7 @@ impl Placement {
     /// leader.
     pub async fn remove(&self, node: u64) -> Result<()> {
         // A shard may be without a leader for a moment.
-        let until = Instant::now() + LED_MAX;
+        let until = Instant::now() + LEADER_WAIT_MAX;
         loop {
             let replicas = self.routes.shards().map(|id| (id, self.routes.replicas(id))).collect();
             match orders::check_unneeded(node, &self.statuses().await, &replicas) {
@@ -97,7 +97,7 @@ impl Placement {
         }
         // The meta group needs a majority without this node, because nobody talks to a removed node. A node
         // that was just drained may keep its vote for a moment.
-        let until = Instant::now() + LED_MAX;
+        let until = Instant::now() + LEADER_WAIT_MAX;
         let is_left = |other| other != node && self.peers.view().has(other);
         while !self.meta.votes().await.has_quorum(is_left) {
             if Instant::now() >= until {
@@ -124,7 +124,7 @@ impl Placement {
     /// takes too long.
     pub async fn transfer(&self, shard: ShardId, node: u64) -> Result<()> {
         // A shard may be without a leader for a moment.
-        let until = Instant::now() + LED_MAX;
+        let until = Instant::now() + LEADER_WAIT_MAX;
         let facts = loop {
             let facts = self.facts().await.remove(&shard);
             let facts =
@@ -167,7 +167,7 @@ impl Placement {
             }
         };
         let late = |_| Error::unavailable(format!("node {node} does not lead shard {shard} yet"));
-        tokio::time::timeout(LED_MAX, led).await.map_err(late)
+        tokio::time::timeout(LEADER_WAIT_MAX, led).await.map_err(late)
     }
 
     /// Recreates a shard, empty, after all of its replicas were `lost`, and waits until a node leads it.
@@ -199,6 +199,6 @@ impl Placement {
             }
         };
         let late = |_| Error::unavailable(format!("shard {shard} has no leader yet"));
-        tokio::time::timeout(LED_MAX, led).await.map_err(late)
+        tokio::time::timeout(LEADER_WAIT_MAX, led).await.map_err(late)
     }
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Delay before a leadership transfer to the same node is retried.
-const TRY_AGAIN: Duration = Duration::from_secs(60);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The status of the replicas on each reachable node.
 pub(crate) type Statuses = BTreeMap<u64, Vec<ReplicaStatus>>;
@@ -103,7 +103,7 @@ impl DriverMemory {
             false => Copysets::new(),
         };
         assign_copysets(&mut nodes, &after);
-        self.tried.retain(|_, at| now.saturating_duration_since(*at) < TRY_AGAIN);
+        self.tried.retain(|_, at| now.saturating_duration_since(*at) < TRANSFER_RETRY_DELAY);
         let actions =
             plan(&nodes, &shards, &self.tried.keys().copied().collect(), cluster.replicas);
         let is_settled = shards.values().all(|shard| shard.is_settled && shard.leader != 0)
@@ -426,6 +426,6 @@ mod tests {
         assert_eq!(scene.decide(&mut memory, now).actions, lead(2));
         memory.record_transfer_attempt(now, ShardId(1), 2);
         assert_eq!(scene.decide(&mut memory, now).actions, lead(3));
-        assert_eq!(scene.decide(&mut memory, now + TRY_AGAIN).actions, lead(2));
+        assert_eq!(scene.decide(&mut memory, now + TRANSFER_RETRY_DELAY).actions, lead(2));
     }
 }

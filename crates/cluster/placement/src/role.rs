@@ -19,7 +19,7 @@ use crate::{
 /// Most shards that get an order at a time.
 const ORDERS_MAX: usize = 256;
 /// Delay before unfinished work is tried again, and between two checks of who leads the meta group.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The order that makes shards match the cluster's role.
 #[must_use]
@@ -77,7 +77,7 @@ impl Placement {
             }
             tokio::select! {
                 () = changed => {}
-                () = tokio::time::sleep(AGAIN), if !is_done => {}
+                () = tokio::time::sleep(RETRY_DELAY), if !is_done => {}
             }
         }
     }

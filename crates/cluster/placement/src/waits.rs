@@ -13,12 +13,12 @@ use crate::{
 };
 
 /// Interval between two rounds of requests.
-const ROUND: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for this node's own log, whose disk may hang.
-const LOG_MAX: Duration = Duration::from_secs(3);
+const RAFT_LOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which a wait is worth a log message, and the interval between further ones.
-const REMIND_FIRST: Duration = Duration::from_secs(1);
-const REMIND: Duration = Duration::from_secs(10);
+const FIRST_REMINDER_DELAY: Duration = Duration::from_secs(1);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 /// Most shards that a log message names.
 const SHARDS_SHOWN_MAX: usize = 16;
 
@@ -27,13 +27,13 @@ struct Reminder(Instant);
 
 impl Reminder {
     fn new() -> Self {
-        Self(Instant::now() + REMIND_FIRST)
+        Self(Instant::now() + FIRST_REMINDER_DELAY)
     }
 
     fn is_due(&mut self) -> bool {
         let is_due = Instant::now() >= self.0;
         if is_due {
-            self.0 = Instant::now() + REMIND;
+            self.0 = Instant::now() + REMINDER_INTERVAL;
         }
         is_due
     }
@@ -74,13 +74,13 @@ impl Placement {
             if reminder.is_due() {
                 info!(%reason, "not ready yet: waiting for the metadata Raft group");
             }
-            sleep(ROUND).await;
+            sleep(ROUND_INTERVAL).await;
         }
         let mut memory = RestartMemory::default();
         loop {
             let report = self.restart_report().await;
             let blockers = memory.before_ready(Instant::now(), &report);
-            let votes = timeout(LOG_MAX, self.meta.votes()).await.unwrap_or_default();
+            let votes = timeout(RAFT_LOG_TIMEOUT, self.meta.votes()).await.unwrap_or_default();
             if blockers.is_empty() && !votes.has(former(report.me)) {
                 return;
             }
@@ -91,7 +91,7 @@ impl Placement {
                     "not ready yet: waiting until these shards have caught up here, and these nodes reach this one"
                 );
             }
-            sleep(ROUND).await;
+            sleep(ROUND_INTERVAL).await;
         }
     }
 
@@ -127,11 +127,11 @@ impl Placement {
             if !others_stay || (stage == StopStage::Leaves && !is_spare) {
                 self.peers.set_stop_stage(StopStage::Stays);
                 // Two nodes must not meet again and again.
-                sleep(ROUND * u32::try_from(self.peers.me() % 16).unwrap_or(0)).await;
+                sleep(ROUND_INTERVAL * u32::try_from(self.peers.me() % 16).unwrap_or(0)).await;
                 return false;
             }
             if stage == StopStage::Stays {
-                sleep(ROUND).await;
+                sleep(ROUND_INTERVAL).await;
             }
         }
         true
@@ -161,7 +161,7 @@ impl Placement {
                          back and have caught up"
                     );
                 }
-                sleep(ROUND).await;
+                sleep(ROUND_INTERVAL).await;
             }
         }
     }
@@ -169,7 +169,7 @@ impl Placement {
     async fn restart_report(&self) -> RestartReport {
         let me = self.peers.me();
         let (own, mut statuses, presences) = tokio::join!(
-            timeout(LOG_MAX, self.shards.local_statuses()),
+            timeout(RAFT_LOG_TIMEOUT, self.shards.local_statuses()),
             self.shards.statuses(self.peers.statuses().into_keys()),
             self.peers.presences(),
         );
@@ -184,7 +184,7 @@ impl Placement {
     }
 
     async fn meta_report(&self) -> MetaReport {
-        let votes = timeout(LOG_MAX, self.meta.votes()).await.unwrap_or_default();
+        let votes = timeout(RAFT_LOG_TIMEOUT, self.meta.votes()).await.unwrap_or_default();
         let voters = &votes.now | &votes.before;
         MetaReport { caught_up: self.meta.caught_up_of(&voters).await, voters }
     }

@@ -1,6 +1,7 @@
 //! Buffers the committed entries of a busy follower, so that its shard applies many entries at a time. Pure.
 //!
-//! No caller waits for the rows of a shard's follower. Waking its shard for each entry would take longer than the entry does.
+//! No caller waits for the rows of a shard's follower. Waking its shard for each entry would take longer than the entry
+//! does.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use foldhash::{HashMap, HashSet};
 use crate::LogEvent;
 
 /// Longest time that an event is held.
-const PERIOD: Duration = Duration::from_millis(20);
+const HOLD_PERIOD: Duration = Duration::from_millis(20);
 
 /// Events by group, each in order.
 pub(crate) type GroupEvents = HashMap<u64, Vec<LogEvent>>;
@@ -53,7 +54,7 @@ impl HeldEvents {
                 }
                 incoming.contains_key(group)
             });
-            self.until = (!self.groups.is_empty()).then(|| now + PERIOD);
+            self.until = (!self.groups.is_empty()).then(|| now + HOLD_PERIOD);
         }
         incoming
     }
@@ -102,13 +103,13 @@ mod tests {
         let (mut held, start, none) = (holdable(), Instant::now(), GroupEvents::default);
         assert_eq!(held.pass(start, of(7, [entry(1)])), of(7, [entry(1)]));
         assert_eq!(held.pass(start, of(7, [entry(2)])), none());
-        assert_eq!(held.pass(start + PERIOD / 2, of(7, [entry(3)])), none());
-        assert_eq!(held.pass(start + PERIOD / 2, of(8, [entry(1)])), of(8, [entry(1)]));
-        assert_eq!(held.due(), Some(start + PERIOD));
-        assert_eq!(held.pass(start + PERIOD, none()), of(7, [entry(2), entry(3)]));
-        assert_eq!(held.pass(start + PERIOD, of(7, [entry(4)])), none());
-        assert_eq!(held.pass(start + 2 * PERIOD, none()), of(7, [entry(4)]));
-        assert_eq!(held.pass(start + 3 * PERIOD, none()), none());
+        assert_eq!(held.pass(start + HOLD_PERIOD / 2, of(7, [entry(3)])), none());
+        assert_eq!(held.pass(start + HOLD_PERIOD / 2, of(8, [entry(1)])), of(8, [entry(1)]));
+        assert_eq!(held.due(), Some(start + HOLD_PERIOD));
+        assert_eq!(held.pass(start + HOLD_PERIOD, none()), of(7, [entry(2), entry(3)]));
+        assert_eq!(held.pass(start + HOLD_PERIOD, of(7, [entry(4)])), none());
+        assert_eq!(held.pass(start + 2 * HOLD_PERIOD, none()), of(7, [entry(4)]));
+        assert_eq!(held.pass(start + 3 * HOLD_PERIOD, none()), none());
         assert_eq!(held.due(), None, "a quiet log sleeps");
     }
 

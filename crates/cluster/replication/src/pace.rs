@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 /// Least time from the start of one write of a busy log to the start of the next. A slower disk never waits.
-const INTERVAL: Duration = Duration::from_millis(1);
+const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Proposals in one write that make a log busy. Fewer callers are served at the speed of the disk.
 const BUSY: usize = 6;
 
@@ -15,7 +15,11 @@ const BUSY: usize = 6;
 /// A log with peers never waits: each commit takes three of its polls, and most of its input needs no write.
 /// Pauses of 1 to 10 ms save syncs there, but little processor time.
 pub(crate) fn pause(proposals: usize, since: Duration, has_peers: bool) -> Duration {
-    if has_peers || proposals < BUSY { Duration::ZERO } else { INTERVAL.saturating_sub(since) }
+    if has_peers || proposals < BUSY {
+        Duration::ZERO
+    } else {
+        WRITE_INTERVAL_MIN.saturating_sub(since)
+    }
 }
 
 #[cfg(test)]

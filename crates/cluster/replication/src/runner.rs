@@ -32,11 +32,11 @@ use crate::{
 };
 
 /// Delay before a failed write is retried.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval between purges of old files when little is written.
-const PURGE_EVERY: Duration = Duration::from_secs(10);
+const PURGE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between measurements of the entries in memory, in a cluster.
-const MEASURE_EVERY: Duration = Duration::from_secs(1);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most messages and bytes handled before the next write, so that a flood cannot starve the disk.
 const DRAIN_MAX: usize = 8_192;
 const DRAIN_BYTES_MAX: usize = 32 << 20;
@@ -162,7 +162,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         let mut has_written = false;
         loop {
             self.shared.at_disk.store(0, Ordering::SeqCst);
-            let mut wait = PURGE_EVERY;
+            let mut wait = PURGE_INTERVAL;
             for at in self.retry_at.into_iter().chain(self.sinks.held.due()) {
                 wait = wait.min(at.saturating_duration_since(Instant::now()));
             }
@@ -190,7 +190,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
             if has_peers && ticked_at.elapsed() >= TICK {
                 ticked_at = Instant::now();
                 self.node.tick();
-                if measured_at.elapsed() >= MEASURE_EVERY {
+                if measured_at.elapsed() >= MEASURE_INTERVAL {
                     measured_at = Instant::now();
                     self.measure();
                     // A committed entry can stop a replica too.
@@ -211,7 +211,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 self.outbox.flush();
                 self.sinks.deliver(Vec::new());
             }
-            if !is_open || self.node.purge_is_due() || purged_at.elapsed() >= PURGE_EVERY {
+            if !is_open || self.node.purge_is_due() || purged_at.elapsed() >= PURGE_INTERVAL {
                 purged_at = Instant::now();
                 self.outbox.flush();
                 yield_now().await;
@@ -491,7 +491,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         let error = self.node.stalled().cloned();
         let reason = error.as_ref().map(ToString::to_string);
         let before = self.shared.stall(reason.clone());
-        self.retry_at = error.as_ref().map(|_| Instant::now() + RETRY);
+        self.retry_at = error.as_ref().map(|_| Instant::now() + RETRY_DELAY);
         match (&before, &reason) {
             (Some(_), None) => info!("the log can be written again"),
             (before, Some(reason)) if before.as_ref() != Some(reason) => {

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Timeout of requests to other nodes, except polls.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most tasks on their way to one node. That node reads further ones from the shards.
 const OFFERS_MAX: usize = 50_000;
 /// Most tasks in one message.
@@ -122,7 +122,7 @@ impl Dispatcher {
                 let this = self.clone();
                 tokio::spawn(async move {
                     if this
-                        .request::<()>(outgoing.node, &outgoing.question, ANSWER_MAX)
+                        .request::<()>(outgoing.node, &outgoing.question, REQUEST_TIMEOUT)
                         .await
                         .is_err()
                     {
@@ -160,7 +160,7 @@ impl Dispatcher {
         node: u64,
         request: &BrokerRequest,
     ) -> Result<T> {
-        let answer = self.request(node, request, ANSWER_MAX).await;
+        let answer = self.request(node, request, REQUEST_TIMEOUT).await;
         answer.map_err(|e| Error::unavailable(e.to_string()))
     }
 
@@ -193,7 +193,7 @@ impl Dispatcher {
                 self.send(BrokerMessage::Remote(OutgoingRequest::to(node, request)));
             }
             let outgoing = OutgoingRequest::offers(node, std::mem::take(&mut batch));
-            if self.request::<()>(node, &outgoing.question, ANSWER_MAX).await.is_err() {
+            if self.request::<()>(node, &outgoing.question, REQUEST_TIMEOUT).await.is_err() {
                 // Retry in the background: the next tasks must not wait for a node that may be gone.
                 let this = self.clone();
                 tokio::spawn(async move { this.retry(outgoing).await });

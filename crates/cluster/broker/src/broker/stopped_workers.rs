@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use everspan_types::{NamespaceId, Time};
 
 /// How long polls of a worker that shut down are refused. As in the Temporal server.
-const MEMORY: Duration = Duration::from_secs(30);
+const STOPPED_WORKER_TTL: Duration = Duration::from_secs(30);
 /// Most workers remembered for each namespace.
 const WORKERS_MAX: usize = 10_000;
 
@@ -18,7 +18,7 @@ impl StoppedWorkers {
     pub(super) fn insert(&mut self, now: Time, namespace: NamespaceId, instance_key: String) {
         let workers = self.0.entry(namespace).or_default();
         if workers.len() < WORKERS_MAX && !instance_key.is_empty() {
-            workers.insert(instance_key, now + MEMORY);
+            workers.insert(instance_key, now + STOPPED_WORKER_TTL);
         }
     }
 
@@ -49,8 +49,10 @@ mod tests {
         assert!(stopped.contains(now, b, "0") && !stopped.contains(now, a, "0"));
         assert!(!stopped.contains(now, b, &WORKERS_MAX.to_string()));
         stopped.insert(now, a, "0".into());
-        assert!(stopped.contains(now, a, "0") && !stopped.contains(now + MEMORY, a, "0"));
-        stopped.expire(now + MEMORY);
+        assert!(
+            stopped.contains(now, a, "0") && !stopped.contains(now + STOPPED_WORKER_TTL, a, "0")
+        );
+        stopped.expire(now + STOPPED_WORKER_TTL);
         assert!(stopped.0.is_empty());
     }
 }

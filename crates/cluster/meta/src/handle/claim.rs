@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// How long a writer waits for this node's first heartbeat.
-const FIRST_BEAT_MAX: Duration = Duration::from_secs(15);
+const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// For each store, whether it has taken a heartbeat of this process, or else why not. None if the node writes none.
 pub(super) type Confirmations = Option<BTreeMap<StoreName, Result<(), String>>>;
@@ -59,7 +59,7 @@ impl MetaHandle {
         let outcome = |known: &Confirmations| known.as_ref()?.get(store).cloned();
         let mut known = self.confirmations.subscribe();
         let first = known.wait_for(|known| outcome(known).is_some() || check_block().is_err());
-        let found = tokio::time::timeout(FIRST_BEAT_MAX, first).await;
+        let found = tokio::time::timeout(FIRST_HEARTBEAT_TIMEOUT, first).await;
         let found = found.ok().and_then(|known| outcome(&*known.ok()?));
         check_block()?;
         found

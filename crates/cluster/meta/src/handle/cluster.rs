@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_types::{Error, Result, ShardId, SlotMove, Time, wire};
 use uuid::Uuid;
 
-use super::{MetaHandle, SEEN_MAX, misfit};
+use super::{MetaHandle, PROPAGATION_TIMEOUT, misfit};
 use crate::{
     change::Change,
     replica::{MetaReply, MetaRequest},
@@ -142,7 +142,8 @@ impl MetaHandle {
     pub async fn cut(&self) -> Result<u64> {
         let index = self.decide(Change::Cut).await?;
         let mut status = self.status.clone();
-        let seen = tokio::time::timeout(SEEN_MAX, status.wait_for(|now| now.applied >= index));
+        let seen =
+            tokio::time::timeout(PROPAGATION_TIMEOUT, status.wait_for(|now| now.applied >= index));
         match seen.await {
             Ok(Ok(_)) => Ok(index),
             _ => Err(Error::unavailable("this node lags behind the metadata Raft group")),

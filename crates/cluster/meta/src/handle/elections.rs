@@ -3,7 +3,7 @@
 use everspan_types::{Error, Result};
 use tokio::time::{Instant, sleep};
 
-use super::{AGAIN, MetaHandle, SEARCH_MAX};
+use super::{LEADER_SEARCH_TIMEOUT, MetaHandle, RETRY_DELAY};
 use crate::{
     change::Change,
     state::{Snapshot, subscriptions::SubscriptionChange},
@@ -77,11 +77,11 @@ impl MetaHandle {
         loop {
             match self.decide(change.clone()).await {
                 Err(error @ Error::Unavailable(_)) => {
-                    if retries == RETRIES_MAX || began.elapsed() >= SEARCH_MAX {
+                    if retries == RETRIES_MAX || began.elapsed() >= LEADER_SEARCH_TIMEOUT {
                         return Err(error);
                     }
                     retries += 1;
-                    sleep(AGAIN).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(refusal) if retries > 0 => {
                     self.catch_up().await?;

@@ -4,7 +4,7 @@ use everspan_peers::{Peers, Topic};
 use everspan_types::{Error, Result, wire};
 use uuid::Uuid;
 
-use super::{CHANGE_MAX, MetaHandle};
+use super::{CHANGE_TIMEOUT, MetaHandle};
 use crate::{change::Change, state::members::MemberState, wire::MetaPeerRequest};
 
 impl MetaHandle {
@@ -23,7 +23,7 @@ impl MetaHandle {
                     "some nodes run an earlier release, or have no data",
                 ));
             }
-            let answer = peers.request(node, Topic::Meta, request.clone(), CHANGE_MAX).await;
+            let answer = peers.request(node, Topic::Meta, request.clone(), CHANGE_TIMEOUT).await;
             match answer.ok().and_then(|raw| wire::from_bytes::<Result<u32>>(&raw).ok()) {
                 Some(decided @ (Ok(_) | Err(Error::FailedPrecondition(_)))) => return decided,
                 Some(Err(error)) => failure = error,

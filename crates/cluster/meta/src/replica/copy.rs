@@ -9,12 +9,12 @@ use everspan_storage::{Error as StoreError, Page, PageOutcome, RowCopy, TableCop
 use everspan_types::{Error, Result};
 use tracing::{error, info, warn};
 
-use crate::replica::{AGAIN, MetaAction, MetaSelfMessage, NodeStatus, Replica, read};
+use crate::replica::{MetaAction, MetaSelfMessage, NodeStatus, RETRY_DELAY, Replica, read};
 
 /// Bytes of a page of rows.
 const PAGE_BYTES: usize = 512 << 10;
 /// Delay before the retry of a page that could not be stored because the disk is full or damaged.
-const TAKE_AGAIN: Duration = Duration::from_secs(2);
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl<C> Replica<C> {
     /// Reads a page for another replica.
@@ -53,7 +53,7 @@ impl<C> Replica<C> {
         if self.copy.is_none() {
             self.copy = Some(RowCopy::new(TableCopy::over_damage(), self.leader));
             // Rows may get damaged again and again, so limit the cost.
-            self.act(MetaAction::After(AGAIN, MetaSelfMessage::Fetch));
+            self.act(MetaAction::After(RETRY_DELAY, MetaSelfMessage::Fetch));
         }
     }
 
@@ -92,12 +92,12 @@ impl<C> Replica<C> {
                     info!(from, %error, "the metadata Raft group's records cannot be copied from a node; trying \
                         another one");
                 }
-                self.act(MetaAction::After(AGAIN, MetaSelfMessage::Fetch));
+                self.act(MetaAction::After(RETRY_DELAY, MetaSelfMessage::Fetch));
             }
             PageOutcome::Unstored(error) => {
                 error!(%error, "copied records cannot be stored; requesting them again");
                 self.checkpoint();
-                self.act(MetaAction::After(TAKE_AGAIN, MetaSelfMessage::Fetch));
+                self.act(MetaAction::After(STORE_RETRY_DELAY, MetaSelfMessage::Fetch));
             }
             PageOutcome::More(_) => self.fetch(),
             PageOutcome::All => {
@@ -116,7 +116,7 @@ impl<C> Replica<C> {
             self.log(LogAction::Fetching(from));
         }
         self.checkpoint();
-        self.act(MetaAction::After(AGAIN, MetaSelfMessage::EndCopy));
+        self.act(MetaAction::After(RETRY_DELAY, MetaSelfMessage::EndCopy));
     }
 
     /// Checks again if the copy is on disk.

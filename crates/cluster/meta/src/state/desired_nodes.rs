@@ -21,7 +21,7 @@ pub(crate) const DESIRED_NODES: &[u8] = b"gw";
 /// Most nodes that one call may name.
 const NODES_MAX: usize = 10_000;
 /// Time that the caller has to stop the nodes that have yet to join.
-const EXCLUSION: Duration = Duration::from_secs(60);
+const EXCLUSION_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DesiredNodes {
@@ -90,7 +90,7 @@ impl Meta {
     /// `NOT_FOUND` within a minute after [`Meta::set_nodes`].
     pub fn admit_late(&mut self, node: u64, now: Time) -> Result<Batch> {
         match &self.snapshot.desired_nodes {
-            Some(desired) if now < desired.set_at + EXCLUSION => Err(excluded(node)),
+            Some(desired) if now < desired.set_at + EXCLUSION_PERIOD => Err(excluded(node)),
             _ => Ok(self.admit(node)),
         }
     }

@@ -31,9 +31,9 @@ use crate::{
 };
 
 /// Interval between heartbeats.
-pub(super) const HELLO_EVERY: Duration = Duration::from_millis(200);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a node checks whether an answer is late.
-const REVIEW_EVERY: Duration = Duration::from_millis(100);
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// How much the best round trip grows with each heartbeat, so that a longer route becomes the usual one.
 const BEST_TRIP_DRIFT: Duration = Duration::from_micros(100);
 /// The release of this node.
@@ -200,7 +200,7 @@ impl Peers {
     async fn pause(&self, node: u64, news: u64, connections: [&GrpcConnection; 2]) {
         let may_rest = self.protocol() >= RESTING_PEERS;
         let rest = may_rest.then(|| self.inner.watch.lock().rest(now(), node, news)).flatten();
-        let Some(rest) = rest else { return sleep(HELLO_EVERY).await };
+        let Some(rest) = rest else { return sleep(HEARTBEAT_INTERVAL).await };
         connections.into_iter().for_each(GrpcConnection::close);
         let mut wakes = self.inner.wakes.subscribe();
         let woken = async { while self.rests(node) && wakes.changed().await.is_ok() {} };
@@ -211,7 +211,7 @@ impl Peers {
     /// Notices that nodes are late or unreachable while no answer arrives. Never returns.
     async fn review<T>(&self) -> T {
         loop {
-            sleep(REVIEW_EVERY).await;
+            sleep(REVIEW_INTERVAL).await;
             self.update_table(|_| {});
         }
     }

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{GrpcConnection, Peers, TIMEOUT, greeting::HELLO_EVERY};
+use super::{GrpcConnection, Peers, TIMEOUT, greeting::HEARTBEAT_INTERVAL};
 use crate::{
     connection::PeerConnection,
     cuts::{NodeStream, RELAYED},
@@ -105,7 +105,7 @@ impl Peers {
             if gauge.is_some() && trips.0.is_none() && self.follow_move(dialer).await {
                 return;
             }
-            sleep(HELLO_EVERY).await;
+            sleep(HEARTBEAT_INTERVAL).await;
         }
         if gauge.is_some() {
             info!(node, via, "the link to a node is no longer relayed");

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Delay before a broken stream is opened again.
-const RECONNECT: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Batches of log messages are joined up to this size in bytes, because joining copies them.
 const TOGETHER: usize = 64 << 10;
 /// A connection closes after one or two such periods without use. The meta group's leader polls the shards more
@@ -143,7 +143,7 @@ impl StreamDialer {
             };
             sender.close(&format!("the other node did not respond: {reason}"));
             self.peers.suspect(self.grpc.dialer.node);
-            sleep(RECONNECT).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -190,7 +190,7 @@ impl StreamDialer {
                 Err(_) => {}
             }
             self.peers.suspect(self.grpc.dialer.node);
-            sleep(RECONNECT).await;
+            sleep(RECONNECT_DELAY).await;
             // The batches from before the new stream are out of date.
             queue.clear();
         }
