@@ -25,7 +25,7 @@ impl GroupSet {
     }
 
     /// The groups that are also in `others`, or those that are not, depending on `are_among`.
-    pub(crate) fn those(&self, are_among: bool, others: &Self) -> Vec<u64> {
+    pub(crate) fn filter_by_membership(&self, are_among: bool, others: &Self) -> Vec<u64> {
         let words = self.0.iter().map(|(at, word)| {
             let other = others.0.get(at).copied().unwrap_or(0);
             (*at, word & if are_among { other } else { !other })

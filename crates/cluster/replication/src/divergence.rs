@@ -1,8 +1,8 @@
 //! Notices that two replicas have different histories. Pure.
 //!
 //! Raft takes entries with the same index and term for equal, with all before them. A voter that has lost writes breaks
-//! that rule: it can elect a second leader for a term. So replicas also compare a [`Fingerprint`] where their logs meet.
-//! It travels in `reject_hint`, which raft-rs reads only in replies.
+//! that rule: it can elect a second leader for a term. So replicas also compare a [`Fingerprint`] where their logs
+//! meet. It travels in `reject_hint`, which raft-rs reads only in replies.
 //!
 //! Nodes of release 0.4.0 send no fingerprints.
 
@@ -77,7 +77,7 @@ fn checksum(entry: &Entry) -> u32 {
 }
 
 /// Index and term of the entry from which a leader's message continues.
-fn base(message: &Message) -> Option<(u64, u64)> {
+fn preceding_entry(message: &Message) -> Option<(u64, u64)> {
     match message.get_msg_type() {
         MessageType::MsgAppend => Some((message.index, message.log_term)),
         MessageType::MsgSnapshot => {
@@ -91,7 +91,9 @@ fn base(message: &Message) -> Option<(u64, u64)> {
 /// Adds the fingerprint to a message that leaves.
 pub(crate) fn stamp(log: &RaftLog<Log>, message: &mut Message) {
     // A later leader may have replaced the entry meanwhile.
-    if let Some((index, _)) = base(message).filter(|(index, term)| log.match_term(*index, *term)) {
+    if let Some((index, _)) =
+        preceding_entry(message).filter(|(index, term)| log.match_term(*index, *term))
+    {
         message.reject_hint = Fingerprint::at(log, index).to_bits();
     }
 }
@@ -100,7 +102,7 @@ pub(crate) fn stamp(log: &RaftLog<Log>, message: &mut Message) {
 /// entry has the same term and other content. raft-rs would acknowledge both.
 pub(crate) fn diverges_at(raft: &Raft<Log>, message: &Message) -> Option<u64> {
     let log = &raft.raft_log;
-    let (index, term) = base(message).filter(|_| message.term >= raft.term)?;
+    let (index, term) = preceding_entry(message).filter(|_| message.term >= raft.term)?;
     let known = |index| log.term(index).ok().filter(|term| *term != 0);
     let has_other_term = |index: u64, term: u64| {
         index <= log.committed
@@ -122,8 +124,8 @@ pub(crate) fn diverges_at(raft: &Raft<Log>, message: &Message) -> Option<u64> {
     message.entries.iter().find(differs).map(|entry| entry.index)
 }
 
-/// A leader's reply to a follower that has committed entries beyond the leader's log. raft-rs would count them as copies
-/// of its next entries. The reply names a term that no entry has, so the follower stops.
+/// A leader's reply to a follower that has committed entries beyond the leader's log. raft-rs would count them as
+/// copies of its next entries. The reply names a term that no entry has, so the follower stops.
 pub(crate) fn objection(raft: &Raft<Log>, message: &Message) -> Option<Message> {
     let is_beyond = message.get_msg_type() == MessageType::MsgAppendResponse
         && !message.reject

@@ -107,7 +107,7 @@ impl DiskState {
         }
     }
 
-    fn used(&self) -> u64 {
+    fn used_bytes(&self) -> u64 {
         self.files.values().map(|f| f.live.len() as u64).sum()
     }
 
@@ -304,7 +304,7 @@ impl Write for Cursor {
         }
         let length = state.contents(&self.handle.path)?.live.len();
         let grows = (self.offset + buf.len()).saturating_sub(length);
-        let free = state.capacity.map_or(u64::MAX, |c| c.saturating_sub(state.used()));
+        let free = state.capacity.map_or(u64::MAX, |c| c.saturating_sub(state.used_bytes()));
         let cut = grows.saturating_sub(usize::try_from(free).unwrap_or(usize::MAX));
         let n = buf.len() - cut;
         if n == 0 && !buf.is_empty() {
@@ -338,7 +338,7 @@ impl WriteExt for Cursor {
     fn allocate(&mut self, offset: usize, size: usize) -> Result<()> {
         let mut state = self.handle.state.lock();
         state.step(self.handle.generation)?;
-        let free = state.capacity.map_or(u64::MAX, |c| c.saturating_sub(state.used()));
+        let free = state.capacity.map_or(u64::MAX, |c| c.saturating_sub(state.used_bytes()));
         let contents = state.contents(&self.handle.path)?;
         let length = contents.live.len();
         let end = (offset + size).max(length);

@@ -332,7 +332,7 @@ impl RaftGroup {
     }
 
     /// The message that reports to the leader that this replica has fetched the rows.
-    pub(crate) fn has_restored(&self) -> Option<Message> {
+    pub(crate) fn restored_message(&self) -> Option<Message> {
         let raft = &self.raw.raft;
         let mut message = Message { from: raft.id, to: raft.leader_id, ..Message::default() };
         message.set_msg_type(MessageType::MsgAppendResponse);

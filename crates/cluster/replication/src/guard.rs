@@ -54,7 +54,7 @@ impl<F> GuardedFs<F> {
         (Self { inner, doubt: doubt.clone(), disk }, doubt)
     }
 
-    fn guarded<H>(&self, inner: H, path: &Path) -> GuardedHandle<H> {
+    fn wrap_handle<H>(&self, inner: H, path: &Path) -> GuardedHandle<H> {
         let (doubt, disk) = (self.doubt.clone(), self.disk.clone());
         GuardedHandle { inner: Arc::new(inner), path: path.to_owned(), doubt, disk }
     }
@@ -145,13 +145,13 @@ where
         let path = path.as_ref();
         self.doubt.check()?;
         let inner = check_room(self.disk.as_ref()).and_then(|()| self.inner.create(path));
-        Ok(self.guarded(inner.map_err(|e| explain(path, "create", &e))?, path))
+        Ok(self.wrap_handle(inner.map_err(|e| explain(path, "create", &e))?, path))
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> Result<Self::Handle> {
         let path = path.as_ref();
         let inner = self.inner.open(path, permission).map_err(|e| explain(path, "open", &e))?;
-        Ok(self.guarded(inner, path))
+        Ok(self.wrap_handle(inner, path))
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {

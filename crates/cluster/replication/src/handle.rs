@@ -162,13 +162,13 @@ pub(crate) struct LogStatus {
     pub(crate) has_failed: AtomicBool,
     pub(crate) has_broken_replica: watch::Sender<bool>,
     pub(crate) restart_reason: watch::Sender<Option<String>>,
-    /// In a cluster, when the current disk operation began; 0 if there is none. See [`moment`].
+    /// In a cluster, when the current disk operation began; 0 if there is none. See [`monotonic_millis`].
     pub(crate) at_disk: AtomicU64,
     pub(crate) retained_bytes: AtomicU64,
 }
 
 /// Milliseconds on a clock of this process, at least 1.
-pub(crate) fn moment() -> u64 {
+pub(crate) fn monotonic_millis() -> u64 {
     static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
     u64::try_from(BEGAN.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
@@ -295,7 +295,7 @@ impl Handle {
     pub fn disk_wait(&self) -> Duration {
         match self.shared.at_disk.load(Ordering::SeqCst) {
             0 => Duration::ZERO,
-            since => Duration::from_millis(moment().saturating_sub(since)),
+            since => Duration::from_millis(monotonic_millis().saturating_sub(since)),
         }
     }
 
@@ -442,7 +442,7 @@ impl Handle {
             return self.shared.stalled.lock().clone();
         }
         let since = self.shared.at_disk.load(Ordering::SeqCst);
-        let hangs = since > 0 && moment().saturating_sub(since) > HANG_MAX;
+        let hangs = since > 0 && monotonic_millis().saturating_sub(since) > HANG_MAX;
         hangs.then(|| "the disk does not respond".into())
     }
 

@@ -22,7 +22,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::{
     Error, Handle, LogEvent, RaftNode, Result, TICK, WriteOutcome,
-    handle::{AmnesiaHook, LogCall, LogStatus, moment},
+    handle::{AmnesiaHook, LogCall, LogStatus, monotonic_millis},
     log::PROPOSAL_OVERHEAD,
     metrics,
     outbox::{LogOutbox, Outgoing},
@@ -199,7 +199,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 }
             }
             if has_peers {
-                self.shared.at_disk.store(moment(), Ordering::SeqCst);
+                self.shared.at_disk.store(monotonic_millis(), Ordering::SeqCst);
             }
             self.drained_bytes = 0;
             if has_peers && is_open && self.node.stalled().is_none() {

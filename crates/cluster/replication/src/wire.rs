@@ -100,7 +100,7 @@ fn read_groups(raw: &mut Bytes) -> Option<GroupSet> {
 
 /// Copies a message if the received batch is much larger. Otherwise its entries would keep the whole batch in
 /// memory, perhaps for long. They are neighbours in one group, and leave at about the same time.
-fn let_go(message: Bytes, whole: usize) -> Bytes {
+fn copy_if_small(message: Bytes, whole: usize) -> Bytes {
     if whole > 2 * message.len() + 1024 { Bytes::copy_from_slice(&message) } else { message }
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn read(mut raw: Bytes) -> Result<Vec<PeerMessage>> {
                 if length > raw.remaining() {
                     return Err(bad());
                 }
-                let message = let_go(raw.split_to(length), whole);
+                let message = copy_if_small(raw.split_to(length), whole);
                 let message = Message::parse_from_carllerche_bytes(&message);
                 PeerMessage::Message(group, message.map_err(|_| bad())?)
             }

@@ -114,7 +114,7 @@ impl Witness {
     }
 
     /// The IDs of the peers that have not answered yet.
-    pub(crate) fn unanswered(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn unanswered_peers(&self) -> impl Iterator<Item = u64> {
         self.peers.values().filter(|peer| !peer.has_answered).map(|peer| peer.id)
     }
 

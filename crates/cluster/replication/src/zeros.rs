@@ -151,7 +151,7 @@ mod tests {
         writer.inner.bytes.get_ref().chunk_by(u8::eq).map(|run| (run[0], run.len())).collect()
     }
 
-    fn allocated(size: usize, refuses_zeros: bool) -> ZeroingWriter<MarkedFile> {
+    fn allocated_writer(size: usize, refuses_zeros: bool) -> ZeroingWriter<MarkedFile> {
         let file = MarkedFile { refuses_zeros, ..MarkedFile::default() };
         let mut writer = ZeroingWriter::new(file, Path::new("1.raftlog"));
         writer.allocate(0, size).unwrap();
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn one_small_write_prepares_the_space_of_many() {
-        let mut writer = allocated(2 * AHEAD, false);
+        let mut writer = allocated_writer(2 * AHEAD, false);
         writer.write_all(&[DATA; 100]).unwrap();
         writer.write_all(&[DATA; 200]).unwrap();
         assert_eq!(runs(&writer), [(DATA, 300), (0, AHEAD - 200), (UNWRITTEN, AHEAD - 100)]);
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_large_write_gets_no_zeros() {
-        let mut writer = allocated(2 * WRITE_MAX, false);
+        let mut writer = allocated_writer(2 * WRITE_MAX, false);
         writer.write_all(&vec![DATA; WRITE_MAX + 1]).unwrap();
         assert_eq!(runs(&writer), [(DATA, WRITE_MAX + 1), (UNWRITTEN, WRITE_MAX - 1)]);
     }
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_write_keeps_its_place_if_the_zeros_fail() {
-        let mut writer = allocated(1_000, true);
+        let mut writer = allocated_writer(1_000, true);
         writer.write_all(&[DATA; 100]).unwrap();
         assert_eq!(runs(&writer), [(DATA, 100), (UNWRITTEN, 900)]);
     }
@@ -196,7 +196,7 @@ mod tests {
         fn zeros_cover_no_data_and_make_no_file_longer(
             steps in prop::collection::vec((1..2 * WRITE_MAX, 0..2 * AHEAD, any::<bool>()), 1..20)
         ) {
-            let (mut writer, mut written, mut length) = (allocated(0, false), 0, 0);
+            let (mut writer, mut written, mut length) = (allocated_writer(0, false), 0, 0);
             for (size, more, truncates) in steps {
                 if written + size > length {
                     writer.allocate(length, size + more).unwrap();

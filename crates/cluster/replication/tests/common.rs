@@ -81,7 +81,7 @@ pub(crate) fn own(events: &[(u64, LogEvent)]) -> Vec<(u64, u64)> {
 }
 
 /// Entries of earlier terms that are reported for replay.
-pub(crate) fn replayed(events: &[(u64, LogEvent)]) -> Vec<String> {
+pub(crate) fn replayed_entries(events: &[(u64, LogEvent)]) -> Vec<String> {
     let text = |e: &(u64, LogEvent)| match &e.1 {
         LogEvent::Committed { seq: None, data, .. } if !data.is_empty() => {
             Some(String::from_utf8(data.to_vec()).unwrap().trim_end().to_owned())

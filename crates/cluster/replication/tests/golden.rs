@@ -14,7 +14,7 @@ const VERSION: u8 = 1;
 const GROUPS: [u64; 2] = [0, 3];
 
 /// Returns the entries that a log reports when it is opened, with their group.
-fn committed(dir: &Path) -> Result<Vec<(u64, Bytes)>, everspan_replication::Error> {
+fn committed_entries(dir: &Path) -> Result<Vec<(u64, Bytes)>, everspan_replication::Error> {
     let mut node = RaftNode::open(&Config::new(dir))?;
     for group in GROUPS {
         node.add_group(group, 0)?;
@@ -69,7 +69,7 @@ fn golden_log() {
     let rows = files(dir.path());
     let kind =
         RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name: "log", version: VERSION };
-    kind.check(&sample, &rows, |rows| committed(directory(rows).path()));
+    kind.check(&sample, &rows, |rows| committed_entries(directory(rows).path()));
 }
 
 /// The last entry has lost its data, and keeps its fingerprint.

@@ -5,7 +5,7 @@
 use crate::common;
 
 use bytes::Bytes;
-use common::{Disk, data, leads, noise, own, propose, replayed};
+use common::{Disk, data, leads, noise, own, propose, replayed_entries};
 use everspan_replication::{Error, LogEvent, RowsAt, SUPERSEDED, Trace};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -62,7 +62,7 @@ fn a_restart_tells_what_was_not_applied_and_then_leads() {
     node.poll().unwrap();
     drop(node);
     let (_node, events) = disk.open_group(2, 3);
-    assert_eq!(replayed(&events), ["2/3", "2/4"]);
+    assert_eq!(replayed_entries(&events), ["2/3", "2/4"]);
     assert!(leads(&events));
 }
 
@@ -99,7 +99,7 @@ fn compaction_lets_go_and_a_restart_goes_on_from_there() {
     assert_eq!(own(&node.poll().unwrap()), [(11, 12)]);
     drop(node);
     let (node, events) = disk.open_group(1, 8);
-    assert_eq!(replayed(&events), ["1/8", "1/9", "1/10", "1/11"]);
+    assert_eq!(replayed_entries(&events), ["1/8", "1/9", "1/10", "1/11"]);
     drop(node);
     let error = disk.open().add_group(1, 3).unwrap_err();
     assert!(matches!(error, Error::Corrupt(_)), "{error}");
@@ -111,7 +111,7 @@ fn compaction_lets_go_and_a_restart_goes_on_from_there() {
     node.purge().unwrap();
     drop(node);
     let (_node, events) = disk.open_group(1, 15);
-    assert!(replayed(&events).is_empty() && leads(&events));
+    assert!(replayed_entries(&events).is_empty() && leads(&events));
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn a_crash_keeps_what_was_told_in_order() {
         }
         let (_node, events) = disk.open_group(1, applied);
         assert!(leads(&events));
-        let found = replayed(&events);
+        let found = replayed_entries(&events);
         let expected: Vec<&String> =
             reported[applied as usize..].iter().filter(|t| !t.is_empty()).collect();
         assert!(found.len() >= expected.len(), "seed {seed}: lost {expected:?} {found:?}");
@@ -244,7 +244,7 @@ fn a_sync_that_lies_is_noticed() {
         disk.fs.crash(seed);
         drop(node);
         let (again, events) = disk.open_group(1, 0);
-        lost += usize::from(!replayed(&events).contains(&format!("1/{seed}")));
+        lost += usize::from(!replayed_entries(&events).contains(&format!("1/{seed}")));
         node = again;
     }
     assert!(lost > 0, "the tests would see a lost entry");
@@ -272,7 +272,7 @@ fn a_disk_that_refuses_is_waited_for() {
         disk.fs.crash(7);
         drop(node);
         let (_node, events) = disk.open_group(1, 0);
-        assert_eq!(replayed(&events), ["1/1", "1/2"]);
+        assert_eq!(replayed_entries(&events), ["1/1", "1/2"]);
     }
 }
 
@@ -305,7 +305,7 @@ fn a_disk_that_fills_up_in_the_middle_of_a_write_is_waited_for() {
     disk.fs.crash(1);
     drop(node);
     let (_node, events) = disk.open_group(1, 0);
-    assert_eq!(replayed(&events).len(), reported);
+    assert_eq!(replayed_entries(&events).len(), reported);
 }
 
 #[test]
@@ -326,7 +326,7 @@ fn what_cannot_wait_is_refused_and_the_group_leads_anew() {
     assert!(matches!(node.propose(1, 5, Bytes::new()), Err(Error::Refused(_))));
     let events = node.poll().unwrap();
     assert_eq!(own(&events), [], "the proposer dropped what it had staged");
-    assert_eq!(replayed(&events), ["1/1", "1/2", "1/3"]);
+    assert_eq!(replayed_entries(&events), ["1/1", "1/2", "1/3"]);
     assert!(events.contains(&(1, LogEvent::Lost)));
     assert!(leads(&events));
     assert_eq!(node.propose_in(1, 1, 6, Bytes::new()), Err(Error::Stale(1)));
@@ -356,7 +356,7 @@ fn after_a_failed_sync_nothing_is_written_or_told() {
     disk.fs.crash(3);
     drop(node);
     let (_node, events) = disk.open_group(1, 0);
-    assert_eq!(replayed(&events)[0], "1/1");
+    assert_eq!(replayed_entries(&events)[0], "1/1");
     assert!(leads(&events));
 }
 
@@ -374,11 +374,11 @@ fn what_is_there_after_a_restart_outlives_a_crash() {
         disk.fs.fail_syncs(None);
         drop(node);
         let (node, events) = disk.open_group(1, 0);
-        assert_eq!(replayed(&events), ["1/1", "1/2"], "the process alone ended");
+        assert_eq!(replayed_entries(&events), ["1/1", "1/2"], "the process alone ended");
         drop(node);
         disk.fs.crash(seed);
         let (_node, events) = disk.open_group(1, 0);
-        assert_eq!(replayed(&events), ["1/1", "1/2"], "seed {seed}");
+        assert_eq!(replayed_entries(&events), ["1/1", "1/2"], "seed {seed}");
     }
 }
 
@@ -411,13 +411,13 @@ fn damage_is_an_error_and_never_a_loss() {
                 refused += 1;
             }
             // The last write looks like one that a crash interrupted.
-            Ok(events) => assert!(replayed(&events).len() >= 29, "at {at}"),
+            Ok(events) => assert!(replayed_entries(&events).len() >= 29, "at {at}"),
         }
     }
     assert!(refused > 100, "{refused}");
     disk.fs.damage(&file, &whole).unwrap();
     let (_node, events) = disk.open_group(1, 0);
-    assert_eq!(replayed(&events).len(), 30);
+    assert_eq!(replayed_entries(&events).len(), 30);
 }
 
 #[test]

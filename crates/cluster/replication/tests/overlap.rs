@@ -15,7 +15,7 @@ struct PacedNode {
 }
 
 /// Node 1 leads.
-fn elected() -> [PacedNode; 3] {
+fn nodes_with_leader() -> [PacedNode; 3] {
     let mut nodes = [1, 2, 3].map(|node_id| {
         let dir = tempfile::tempdir().unwrap();
         let mut log = RaftNode::open(&Config { node_id, ..Config::new(dir.path()) }).unwrap();
@@ -71,7 +71,7 @@ fn commits(node: &PacedNode) -> Vec<u64> {
 #[test]
 fn a_commit_needs_one_sync_on_any_two_disks() {
     for [first, second, third] in [[1, 2, 3], [2, 1, 3], [2, 3, 1]] {
-        let mut nodes = elected();
+        let mut nodes = nodes_with_leader();
         propose(&mut nodes, 7);
         sync(&mut nodes, &[first]);
         assert!(commits(&nodes[0]).is_empty());
@@ -84,7 +84,7 @@ fn a_commit_needs_one_sync_on_any_two_disks() {
 
 #[test]
 fn a_leader_with_a_stalled_disk_commits_and_reports_its_lag() {
-    let mut nodes = elected();
+    let mut nodes = nodes_with_leader();
     for seq in 1..=3 {
         propose(&mut nodes, seq);
         sync(&mut nodes, &[2, 3]);

@@ -191,7 +191,7 @@ impl World {
             let is_all = self.replicas.iter().all(|r| {
                 !self.members.voters.contains(&r.id) || r.node.is_some() && r.reported == newest
             });
-            if is_all && self.proposed > last && self.pending() == 0 && self.is_settled() {
+            if is_all && self.proposed > last && self.pending_count() == 0 && self.is_settled() {
                 break;
             }
             if self.now > until {
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    fn pending(&self) -> usize {
+    fn pending_count(&self) -> usize {
         self.replicas.iter().map(|r| r.pending.len()).sum()
     }
 

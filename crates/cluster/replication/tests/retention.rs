@@ -131,12 +131,12 @@ impl Cluster {
         self.tick(30);
     }
 
-    fn retained(&self) -> [u64; 3] {
+    fn retained_bytes_by_node(&self) -> [u64; 3] {
         self.nodes.each_ref().map(|node| node.log.retained_bytes())
     }
 
     fn assert_caught_up(&self) {
-        assert_eq!((self.copies(), self.retained()), (vec![], [0; 3]));
+        assert_eq!((self.copies(), self.retained_bytes_by_node()), (vec![], [0; 3]));
         assert!(self.nodes[2].data == self.nodes[1].data);
     }
 }
@@ -201,7 +201,7 @@ fn nothing_is_retained_while_all_replicas_keep_up() {
     cluster.reconnect();
     for _ in 0..30 {
         cluster.write(1, 1);
-        assert_eq!(cluster.retained(), [0; 3]);
+        assert_eq!(cluster.retained_bytes_by_node(), [0; 3]);
     }
 }
 
@@ -211,9 +211,9 @@ fn a_node_that_stays_away_is_given_up_and_copies_once() {
     let mut cluster = Cluster::new(1, limit);
     for _ in 0..60 {
         cluster.write(1, 1);
-        assert!(cluster.retained().iter().all(|bytes| *bytes <= limit));
+        assert!(cluster.retained_bytes_by_node().iter().all(|bytes| *bytes <= limit));
     }
-    assert_eq!(cluster.retained(), [0; 3]);
+    assert_eq!(cluster.retained_bytes_by_node(), [0; 3]);
     cluster.reconnect();
     // Far more than memory holds, and the leader changes during the copy.
     cluster.write(1, 15);
@@ -247,7 +247,7 @@ fn only_the_second_secure_deletion_drops_retained_entries() {
             cluster.write(1, 20);
             assert!(cluster.nodes[0].log.scrub().unwrap().is_empty());
         }
-        assert_eq!(cluster.retained()[0] == 0, scrubs == 2);
+        assert_eq!(cluster.retained_bytes_by_node()[0] == 0, scrubs == 2);
         cluster.reconnect();
         assert_eq!(cluster.copies().len(), scrubs - 1);
     }
@@ -258,7 +258,7 @@ fn a_secure_deletion_spares_a_copy_and_reports_that() {
     let mut cluster = Cluster::new(1, AMPLE);
     cluster.write(1, 10);
     cluster.nodes[0].log.set_retained_bytes_max(0);
-    assert_eq!(cluster.retained()[0], 0, "a full disk gets its space back at once");
+    assert_eq!(cluster.retained_bytes_by_node()[0], 0, "a full disk gets its space back at once");
     cluster.nodes[0].log.set_retained_bytes_max(AMPLE);
     cluster.reconnect();
     for late in [vec![], vec![1]] {

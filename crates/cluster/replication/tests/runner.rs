@@ -25,10 +25,10 @@ struct Group {
 
 impl Group {
     fn register(runner: &Runner) -> Self {
-        Self::found(runner, &[1])
+        Self::with_members(runner, &[1])
     }
 
-    fn found(runner: &Runner, initial_members: &[u64]) -> Self {
+    fn with_members(runner: &Runner, initial_members: &[u64]) -> Self {
         let (tx, events) = mpsc::channel();
         let handle = runner.handle();
         handle
@@ -64,7 +64,7 @@ impl Group {
     }
 }
 
-fn committed(event: &LogEvent) -> Option<u64> {
+fn committed_seq(event: &LogEvent) -> Option<u64> {
     match event {
         LogEvent::Committed { seq, .. } => *seq,
         _ => None,
@@ -89,7 +89,7 @@ fn commits_from_many_threads_and_stops() {
         .collect();
     let mut seen = Vec::new();
     while seen.len() < 2000 {
-        seen.extend(committed(&group.next()));
+        seen.extend(committed_seq(&group.next()));
     }
     threads.into_iter().for_each(|t| t.join().unwrap());
     seen.sort_unstable();
@@ -98,7 +98,7 @@ fn commits_from_many_threads_and_stops() {
     group.handle.propose(1, 9999, Bytes::from_static(b"last"));
     let handle = runner.handle();
     runner.stop();
-    assert_eq!(committed(&group.next()), Some(9999), "what was proposed is written first");
+    assert_eq!(committed_seq(&group.next()), Some(9999), "what was proposed is written first");
     assert!(handle.stalled().is_some(), "nobody may take it for alive");
     let (_, events) = disk.open_group(1, 0);
     assert!(common::leads(&events));
@@ -115,8 +115,8 @@ fn a_full_disk_is_told_and_got_over() {
     group.wait_for_stall(true);
     group.handle.propose_in(1, term, 2, Bytes::from_static(b"b"));
     disk.fs.fail_writes(None);
-    assert_eq!(committed(&group.next()), Some(1));
-    assert_eq!(committed(&group.next()), Some(2));
+    assert_eq!(committed_seq(&group.next()), Some(1));
+    assert_eq!(committed_seq(&group.next()), Some(2));
     group.wait_for_stall(false);
     runner.stop();
 }
@@ -145,7 +145,7 @@ fn what_cannot_wait_is_refused_and_leadership_comes_back() {
     // The proposer decided this before it learned of the refusal.
     group.handle.propose_in(1, term, 3, Bytes::from_static(b"c"));
     group.handle.propose_in(1, new_term, 4, Bytes::from_static(b"d"));
-    assert_eq!(committed(&group.next()), Some(4));
+    assert_eq!(committed_seq(&group.next()), Some(4));
     runner.stop();
 }
 
@@ -199,15 +199,15 @@ fn a_task_on_the_logs_thread_sends_entries_while_the_leaders_write_is_blocked() 
             to_leader.receive(batch);
         }
     });
-    let mut group = Group::found(&leader, &[1, 2]);
+    let mut group = Group::with_members(&leader, &[1, 2]);
     // So that it leaves the election to the other one.
-    Group::found(&follower, &[1, 2]).handle.set_damaged(1, true);
+    Group::with_members(&follower, &[1, 2]).handle.set_damaged(1, true);
     let (term, _) = group.lead();
     let block = disks[0].fs.block_write_of(DATA);
     group.handle.propose_in(1, term, 1, Bytes::from_static(DATA));
     assert_eq!(was_written.recv_timeout(WAIT_MAX), Ok(false));
     drop(block);
-    assert_eq!(committed(&group.next()), Some(1));
+    assert_eq!(committed_seq(&group.next()), Some(1));
     assert!(is_written(&disks[0].fs));
     leader.stop();
     follower.stop();

@@ -4,10 +4,10 @@
 
 use everspan_replication::{Config, RaftNode, faulty::FaultyFs};
 
-use crate::common::{Disk, noise, propose, replayed};
+use crate::common::{Disk, noise, propose, replayed_entries};
 
-/// Which of the ten entries of [`filled`] are in a file.
-fn stored(disk: &Disk) -> Vec<u64> {
+/// Which of the ten entries of [`node_with_entries`] are in a file.
+fn stored_indexes(disk: &Disk) -> Vec<u64> {
     let files = disk.fs.files().into_iter();
     let bytes: Vec<u8> = files.flat_map(|(path, _)| disk.fs.contents(&path).unwrap()).collect();
     let bytes = String::from_utf8_lossy(&bytes);
@@ -27,7 +27,7 @@ fn open(disk: &Disk, kept_bytes_max: usize, applied: u64) -> RaftNode<FaultyFs> 
     node
 }
 
-fn filled(disk: &Disk, kept_bytes_max: usize) -> RaftNode<FaultyFs> {
+fn node_with_entries(disk: &Disk, kept_bytes_max: usize) -> RaftNode<FaultyFs> {
     let mut node = open(disk, kept_bytes_max, 0);
     (2..=11).for_each(|index| node.propose(1, index, text(index).into()).unwrap());
     node.poll().unwrap();
@@ -37,25 +37,25 @@ fn filled(disk: &Disk, kept_bytes_max: usize) -> RaftNode<FaultyFs> {
 #[test]
 fn only_entries_that_the_rows_lack_stay() {
     let disk = Disk::new();
-    let mut node = filled(&disk, 0);
+    let mut node = node_with_entries(&disk, 0);
     node.compact(1, 9).unwrap();
     node.purge().unwrap();
-    assert_eq!(stored(&disk).len(), 10);
+    assert_eq!(stored_indexes(&disk).len(), 10);
     node.scrub().unwrap();
-    assert_eq!((node.scrub().unwrap(), stored(&disk)), (vec![1], vec![10, 11]));
+    assert_eq!((node.scrub().unwrap(), stored_indexes(&disk)), (vec![1], vec![10, 11]));
     node.compact(1, 11).unwrap();
-    assert_eq!((node.scrub().unwrap(), stored(&disk)), (vec![], vec![]));
+    assert_eq!((node.scrub().unwrap(), stored_indexes(&disk)), (vec![], vec![]));
 }
 
 #[test]
 fn a_backup_continues_after_a_scrub_and_a_restart() {
     let disk = Disk::new();
-    let mut node = filled(&disk, 1 << 20);
+    let mut node = node_with_entries(&disk, 1 << 20);
     node.compact(1, 11).unwrap();
     node.keep_from(1, 9);
     let before = node.read_entries(1, (9, 11), usize::MAX).unwrap();
     (0..3).for_each(|_| drop(node.scrub().unwrap()));
-    assert_eq!(stored(&disk), [10, 11]);
+    assert_eq!(stored_indexes(&disk), [10, 11]);
     drop(node);
     let mut node = open(&disk, 1 << 20, 11);
     node.keep_from(1, 9);
@@ -66,7 +66,7 @@ fn a_backup_continues_after_a_scrub_and_a_restart() {
 #[test]
 fn a_full_disk_only_delays_a_scrub() {
     let disk = Disk::new();
-    let mut node = filled(&disk, 0);
+    let mut node = node_with_entries(&disk, 0);
     disk.fs.fail_writes(Some(28));
     node.scrub().unwrap_err();
     disk.fs.fail_writes(None);
@@ -90,10 +90,10 @@ fn a_power_cut_at_any_step_loses_nothing() {
         disk.fs.crash(seed);
         drop(node);
         let (mut node, events) = disk.open_group(1, 7);
-        assert_eq!(replayed(&events), expected, "seed {seed}");
+        assert_eq!(replayed_entries(&events), expected, "seed {seed}");
         node.scrub().and_then(|_| node.scrub()).unwrap();
         drop(node);
-        assert_eq!(replayed(&disk.open_group(1, 7).1), expected, "seed {seed}");
+        assert_eq!(replayed_entries(&disk.open_group(1, 7).1), expected, "seed {seed}");
         if is_done {
             break;
         }

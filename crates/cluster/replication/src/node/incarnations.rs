@@ -100,7 +100,7 @@ impl<F: FileSystem> RaftNode<F> {
     pub(super) fn inquire(&mut self) {
         let is_due = self.ticks < INQUIRY_TICKS && self.ticks.is_multiple_of(HEARTBEAT_TICKS);
         if is_due && self.witness.is_counting {
-            let peers: Vec<u64> = self.witness.unanswered().collect();
+            let peers: Vec<u64> = self.witness.unanswered_peers().collect();
             peers.into_iter().for_each(|id| self.notify(id, MessageType::MsgHeartbeat));
         }
     }

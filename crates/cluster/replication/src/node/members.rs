@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Takes the next membership step if this replica leads. Returns true if there is something to write or send.
-pub(crate) fn see_to(me: u64, group: &mut RaftGroup, witness: &Witness) -> bool {
+pub(crate) fn step_membership(me: u64, group: &mut RaftGroup, witness: &Witness) -> bool {
     if group.broken.is_some() || !group.leads() || group.raw.raft.has_pending_conf() {
         return false;
     }

@@ -155,7 +155,7 @@ impl<F: FileSystem> RaftNode<F> {
                 self.reconfigured.insert(id);
             }
             if restored.index > 0 {
-                self.outbox.extend(group.has_restored().map(|m| (id, m)));
+                self.outbox.extend(group.restored_message().map(|m| (id, m)));
             }
             group.raw.advance_apply();
             if group.raw.has_ready() {

@@ -243,7 +243,7 @@ impl<F: FileSystem> RaftNode<F> {
             let held_entries = held.map(RaftGroup::new_entries).sum();
             for id in &self.awake {
                 let Some(group) = self.groups.get_mut(id) else { continue };
-                if members::see_to(me, group, &self.witness) {
+                if members::step_membership(me, group, &self.witness) {
                     self.touched.insert(*id);
                 }
                 group.age = (group.age + 1).min(ELECTION_TICKS);
@@ -258,7 +258,7 @@ impl<F: FileSystem> RaftNode<F> {
             self.admit_copies();
             self.release_received_entries();
             self.inquire();
-            self.lull();
+            self.sleep_idle_groups();
             self.beat();
         }
     }
@@ -281,7 +281,7 @@ impl<F: FileSystem> RaftNode<F> {
         // A group may still have this node's former incarnation as a member.
         let me = self.id();
         self.outbox.retain(|(_, message)| node_of(message.to) != me);
-        let mut messages = joined(std::mem::take(&mut self.outbox));
+        let mut messages = merge_appends(std::mem::take(&mut self.outbox));
         for (group, message) in &mut messages {
             self.name_awaited_entry(*group, message);
             self.witness.stamp(message);
@@ -306,7 +306,7 @@ impl<F: FileSystem> RaftNode<F> {
 
 /// Merges consecutive appends to the same replica into one message. raft-rs sends one for every proposal, and
 /// the replica answers each. (The `batch_append` of raft-rs also merges some that do not follow each other.)
-pub(crate) fn joined(messages: Vec<(u64, Message)>) -> Vec<(u64, Message)> {
+pub(crate) fn merge_appends(messages: Vec<(u64, Message)>) -> Vec<(u64, Message)> {
     let mut all: Vec<(u64, Message)> = Vec::with_capacity(messages.len());
     // Position of the latest message of each group to each node, and the bytes of its entries.
     let mut latest: HashMap<(u64, u64), (usize, usize)> = HashMap::new();
@@ -364,7 +364,7 @@ mod tests {
             append(2, 7, 1, 5),
             append(1, 8, 0, 8),
         ];
-        let found = joined(messages);
+        let found = merge_appends(messages);
         let shown: Vec<_> =
             found.iter().map(|(_, m)| (m.to, m.index, m.entries.len(), m.commit)).collect();
         assert_eq!(shown, [(1, 5, 3, 8), (2, 5, 1, 4), (2, 7, 1, 5)], "6 is missing for 2");

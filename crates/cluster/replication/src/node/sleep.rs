@@ -185,7 +185,7 @@ impl<F: FileSystem> RaftNode<F> {
     }
 
     /// Puts idle groups to sleep that this node leads.
-    pub(crate) fn lull(&mut self) {
+    pub(crate) fn sleep_idle_groups(&mut self) {
         if self.sleep_ticks == 0 {
             return;
         }
@@ -228,10 +228,10 @@ impl<F: FileSystem> RaftNode<F> {
         for neighbour in self.neighbours.values_mut() {
             neighbour.silence += 1;
             if neighbour.silence >= FOLLOWER_TICKS {
-                silent.extend(neighbour.followed.those(false, &GroupSet::default()));
+                silent.extend(neighbour.followed.filter_by_membership(false, &GroupSet::default()));
             }
             if neighbour.silence >= LEADER_TICKS {
-                silent.extend(neighbour.led.those(false, &neighbour.missed));
+                silent.extend(neighbour.led.filter_by_membership(false, &neighbour.missed));
             }
         }
         for id in silent {
@@ -262,14 +262,14 @@ impl<F: FileSystem> RaftNode<F> {
         }
         let neighbour = self.neighbours.entry(from).or_default();
         neighbour.silence = 0;
-        let woken = neighbour.followed.those(false, &beat.leads);
-        let cannot_sleep = neighbour.led.those(true, &beat.cannot_sleep);
-        let missed = neighbour.led.those(true, &neighbour.missed);
+        let woken = neighbour.followed.filter_by_membership(false, &beat.leads);
+        let cannot_sleep = neighbour.led.filter_by_membership(true, &beat.cannot_sleep);
+        let missed = neighbour.led.filter_by_membership(true, &neighbour.missed);
         for id in woken.into_iter().chain(cannot_sleep).chain(missed) {
             self.keep_awake(id);
         }
         let Some(neighbour) = self.neighbours.get_mut(&from) else { return };
-        for id in beat.leads.those(false, &neighbour.followed) {
+        for id in beat.leads.filter_by_membership(false, &neighbour.followed) {
             match self.groups.get_mut(&id) {
                 Some(group) if group.may_follow_asleep(from) => {
                     group.sleep = Sleep::Follows(from);
@@ -300,8 +300,8 @@ mod tests {
             groups
         };
         let (some, others) = (of(&[0, 63, 64, 700]), of(&[63, 700, 9_999]));
-        assert_eq!(some.those(true, &others), [63, 700]);
-        assert_eq!(some.those(false, &others), [0, 64]);
+        assert_eq!(some.filter_by_membership(true, &others), [63, 700]);
+        assert_eq!(some.filter_by_membership(false, &others), [0, 64]);
         let mut some = some;
         [0, 63, 64, 700, 5].iter().for_each(|id| some.remove(*id));
         assert!(some.is_empty());
