@@ -51,7 +51,7 @@ pub(crate) struct MetaGroup {
     inputs: mpsc::UnboundedSender<Input<MetaReplySender>>,
 }
 
-fn moment(log: &Handle, peers: &Peers) -> NodeStatus {
+fn node_status(log: &Handle, peers: &Peers) -> NodeStatus {
     NodeStatus { stalled: log.stalled(), has_others: peers.has_others() }
 }
 
@@ -80,7 +80,7 @@ impl MetaGroup {
             cluster_id: Uuid::new_v4(),
             is_system,
         };
-        let replica = Replica::open(table, options, &moment(&log, &peers))?;
+        let replica = Replica::open(table, options, &node_status(&log, &peers))?;
         let events = inputs.clone();
         let sink = Box::new(move |batch| {
             // The receiver lives as long as the server.
@@ -105,7 +105,7 @@ impl MetaGroup {
     /// Runs until all senders are gone.
     pub(crate) async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input<MetaReplySender>>) {
         while let Some(input) = inputs.recv().await {
-            let actions = self.replica.handle(&moment(&self.log, &self.peers), input);
+            let actions = self.replica.handle(&node_status(&self.log, &self.peers), input);
             self.act(actions);
         }
     }

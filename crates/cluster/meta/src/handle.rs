@@ -39,7 +39,7 @@ use crate::{
     replica::{Input, MetaReply, MetaRequest},
     state::{
         Snapshot,
-        members::{Member, MemberState, removed},
+        members::{Member, MemberState, removed_node_error},
     },
     wire::MetaPeerRequest,
 };
@@ -58,7 +58,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The error for an answer of the wrong kind, which is a bug.
-fn misfit(answer: &MetaReply) -> Error {
+fn unexpected_reply(answer: &MetaReply) -> Error {
     Error::internal(format!("the metadata Raft group responded with {answer:?}"))
 }
 
@@ -281,7 +281,7 @@ impl MetaHandle {
             let snapshot = self.snapshot();
             let member = snapshot.members.get(&me);
             if member.is_some_and(|m| m.state == MemberState::Removed) {
-                return Err(removed(me));
+                return Err(removed_node_error(me));
             }
             let is_same = |m: &Member| m.address == address && m.zone == zone;
             snapshot.nodes.get(&me) == Some(&dir) && member.is_some_and(is_same)
@@ -391,7 +391,7 @@ impl MetaHandle {
         match tokio::time::timeout(CHANGE_TIMEOUT, self.request(MetaRequest::Change(change))).await
         {
             Ok(Ok(MetaReply::Committed(index))) => Ok(index),
-            Ok(Ok(other)) => Err(misfit(&other)),
+            Ok(Ok(other)) => Err(unexpected_reply(&other)),
             Ok(Err(error)) => Err(error),
             Err(_) => {
                 Err(Error::unavailable("the metadata Raft group's log cannot be written now"))
@@ -426,7 +426,7 @@ impl MetaHandle {
     pub async fn local_rows(&self, index: u64, from: Bytes) -> Result<Page> {
         match self.request(MetaRequest::Rows(index, from)).await? {
             MetaReply::Rows(page) => Ok(page),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 

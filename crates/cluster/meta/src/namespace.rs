@@ -123,7 +123,7 @@ impl Namespace {
     }
 
     /// The namespace after its deletion. It has another name, so that a new one can take the old name.
-    pub(crate) fn deleted(&self, name: String, kept_until: Time) -> Namespace {
+    pub(crate) fn as_deleted(&self, name: String, kept_until: Time) -> Namespace {
         Namespace {
             name,
             state: NamespaceLifecycle::Deleted,
@@ -136,7 +136,7 @@ impl Namespace {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, or `UNIMPLEMENTED` for bad binaries and for features that need several clusters.
-    pub(crate) fn updated(&self, r: &api::UpdateNamespaceRequest) -> Result<Namespace> {
+    pub(crate) fn with_update(&self, r: &api::UpdateNamespaceRequest) -> Result<Namespace> {
         if r.promote_namespace
             || r.replication_config.as_ref().is_some_and(|c| !c.clusters.is_empty())
         {

@@ -98,7 +98,7 @@ impl QueueConfig {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the messages of the Temporal server.
-    pub(crate) fn updated(
+    pub(crate) fn with_update(
         &self,
         now: Time,
         r: &api::UpdateTaskQueueConfigRequest,

@@ -305,7 +305,7 @@ impl<C> Replica<C> {
         let (mut is_changed, mut is_followed) = (false, true);
         for event in events {
             match event {
-                LogEvent::Committed { index, seq: Some(seq), .. } => self.committed(seq, index),
+                LogEvent::Committed { index, seq: Some(seq), .. } => self.handle_commit(seq, index),
                 LogEvent::Committed { index, .. } if index <= self.restored_at => {}
                 LogEvent::Committed { index, seq: None, data, .. } => {
                     is_changed = true;
@@ -320,7 +320,7 @@ impl<C> Replica<C> {
                 LogEvent::Behind { index, term, from } => self.begin_copy(index, term, from),
                 // The log reports this group's commits only after its own sync.
                 LogEvent::Confirmed { .. } | LogEvent::DiskLag { .. } => {}
-                LogEvent::Refused { reason, .. } => self.refused(at, &reason),
+                LogEvent::Refused { reason, .. } => self.handle_refusal(at, &reason),
                 LogEvent::Lost => {
                     let reason = at.stalled.as_deref().unwrap_or("its leader changed");
                     let what = format!("the metadata Raft group cannot be written: {reason}");
@@ -340,7 +340,7 @@ impl<C> Replica<C> {
     }
 
     /// The log committed the change that this replica proposed.
-    fn committed(&mut self, seq: u64, index: u64) {
+    fn handle_commit(&mut self, seq: u64, index: u64) {
         self.table.commit(seq, index);
         if let Some(ProposedChanges { meta, decided, is_repair }) = self.proposed.take() {
             if is_repair && let Err(error) = self.table.forget_damage() {
@@ -402,14 +402,14 @@ impl<C> Replica<C> {
         }
         let (start, end) = Meta::ROWS;
         let rows = self.table.scan_committed(start, end, usize::MAX);
-        let mut rows = rows.map_err(|error| self.unread(at, &error))?;
+        let mut rows = rows.map_err(|error| self.handle_read_error(at, &error))?;
         rows.retain(|(key, _)| is_backed_up(key));
         Ok(rows)
     }
 
     /// The log definitively refused the proposed change. If the log is writable, the next leader can take the
     /// change, because this replica may be handing over.
-    fn refused(&mut self, at: &NodeStatus, reason: &str) {
+    fn handle_refusal(&mut self, at: &NodeStatus, reason: &str) {
         self.lose(match at.stalled {
             Some(_) => Error::unavailable(reason),
             None => Error::Moved { shard: ShardId(0), leader: 0 },

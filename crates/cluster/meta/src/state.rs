@@ -55,7 +55,7 @@ use self::{
     deployment::{Deployment, DeploymentName},
     endpoint::Endpoint,
     limits::LimitOverrides,
-    members::{Member, MemberState, removed},
+    members::{Member, MemberState, removed_node_error},
     role::{ClusterRole, FollowedRows},
     rules::Rule,
     sizing::Sizing,
@@ -235,7 +235,7 @@ impl Meta {
         zone: Option<&str>,
     ) -> Result<Batch> {
         if !self.snapshot.admits(node) && !self.snapshot.members.contains_key(&node) {
-            return Err(desired_nodes::excluded(node));
+            return Err(desired_nodes::excluded_node_error(node));
         }
         let mut batch = Batch::default();
         match self.snapshot.nodes.get(&node) {
@@ -253,7 +253,7 @@ impl Meta {
         }
         let mut member = self.snapshot.members.get(&node).cloned().unwrap_or_default();
         if member.state == MemberState::Removed {
-            return Err(removed(node));
+            return Err(removed_node_error(node));
         }
         let zone = zone.unwrap_or(&member.zone).to_owned();
         if (member.address.as_str(), &member.zone) != (address, &zone) {

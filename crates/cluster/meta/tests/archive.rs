@@ -18,7 +18,7 @@ use uuid::Uuid;
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(2));
 const WRITER: Uuid = Uuid::from_u128(1);
 
-fn archived() -> Meta {
+fn meta_with_archive() -> Meta {
     let mut meta = Meta::default();
     meta.found(WRITER);
     meta.ensure(NAMESPACE, "billing").unwrap();
@@ -32,7 +32,7 @@ fn archived() -> Meta {
 
 #[test]
 fn golden_meta_archives() {
-    let mut meta = archived();
+    let mut meta = meta_with_archive();
     meta.change_archive(NAMESPACE, &ArchiveChange::SetProblem("gone".into())).unwrap();
     meta.change_archive(NAMESPACE, &ArchiveChange::TakeOver).unwrap();
     let retention = ArchiveChange::SetRetention(Some(Duration::from_secs(86_400)));
@@ -48,7 +48,7 @@ fn golden_meta_archives() {
 
 #[test]
 fn golden_meta_archive_orders() {
-    let (mut meta, runs) = (archived(), vec![("order".to_owned(), RunId(WRITER))]);
+    let (mut meta, runs) = (meta_with_archive(), vec![("order".to_owned(), RunId(WRITER))]);
     let order = ArchiveOrder { id: Uuid::from_u128(3), kind: ArchiveOrderKind::Erase, runs };
     let ops = meta.change_archive(NAMESPACE, &ArchiveChange::Order(order)).unwrap().ops;
     let rows: Rows = ops.into_iter().map(|(k, v)| (k.to_vec(), v.unwrap().to_vec())).collect();
@@ -67,7 +67,7 @@ fn golden_meta_archive_orders() {
 
 #[test]
 fn a_move_leaves_no_promised_root_behind() {
-    let mut meta = archived();
+    let mut meta = meta_with_archive();
     let mut passes = |change| meta.change_archive(NAMESPACE, &change).is_ok();
     let copy = |root| ArchiveChange::Move(ArchiveLocation { root, ..ArchiveLocation::default() });
     assert!(passes(ArchiveChange::CommittedIn(1, 7)));
@@ -77,7 +77,7 @@ fn a_move_leaves_no_promised_root_behind() {
 
 #[test]
 fn the_promised_root_only_rises() {
-    let mut meta = archived();
+    let mut meta = meta_with_archive();
     let mut after = |change| {
         meta.change_archive(NAMESPACE, &change).unwrap();
         meta.snapshot().archives[&NAMESPACE].promised_root
@@ -89,7 +89,7 @@ fn the_promised_root_only_rises() {
 
 #[test]
 fn a_take_over_gets_the_result_of_its_own_try() {
-    let mut meta = archived();
+    let mut meta = meta_with_archive();
     let mut after = |change| {
         meta.change_archive(NAMESPACE, &change).unwrap();
         let archive = &meta.snapshot().archives[&NAMESPACE];
@@ -109,7 +109,7 @@ fn a_take_over_gets_the_result_of_its_own_try() {
 #[test]
 fn a_promoted_standby_writes_only_what_its_primary_wrote() {
     for (cluster_id, is_inherited) in [(WRITER, true), (Uuid::from_u128(9), false)] {
-        let mut meta = archived();
+        let mut meta = meta_with_archive();
         let standby = ClusterRole::Standby {
             timeline: None,
             applied: 1,
@@ -126,7 +126,7 @@ fn a_promoted_standby_writes_only_what_its_primary_wrote() {
 
 #[test]
 fn an_archive_is_known_until_its_namespace_is_removed() {
-    let mut meta = archived();
+    let mut meta = meta_with_archive();
     assert!(!meta.snapshot().is_archive_removed(NAMESPACE));
     meta.delete(NAMESPACE, Time::ZERO).unwrap();
     assert!(meta.snapshot().is_archive_removed(NAMESPACE));

@@ -6,7 +6,7 @@ use everspan_meta::{
 use everspan_types::{Time, golden::RecordKind};
 use uuid::Uuid;
 
-fn blocked(cause: BlockCause) -> StoreClaim {
+fn blocked_claim(cause: BlockCause) -> StoreClaim {
     let beat = |number: u64| BeatId { number, token: Uuid::from_u128(number.into()) };
     StoreClaim {
         url: "s3://backups/production".into(),
@@ -23,7 +23,7 @@ fn blocked(cause: BlockCause) -> StoreClaim {
 
 #[test]
 fn only_the_store_of_the_backup_stops_the_cluster() {
-    let (mut meta, claim) = (Meta::default(), blocked(BlockCause::Copy));
+    let (mut meta, claim) = (Meta::default(), blocked_claim(BlockCause::Copy));
     let state = |meta: &Meta| {
         let now = meta.snapshot();
         (now.mode(), now.freezes_shards(), now.freeze_number())
@@ -54,10 +54,10 @@ fn only_the_store_of_the_backup_stops_the_cluster() {
 fn golden_meta_claims() {
     let mut meta = Meta::default();
     for (url, cause) in [("/a", BlockCause::Copy), ("/b", BlockCause::OtherOwner)] {
-        meta.set_claim(StoreName::Archives(url.into()), None, Some(blocked(cause))).unwrap();
+        meta.set_claim(StoreName::Archives(url.into()), None, Some(blocked_claim(cause))).unwrap();
     }
     let ops = meta
-        .set_claim(StoreName::Backup, None, Some(blocked(BlockCause::Unconfirmed)))
+        .set_claim(StoreName::Backup, None, Some(blocked_claim(BlockCause::Unconfirmed)))
         .unwrap()
         .ops;
     let rows: Vec<_> =

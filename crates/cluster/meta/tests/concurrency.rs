@@ -113,7 +113,10 @@ fn by_customer() -> Scope {
     Scope::WorkflowsByAttribute { workflow_type: None, attribute: "Customer".into() }
 }
 
-fn overriding(keys: impl IntoIterator<Item = String>, permits: PermitCount) -> ConcurrencyAction {
+fn override_action(
+    keys: impl IntoIterator<Item = String>,
+    permits: PermitCount,
+) -> ConcurrencyAction {
     let overrides = keys.into_iter().map(|key| (key, Some(permits))).collect();
     ConcurrencyAction::Set { places: None, overrides }
 }
@@ -149,7 +152,7 @@ fn limits_count_again_under_new_numbers_after_a_loss() {
 #[test]
 fn golden_meta_concurrency_limits() {
     let mut stored = Stored::with_all_kinds();
-    let action = overriding(["gold".to_owned()], PermitCount::Unlimited);
+    let action = override_action(["gold".to_owned()], PermitCount::Unlimited);
     let change = ConcurrencyChange {
         reason: "why".into(),
         identity: "cli".into(),
@@ -160,7 +163,7 @@ fn golden_meta_concurrency_limits() {
     check_golden(&stored, "meta-concurrency");
 }
 
-fn configuring(rate: Option<StartRate>, keeps_newest: bool) -> ConcurrencyAction {
+fn configure_action(rate: Option<StartRate>, keeps_newest: bool) -> ConcurrencyAction {
     ConcurrencyAction::of(None, Vec::new(), Some(rate), Some(keeps_newest))
 }
 
@@ -168,9 +171,9 @@ fn configuring(rate: Option<StartRate>, keeps_newest: bool) -> ConcurrencyAction
 fn golden_meta_rate_limits() {
     let mut stored = Stored::new();
     let whole = Scope::ActivityType { activity_type: "Send".into() };
-    stored.change(whole, configuring(Some(RATE), false)).unwrap();
+    stored.change(whole, configure_action(Some(RATE), false)).unwrap();
     stored.set(Scope::ActivityTypeByFairnessKey { activity_type: "Send".into() }, 3).unwrap();
-    stored.change(by_customer(), configuring(None, true)).unwrap();
+    stored.change(by_customer(), configure_action(None, true)).unwrap();
     check_golden(&stored, "meta-rate-limits");
 }
 
@@ -189,9 +192,11 @@ fn golden_meta_several_rates() {
 #[test]
 fn a_rate_and_debounce_stay_until_they_are_removed() {
     let mut stored = Stored::new();
-    stored.change(by_customer(), configuring(Some(RATE), true)).unwrap();
+    stored.change(by_customer(), configure_action(Some(RATE), true)).unwrap();
     stored.set(by_customer(), 2).unwrap();
-    stored.change(by_customer(), overriding(["a".to_owned()], PermitCount::Unlimited)).unwrap();
+    stored
+        .change(by_customer(), override_action(["a".to_owned()], PermitCount::Unlimited))
+        .unwrap();
     stored.apply(|meta| meta.renew(NOW, 4, ShardId(1), &[1, 2, 3], &[4])).unwrap();
     stored.apply(|meta| Ok(meta.recount_concurrency(Some(NOW)))).unwrap();
     let older = stored.rows();
@@ -202,7 +207,7 @@ fn a_rate_and_debounce_stay_until_they_are_removed() {
     assert_eq!((&*limit.rates, limit.keeps_newest), (&[RATE][..], true));
     assert_eq!(limit.state, ConcurrencyState::Counting);
 
-    stored.change(by_customer(), configuring(None, false)).unwrap();
+    stored.change(by_customer(), configure_action(None, false)).unwrap();
     let (_, row) = stored.rows.iter().find(|(key, _)| key.starts_with(b"zl")).unwrap();
     assert_eq!(row[0], 1, "the row has the version of release 0.5.0 again");
 }
@@ -274,9 +279,9 @@ fn limits_and_overrides_are_bounded() {
     for n in 2..CONCURRENCY_LIMITS_MAX {
         stored.set(queue(&n.to_string()), 1).unwrap();
     }
-    stored.change(by_key(), overriding(keys, PermitCount::AtMost(1))).unwrap();
+    stored.change(by_key(), override_action(keys, PermitCount::AtMost(1))).unwrap();
     let one_more =
-        stored.change(by_customer(), overriding(["a".to_owned()], PermitCount::AtMost(1)));
+        stored.change(by_customer(), override_action(["a".to_owned()], PermitCount::AtMost(1)));
     assert!(matches!(one_more, Err(Error::FailedPrecondition(_))));
     stored.set(by_customer(), 1).unwrap();
     assert!(matches!(stored.set(queue("more"), 1), Err(Error::FailedPrecondition(_))));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_types::{Error, Result, ShardId, SlotMove, Time, wire};
 use uuid::Uuid;
 
-use super::{MetaHandle, PROPAGATION_TIMEOUT, misfit};
+use super::{MetaHandle, PROPAGATION_TIMEOUT, unexpected_reply};
 use crate::{
     change::Change,
     replica::{MetaReply, MetaRequest},
@@ -157,7 +157,7 @@ impl MetaHandle {
     pub async fn backup(&self) -> Result<Vec<(Bytes, Bytes)>> {
         match self.request(MetaRequest::Backup).await? {
             MetaReply::Backup(rows) => Ok(rows),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 

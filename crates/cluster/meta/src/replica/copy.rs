@@ -28,11 +28,11 @@ impl<C> Replica<C> {
             self.check_known_damage()?;
         }
         let page = self.table.page(from, PAGE_BYTES);
-        page.map_err(|error| self.unread(at, &error))
+        page.map_err(|error| self.handle_read_error(at, &error))
     }
 
     /// The error for callers that need unreadable rows. Damaged rows are copied from another replica.
-    pub(super) fn unread(&mut self, at: &NodeStatus, error: &StoreError) -> Error {
+    pub(super) fn handle_read_error(&mut self, at: &NodeStatus, error: &StoreError) -> Error {
         if let StoreError::Corrupt(row) = error
             && at.has_others
         {

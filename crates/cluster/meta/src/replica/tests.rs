@@ -53,7 +53,7 @@ impl TestReplica {
     /// Makes the replica the leader in this term, and founds the cluster.
     fn lead(&mut self, term: u64) {
         let actions = self.take(Input::LogEvents(vec![LogEvent::Leader { term }]));
-        let (seq, data) = proposed(&actions).unwrap();
+        let (seq, data) = find_proposal(&actions).unwrap();
         self.commit(1, seq, data);
     }
 
@@ -67,7 +67,7 @@ impl TestReplica {
     }
 }
 
-fn proposed(actions: &[MetaAction<CallerId>]) -> Option<(u64, Bytes)> {
+fn find_proposal(actions: &[MetaAction<CallerId>]) -> Option<(u64, Bytes)> {
     actions.iter().find_map(|action| match action {
         MetaAction::Log(LogAction::Propose { seq, data, .. }) => Some((*seq, data.clone())),
         _ => None,
@@ -91,10 +91,10 @@ fn namespace(name: &str, caller: CallerId) -> Input<CallerId> {
 fn changes_are_decided_one_at_a_time() {
     let mut node = TestReplica::new(1);
     node.lead(1);
-    let (seq, data) = proposed(&node.take(namespace("a", 1))).unwrap();
+    let (seq, data) = find_proposal(&node.take(namespace("a", 1))).unwrap();
     assert!(node.take(namespace("b", 2)).is_empty(), "the second waits");
     let actions = node.commit(2, seq, data);
-    let (seq, data) = proposed(&actions).unwrap();
+    let (seq, data) = find_proposal(&actions).unwrap();
     assert_eq!(answers(actions), [(1, Ok(MetaReply::Committed(2)))]);
     assert_eq!(answers(node.commit(3, seq, data)), [(2, Ok(MetaReply::Committed(3)))]);
     // A change without effect needs no entry.
@@ -107,7 +107,7 @@ fn changes_are_decided_one_at_a_time() {
 fn changes_that_wait_share_an_entry() {
     let mut node = TestReplica::new(1);
     node.lead(1);
-    let (seq, data) = proposed(&node.take(namespace("a", 1))).unwrap();
+    let (seq, data) = find_proposal(&node.take(namespace("a", 1))).unwrap();
     let register = |name: &str, caller: CallerId| {
         let id = NamespaceId(Uuid::from_u128(u128::from(caller)));
         let request = RegisterNamespaceRequest {
@@ -125,10 +125,10 @@ fn changes_that_wait_share_an_entry() {
     }
     node.take(Input::Request(MetaRequest::Change(Change::Cut), 5));
     let actions = node.commit(2, seq, data);
-    let (seq, data) = proposed(&actions).unwrap();
+    let (seq, data) = find_proposal(&actions).unwrap();
     assert_eq!(answers(actions).len(), 1);
     let actions = node.commit(3, seq, data);
-    let (seq, data) = proposed(&actions).unwrap();
+    let (seq, data) = find_proposal(&actions).unwrap();
     let replies = answers(actions);
     assert!(
         matches!(
@@ -170,7 +170,7 @@ fn a_follower_takes_changes_over() {
     ];
     for (index, change) in (2..).zip(changes) {
         let actions = leader.take(Input::Request(MetaRequest::Change(change), 1));
-        let (seq, data) = proposed(&actions).unwrap();
+        let (seq, data) = find_proposal(&actions).unwrap();
         leader.commit(index, seq, data.clone());
         let event = LogEvent::Committed { index, term: 1, seq: None, data };
         follower.take(Input::LogEvents(vec![event]));
@@ -191,7 +191,7 @@ fn a_follower_takes_changes_over() {
 fn who_loses_the_term_forgets_what_was_under_way() {
     let mut node = TestReplica::new(1);
     node.lead(1);
-    let (_, data) = proposed(&node.take(namespace("a", 1))).unwrap();
+    let (_, data) = find_proposal(&node.take(namespace("a", 1))).unwrap();
     let replies = answers(node.take(Input::LogEvents(vec![LogEvent::Lost])));
     assert!(matches!(&replies[..], [(1, Err(Error::Unavailable(_)))]), "{replies:?}");
     node.take(Input::LogEvents(vec![LogEvent::Follows { leader: 2 }]));
@@ -213,14 +213,14 @@ fn who_loses_the_term_forgets_what_was_under_way() {
 fn a_change_that_is_refused_goes_to_the_next_leader() {
     let mut node = TestReplica::new(1);
     node.lead(1);
-    let (seq, _) = proposed(&node.take(namespace("a", 1))).unwrap();
+    let (seq, _) = find_proposal(&node.take(namespace("a", 1))).unwrap();
     let refused = || LogEvent::Refused { seq, reason: "raft: proposal dropped".into() };
     let replies = answers(node.take(Input::LogEvents(vec![refused()])));
     assert_eq!(replies, [(1, Err(Error::Moved { shard: ShardId(0), leader: 0 }))]);
 
     // If the disk is full, another leader does not help. The caller gets the error of the disk.
     node.take(Input::LogEvents(vec![LogEvent::Lost, LogEvent::Leader { term: 2 }]));
-    proposed(&node.take(namespace("b", 2))).unwrap();
+    find_proposal(&node.take(namespace("b", 2))).unwrap();
     node.at.stalled = Some("the disk is full".into());
     let replies = answers(node.take(Input::LogEvents(vec![refused()])));
     assert!(matches!(&replies[..], [(2, Err(Error::Unavailable(_)))]), "{replies:?}");
@@ -230,7 +230,7 @@ fn a_change_that_is_refused_goes_to_the_next_leader() {
 fn a_replica_that_is_behind_copies_rows() {
     let (mut source, mut node) = (TestReplica::new(1), TestReplica::new(2));
     source.lead(1);
-    let (seq, data) = proposed(&source.take(namespace("a", 1))).unwrap();
+    let (seq, data) = find_proposal(&source.take(namespace("a", 1))).unwrap();
     source.commit(2, seq, data);
     let mut actions =
         node.take(Input::LogEvents(vec![LogEvent::Behind { index: 2, term: 1, from: 1 }]));

@@ -50,7 +50,7 @@ fn row(id: &str) -> Vec<u8> {
 }
 
 /// The key and the value of a key's row.
-pub(super) fn stored(key: &ApiKey) -> (Bytes, Bytes) {
+pub(super) fn encode_row(key: &ApiKey) -> (Bytes, Bytes) {
     (row(&key.id).into(), encode(VERSION, key).into())
 }
 

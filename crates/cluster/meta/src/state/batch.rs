@@ -409,7 +409,7 @@ mod tests {
         meta
     }
 
-    fn ended(version: u64) -> BatchProgress {
+    fn completed_progress(version: u64) -> BatchProgress {
         let close_time = Some(T0 + Duration::from_secs(version));
         BatchProgress { version, state: BatchState::Completed, close_time, ..Default::default() }
     }
@@ -423,7 +423,7 @@ mod tests {
         meta.start_batch(name("b"), order(3), 2).unwrap();
         let full = meta.start_batch(name("c"), order(4), 2);
         assert!(matches!(full, Err(Error::ResourceExhausted { .. })), "{full:?}");
-        meta.record_batch_progress(&name("a"), Uuid::from_u128(1), ended(0)).unwrap();
+        meta.record_batch_progress(&name("a"), Uuid::from_u128(1), completed_progress(0)).unwrap();
         meta.start_batch(name("c"), order(4), 2).unwrap();
     }
 
@@ -437,7 +437,7 @@ mod tests {
         assert!(matches!(late, Err(Error::FailedPrecondition(_))), "{late:?}");
         // Progress from before the stop still counts, but changes nothing else.
         meta.stop_batch(T0, &name("a")).unwrap();
-        let last = BatchProgress { version: 1, done: 4, ..ended(1) };
+        let last = BatchProgress { version: 1, done: 4, ..completed_progress(1) };
         meta.record_batch_progress(&name("a"), id, last).unwrap();
         let progress = meta.snapshot().batches[&name("a")].progress.clone();
         assert_eq!((progress.state, progress.done), (BatchState::Failed, 4));
@@ -452,7 +452,7 @@ mod tests {
             let id = u128::from(job);
             meta.start_batch(name(&job.to_string()), order(id), 1).unwrap();
             let close_time = Some(T0 + Duration::from_secs(u64::from(job)));
-            let end = BatchProgress { close_time, ..ended(0) };
+            let end = BatchProgress { close_time, ..completed_progress(0) };
             meta.record_batch_progress(&name(&job.to_string()), Uuid::from_u128(id), end).unwrap();
         }
         let batches = &meta.snapshot().batches;

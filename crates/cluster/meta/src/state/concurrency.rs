@@ -370,7 +370,7 @@ impl Meta {
             Some(old) => (**old).clone(),
             None => self.new_concurrency_limit(namespace, &change.scope)?,
         };
-        new.places = places.map_or(Ok(new.places), checked)?;
+        new.places = places.map_or(Ok(new.places), checked_permits)?;
         if let Some(rates) = &rates {
             new.rates = checked_rates(rates)?;
         }
@@ -380,7 +380,9 @@ impl Meta {
         }
         check_int_keys(namespace, &new.scope, &overrides)?;
         check_int_keys(namespace, &new.scope, &rate_overrides)?;
-        set_overrides(&new.scope, &mut new.overrides, &overrides, |permits| checked(*permits))?;
+        set_overrides(&new.scope, &mut new.overrides, &overrides, |permits| {
+            checked_permits(*permits)
+        })?;
         set_overrides(&new.scope, &mut new.rate_overrides, &rate_overrides, checked_rates)?;
         let has_effect = new.places != PermitCount::Unlimited
             || new.override_count() > 0
@@ -538,7 +540,7 @@ fn checked_rates(rates: &StartRates) -> Result<StartRates> {
     StartRates::new(rates.iter().copied())
 }
 
-fn checked(permits: PermitCount) -> Result<PermitCount> {
+fn checked_permits(permits: PermitCount) -> Result<PermitCount> {
     if permits.count().is_some_and(|count| count > PERMITS_MAX) {
         return Err(Error::invalid(format!("a limit can have at most {PERMITS_MAX} permits")));
     }

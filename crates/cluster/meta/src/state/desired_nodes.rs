@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Meta, Snapshot, VERSION,
-    members::{Member, MemberState, removed},
+    members::{Member, MemberState, removed_node_error},
 };
 
 /// The key of the row. Since `wire::INCARNATIONS`.
@@ -29,7 +29,7 @@ pub(crate) struct DesiredNodes {
     set_at: Time,
 }
 
-pub(super) fn excluded(node: u64) -> Error {
+pub(super) fn excluded_node_error(node: u64) -> Error {
     Error::not_found(format!(
         "node {node} cannot join for a minute, because `everspan cluster set-nodes` excluded it"
     ))
@@ -66,7 +66,7 @@ impl Meta {
         let mut batch = Batch::default();
         for (node, member) in members {
             let state = match (member.state, desired.contains(&node)) {
-                (MemberState::Removed, true) => return Err(removed(node)),
+                (MemberState::Removed, true) => return Err(removed_node_error(node)),
                 (MemberState::Removed, false) => continue,
                 (_, true) => MemberState::Up,
                 (_, false) if known.contains(&node) => MemberState::Draining,
@@ -90,7 +90,9 @@ impl Meta {
     /// `NOT_FOUND` within a minute after [`Meta::set_nodes`].
     pub fn admit_late(&mut self, node: u64, now: Time) -> Result<Batch> {
         match &self.snapshot.desired_nodes {
-            Some(desired) if now < desired.set_at + EXCLUSION_PERIOD => Err(excluded(node)),
+            Some(desired) if now < desired.set_at + EXCLUSION_PERIOD => {
+                Err(excluded_node_error(node))
+            }
             _ => Ok(self.admit(node)),
         }
     }

@@ -59,7 +59,7 @@ impl Meta {
                 let Some(same) = same.filter(|_| is_first) else { continue };
                 key.namespace = Some(same.id);
             }
-            desired.extend([api_keys::stored(&key)]);
+            desired.extend([api_keys::encode_row(&key)]);
             own_keys.insert(id.clone());
             new.load_api_key(key);
         }

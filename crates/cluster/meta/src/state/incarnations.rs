@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::state::members::MemberState;
 
-    fn upgraded() -> Meta {
+    fn meta_with_incarnations() -> Meta {
         let mut meta = Meta::default();
         meta.raise_protocol(wire::INCARNATIONS);
         meta.snapshot.added.insert(ShardId(5), vec![1, 2]);
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn no_incarnation_is_given_twice() {
         assert!(matches!(returns(&mut Meta::default(), 7), Err(Error::Unavailable(_))));
-        let mut meta = upgraded();
+        let mut meta = meta_with_incarnations();
         let given = [7, 7, 8, 7].map(|dir| {
             returns(&mut meta, dir).unwrap();
             meta.snapshot.incarnation(2)
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_shard_begins_with_the_incarnations_of_its_time() {
-        let mut meta = upgraded();
+        let mut meta = meta_with_incarnations();
         returns(&mut meta, 7).unwrap();
         meta.snapshot.added.insert(ShardId(6), vec![2]);
         let first =
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn golden_incarnations() {
-        let mut meta = upgraded();
+        let mut meta = meta_with_incarnations();
         let ops = returns(&mut meta, 7).unwrap().ops.into_iter();
         let rows = ops.map(|(key, value)| (key.to_vec(), value.unwrap().to_vec())).collect();
         let manifest_dir = env!("CARGO_MANIFEST_DIR");

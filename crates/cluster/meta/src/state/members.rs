@@ -33,7 +33,7 @@ pub struct Member {
 }
 
 /// The error for a removed node.
-pub(crate) fn removed(node: u64) -> Error {
+pub(crate) fn removed_node_error(node: u64) -> Error {
     Error::FailedPrecondition(format!(
         "node {node} was removed from this cluster: use another node ID, and an empty data directory"
     ))

@@ -54,7 +54,8 @@ impl Meta {
                 "the limit of {QUEUE_CONFIGS_MAX} configured task queues is reached"
             )));
         }
-        let new = configs.get(&queue).map(|c| (**c).clone()).unwrap_or_default().updated(now, r)?;
+        let new =
+            configs.get(&queue).map(|c| (**c).clone()).unwrap_or_default().with_update(now, r)?;
         let mut batch = match concurrency::change_of_queue(&self.snapshot, now, &queue, r)? {
             Some(change) => self.change_concurrency(queue.namespace, &change)?,
             None => Batch::default(),

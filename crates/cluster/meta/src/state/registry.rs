@@ -93,7 +93,7 @@ impl Meta {
         if old.state != NamespaceLifecycle::SoftDeleted {
             old.check(false)?;
         }
-        let new = old.updated(r)?;
+        let new = old.with_update(r)?;
         let mut batch = Batch::default();
         self.store(new, &mut batch);
         Ok(batch)
@@ -126,7 +126,7 @@ impl Meta {
                 endpoint.spec.name
             )));
         }
-        let new = old.deleted(self.snapshot.name_of_deleted(old), kept_until);
+        let new = old.as_deleted(self.snapshot.name_of_deleted(old), kept_until);
         let mut batch = Batch::default();
         self.store(new, &mut batch);
         Ok(batch)

@@ -55,7 +55,7 @@ fn row(namespace: NamespaceId, id: &str) -> Vec<u8> {
     [&[RULE], &namespace.0.as_bytes()[..], id.as_bytes()].concat()
 }
 
-fn missing() -> Error {
+fn unknown_rule_error() -> Error {
     // Code and message as in the Temporal server.
     Error::invalid("Workflow Rule with this ID not Found.")
 }
@@ -72,7 +72,7 @@ impl Snapshot {
     /// # Errors
     /// `INVALID_ARGUMENT` if it does not exist.
     pub fn rule(&self, namespace: NamespaceId, id: &str) -> Result<&Arc<Rule>> {
-        self.rules.get(&(namespace, id.to_owned())).ok_or_else(missing)
+        self.rules.get(&(namespace, id.to_owned())).ok_or_else(unknown_rule_error)
     }
 }
 

@@ -60,7 +60,7 @@ pub enum DeploymentOrder {
     Drainage(String, bool),
 }
 
-fn exhausted(message: String) -> Error {
+fn limit_error(message: String) -> Error {
     Error::ResourceExhausted {
         cause: ResourceExhaustedCause::WorkerDeploymentLimits,
         scope: ResourceExhaustedScope::Namespace,
@@ -68,7 +68,7 @@ fn exhausted(message: String) -> Error {
     }
 }
 
-fn refused<T>(message: impl Into<String>) -> Result<T> {
+fn precondition_error<T>(message: impl Into<String>) -> Result<T> {
     Err(Error::FailedPrecondition(message.into()))
 }
 
@@ -126,7 +126,7 @@ impl Meta {
         };
         if matches!(order, DeploymentOrder::Delete) {
             if !deployment.versions.is_empty() {
-                return refused("deployment has versions, can't be deleted");
+                return precondition_error("deployment has versions, can't be deleted");
             }
             return Ok(self.put_deployment(name, None));
         }
@@ -141,7 +141,7 @@ impl Meta {
     fn found_deployment(&self, now: Time, name: &DeploymentName) -> Result<Deployment> {
         if self.snapshot.deployments_of(name.namespace).count() >= DEPLOYMENTS_MAX {
             let what = format!("reached maximum deployments in namespace ({DEPLOYMENTS_MAX})");
-            return Err(exhausted(what));
+            return Err(limit_error(what));
         }
         let mut deployment = Deployment::default();
         (deployment.head.created, deployment.head.token) = (now, now.as_nanos());
@@ -250,7 +250,7 @@ impl DeploymentEdit<'_> {
         let versions = &self.deployment.versions;
         if !versions.contains_key(build_id) && versions.len() >= VERSIONS_MAX {
             let version = Version::old_text(Some(&self.version(build_id)));
-            return Err(exhausted(format!(
+            return Err(limit_error(format!(
                 "cannot add version {version} since maximum number of versions ({VERSIONS_MAX}) have \
                  been registered in the deployment"
             )));
@@ -264,7 +264,7 @@ impl DeploymentEdit<'_> {
         let version = self.add_version(build_id)?;
         let names: BTreeSet<&String> = version.queues.iter().map(|(name, _)| name).collect();
         if names.len() >= VERSION_QUEUES_MAX && !names.contains(&queue.0) {
-            return Err(exhausted(format!(
+            return Err(limit_error(format!(
                 "cannot add task queue {} since maximum number of task queues ({VERSION_QUEUES_MAX}) \
                  have been registered in deployment",
                 queue.0
@@ -277,7 +277,7 @@ impl DeploymentEdit<'_> {
     fn check_token(&self, settings: &Settings) -> Result<()> {
         let token = self.deployment.head.token.to_be_bytes();
         if !settings.token.is_empty() && settings.token != token {
-            return refused("conflict token mismatch");
+            return precondition_error("conflict token mismatch");
         }
         Ok(())
     }
@@ -285,7 +285,7 @@ impl DeploymentEdit<'_> {
     fn check_manager(&self, identity: &str) -> Result<()> {
         let manager = &self.deployment.head.manager;
         if !manager.is_empty() && manager != identity {
-            return refused(format!(
+            return precondition_error(format!(
                 "ManagerIdentity '{manager}' is set and does not match user identity '{identity}'; to \
                  proceed, set your own identity as the ManagerIdentity, remove the ManagerIdentity, or \
                  wait for the other client to do so"
@@ -356,7 +356,9 @@ impl DeploymentEdit<'_> {
         {
             let version = build_id.as_ref().map(|build_id| self.version(build_id));
             let version = Version::old_text(version.as_ref());
-            return refused(format!("requested ramping version {version} is already current"));
+            return precondition_error(format!(
+                "requested ramping version {version} is already current"
+            ));
         }
         self.check_manager(&settings.identity)?;
         self.ensure_version(ramping.as_ref().and_then(Option::as_ref), settings)?;
@@ -406,13 +408,15 @@ impl DeploymentEdit<'_> {
         let Some(version) = self.deployment.versions.get(build_id) else { return Ok(()) };
         let shown = self.version(build_id);
         if version.current_since.is_some() || version.ramping_since.is_some() {
-            return refused(format!(
+            return precondition_error(format!(
                 "version '{shown}' cannot be deleted since it is current or ramping"
             ));
         }
         self.check_manager(&identity)?;
         if !drains && version.drainage.is_some_and(|drainage| !drainage.is_drained) {
-            return refused(format!("version '{shown}' cannot be deleted since it is draining"));
+            return precondition_error(format!(
+                "version '{shown}' cannot be deleted since it is draining"
+            ));
         }
         self.deployment.versions.remove(build_id);
         self.deployment.head.modifier = identity;
