@@ -14,7 +14,7 @@ use everspan_types::ShardId;
 
 use crate::{
     facts::{NodeFacts, ShardFacts},
-    zones::{apart, neighbours, together},
+    zones::{choose_across_zones, neighbours, same_zone_pairs},
 };
 
 /// The copysets for `count` replicas of each shard. They differ from `before` only if nodes or zones changed, and then
@@ -32,7 +32,9 @@ pub fn copysets(
     if pool.cores < 2 {
         return Copysets::new();
     }
-    let closest = |set: &[u64]| apart(nodes, set, count, |_| ()).map(|core| together(nodes, &core));
+    let closest = |set: &[u64]| {
+        choose_across_zones(nodes, set, count, |_| ()).map(|core| same_zone_pairs(nodes, &core))
+    };
     let best = closest(&members);
     let staying = |set: &Vec<u64>| set.iter().copied().filter(|n| members.contains(n)).collect();
     let mut kept: Copysets = before.iter().map(staying).collect();

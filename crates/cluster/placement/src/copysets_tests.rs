@@ -180,14 +180,18 @@ impl GrowingCluster {
 
     fn check(&self) {
         let (seed, up, count) = (self.seed, self.up(), self.replicas);
-        let best = apart(&self.nodes, &up, count, |_| ()).expect("enough nodes");
+        let best = choose_across_zones(&self.nodes, &up, count, |_| ()).expect("enough nodes");
         for shard in self.shards.values() {
             let desired = &shard.wanted;
             assert!(
                 desired.len() == count && desired.iter().all(|n| up.contains(n)),
                 "seed {seed}"
             );
-            assert_eq!(together(&self.nodes, desired), together(&self.nodes, &best), "seed {seed}");
+            assert_eq!(
+                same_zone_pairs(&self.nodes, desired),
+                same_zone_pairs(&self.nodes, &best),
+                "seed {seed}"
+            );
             let sets: BTreeSet<usize> = desired.iter().map(|n| self.nodes[n].copyset).collect();
             assert_eq!(sets.len(), 1, "seed {seed}: {desired:?} in {:?}", self.sets);
         }

@@ -121,7 +121,7 @@ mod tests {
         (1..).map(ShardId).zip(of.iter().map(facts)).collect()
     }
 
-    fn planned(shards: &BTreeMap<ShardId, ShardFacts>) -> Vec<(u32, u64)> {
+    fn planned_transfers(shards: &BTreeMap<ShardId, ShardFacts>) -> Vec<(u32, u64)> {
         let actions = level(&[1, 2, 3].into(), shards, &BTreeSet::new());
         let shown = actions.into_iter().map(|action| match action {
             PlacementAction::Lead { shard, to, .. } => (shard.0, to),
@@ -133,28 +133,28 @@ mod tests {
     #[test]
     fn a_busy_node_gives_a_busy_shard_for_a_quiet_one() {
         let mut shards = shards(&[(1, 500), (1, 500), (2, 10), (2, 90), (3, 200), (3, 300)]);
-        assert_eq!(planned(&shards), [(2, 2), (3, 1)]);
-        for (id, to) in planned(&shards) {
+        assert_eq!(planned_transfers(&shards), [(2, 2), (3, 1)]);
+        for (id, to) in planned_transfers(&shards) {
             shards.get_mut(&ShardId(id)).expect("it is there").leader = to;
         }
-        assert_eq!(planned(&shards), [], "510, 590 and 500 are alike");
+        assert_eq!(planned_transfers(&shards), [], "510, 590 and 500 are alike");
     }
 
     #[test]
     fn nothing_moves_where_it_would_help_little_or_is_not_known() {
         assert_eq!(
-            planned(&shards(&[(1, 30), (1, 30), (2, 0), (3, 0)])),
+            planned_transfers(&shards(&[(1, 30), (1, 30), (2, 0), (3, 0)])),
             [],
             "all have little to do"
         );
         assert_eq!(
-            planned(&shards(&[(1, 900), (2, 0), (3, 0)])),
+            planned_transfers(&shards(&[(1, 900), (2, 0), (3, 0)])),
             [],
             "one shard is as busy anywhere"
         );
         let mut some = shards(&[(1, 500), (1, 500), (2, 10), (2, 90)]);
         some.get_mut(&ShardId(4)).expect("it is there").load = None;
-        assert_eq!(planned(&some), []);
+        assert_eq!(planned_transfers(&some), []);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::{
     load::level,
     moves::{Moves, Urgency, without},
     spread::spread,
-    zones::{neighbours, together},
+    zones::{neighbours, same_zone_pairs},
 };
 
 /// At most one of this many shards changes its leader at a time.
@@ -61,7 +61,7 @@ fn repair(moves: &mut Moves<'_>, shards: &BTreeMap<ShardId, ShardFacts>, count: 
         };
         let staying = shard.wanted.iter().copied().filter(|node| !must_go(node)).collect();
         let is_weak = shard.wanted.iter().any(is_lost);
-        if let Some(replicas) = replaced(moves, shard, staying, is_weak, count) {
+        if let Some(replicas) = repaired_replicas(moves, shard, staying, is_weak, count) {
             moves.start(*id, shard, replicas, Urgency::Repair);
         }
     }
@@ -70,7 +70,7 @@ fn repair(moves: &mut Moves<'_>, shards: &BTreeMap<ShardId, ShardFacts>, count: 
 /// The shard's nodes after adding others to the `replicas` that stay, if there are enough. With more nodes than
 /// `count`, some give their replicas up. A shard that `is_weak` has lost a replica. It does not wait for a busy node of
 /// its copyset, and returns there later.
-fn replaced(
+fn repaired_replicas(
     moves: &Moves<'_>,
     shard: &ShardFacts,
     mut replicas: Vec<u64>,
@@ -92,7 +92,7 @@ fn replaced(
     }
     while replicas.len() > count {
         let rank = |node: &u64| {
-            let pairs = together(nodes, &without(&replicas, &[*node]));
+            let pairs = same_zone_pairs(nodes, &without(&replicas, &[*node]));
             (pairs, usize::MAX - moves.count(*node), *node)
         };
         let spare = replicas.iter().copied().filter(|node| *node != shard.leader);

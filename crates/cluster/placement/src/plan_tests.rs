@@ -254,12 +254,12 @@ fn no_two_replicas_are_in_one_zone_where_that_can_be_avoided() {
     for (node, facts) in &mut world.nodes {
         facts.zone = ["a", "b", "c"][(*node as usize - 1) / 2].into();
     }
-    let apart = |world: &ClusterModel| {
-        world.shards.values().filter(|s| together(&world.nodes, &s.wanted) == 0).count()
+    let spread_shards = |world: &ClusterModel| {
+        world.shards.values().filter(|s| same_zone_pairs(&world.nodes, &s.wanted) == 0).count()
     };
-    assert_eq!(apart(&world), 0);
+    assert_eq!(spread_shards(&world), 0);
     world.settle();
-    assert_eq!(apart(&world), 12);
+    assert_eq!(spread_shards(&world), 12);
     for node in 1..=6 {
         assert!((5..=7).contains(&world.replicas(node)), "{}", world.replicas(node));
     }
@@ -274,14 +274,14 @@ fn no_two_replicas_are_in_one_zone_where_that_can_be_avoided() {
     }
     world.settle();
     assert!(world.shards.values().all(|s| s.wanted.len() == 3));
-    assert_eq!((world.replicas(5), world.replicas(6), apart(&world)), (0, 0, 0));
+    assert_eq!((world.replicas(5), world.replicas(6), spread_shards(&world)), (0, 0, 0));
     // The zone returns.
     for node in [5, 6] {
         let facts = world.nodes.entry(node).or_default();
         (facts.is_reachable, facts.is_lost) = (true, false);
     }
     world.settle();
-    assert_eq!(apart(&world), 12);
+    assert_eq!(spread_shards(&world), 12);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use everspan_types::ShardId;
 use crate::{
     facts::ShardFacts,
     moves::{Moves, Urgency, without},
-    zones::{apart, together},
+    zones::{choose_across_zones, same_zone_pairs},
 };
 
 /// The nodes that may have more replicas, by copyset.
@@ -63,9 +63,10 @@ fn gather(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFact
     let mut fewest_pairs = BTreeMap::new();
     for (id, shard) in shards.iter().filter(|(_, shard)| shard.wanted.iter().all(stays)) {
         let (desired, home) = (&shard.wanted, copyset_of(moves, &shard.wanted));
-        let pairs = together(nodes, desired);
+        let pairs = same_zone_pairs(nodes, desired);
         let fewest = *fewest_pairs.entry(desired.len()).or_insert_with(|| {
-            apart(nodes, &staying, desired.len(), |_| ()).map_or(0, |best| together(nodes, &best))
+            choose_across_zones(nodes, &staying, desired.len(), |_| ())
+                .map_or(0, |best| same_zone_pairs(nodes, &best))
         });
         if home.is_some() && pairs <= fewest {
             continue;
@@ -74,12 +75,12 @@ fn gather(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFact
             let own = desired.iter().filter(|node| nodes[node].copyset == *set);
             let candidates: Vec<u64> = own.chain(members).copied().collect();
             let rank = |node| (node != shard.leader, !desired.contains(&node), moves.count(node));
-            let replicas = apart(nodes, &candidates, desired.len(), rank)?;
+            let replicas = choose_across_zones(nodes, &candidates, desired.len(), rank)?;
             let has = homes.get(&Some(*set)).copied().unwrap_or(0);
             // A shard would have to leave a copyset again that has its share.
             let has_share = has * moves.counts.len() >= shards.len() * members.len();
             let copies = without(&replicas, desired).len();
-            Some((together(nodes, &replicas), has_share, copies, has, *set, replicas))
+            Some((same_zone_pairs(nodes, &replicas), has_share, copies, has, *set, replicas))
         };
         let Some((after, .., set, replicas)) = takers.iter().filter_map(option).min() else {
             continue;
@@ -106,12 +107,12 @@ fn level_nodes(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &Shar
             desired.iter().map(|node| if *node == from { to } else { *node }).collect()
         };
         let gain = |from: u64, to: u64| moves.count(from).saturating_sub(moves.count(to));
-        let pairs = together(moves.nodes, desired);
+        let pairs = same_zone_pairs(moves.nodes, desired);
         let newcomers = members.iter().filter(|node| !desired.contains(node));
         let swaps = newcomers.flat_map(|to| desired.iter().map(move |from| (*from, *to)));
         let best = swaps
             .filter(|(from, to)| gain(*from, *to) >= 2)
-            .filter(|(from, to)| together(moves.nodes, &swapped(*from, *to)) <= pairs)
+            .filter(|(from, to)| same_zone_pairs(moves.nodes, &swapped(*from, *to)) <= pairs)
             .min_by_key(|(from, to)| {
                 (Reverse(gain(*from, *to)), *from == shard.leader, *from, *to)
             });
@@ -137,15 +138,21 @@ fn level_copysets(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &S
         }
         let target = emptiest.entry(desired.len()).or_insert_with(|| {
             let option = |(set, members): (&usize, &Vec<u64>)| {
-                let replicas = apart(nodes, members, desired.len(), |node| moves.count(node))?;
-                Some((together(nodes, &replicas), fullest_first(moves, &replicas), *set, replicas))
+                let replicas =
+                    choose_across_zones(nodes, members, desired.len(), |node| moves.count(node))?;
+                Some((
+                    same_zone_pairs(nodes, &replicas),
+                    fullest_first(moves, &replicas),
+                    *set,
+                    replicas,
+                ))
             };
             takers.iter().filter_map(option).min()
         });
         let Some((pairs, counts, set, replicas)) = target else { continue };
         let after = counts.iter().map(|count| count + 1);
         let is_better = home != Some(*set)
-            && *pairs <= together(nodes, desired)
+            && *pairs <= same_zone_pairs(nodes, desired)
             && after.lt(fullest_first(moves, desired));
         if is_better && moves.start(*id, shard, replicas.clone(), Urgency::Optional) {
             emptiest.clear();

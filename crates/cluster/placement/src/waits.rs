@@ -40,7 +40,7 @@ impl Reminder {
 }
 
 /// The shards of a log message.
-fn shown(blockers: &RestartBlockers) -> String {
+fn format_shards(blockers: &RestartBlockers) -> String {
     let shards = blockers.shards.iter().take(SHARDS_SHOWN_MAX);
     let names = shards.map(|shard| if shard.0 == 0 { "meta".into() } else { shard.to_string() });
     let names = names.collect::<Vec<String>>().join(",");
@@ -86,7 +86,7 @@ impl Placement {
             }
             if reminder.is_due() {
                 info!(
-                    shards = shown(&blockers),
+                    shards = format_shards(&blockers),
                     nodes = ?blockers.nodes,
                     "not ready yet: waiting until these shards have caught up here, and these nodes reach this one"
                 );
@@ -102,7 +102,7 @@ impl Placement {
         let is_waiting = !self.peers.is_alone() && !at_most.is_zero();
         if is_waiting && timeout(at_most, self.negotiate_stop(at_most, &mut last)).await.is_err() {
             warn!(
-                shards = shown(&last),
+                shards = format_shards(&last),
                 nodes = ?last.nodes,
                 "stopping after cluster.stop_wait_ms_max, although shards may lose their majority"
             );
@@ -154,7 +154,7 @@ impl Placement {
             if stage == StopStage::Waits {
                 if reminder.is_due() {
                     info!(
-                        shards = shown(last),
+                        shards = format_shards(last),
                         nodes = ?last.nodes,
                         wait_ms_max = at_most.as_millis(),
                         "not stopping yet: these shards would lose their majority; waiting until these nodes are \

@@ -14,13 +14,13 @@ pub(crate) fn neighbours(nodes: &BTreeMap<u64, NodeFacts>, others: &[u64], node:
 }
 
 /// The number of pairs of replicas that share a zone.
-pub(crate) fn together(nodes: &BTreeMap<u64, NodeFacts>, replicas: &[u64]) -> usize {
+pub(crate) fn same_zone_pairs(nodes: &BTreeMap<u64, NodeFacts>, replicas: &[u64]) -> usize {
     replicas.iter().enumerate().map(|(at, node)| neighbours(nodes, &replicas[..at], *node)).sum()
 }
 
 /// Chooses `count` candidates with the fewest pairs in one zone, and among these by lowest rank. `None` if there are
 /// too few.
-pub(crate) fn apart<K: Ord>(
+pub(crate) fn choose_across_zones<K: Ord>(
     nodes: &BTreeMap<u64, NodeFacts>,
     candidates: &[u64],
     count: usize,
