@@ -60,7 +60,7 @@ impl Peers {
             ));
         }
         // Two groups of nodes with the same names and numbers may have founded separate clusters.
-        let own = self.founded();
+        let own = self.cluster_id();
         if !founded.is_empty() && !own.is_empty() && *founded != own {
             return Err(format!(
                 "this node belongs to the cluster with ID {own}, but the calling node to {founded}, which has \

@@ -86,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerConnection<S> {
 
     /// Receives a message before the connection is open.
     pub(crate) async fn receive<M: Message + Default>(&mut self) -> io::Result<M> {
-        let raw = self.reader.next().await.ok_or_else(ended)??;
+        let raw = self.reader.next().await.ok_or_else(ended_error)??;
         Ok(M::decode(raw)?)
     }
 
@@ -100,13 +100,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerConnection<S> {
         self.reader.decoder_mut().set_max_frame_length(MESSAGE_MAX);
         let mut ticks = ticks(Duration::ZERO);
         let signs = stream::poll_fn(move |cx| ticks.poll_tick(cx).map(|_| Some(Ok(Bytes::new()))));
-        let outgoing = outgoing.map(Ok).chain(stream::once(async { Err(ended()) }));
+        let outgoing = outgoing.map(Ok).chain(stream::once(async { Err(ended_error()) }));
         // In random order, since either side can use up what tokio allows a task at a time.
         let outcome = tokio::select! {
             sent = stream::select(outgoing, signs).forward(self.writer) => sent,
             read = read_all(self.reader, take) => read,
         };
-        outcome.err().unwrap_or_else(ended)
+        outcome.err().unwrap_or_else(ended_error)
     }
 }
 
@@ -184,7 +184,7 @@ fn ticks(delay: Duration) -> Interval {
     ticks
 }
 
-fn ended() -> io::Error {
+fn ended_error() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the connection ended")
 }
 
@@ -201,7 +201,7 @@ mod tests {
     use crate::messages::{ConnectionKind, Introduction, Opening, Verdict};
 
     /// A connection, and the bare stream of its other end after the greetings.
-    async fn greeted() -> (PeerConnection<DuplexStream>, DuplexStream) {
+    async fn greeted_pair() -> (PeerConnection<DuplexStream>, DuplexStream) {
         let (near, mut far) = duplex(1 << 16);
         far.write_all(GREETING).await.unwrap();
         let connection = PeerConnection::greet(near).await.unwrap();
@@ -223,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_opens_with_these_bytes_in_every_release() {
-        let (mut connection, mut far) = greeted().await;
+        let (mut connection, mut far) = greeted_pair().await;
         let (cluster, founded) = ("c".into(), "f".into());
         let by = Introduction { node: 2, cluster, founded, protocol: 7, speaks: 8 };
         connection
@@ -243,7 +243,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_opening_is_not_read() {
-        let (mut connection, mut far) = greeted().await;
+        let (mut connection, mut far) = greeted_pair().await;
         far.write_u32(1 << 20).await.unwrap();
         assert_eq!(
             connection.receive::<Opening>().await.unwrap_err().kind(),
@@ -268,7 +268,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_gives_signs_of_life_and_ends_without_any() {
-        let (connection, mut far) = greeted().await;
+        let (connection, mut far) = greeted_pair().await;
         let (running, mut taken) = run(connection, Vec::new());
         assert_eq!(far.read_u32().await.unwrap(), 0);
         far.write_u32(0).await.unwrap();

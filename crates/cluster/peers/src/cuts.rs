@@ -64,7 +64,7 @@ impl CutSwitch {
     }
 
     /// Waits until the node is connected to another one.
-    pub(crate) async fn connected(&self, node: u64) {
+    pub(crate) async fn wait_until_connected(&self, node: u64) {
         // The sender lives as long as `self`.
         let _ = self.0.cut.subscribe().wait_for(|cut| !cut.has(node)).await;
     }
@@ -181,7 +181,7 @@ impl CallWire {
         if let Some(wire) = &self.0 {
             // A relayed connection crosses the link to its relay.
             let known = wire.node.compare_exchange(0, node, Relaxed, Relaxed).err();
-            wire.switch.connected(known.unwrap_or(node)).await;
+            wire.switch.wait_until_connected(known.unwrap_or(node)).await;
         }
     }
 }
@@ -208,7 +208,7 @@ impl AsyncRead for NodeStream {
     }
 }
 
-fn counted(written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+fn count_written_bytes(written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
     if let Poll::Ready(Ok(bytes)) = &written {
         metrics::count_write(*bytes);
     }
@@ -225,7 +225,7 @@ impl AsyncWrite for NodeStream {
         if this.wire.as_ref().is_some_and(|wire| wire.holds_output(cx)) {
             return Poll::Pending;
         }
-        counted(Pin::new(&mut this.stream).poll_write(cx, bytes))
+        count_written_bytes(Pin::new(&mut this.stream).poll_write(cx, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -249,7 +249,7 @@ impl AsyncWrite for NodeStream {
         if this.wire.as_ref().is_some_and(|wire| wire.holds_output(cx)) {
             return Poll::Pending;
         }
-        counted(Pin::new(&mut this.stream).poll_write_vectored(cx, parts))
+        count_written_bytes(Pin::new(&mut this.stream).poll_write_vectored(cx, parts))
     }
 }
 
@@ -289,9 +289,9 @@ mod tests {
         assert_eq!(read(&mut near).await, b"heard");
         let mut writing = Box::pin(write(&mut near, b"late"));
         assert!(poll!(&mut writing).is_pending());
-        let mut connecting = Box::pin(cuts.connected(2));
+        let mut connecting = Box::pin(cuts.wait_until_connected(2));
         assert!(poll!(&mut connecting).is_pending());
-        cuts.connected(3).await;
+        cuts.wait_until_connected(3).await;
         // The other way round.
         cuts.set(Cut { from: [2].into(), ..Cut::default() });
         assert_eq!(writing.await, 4);

@@ -104,7 +104,7 @@ impl FrameQueue {
                 self.long.push_back(frame);
             }
         }
-        self.gone(batch.iter().map(|frame| frame.body.len()).sum());
+        self.release_queued_bytes(batch.iter().map(|frame| frame.body.len()).sum());
         Some(Frames { frames: batch })
     }
 
@@ -114,12 +114,12 @@ impl FrameQueue {
             && let Some(at) = self.long.iter().position(|other| other.id == frame.id)
         {
             let rest = self.long.remove(at).map_or(0, |rest| rest.body.len());
-            self.gone(rest);
+            self.release_queued_bytes(rest);
         }
         if frame.body.len() > PART { self.long.push_back(frame) } else { batch.push(frame) }
     }
 
-    fn gone(&self, bytes: usize) {
+    fn release_queued_bytes(&self, bytes: usize) {
         self.queued.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
@@ -214,7 +214,7 @@ impl RequestSender {
     }
 
     /// Waits until a request needs the parked stream.
-    pub(crate) async fn demanded(&self) {
+    pub(crate) async fn wait_for_demand(&self) {
         self.demand.notified().await;
     }
 
@@ -231,7 +231,7 @@ impl RequestSender {
     }
 
     /// Passes an answer to the caller that waits for it.
-    pub(crate) fn answered(&self, frame: Frame) {
+    pub(crate) fn deliver_response(&self, frame: Frame) {
         let waiting = self.inner.lock().waiting.remove(&frame.id);
         let Some(waiting) = waiting else { return };
         let _ = waiting.send(match frame.kind() {
@@ -368,7 +368,7 @@ mod tests {
             let (mut answers, mut incoming) = (Box::pin(answers), FrameAssembler::default());
             while let Some(frames) = answers.next().await {
                 for frame in incoming.whole(frames) {
-                    answers_to.answered(frame);
+                    answers_to.deliver_response(frame);
                 }
             }
         });

@@ -387,7 +387,7 @@ impl Peers {
     pub(crate) fn meet(&self, hello: &Hello) {
         let is_one = !hello.founded.is_empty() && !hello.address.is_empty();
         if is_one
-            && self.founded().is_empty()
+            && self.cluster_id().is_empty()
             && let Err(reason) = self.know(hello.node, &hello.address)
         {
             warn!(
@@ -491,7 +491,7 @@ impl Peers {
         (called_at.elapsed() < within).then_some(cluster)
     }
 
-    pub(crate) fn founded(&self) -> String {
+    pub(crate) fn cluster_id(&self) -> String {
         self.inner.own.lock().founded.clone()
     }
 
@@ -535,7 +535,7 @@ impl Peers {
         Introduction {
             node: self.me(),
             cluster: self.cluster().to_owned(),
-            founded: self.founded(),
+            founded: self.cluster_id(),
             protocol: self.protocol().into(),
             speaks: self.speaks().into(),
         }
@@ -549,7 +549,7 @@ impl Peers {
             map.insert(PROTOCOL_HEADER, u64::from(self.protocol()).into());
             map.insert(SPEAKS, u64::from(self.inner.speaks).into());
             map.insert(NODE, head.node.clone());
-            if let Ok(founded) = self.founded().parse() {
+            if let Ok(founded) = self.cluster_id().parse() {
                 map.insert(FOUNDED, founded);
             }
         }

@@ -61,17 +61,18 @@ impl PeerListener {
         if let Some(tls) = &peers_tls {
             tokio::spawn(tls.clone().follow());
         }
-        let incoming = tls::begun(accepted, peers_tls, cuts).try_filter_map(move |stream| {
-            if stream.ahead() != Some(GREETING[0]) || !handler.peers.has_connections() {
-                return ready(Ok(Some(stream)));
-            }
-            let connection = handler.clone().serve_peer_connection(stream);
-            tokio::spawn(async move {
-                let error = connection.await;
-                debug!(%error, "a connection from another node closed");
+        let incoming =
+            tls::establish_incoming(accepted, peers_tls, cuts).try_filter_map(move |stream| {
+                if stream.ahead() != Some(GREETING[0]) || !handler.peers.has_connections() {
+                    return ready(Ok(Some(stream)));
+                }
+                let connection = handler.clone().serve_peer_connection(stream);
+                tokio::spawn(async move {
+                    let error = connection.await;
+                    debug!(%error, "a connection from another node closed");
+                });
+                ready(Ok(None))
             });
-            ready(Ok(None))
-        });
         let serving = tokio::spawn(async move {
             let until = async move {
                 let _ = stopped.wait_for(|s| *s).await;

@@ -26,7 +26,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Makes the handshakes of accepted connections, if they use TLS, and waits for their first byte. Leaves out
 /// connections that do not get that far.
-pub(crate) fn begun(
+pub(crate) fn establish_incoming(
     accepted: impl Incoming<Item = io::Result<TcpStream>> + Send,
     tls: Option<Tls>,
     cuts: Option<CutSwitch>,
@@ -128,7 +128,7 @@ impl Dialer {
 
     async fn dial_directly(&self) -> io::Result<NodeStream> {
         if let Some(cuts) = &self.cuts {
-            cuts.connected(self.node).await;
+            cuts.wait_until_connected(self.node).await;
         }
         let stream = self.connect().await?;
         let host = self.uri.host().unwrap_or_default();

@@ -276,7 +276,8 @@ impl PeerTable {
     }
 
     pub(crate) fn watched_health(&self, now: Time) -> Vec<PeerHealth> {
-        let there = self.watched(now).filter(|(_, peer)| peer.is_open && peer.is_reachable(now));
+        let there =
+            self.watched_peers(now).filter(|(_, peer)| peer.is_open && peer.is_reachable(now));
         let health = |(_, peer): (u64, &Peer)| {
             Some(PeerHealth {
                 health: peer.status.health?,
@@ -332,7 +333,7 @@ impl PeerTable {
     }
 
     /// Records that a node did not answer.
-    pub(crate) fn missed(&mut self, node: u64) {
+    pub(crate) fn record_miss(&mut self, node: u64) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.failures += 1;
         }
@@ -368,9 +369,9 @@ mod tests {
         watch.record_reply(T0, 2, true, PeerStatus::default());
         watch.record_reply(T0, 3, true, PeerStatus::default());
         assert_eq!(watch.view(T0), View::of([1, 2, 3]));
-        watch.missed(2);
+        watch.record_miss(2);
         assert_eq!(watch.view(T0), View::of([1, 2, 3]), "once is no proof");
-        watch.missed(2);
+        watch.record_miss(2);
         assert_eq!(watch.view(T0), View::of([1, 3]));
         let later = T0 + Duration::from_secs(48);
         assert_eq!(watch.silences(later).get(&2), Some(&Duration::from_secs(48)));

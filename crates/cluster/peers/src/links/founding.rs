@@ -9,7 +9,7 @@ impl Peers {
     /// The refusal of a call. Once the cluster exists, it names the cluster in a header.
     pub(crate) fn refusal(&self, reason: String) -> Status {
         let mut status = Status::failed_precondition(reason);
-        if let Some(head) = self.inner.head.as_ref().filter(|_| !self.founded().is_empty()) {
+        if let Some(head) = self.inner.head.as_ref().filter(|_| !self.cluster_id().is_empty()) {
             status.metadata_mut().insert(CLUSTER, head.cluster.clone());
         }
         status

@@ -311,7 +311,7 @@ impl Peers {
                             found = hello.node,
                             "another node responds at a node's address"
                         );
-                        self.update_table(|watch| watch.missed(node));
+                        self.update_table(|watch| watch.record_miss(node));
                     }
                 }
                 other => {
@@ -329,7 +329,7 @@ impl Peers {
                             warn!(node, reason = refused, "a node rejects this node");
                         }
                     }
-                    self.update_table(|watch| watch.missed(node));
+                    self.update_table(|watch| watch.record_miss(node));
                 }
             }
             self.pause(node, news, [&heartbeats, &meta]).await;

@@ -117,7 +117,7 @@ impl StreamDialer {
     pub(super) fn converse_on_demand(self, sender: RequestSender) -> impl Future<Output = ()> {
         sender.park();
         async move {
-            sender.demanded().await;
+            sender.wait_for_demand().await;
             self.converse(sender).await;
         }
     }
@@ -133,7 +133,7 @@ impl StreamDialer {
                         None => return sender.close("this node has stopped"),
                         Some(ConnectionEnd::Broken(error)) => error.to_string(),
                         Some(ConnectionEnd::Unused) => {
-                            sender.demanded().await;
+                            sender.wait_for_demand().await;
                             continue;
                         }
                     }
@@ -161,7 +161,9 @@ impl StreamDialer {
         let mut incoming = FrameAssembler::default();
         loop {
             match answers.message().await {
-                Ok(Some(frames)) => incoming.whole(frames).for_each(|frame| sender.answered(frame)),
+                Ok(Some(frames)) => {
+                    incoming.whole(frames).for_each(|frame| sender.deliver_response(frame))
+                }
                 Ok(None) => return "the connection ended".to_owned(),
                 Err(status) => return cause(&status),
             }
@@ -265,7 +267,7 @@ async fn converse_on(
     sender.open(out);
     let mut incoming = FrameAssembler::default();
     let answered = |raw: Bytes| {
-        incoming.whole(Frames::decode(raw)?).for_each(|frame| sender.answered(frame));
+        incoming.whole(Frames::decode(raw)?).for_each(|frame| sender.deliver_response(frame));
         Ok(())
     };
     let connection = connection.run(requests.map(|frames| frames.encode_to_vec().into()), answered);
@@ -306,15 +308,15 @@ impl LogQueue {
             Some(first) => first,
             None => self.batches.recv().await?,
         };
-        let first = self.taken(first);
+        let first = self.count_as_dequeued(first);
         if first.len() >= TOGETHER {
             return Some(first);
         }
-        let Some(second) = self.waiting() else { return Some(first) };
+        let Some(second) = self.try_next_batch() else { return Some(first) };
         let mut all = BytesMut::from(first);
         all.extend_from_slice(&second);
         while all.len() < TOGETHER
-            && let Some(next) = self.waiting()
+            && let Some(next) = self.try_next_batch()
         {
             all.extend_from_slice(&next);
         }
@@ -322,15 +324,15 @@ impl LogQueue {
     }
 
     fn clear(&mut self) {
-        while self.waiting().is_some() {}
+        while self.try_next_batch().is_some() {}
     }
 
-    fn waiting(&mut self) -> Option<Bytes> {
+    fn try_next_batch(&mut self) -> Option<Bytes> {
         let batch = self.first.take().or_else(|| self.batches.try_recv().ok());
-        batch.map(|batch| self.taken(batch))
+        batch.map(|batch| self.count_as_dequeued(batch))
     }
 
-    fn taken(&self, batch: Bytes) -> Bytes {
+    fn count_as_dequeued(&self, batch: Bytes) -> Bytes {
         self.queued.fetch_sub(batch.len(), Ordering::Relaxed);
         batch
     }

@@ -48,7 +48,7 @@ impl Peer {
 
 impl PeerTable {
     /// The next nodes on the ring, up to the last of the [`WATCHED`] that are well.
-    pub(super) fn watched(&self, now: Time) -> impl Iterator<Item = (u64, &Peer)> {
+    pub(super) fn watched_peers(&self, now: Time) -> impl Iterator<Item = (u64, &Peer)> {
         let ring = self.peers.range(self.me..).chain(self.peers.range(..self.me));
         let mut well = 0;
         ring.map(|(node, peer)| (*node, peer)).take_while(move |(_, peer)| {
@@ -62,7 +62,7 @@ impl PeerTable {
     /// and while a heartbeat waits for its answer.
     pub(crate) fn review(&mut self, now: Time) {
         let watched: Vec<(u64, bool)> =
-            self.watched(now).map(|(node, peer)| (node, peer.is_late(now))).collect();
+            self.watched_peers(now).map(|(node, peer)| (node, peer.is_late(now))).collect();
         let late: BTreeSet<u64> =
             watched.iter().filter(|(_, is_late)| *is_late).map(|(node, _)| *node).collect();
         if !late.is_subset(&self.late) || !self.am_open {
@@ -83,7 +83,10 @@ impl PeerTable {
     /// Lets a peer rest that has answered a heartbeat with this number of `news`, if nothing speaks against that.
     /// Returns the time until its next heartbeat.
     pub(crate) fn rest(&mut self, now: Time, node: u64, news: u64) -> Option<Duration> {
-        if !self.am_open || news != self.news || self.watched(now).any(|(other, _)| other == node) {
+        if !self.am_open
+            || news != self.news
+            || self.watched_peers(now).any(|(other, _)| other == node)
+        {
             return None;
         }
         self.peers.get_mut(&node).filter(|peer| peer.is_well(now))?.attention = Attention::Rests;
