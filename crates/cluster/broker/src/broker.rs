@@ -217,7 +217,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 queues.iter().any(is_same)
             }),
             Broadcast::NodesChanged => self.nodes_changed(at),
-            Broadcast::Planned(queue) => self.planned(at, &queue),
+            Broadcast::Planned(queue) => self.apply_new_plan(at, &queue),
         }
     }
 

@@ -73,7 +73,7 @@ impl Drop for PollGuard {
     }
 }
 
-fn gone() -> Error {
+fn broker_stopped_error() -> Error {
     Error::unavailable("the task queue's broker has stopped")
 }
 
@@ -182,7 +182,7 @@ impl Brokers {
                     tokio::select! {
                         polled = self.poll_there(node, partition, &poller, left, false) => polled,
                         // The poll may have got a task at this very moment.
-                        _ = released => return Ok(self.taken(&poller).await),
+                        _ = released => return Ok(self.recover_started_task(&poller).await),
                     }
                 }
                 None => self.poll_locally(partition, &poller, left).await?,
@@ -201,7 +201,7 @@ impl Brokers {
         poller: &Poller,
         wait: Duration,
     ) -> Result<PollReply> {
-        let handle = self.dispatcher.handle(&partition).ok_or_else(gone)?;
+        let handle = self.dispatcher.handle(&partition).ok_or_else(broker_stopped_error)?;
         let poll_id = self.next_poll.fetch_add(1, Ordering::Relaxed);
         let (caller, answer) = oneshot::channel();
         let cancel = Some((partition.clone(), poll_id));
@@ -210,7 +210,7 @@ impl Brokers {
         handle.send(BrokerInput::Poll { partition, poll_id, poller, wait, caller });
         let answer = answer.await;
         guard.cancel = None;
-        answer.map_err(|_| gone())
+        answer.map_err(|_| broker_stopped_error())
     }
 
     async fn poll_there(
@@ -229,12 +229,12 @@ impl Brokers {
             Err(PeerRequestError::NotSent(_)) => PollReply::Moved,
             // The node may have started a task for this poll. No other poll would ever get that task.
             Err(PeerRequestError::Unknown(_)) => {
-                self.taken(poller).await.map_or(PollReply::Moved, PollReply::Task)
+                self.recover_started_task(poller).await.map_or(PollReply::Moved, PollReply::Task)
             }
         }
     }
 
-    async fn taken(&self, poller: &Poller) -> Option<StartedTask> {
+    async fn recover_started_task(&self, poller: &Poller) -> Option<StartedTask> {
         let (tx, rx) = oneshot::channel();
         let done = Box::new(move |task| {
             // The caller may have gone away.
@@ -316,9 +316,9 @@ impl Brokers {
 
     async fn describe_locally(&self, partition: PartitionKey) -> Result<QueueStatus> {
         let (tx, rx) = oneshot::channel();
-        let handle = self.dispatcher.handle(&partition).ok_or_else(gone)?;
+        let handle = self.dispatcher.handle(&partition).ok_or_else(broker_stopped_error)?;
         handle.addr.do_send(DescribePartition { partition, tx });
-        rx.await.map_err(|_| gone())
+        rx.await.map_err(|_| broker_stopped_error())
     }
 
     /// The queues of a namespace that workers poll, or that had tasks recently. A queue of several partitions

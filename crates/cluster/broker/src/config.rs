@@ -70,7 +70,7 @@ impl Limits {
     }
 
     /// Records the rate that a worker requests. The last poll decides.
-    pub(crate) fn polled(&mut self, wish: Option<f64>, now: Time) {
+    pub(crate) fn record_worker_rate(&mut self, wish: Option<f64>, now: Time) {
         if self.worker != wish {
             self.worker = wish;
             self.apply(now);

@@ -20,7 +20,8 @@ pub const CONNECTION_KEY: &str = "connection:";
 pub struct CacheId(pub u32);
 
 impl CacheId {
-    /// The cache behind a poll. Without an instance key, the connection or the sticky queue distinguishes equal identities.
+    /// The cache behind a poll. Without an instance key, the connection or the sticky queue distinguishes equal
+    /// identities.
     #[must_use]
     pub fn of(poller: &Poller) -> Self {
         match &poller.worker_instance_key {
@@ -46,7 +47,7 @@ pub(crate) struct EvictedRuns(HashMap<RunId, CacheId>);
 
 impl EvictedRuns {
     /// The worker that should get the run's next task.
-    pub(crate) fn preferred(&self, run: RunId) -> Option<CacheId> {
+    pub(crate) fn preferred_worker(&self, run: RunId) -> Option<CacheId> {
         self.0.get(&run).copied()
     }
 

@@ -246,7 +246,7 @@ impl<N: Nodes> Owners<N> {
             | BrokerRequest::LegacyPollSticky(_)
             | BrokerRequest::LegacyPollAs(_)
             | BrokerRequest::LegacyPollControlled(_) => {
-                return self.receive(now, request.upgraded());
+                return self.receive(now, request.upgrade_legacy_poll());
             }
             BrokerRequest::Describe { partition } => return IncomingRequest::Describe(partition),
             BrokerRequest::Polled { namespace } => return IncomingRequest::Polled(namespace),

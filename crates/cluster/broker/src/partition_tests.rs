@@ -383,7 +383,7 @@ impl PartitionHarness {
         panic!("messages without end: {:?}", self.messages);
     }
 
-    fn waiting(&self) -> usize {
+    fn waiting_tasks(&self) -> usize {
         self.rows.values().map(BTreeMap::len).sum()
     }
 }
@@ -426,12 +426,12 @@ proptest! {
             world.happen(event);
         }
         world.rest();
-        prop_assert!(world.waiting() == 0 || world.polls.is_empty(), "{} tasks and {} polls wait", world.waiting(), world.polls.len());
-        for _ in 0..world.waiting() {
+        prop_assert!(world.waiting_tasks() == 0 || world.polls.is_empty(), "{} tasks and {} polls wait", world.waiting_tasks(), world.polls.len());
+        for _ in 0..world.waiting_tasks() {
             world.poll();
         }
         world.rest();
-        prop_assert_eq!(world.waiting(), 0, "{} polls wait", world.polls.len());
+        prop_assert_eq!(world.waiting_tasks(), 0, "{} polls wait", world.polls.len());
     }
 }
 
@@ -448,7 +448,7 @@ fn partitions_with_tasks_and_polls_speak_to_nobody() {
             world.arrive(message);
         }
     }
-    assert_eq!((world.waiting(), world.lent), (0, lent));
+    assert_eq!((world.waiting_tasks(), world.lent), (0, lent));
 }
 
 #[test]
@@ -459,7 +459,7 @@ fn a_single_poll_goes_where_the_tasks_are_at_once() {
     for shard in 0..4 {
         let began = world.now;
         world.happen(TestEvent::Task { shard, priority: 3 });
-        while world.waiting() > 0 {
+        while world.waiting_tasks() > 0 {
             world.arrive_all();
             world.now = world.now + Duration::from_millis(1);
             world.tick();
@@ -486,7 +486,7 @@ fn the_rate_of_the_queue_is_that_of_all_partitions_together() {
         world.tick();
     }
     // A burst of one second's worth, and ten more seconds.
-    let started = 1_000 - world.waiting();
+    let started = 1_000 - world.waiting_tasks();
     assert!((430..=450).contains(&started), "{started}");
 }
 

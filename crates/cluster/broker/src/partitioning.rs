@@ -89,7 +89,7 @@ impl Partitioning {
     }
 
     /// As many partitions beside these leaders, if enough shards gain by that.
-    pub(crate) fn improved(&self, leaders: &ShardLeaders) -> Option<Self> {
+    pub(crate) fn improved_for(&self, leaders: &ShardLeaders) -> Option<Self> {
         let other = Self::beside(leaders, self.partitions);
         let gain = other.at_home(leaders).saturating_sub(self.at_home(leaders));
         (gain > 0 && gain * GAIN_SHARE >= leaders.nodes.len()).then_some(other)
@@ -155,15 +155,19 @@ mod tests {
     #[test]
     fn partitions_follow_leaders_if_enough_of_them_moved() {
         let mut leaders = leaders(1, &[1, 2, 3, 4].repeat(4));
-        let partitioning = Partitioning::plain(4).improved(&leaders).expect("a layout");
-        assert_eq!(partitioning.improved(&leaders), None);
+        let partitioning = Partitioning::plain(4).improved_for(&leaders).expect("a layout");
+        assert_eq!(partitioning.improved_for(&leaders), None);
         leaders.nodes.swap(0, 1);
-        let followed = partitioning.improved(&leaders).expect("two of 16 gain");
+        let followed = partitioning.improved_for(&leaders).expect("two of 16 gain");
         assert_eq!(followed.at_home(&leaders), 16);
         leaders.nodes[..4].copy_from_slice(&[1, 2, 3, 3]);
-        assert_eq!(partitioning.improved(&leaders), None, "no partition has room for the shard");
+        assert_eq!(
+            partitioning.improved_for(&leaders),
+            None,
+            "no partition has room for the shard"
+        );
         leaders.nodes.fill(0);
-        assert_eq!(partitioning.improved(&leaders), None, "an election is no reason");
+        assert_eq!(partitioning.improved_for(&leaders), None, "an election is no reason");
     }
 
     #[test]
@@ -194,7 +198,7 @@ mod tests {
             }
             let least = nodes.len() / sizes.len();
             prop_assert!(sizes.iter().all(|size| (least..=least + 1).contains(size)), "{sizes:?}");
-            prop_assert_eq!(partitioning.improved(&leaders), None);
+            prop_assert_eq!(partitioning.improved_for(&leaders), None);
         }
     }
 }

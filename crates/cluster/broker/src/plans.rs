@@ -184,7 +184,7 @@ impl Plans {
 
     /// Queues with several partitions, sorted.
     #[must_use]
-    pub fn divided(&self) -> Vec<QueueKey> {
+    pub fn partitioned_queues(&self) -> Vec<QueueKey> {
         if self.count.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
@@ -243,7 +243,7 @@ mod tests {
         let (partitioning, version) = plans.renew(T0, &queue()).expect("a plan");
         assert!(!plans.learn(T0 + PLAN_TTL, &queue(), partitioning, version));
         plans.expire(T0 + PLAN_TTL);
-        assert_eq!(plans.divided(), [queue()]);
+        assert_eq!(plans.partitioned_queues(), [queue()]);
         plans.expire(T0 + PLAN_TTL * 2);
         assert_eq!(plans.partitions(&queue()), 1);
     }

@@ -149,7 +149,7 @@ impl Pollers {
         !self.waiting.is_empty()
     }
 
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn waiting_count(&self) -> usize {
         self.waiting.len()
     }
 
@@ -172,7 +172,7 @@ impl Pollers {
     }
 
     /// Recent pollers, latest first.
-    pub(crate) fn seen(&self, now: Time) -> Vec<PollerInfo> {
+    pub(crate) fn recent(&self, now: Time) -> Vec<PollerInfo> {
         let is_recent = |p: &&PollerInfo| now.since(p.last_access) < POLLER_MEMORY;
         let mut all: Vec<PollerInfo> = self.seen.values().filter(is_recent).cloned().collect();
         all.sort_by_key(|p| std::cmp::Reverse(p.last_access));

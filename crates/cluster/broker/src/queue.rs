@@ -123,7 +123,7 @@ impl Queue {
     pub fn new(now: Time, shards: &[ShardId], config: Arc<QueueConfig>, rate_max: f64) -> Self {
         Self {
             waiting: WaitingTasks::default(),
-            unread: UnreadBacklog::everything(shards),
+            unread: UnreadBacklog::for_all_shards(shards),
             later: Vec::new(),
             pollers: Pollers::default(),
             evicted: EvictedRuns::default(),
@@ -224,7 +224,7 @@ impl Queue {
         poller: Poller,
         deadline: Time,
     ) -> Vec<QueueAction> {
-        self.limits.polled(poller.tasks_per_second_max, now);
+        self.limits.record_worker_rate(poller.tasks_per_second_max, now);
         if !self.pollers.add(now, poll_id, poller, deadline) {
             return vec![QueueAction::Answer { poll_id, task: None, is_sync: false }];
         }
@@ -283,7 +283,7 @@ impl Queue {
             }
             StartOutcome::Unavailable => {
                 self.limits.give_back(&start.offer.priority.fairness_key, start.weight);
-                self.unread.failed(start.offer.shard, now + SHARD_RETRY_DELAY);
+                self.unread.record_failure(start.offer.shard, now + SHARD_RETRY_DELAY);
                 // The shard's backlog has no row for this task. It is a query, for example.
                 if BacklogPosition::of(&start.offer).sequence == 0 {
                     self.later.push((now + SHARD_RETRY_DELAY, start.offer));
@@ -332,7 +332,7 @@ impl Queue {
 
     /// Handles a page of a shard's backlog.
     pub fn backlog(&mut self, now: Time, shard: ShardId, page: BacklogPage) -> Vec<QueueAction> {
-        self.unread.answered(shard);
+        self.unread.record_answer(shard);
         for position in page.more {
             let in_memory = self.waiting.in_lane(position.lane);
             self.unread.resume_lane(shard, position, in_memory);
@@ -348,7 +348,7 @@ impl Queue {
 
     /// A shard failed to read its backlog.
     pub fn backlog_failed(&mut self, now: Time, shard: ShardId) -> Vec<QueueAction> {
-        self.unread.failed(shard, now + SHARD_RETRY_DELAY);
+        self.unread.record_failure(shard, now + SHARD_RETRY_DELAY);
         self.work(now)
     }
 
@@ -467,7 +467,7 @@ impl Queue {
     fn start(&mut self, now: Time, next: &NextTask, actions: &mut Vec<QueueAction>) -> bool {
         let Some(offer) = self.waiting.peek(next) else { return false };
         let weight = self.limits.weight(&offer.priority);
-        let preferred = self.evicted.preferred(offer.run_id);
+        let preferred = self.evicted.preferred_worker(offer.run_id);
         let Some((poll_id, poll)) = self.pollers.next(preferred) else { return false };
         let poller = poll.poller.clone();
         let Some(WaitingTask { offer, .. }) = self.waiting.take(next, weight) else {

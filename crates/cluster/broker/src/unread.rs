@@ -44,7 +44,7 @@ pub(crate) struct Blockers {
 
 impl UnreadBacklog {
     /// Assumes that every shard has tasks.
-    pub(crate) fn everything(shards: &[ShardId]) -> Self {
+    pub(crate) fn for_all_shards(shards: &[ShardId]) -> Self {
         Self {
             lane_scans: shards.iter().map(|s| (*s, BacklogPosition::FIRST)).collect(),
             ..Self::default()
@@ -127,7 +127,7 @@ impl UnreadBacklog {
     }
 
     /// A shard failed to answer. Reads all of it again, but not before `at`.
-    pub(crate) fn failed(&mut self, shard: ShardId, at: Time) {
+    pub(crate) fn record_failure(&mut self, shard: ShardId, at: Time) {
         self.reading.remove(&shard);
         self.lane_scans.insert(shard, BacklogPosition::FIRST);
         self.retry.insert(shard, at);
@@ -146,7 +146,7 @@ impl UnreadBacklog {
     }
 
     /// A read ended.
-    pub(crate) fn answered(&mut self, shard: ShardId) {
+    pub(crate) fn record_answer(&mut self, shard: ShardId) {
         self.reading.remove(&shard);
         self.retry.remove(&shard);
         self.silent.remove(&shard);

@@ -147,11 +147,11 @@ impl WaitingTasks {
             // next turn.
             level.keys.retain(|_, key| !key.tasks.is_empty());
         }
-        self.removed(next.position.lane);
+        self.record_removal(next.position.lane);
         Some(held)
     }
 
-    fn removed(&mut self, lane: Lane) {
+    fn record_removal(&mut self, lane: Lane) {
         self.count -= 1;
         if let Some(count) = self.lanes.get_mut(&lane) {
             *count -= 1;
@@ -197,7 +197,7 @@ impl WaitingTasks {
             }
         });
         for offer in &taken {
-            self.removed(BacklogPosition::of(offer).lane);
+            self.record_removal(BacklogPosition::of(offer).lane);
         }
         taken
     }
@@ -219,7 +219,7 @@ impl WaitingTasks {
             }
         }
         for offer in &taken {
-            self.removed(BacklogPosition::of(offer).lane);
+            self.record_removal(BacklogPosition::of(offer).lane);
         }
         taken
     }

@@ -10,7 +10,7 @@ use everspan_types::{Poller, ShardId, Time};
 
 const SHARD: ShardId = ShardId(1);
 
-fn polled() -> (Queue, Vec<QueueAction>) {
+fn queue_with_poll() -> (Queue, Vec<QueueAction>) {
     let now = Time::from_millis(0);
     let mut queue = Queue::new(now, &[SHARD], Arc::<QueueConfig>::default(), 1_000.0);
     let actions = queue.poll(now, 1, Poller::default(), Time::from_millis(60_000));
@@ -23,7 +23,7 @@ fn reads_the_shard(actions: &[QueueAction]) -> bool {
 
 #[test]
 fn it_is_asked_for_its_tasks_again() {
-    let (mut queue, _) = polled();
+    let (mut queue, _) = queue_with_poll();
     let now = Time::from_millis(10);
     assert_eq!(queue.backlog(now, SHARD, BacklogPage::default()), []);
     assert!(reads_the_shard(&queue.refresh(now, SHARD)));
@@ -31,7 +31,7 @@ fn it_is_asked_for_its_tasks_again() {
 
 #[test]
 fn while_it_is_being_read_there_is_nothing_to_tick_for() {
-    let (mut queue, actions) = polled();
+    let (mut queue, actions) = queue_with_poll();
     assert!(reads_the_shard(&actions));
     let now = Time::from_millis(10);
     assert_eq!(queue.refresh(now, SHARD), []);
@@ -43,7 +43,7 @@ fn while_it_is_being_read_there_is_nothing_to_tick_for() {
 
 #[test]
 fn a_new_leader_is_read_before_the_retry_is_due() {
-    let (mut queue, _) = polled();
+    let (mut queue, _) = queue_with_poll();
     let now = Time::from_millis(10);
     assert_eq!(queue.backlog_failed(now, SHARD), []);
     assert!(reads_the_shard(&queue.refresh(now, SHARD)));

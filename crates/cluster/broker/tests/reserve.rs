@@ -32,7 +32,7 @@ fn offer(stamp: u32, key: u8, tenant: u8) -> Offer {
 }
 
 /// A queue with one poll, which has read its empty backlog.
-fn polled(config: QueueConfig) -> Queue {
+fn queue_with_poll(config: QueueConfig) -> Queue {
     let mut queue = Queue::new(NOW, &[SHARD], Arc::new(config), 1_000.0);
     queue.poll(NOW, 0, Poller::default(), DEADLINE);
     assert_eq!(queue.reserve(NOW, &offer(1, 3, 0)), None, "the backlog may have earlier tasks");
@@ -43,7 +43,7 @@ fn polled(config: QueueConfig) -> Queue {
 #[test]
 fn a_lost_commit_gives_the_poll_back_and_hides_no_later_task() {
     for outcome in [StartOutcome::Stale, StartOutcome::Unavailable] {
-        let (mut queue, task) = (polled(QueueConfig::default()), offer(1, 3, 0));
+        let (mut queue, task) = (queue_with_poll(QueueConfig::default()), offer(1, 3, 0));
         let (match_id, _) = queue.reserve(NOW, &task).unwrap();
         assert_eq!(queue.offer(NOW, task.clone()), []);
         let actions = queue.started(NOW, match_id, outcome);
@@ -63,7 +63,7 @@ proptest! {
             fairness_key_rate: key_rate.map(f32::from),
             ..QueueConfig::default()
         };
-        let (mut plain, mut reserving, mut now) = (polled(config()), polled(config()), NOW);
+        let (mut plain, mut reserving, mut now) = (queue_with_poll(config()), queue_with_poll(config()), NOW);
         for (number, (is_poll, pause_ms, key, tenant)) in (1u32..).zip(steps) {
             now = now + Duration::from_millis(pause_ms);
             if is_poll {

@@ -44,7 +44,7 @@ struct OfferBuffer {
     unsent: Arc<Mutex<BTreeSet<ShardId>>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -167,7 +167,7 @@ impl Dispatcher {
     /// Offers a task to another node's broker. Tasks that arrive while a message is on its way share the next
     /// one.
     fn offer_there(&self, node: u64, offer: Offer) {
-        let mut offer_buffers = locked(&self.offer_buffers);
+        let mut offer_buffers = lock(&self.offer_buffers);
         let buffer = offer_buffers.entry(node).or_insert_with(|| {
             let (offers, rx) = mpsc::channel(OFFERS_MAX);
             let unsent = Arc::default();
@@ -176,7 +176,7 @@ impl Dispatcher {
         });
         // The receiver is gone only if its arbiter stopped, together with the node.
         if let Err(TrySendError::Full(offer)) = buffer.offers.try_send(offer) {
-            locked(&buffer.unsent).insert(offer.shard);
+            lock(&buffer.unsent).insert(offer.shard);
         }
     }
 
@@ -188,7 +188,7 @@ impl Dispatcher {
     ) {
         let mut batch = Vec::new();
         while offers.recv_many(&mut batch, OFFERS_AT_ONCE).await > 0 {
-            for shard in std::mem::take(&mut *locked(&unsent)) {
+            for shard in std::mem::take(&mut *lock(&unsent)) {
                 let request = BrokerRequest::Refresh { shard };
                 self.send(BrokerMessage::Remote(OutgoingRequest::to(node, request)));
             }

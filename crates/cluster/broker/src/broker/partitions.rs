@@ -57,7 +57,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         self.open_all(at);
     }
 
-    pub(super) fn planned(&mut self, at: BrokerContext<'_>, queue: &QueueKey) {
+    pub(super) fn apply_new_plan(&mut self, at: BrokerContext<'_>, queue: &QueueKey) {
         for key in self.of_queue(at, queue) {
             self.settle(at, &key);
         }
@@ -75,7 +75,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 && let Some((partitioning, version)) = plans.renew(at.now, &key.queue)
             {
                 if let Some(better) =
-                    at.driver.leaders().and_then(|led| partitioning.improved(&led))
+                    at.driver.leaders().and_then(|led| partitioning.improved_for(&led))
                 {
                     self.actions.extend(replan(at, &key.queue, better));
                     continue;
@@ -115,7 +115,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Opens this broker's partitions of divided queues. They cannot wait for a poll to open them, because all
     /// polls may go to other partitions.
     fn open_all(&mut self, at: BrokerContext<'_>) {
-        for queue in at.driver.plans().divided() {
+        for queue in at.driver.plans().partitioned_queues() {
             self.open(at, &queue);
         }
     }

@@ -37,7 +37,7 @@ impl Queue {
         if self.pollers.is_waiting() {
             return match self.unread.is_reading() {
                 true => Surplus::Nothing,
-                false => Surplus::Polls(self.pollers.waiting()),
+                false => Surplus::Polls(self.pollers.waiting_count()),
             };
         }
         if self.waiting.count() > 0 {

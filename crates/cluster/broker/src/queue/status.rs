@@ -56,7 +56,7 @@ impl Queue {
         }
         let (rate_limit, rate_limit_source) = self.limits.effective();
         QueueStatus {
-            pollers: self.pollers.seen(now),
+            pollers: self.pollers.recent(now),
             rates,
             is_rate_limited: self.limited.per_second(now) > 0.0,
             rate_limit,

@@ -94,7 +94,7 @@ impl PollRequest {
 impl BrokerRequest {
     /// Converts a released encoding of a poll to [`Self::Poll`].
     #[must_use]
-    pub fn upgraded(self) -> Self {
+    pub fn upgrade_legacy_poll(self) -> Self {
         let (partition, poller, wait, is_forwarded) = match self {
             Self::LegacyPoll(old) => (old.partition, old.poller, old.wait, old.is_forwarded),
             Self::LegacyPollSticky(old) => (
