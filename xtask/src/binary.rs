@@ -15,13 +15,13 @@ const GLIBC_OLDEST: SystemVersion = (2, 17);
 const MACOS_OLDEST: SystemVersion = (11, 0);
 
 /// The oldest system that a release's binary runs on.
-pub(crate) fn promised(platform: Platform) -> SystemVersion {
+pub(crate) fn oldest_supported(platform: Platform) -> SystemVersion {
     if platform.is_mac { MACOS_OLDEST } else { GLIBC_OLDEST }
 }
 
 /// The `cargo rustc` command that builds the server of a release. For macOS, that needs a Mac.
 pub(crate) fn build_command(platform: Platform) -> Result<Command> {
-    let (triple, (major, minor)) = (platform.triple(), promised(platform));
+    let (triple, (major, minor)) = (platform.triple(), oldest_supported(platform));
     tools::add_target(&triple)?;
     let mut build = if platform.is_mac { cargo() } else { tools::cargo_with_zig()? };
     if platform.is_mac {
@@ -73,21 +73,21 @@ impl Binary {
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let raw = fs::read(path).map_err(files::failed(path))?;
         let (platform, needs) = elf(&raw).or_else(|| mach_o(&raw)).ok_or_else(|| {
-            let shown = path.display();
-            format!("{shown} is no program for macOS or for Linux with glibc, on x86-64 or ARM64")
+            let name = path.display();
+            format!("{name} is no program for macOS or for Linux with glibc, on x86-64 or ARM64")
         })?;
         let needs_libgcc = after(&raw, b"\0libgcc_s.so.1\0").next().is_some();
         Ok(Self { path: path.to_owned(), platform, needs, needs_libgcc })
     }
 
     /// Its path below the directory of packages. `deploy/Dockerfile` relies on it.
-    pub(crate) fn place(&self) -> String {
+    pub(crate) fn relative_path(&self) -> String {
         format!("bin/{}-{}/everspan", self.platform.system(), self.platform.architecture())
     }
 
-    /// Copies the binary to its place, without debug information.
+    /// Copies the binary to its relative path in `out`, without debug information.
     pub(crate) fn install(self, out: &Path) -> Result<Self> {
-        let path = out.join(self.place());
+        let path = out.join(self.relative_path());
         files::copy(&self.path, &path, 0o755)?;
         // A binary for macOS has no debug information in it, and is signed.
         if !self.platform.is_mac {

@@ -25,7 +25,7 @@ pub(crate) struct Document {
 /// Replaces links to files that the package lacks by their texts.
 pub(crate) fn without_dead_links(documents: Vec<Document>) -> Vec<Document> {
     let paths: Vec<String> = documents.iter().map(|document| document.path.clone()).collect();
-    let mend = |mut document: Document| {
+    let unlink = |mut document: Document| {
         if let (true, Ok(page)) =
             (document.path.ends_with(".md"), std::str::from_utf8(&document.content))
         {
@@ -33,23 +33,23 @@ pub(crate) fn without_dead_links(documents: Vec<Document>) -> Vec<Document> {
         }
         document
     };
-    documents.into_iter().map(mend).collect()
+    documents.into_iter().map(unlink).collect()
 }
 
-/// Replaces a page's links to files that are not in `paths` by their texts. Such an image goes.
+/// Replaces a page's links to files that are not in `paths` by their texts. Such an image is removed.
 pub(crate) fn unlink_missing(path: &str, page: &str, paths: &[String]) -> String {
-    let (mut mended, mut end) = (String::new(), 0);
+    let (mut unlinked, mut end) = (String::new(), 0);
     for link in dead_links(path, page, paths) {
-        mended.push_str(&page[end..link.span.start]);
-        mended.push_str(link.text);
+        unlinked.push_str(&page[end..link.span.start]);
+        unlinked.push_str(link.text);
         end = link.span.end;
     }
-    mended + &page[end..]
+    unlinked + &page[end..]
 }
 
 /// A link of a page to another file.
 struct Link<'a> {
-    /// Its place in the page.
+    /// Its position in the page.
     span: Range<usize>,
     /// What stands in its place without the link. Empty for an image.
     text: &'a str,
@@ -105,18 +105,18 @@ mod tests {
     #[test]
     fn only_links_to_missing_files_become_text() {
         let paths = ["README.md", "docs/operations/tls.md", "docs/images/a.png"].map(str::to_owned);
-        let mended = |page| unlink_missing("docs/operations/setup.md", page, &paths);
+        let unlinked = |page| unlink_missing("docs/operations/setup.md", page, &paths);
         for kept in [
             "[TLS](tls.md#clients), [start](../../README.md), ![a page](../images/a.png)",
             "[below](#ports), [all](../../docs/), [Rust](https://www.rust-lang.org), `a[0]` (b)",
         ] {
-            assert_eq!(mended(kept), kept);
+            assert_eq!(unlinked(kept), kept);
         }
         assert_eq!(
-            mended("See [`lib.rs`](../crates/vocabulary/types/src/lib.rs), [TLS](tls.md)."),
+            unlinked("See [`lib.rs`](../crates/vocabulary/types/src/lib.rs), [TLS](tls.md)."),
             { "See `lib.rs`, [TLS](tls.md)." }
         );
-        assert_eq!(mended("![a list](images/list.png)\n[x](y.md)"), "\nx");
+        assert_eq!(unlinked("![a list](images/list.png)\n[x](y.md)"), "\nx");
     }
 
     #[test]

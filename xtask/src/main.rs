@@ -69,9 +69,9 @@ cargo xtask COMMAND
 type Result<T = ()> = std::result::Result<T, String>;
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let outcome = match words.as_slice() {
+    let owned: Vec<String> = env::args().skip(1).collect();
+    let arguments: Vec<&str> = owned.iter().map(String::as_str).collect();
+    let outcome = match arguments.as_slice() {
         ["help" | "--help" | "-h"] | ["test", "--help" | "-h"] => {
             print!("{HELP}");
             Ok(())
@@ -83,8 +83,8 @@ fn main() -> ExitCode {
         ["config"] => config(),
         ["golden"] => golden(),
         ["train"] => training::train(),
-        ["package", words @ ..] => release::package(words),
-        ["release", words @ ..] => release::release(words),
+        ["package", arguments @ ..] => release::package(arguments),
+        ["release", arguments @ ..] => release::release(arguments),
         _ => Err(format!("unknown command\n\n{HELP}")),
     };
     steps::print_times_so_far();
@@ -105,8 +105,8 @@ fn root() -> PathBuf {
 
 /// Directory of this binary, which is also where cargo puts the server's.
 fn binaries() -> Result<PathBuf> {
-    let own = env::current_exe().map_err(|e| format!("where am I? {e}"))?;
-    own.parent().map(Path::to_owned).ok_or_else(|| "where am I?".into())
+    let executable = env::current_exe().map_err(|e| format!("where am I? {e}"))?;
+    executable.parent().map(Path::to_owned).ok_or_else(|| "where am I?".into())
 }
 
 /// Cargo's build directory.
@@ -152,12 +152,12 @@ fn succeeds(command: &mut Command) -> bool {
 /// Runs a command, and returns its output. Returns an error if it fails.
 fn output(command: &mut Command) -> Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let done = command.output().map_err(|e| format!("{program}: {e}"))?;
-    if !done.status.success() {
-        let message = String::from_utf8_lossy(&done.stderr);
-        return Err(format!("{program}: {}: {}", done.status, message.trim()));
+    let result = command.output().map_err(|e| format!("{program}: {e}"))?;
+    if !result.status.success() {
+        let message = String::from_utf8_lossy(&result.stderr);
+        return Err(format!("{program}: {}: {}", result.status, message.trim()));
     }
-    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&result.stdout).into_owned())
 }
 
 /// Writes the golden files of the current format versions; see docs/internals/formats.md.

@@ -18,12 +18,12 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    pub(crate) fn parse(words: &[&str]) -> Result<Self> {
-        let (mut options, mut words) = (Self::default(), words.iter().copied());
-        let unknown = |word: &str| format!("{word:?} is not known\n\n{HELP}");
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
-            match word {
+    pub(crate) fn parse(arguments: &[&str]) -> Result<Self> {
+        let (mut options, mut arguments) = (Self::default(), arguments.iter().copied());
+        let unknown = |argument: &str| format!("{argument:?} is not known\n\n{HELP}");
+        while let Some(argument) = arguments.next() {
+            let mut value = || arguments.next().ok_or_else(|| format!("{argument} needs a value"));
+            match argument {
                 "--target" => {
                     let name = value()?;
                     options.targets.push(Platform::parse(name).ok_or_else(|| unknown(name))?);
@@ -34,8 +34,8 @@ impl Options {
                 "--base" => options.base = Some(value()?.into()),
                 "--out" => options.out = Some(value()?.into()),
                 _ => {
-                    let kind = Kind::ALL.into_iter().find(|kind| kind.name() == word);
-                    options.kinds.push(kind.ok_or_else(|| unknown(word))?);
+                    let kind = Kind::ALL.into_iter().find(|kind| kind.name() == argument);
+                    options.kinds.push(kind.ok_or_else(|| unknown(argument))?);
                 }
             }
         }

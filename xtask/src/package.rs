@@ -68,7 +68,7 @@ impl Kind {
     }
 
     /// Why this machine cannot make the kind for these platforms.
-    pub(crate) fn obstacle(self, platforms: &[Platform], has_url: bool) -> Option<&'static str> {
+    pub(crate) fn blocker(self, platforms: &[Platform], has_url: bool) -> Option<&'static str> {
         let lacks = |program: &str| !succeeds(Command::new(program).arg("--version"));
         let lacks_system = |is_mac| platforms.iter().all(|platform| platform.is_mac != is_mac);
         Some(match self {
@@ -98,12 +98,15 @@ impl Packer {
     pub(crate) fn new(out: &Path, built: Vec<Binary>) -> Result<Self> {
         let mut binaries = Vec::new();
         for binary in built {
-            let shown = binary.path.display().to_string();
+            let display_path = binary.path.display().to_string();
             let binary = binary.install(out)?;
             if let Ok(version) = binary.output(&["--version"])
                 && version.trim() != format!("everspan {VERSION}")
             {
-                return Err(format!("{shown} is {:?}, not everspan {VERSION}", version.trim()));
+                return Err(format!(
+                    "{display_path} is {:?}, not everspan {VERSION}",
+                    version.trim()
+                ));
             }
             copy(&root().join("LICENSE"), &binary.path.with_file_name("LICENSE"), 0o644)?;
             let licences = licences::collect(binary.platform)?;
@@ -159,8 +162,8 @@ pub(crate) fn documents() -> Result<Vec<Document>> {
     const BUILT: [&str; 4] = ["node_modules", "lib", "target", "__pycache__"];
     let (mut open, mut documents) = (PACKED.map(PathBuf::from).to_vec(), Vec::new());
     while let Some(path) = open.pop() {
-        let (shown, from) = (path.display(), root().join(&path));
-        let failed = |e| format!("{shown}: {e}");
+        let (display_path, from) = (path.display(), root().join(&path));
+        let failed = |e| format!("{display_path}: {e}");
         if from.is_dir() {
             for entry in fs::read_dir(&from).map_err(failed)? {
                 let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
@@ -170,7 +173,7 @@ pub(crate) fn documents() -> Result<Vec<Document>> {
             }
         } else {
             let content = fs::read(&from).map_err(failed)?;
-            documents.push(Document { path: shown.to_string(), content });
+            documents.push(Document { path: display_path.to_string(), content });
         }
     }
     Ok(documents)

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     Result,
-    binary::{Binary, promised},
+    binary::{Binary, oldest_supported},
     files,
     options::Options,
     package::{Kind, Packer, sha256},
@@ -16,40 +16,40 @@ use crate::{
     training::Trainer,
 };
 
-pub(crate) fn release(words: &[&str]) -> Result {
-    let mut options = Options::parse(words)?;
-    let mut gaps = Vec::new();
+pub(crate) fn release(arguments: &[&str]) -> Result {
+    let mut options = Options::parse(arguments)?;
+    let mut warnings = Vec::new();
     if options.targets.is_empty() && options.binaries.is_empty() {
         for platform in Platform::ALL {
-            match linkable(platform) {
+            match check_linkable(platform) {
                 Ok(()) => options.targets.push(platform),
-                Err(reason) => gaps.push(format!("NOT made: {reason}")),
+                Err(reason) => warnings.push(format!("NOT made: {reason}")),
             }
         }
     }
-    let outcome = make(&options, &Kind::ALL, &mut gaps).and_then(|made| try_packages(&made));
-    report(&gaps);
+    let outcome = make(&options, &Kind::ALL, &mut warnings).and_then(|made| try_packages(&made));
+    print_warnings(&warnings);
     outcome
 }
 
-pub(crate) fn package(words: &[&str]) -> Result {
-    let mut options = Options::parse(words)?;
+pub(crate) fn package(arguments: &[&str]) -> Result {
+    let mut options = Options::parse(arguments)?;
     if options.targets.is_empty() && options.binaries.is_empty() {
         options.targets.push(Platform::host());
     }
-    let mut gaps = Vec::new();
-    let made = make(&options, &[Kind::Tarball, Kind::Wheel, Kind::Deb], &mut gaps);
-    report(&gaps);
+    let mut warnings = Vec::new();
+    let made = make(&options, &[Kind::Tarball, Kind::Wheel, Kind::Deb], &mut warnings);
+    print_warnings(&warnings);
     made.map(drop)
 }
 
-fn report(gaps: &[String]) {
-    for gap in gaps {
-        eprintln!("── {gap}");
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("── {warning}");
     }
 }
 
-fn linkable(platform: Platform) -> Result {
+fn check_linkable(platform: Platform) -> Result {
     if platform.is_mac && !Platform::host().is_mac {
         return Err(format!("{platform}: only a Mac has the frameworks to link it"));
     }
@@ -57,8 +57,8 @@ fn linkable(platform: Platform) -> Result {
 }
 
 /// Makes the packages and their checksums. A kind that this machine cannot make is an error if the options name
-/// it, and a gap if it is one of the `defaults`.
-fn make(options: &Options, defaults: &[Kind], gaps: &mut Vec<String>) -> Result<Vec<PathBuf>> {
+/// it, and a warning if it is one of the `defaults`.
+fn make(options: &Options, defaults: &[Kind], warnings: &mut Vec<String>) -> Result<Vec<PathBuf>> {
     // The builds take long, so all checks come first.
     let (mut binaries, mut platforms, mut to_build) = (Vec::new(), Vec::new(), Vec::new());
     for path in &options.binaries {
@@ -71,44 +71,45 @@ fn make(options: &Options, defaults: &[Kind], gaps: &mut Vec<String>) -> Result<
     }
     for &platform in &options.targets {
         if !platforms.contains(&platform) {
-            linkable(platform)?;
+            check_linkable(platform)?;
             platforms.push(platform);
             to_build.push(platform);
         }
     }
-    let kinds = possible_kinds(options, defaults, &platforms, gaps)?;
+    let kinds = possible_kinds(options, defaults, &platforms, warnings)?;
 
     if kinds != [Kind::Chart] {
         for platform in to_build {
-            binaries.push(build(platform, options, gaps)?);
+            binaries.push(build(platform, options, warnings)?);
         }
     }
-    for binary in binaries.iter().filter(|binary| binary.needs > promised(binary.platform)) {
+    for binary in binaries.iter().filter(|binary| binary.needs > oldest_supported(binary.platform))
+    {
         let (platform, (major, minor)) = (binary.platform, binary.needs);
         let system = if platform.is_mac { "macOS" } else { "glibc" };
-        gaps.push(format!("NOT for older systems: {platform} needs {system} {major}.{minor}"));
+        warnings.push(format!("NOT for older systems: {platform} needs {system} {major}.{minor}"));
     }
 
     let out = options.out.clone().unwrap_or(target_dir()?.join("package"));
     let out = path::absolute(&out).map_err(files::failed(&out))?;
     let packer = Packer::new(&out, binaries)?;
     let (url, base) = (options.url.as_deref().unwrap_or_default(), options.base.as_deref());
-    let (mut made, mut sums) = (Vec::new(), String::new());
+    let (mut made, mut checksums) = (Vec::new(), String::new());
     for kind in kinds {
         made.extend(packer.make(kind, url, base)?);
     }
     for file in &made {
-        sums += &format!("{}  {}\n", sha256(file)?, files::name(file));
+        checksums += &format!("{}  {}\n", sha256(file)?, files::name(file));
         eprintln!("made {}", file.display());
     }
     if !made.is_empty() {
-        files::write(&out.join("SHA256SUMS"), sums, 0o644)?;
+        files::write(&out.join("SHA256SUMS"), checksums, 0o644)?;
     }
     Ok(made)
 }
 
 /// Builds the fastest server that this machine can build for a platform.
-fn build(platform: Platform, options: &Options, gaps: &mut Vec<String>) -> Result<Binary> {
+fn build(platform: Platform, options: &Options, warnings: &mut Vec<String>) -> Result<Binary> {
     let trainer = if options.skips_pgo { Err("--no-pgo".into()) } else { Trainer::find(platform) };
     match trainer {
         Ok(trainer) => {
@@ -116,10 +117,10 @@ fn build(platform: Platform, options: &Options, gaps: &mut Vec<String>) -> Resul
             trainer.build()
         }
         Err(reason) => {
-            let gap = format!("NOT profile-guided, and so slower: {platform}: {reason}");
+            let warning = format!("NOT profile-guided, and so slower: {platform}: {reason}");
             // Also now, while there is time to install the tool.
-            eprintln!("── {gap}");
-            gaps.push(gap);
+            eprintln!("── {warning}");
+            warnings.push(warning);
             Binary::build(platform)
         }
     }
@@ -129,16 +130,16 @@ fn possible_kinds(
     options: &Options,
     defaults: &[Kind],
     platforms: &[Platform],
-    gaps: &mut Vec<String>,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<Kind>> {
     let is_named = !options.kinds.is_empty();
-    let wanted = if is_named { &options.kinds } else { defaults };
+    let requested = if is_named { &options.kinds } else { defaults };
     let mut kinds = Vec::new();
-    for kind in Kind::ALL.into_iter().filter(|kind| wanted.contains(kind)) {
-        match kind.obstacle(platforms, options.url.is_some()) {
+    for kind in Kind::ALL.into_iter().filter(|kind| requested.contains(kind)) {
+        match kind.blocker(platforms, options.url.is_some()) {
             None => kinds.push(kind),
             Some(reason) if is_named => return Err(format!("{}: {reason}", kind.name())),
-            Some(reason) => gaps.push(format!("NOT made: {}: {reason}", kind.name())),
+            Some(reason) => warnings.push(format!("NOT made: {}: {reason}", kind.name())),
         }
     }
     Ok(kinds)

@@ -38,17 +38,17 @@ fn run_with(
 ) -> Result {
     let program = Path::new(command.get_program()).file_name();
     let words = program.into_iter().chain(command.get_args()).map(|word| word.to_string_lossy());
-    let shown = words.collect::<Vec<_>>().join(" ");
-    eprintln!("── {shown}");
-    let (began, cpu_before) = (Instant::now(), children_cpu_time());
-    let status = wait(command).map_err(|e| format!("{shown}: {e}"))?;
+    let command_line = words.collect::<Vec<_>>().join(" ");
+    eprintln!("── {command_line}");
+    let (started, cpu_before) = (Instant::now(), children_cpu_time());
+    let status = wait(command).map_err(|e| format!("{command_line}: {e}"))?;
     let cpu = children_cpu_time().zip(cpu_before).map(|(after, before)| after - before);
     FINISHED.lock().unwrap_or_else(PoisonError::into_inner).push((
-        began.elapsed(),
+        started.elapsed(),
         cpu,
-        shown.clone(),
+        command_line.clone(),
     ));
-    if status.success() { Ok(()) } else { Err(format!("{shown}: {status}")) }
+    if status.success() { Ok(()) } else { Err(format!("{command_line}: {status}")) }
 }
 
 /// The CPU time of all finished commands, on Linux. So a step includes the commands that ended while it ran.

@@ -26,9 +26,9 @@ struct TestOptions<'a> {
 }
 
 impl<'a> TestOptions<'a> {
-    fn parse(words: &'a [&'a str]) -> Result<Self> {
+    fn parse(arguments: &'a [&'a str]) -> Result<Self> {
         const FLAGS: [&str; 6] = ["--all", "--rest", "--long", "--stress", "--no-rust", "--no-sdk"];
-        let mut parts = words.splitn(2, |word| *word == "--");
+        let mut parts = arguments.splitn(2, |word| *word == "--");
         let (flags, selection) = (parts.next().unwrap_or(&[]), parts.next().unwrap_or(&[]));
         if let Some(other) = flags.iter().find(|flag| !FLAGS.contains(flag)) {
             return Err(format!("test: {other:?} is not known\n\n{HELP}"));
@@ -58,8 +58,8 @@ impl<'a> TestOptions<'a> {
     }
 }
 
-pub(crate) fn test(words: &[&str]) -> Result {
-    let (options, began) = (TestOptions::parse(words)?, Instant::now());
+pub(crate) fn test(arguments: &[&str]) -> Result {
+    let (options, started) = (TestOptions::parse(arguments)?, Instant::now());
     prerequisites::check(options.suite, options.has_python)?;
     let mut report = Report::default();
     if options.is_stress {
@@ -68,7 +68,7 @@ pub(crate) fn test(words: &[&str]) -> Result {
         run(&options, &mut report)?;
     }
     steps::print_times_so_far();
-    println!("\n{}", report.summary(began.elapsed(), &options.left_out()));
+    println!("\n{}", report.summary(started.elapsed(), &options.left_out()));
     if report.has_passed() { Ok(()) } else { Err("tests failed".into()) }
 }
 
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn flags_select_suite_and_languages_or_are_rejected() {
-        for (words, wanted) in [
+        for (arguments, expected) in [
             ("", Some((Suite::Quick, true, true))),
             ("--no-sdk", Some((Suite::Quick, true, false))),
             ("--all --no-rust", Some((Suite::All, false, true))),
@@ -123,9 +123,13 @@ mod tests {
             ("--rest --all", None),
             ("--al", None),
         ] {
-            let words: Vec<_> = words.split_whitespace().collect();
-            let found = TestOptions::parse(&words).ok();
-            assert_eq!(found.map(|o| (o.suite, o.has_rust, o.has_python)), wanted, "{words:?}");
+            let arguments: Vec<_> = arguments.split_whitespace().collect();
+            let found = TestOptions::parse(&arguments).ok();
+            assert_eq!(
+                found.map(|o| (o.suite, o.has_rust, o.has_python)),
+                expected,
+                "{arguments:?}"
+            );
         }
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Trainer {
 impl Trainer {
     /// Finds the programs, or tells why this machine cannot train a build for the platform.
     pub(crate) fn find(platform: Platform) -> Result<Self> {
-        if let Some(reason) = obstacle(platform, Platform::host()) {
+        if let Some(reason) = blocker(platform, Platform::host()) {
             return Err(reason.into());
         }
         // Only the compiler's own version of the program writes a format that it reads.
@@ -99,7 +99,7 @@ impl Trainer {
     }
 }
 
-fn obstacle(platform: Platform, host: Platform) -> Option<&'static str> {
+fn blocker(platform: Platform, host: Platform) -> Option<&'static str> {
     if platform.is_mac {
         return Some("the benchmarks that train a build run only on Linux");
     }
@@ -123,7 +123,7 @@ mod tests {
         for (platform, host) in
             Platform::ALL.into_iter().flat_map(|p| Platform::ALL.map(|h| (p, h)))
         {
-            let is_possible = obstacle(platform, host).is_none();
+            let is_possible = blocker(platform, host).is_none();
             assert_eq!(is_possible, platform == host && !host.is_mac, "{platform} on {host}");
         }
     }

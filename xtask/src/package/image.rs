@@ -18,7 +18,7 @@ use crate::{
 pub(super) fn make(packer: &Packer, binary: &Binary, base: Option<&str>) -> Result<PathBuf> {
     let (stage, architecture) = (packer.stage()?, binary.platform.architecture());
     let context = stage.join("context");
-    let program = context.join("target/package").join(binary.place());
+    let program = context.join("target/package").join(binary.relative_path());
     copy(&binary.path, &program, 0o755)?;
     write_licences(binary, &program.with_file_name(""))?;
     for file in ["deploy/Dockerfile", "deploy/container.toml"] {

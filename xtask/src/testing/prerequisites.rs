@@ -30,12 +30,12 @@ fn c_compiler() -> Result {
 
 /// Checks that `percent` of the disk stays free after the tests have written `gib`.
 fn disk(directory: &Path, gib: u64, percent: u64) -> Result {
-    let shown = directory.display();
+    let path = directory.display();
     let table = output(Command::new("df").arg("-Pk").arg(directory))?;
     match missing_gib(&table, gib, percent) {
         Some(0) => {}
-        Some(gib) => return Err(format!("the disk of {shown} is too full: free {gib} GiB")),
-        None => eprintln!("── free space of {shown}: NOT checked, df's output is not understood"),
+        Some(gib) => return Err(format!("the disk of {path} is too full: free {gib} GiB")),
+        None => eprintln!("── free space of {path}: NOT checked, df's output is not understood"),
     }
     Ok(())
 }

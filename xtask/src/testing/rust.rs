@@ -54,7 +54,7 @@ pub(super) fn run_tests(
             .skipped
             .push("npm is not installed: micromamba install -c conda-forge nodejs".into());
     }
-    let ended = run_reading(&mut command, |line| {
+    let result = run_reading(&mut command, |line| {
         match line.strip_prefix("test ").and_then(|rest| rest.rsplit_once(" ... ")) {
             Some((test, "ok")) => return outcomes.passed.push(test.into()),
             Some((test, "FAILED")) => outcomes.failed.push(test.into()),
@@ -63,7 +63,7 @@ pub(super) fn run_tests(
         }
         println!("{line}");
     });
-    Outcomes { error: ended.err(), ..outcomes }
+    Outcomes { error: result.err(), ..outcomes }
 }
 
 fn may_skip_node() -> bool {
@@ -72,16 +72,16 @@ fn may_skip_node() -> bool {
 
 pub(super) fn run_seeds() -> Outcomes {
     let mut outcomes = Outcomes::default();
-    let ended = simulator().and_then(|mut command| {
+    let result = simulator().and_then(|mut command| {
         run_reading(&mut command, |line| {
             println!("{line}");
             outcomes.failed.extend(line.strip_suffix(" fails:").map(str::to_owned));
         })
     });
-    if ended.is_ok() {
+    if result.is_ok() {
         outcomes.passed = QUICK_SEEDS.map(|seed| format!("seed {seed}")).collect();
     }
-    Outcomes { error: ended.err(), ..outcomes }
+    Outcomes { error: result.err(), ..outcomes }
 }
 
 fn simulator() -> Result<Command> {

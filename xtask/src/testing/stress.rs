@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn changed_files_select_their_tests() {
-        for (path, text, wanted) in [
+        for (path, text, expected) in [
             ("tests/sdk/test_a.py", "", Some(Python("sdk/test_a.py".into()))),
             ("tests/differential/programs/a.py", "", Some(Python("differential".into()))),
             ("tests/rust/tests/a.rs", "", Some(Rust("everspan-tests".into()))),
@@ -120,7 +120,7 @@ mod tests {
             ("crates/cluster/meta/src/a.rs", "fn a() {}", None),
             ("tests/support/harness.py", "", None),
         ] {
-            assert_eq!(tests_in(path, text), wanted, "{path}");
+            assert_eq!(tests_in(path, text), expected, "{path}");
         }
     }
 }
