@@ -87,20 +87,20 @@ impl DrillMember {
     /// Answers another node.
     ///
     /// # Errors
-    /// If the question is of a later release.
-    pub fn answer(&self, question: &[u8]) -> RawResponse {
-        let question = wire::from_bytes(question)?;
-        Ok(wire::to_bytes(&self.take(question)))
+    /// If the request is of a later release.
+    pub fn answer(&self, request: &[u8]) -> RawResponse {
+        let request = wire::from_bytes(request)?;
+        Ok(wire::to_bytes(&self.take(request)))
     }
 
     /// Sends a request to a node, which may be this one.
-    pub(crate) async fn request(&self, node: u64, question: DrillPeerRequest) -> DrillPeerResponse {
+    pub(crate) async fn request(&self, node: u64, request: DrillPeerRequest) -> DrillPeerResponse {
         let peers = &self.0.placement.peers;
         if node == peers.me() {
-            return self.take(question);
+            return self.take(request);
         }
         let answer: Result<Bytes, _> =
-            peers.request(node, Topic::Drills, wire::to_bytes(&question), ANSWER_MAX).await;
+            peers.request(node, Topic::Drills, wire::to_bytes(&request), ANSWER_MAX).await;
         let answer = answer.map_err(|e| e.to_string());
         let answer = answer.and_then(|raw| wire::from_bytes(&raw).map_err(|e| e.to_string()));
         answer.unwrap_or_else(DrillPeerResponse::Refused)
@@ -149,8 +149,8 @@ impl DrillMember {
         })
     }
 
-    fn take(&self, question: DrillPeerRequest) -> DrillPeerResponse {
-        match question {
+    fn take(&self, request: DrillPeerRequest) -> DrillPeerResponse {
+        match request {
             DrillPeerRequest::Join(drill) => match self.join(drill) {
                 Ok(()) => DrillPeerResponse::Done,
                 Err(reason) => DrillPeerResponse::Refused(reason.to_owned()),

@@ -31,7 +31,7 @@ use crate::{
     verdict::{NamespaceFacts, Verdicts, WorkerFacts, by_namespace},
 };
 
-/// How long single runs share the verdicts on their namespace. The rows of a list then cost one round of questions.
+/// How long single runs share the verdicts on their namespace. The rows of a list then cost one round of requests.
 const VERDICTS_AGE_MAX: Duration = Duration::from_millis(500);
 /// Skipped starts from which a schedule has a warning even if its workflow is not stuck.
 const SKIPS_MIN: u64 = 5;
@@ -82,7 +82,7 @@ impl Drop for OpenPoll {
     }
 }
 
-/// One round of questions to all shards about a namespace.
+/// One round of requests to all shards about a namespace.
 #[derive(Default)]
 pub struct ShardRound {
     pub facts: NamespaceFacts,
@@ -119,8 +119,8 @@ impl Diagnosis {
         OpenPoll { polls, has_task: false }
     }
 
-    /// The stuck executions of a namespace. Costs a question to each shard, which reads no executions for it. Late tasks
-    /// and long attempts add questions to each node, and each schedule that skips starts adds one about its workflow.
+    /// The stuck executions of a namespace. Costs a request to each shard, which reads no executions for it. Late tasks
+    /// and long attempts add requests to each node, and each schedule that skips starts adds one about its workflow.
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_shard::Shards::stuck`].
@@ -138,7 +138,7 @@ impl Diagnosis {
         let schedules = join_all(blocked).await.into_iter().flatten().collect();
         let warnings = self.size_warnings(namespace, &large_runs);
         let mut listing = StuckListing { schedules, warnings, ..verdicts.listing };
-        // Questions about gates would wait for a missing leader.
+        // Requests about gates would wait for a missing leader.
         if unled.is_empty() {
             let lines = self.judge_limits(id).await;
             listing.is_cut |= lines.is_partial;

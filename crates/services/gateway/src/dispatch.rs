@@ -154,7 +154,7 @@ impl Dispatcher {
             if !ends_at_stop {
                 return Body::new(body);
             }
-            // Otherwise the server would wait for the client's next question.
+            // Otherwise the server would wait for the client's next request.
             let frames = body.into_data_stream().take_until(Box::pin(self.stop.clone().given()));
             Body::new(StreamBody::new(frames.map(|data| data.map(Frame::data))))
         });

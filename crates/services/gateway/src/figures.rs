@@ -17,7 +17,7 @@ const EMPTY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Label under which everything beyond a bound is summed.
 pub(crate) const OTHERS: &str = "(others)";
 
-/// The result of one round of questions to all shards.
+/// The result of one round of requests to all shards.
 #[derive(Debug)]
 pub(crate) struct Figures<K> {
     pub(crate) series: BTreeMap<K, u64>,

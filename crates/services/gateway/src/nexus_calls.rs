@@ -40,7 +40,7 @@ const CALLS: ShardId = ShardId(0);
 const CALLS_MAX: usize = 10_000;
 /// Interval at which an unanswered call is offered again, in case the broker lost the offer.
 const OFFER_AGAIN: Duration = Duration::from_secs(5);
-/// Timeout of a question to another node.
+/// Timeout of a request to another node.
 const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a request to a node is retried while its connection is being restored.
 const PEER_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -107,15 +107,15 @@ impl Calls {
         call.is_some_and(|call| call.answer.send(answered).is_ok())
     }
 
-    /// Answers another node's question.
+    /// Answers another node's request.
     ///
     /// # Errors
-    /// If a message in the question is malformed.
+    /// If a message in the request is malformed.
     pub(crate) fn handle_peer_request(
         &self,
-        question: NexusCallRequest,
+        request: NexusCallRequest,
     ) -> everspan_peers::RawResponse {
-        let was_waiting = match question {
+        let was_waiting = match request {
             NexusCallRequest::Take(id, poll) => {
                 let task = self.take(id, &poll).map(|task| Bytes::from(task.encode_to_vec()));
                 return Ok(wire::to_bytes(&task));
@@ -238,11 +238,11 @@ impl Calls {
         let was_waiting = if node == peers.me() {
             self.answer(id, answered)
         } else {
-            let question = match answered {
+            let request = match answered {
                 Ok(response) => NexusCallRequest::Completed(id, response.encode_to_vec().into()),
                 Err(failure) => NexusCallRequest::Failed(id, failure.encode_to_vec().into()),
             };
-            request_peer(peers, node, question).await.unwrap_or_default()
+            request_peer(peers, node, request).await.unwrap_or_default()
         };
         if was_waiting { Ok(()) } else { Err(task_not_found()) }
     }
@@ -251,14 +251,14 @@ impl Calls {
 async fn request_peer<T: serde::de::DeserializeOwned>(
     peers: &Peers,
     node: u64,
-    question: NexusCallRequest,
+    request: NexusCallRequest,
 ) -> Option<T> {
-    let question = wire::to_bytes(&FrontendRequest::Calls(question));
+    let request = wire::to_bytes(&FrontendRequest::Calls(request));
     let until = Instant::now() + PEER_REQUEST_TIMEOUT;
     loop {
-        match peers.request(node, Topic::Frontend, question.clone(), PEER_REQUEST_TIMEOUT).await {
+        match peers.request(node, Topic::Frontend, request.clone(), PEER_REQUEST_TIMEOUT).await {
             Ok(answer) => return wire::from_bytes(&answer).ok(),
-            // The question was not delivered, so the call may still wait there.
+            // The request was not delivered, so the call may still wait there.
             Err(PeerRequestError::NotSent(_))
                 if peers.is_reachable(node) && Instant::now() < until =>
             {
@@ -299,9 +299,8 @@ impl TaskSource for GatewayTaskSource {
         }
         let peers = self.peers.clone();
         tokio::spawn(async move {
-            let question = NexusCallRequest::Take(offer.run_id, poller.request_id);
-            let task: Option<Bytes> =
-                request_peer(&peers, node, question).await.unwrap_or_default();
+            let request = NexusCallRequest::Take(offer.run_id, poller.request_id);
+            let task: Option<Bytes> = request_peer(&peers, node, request).await.unwrap_or_default();
             let task = task.and_then(|raw| PollNexusTaskQueueResponse::decode(raw).ok());
             done(started(task));
         });

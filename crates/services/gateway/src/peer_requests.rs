@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum FrontendRequest {
     /// Heartbeats of a namespace's workers, encoded.
     Heartbeats(NamespaceId, Vec<Bytes>),
-    /// A question about a Nexus call that waits on the other node.
+    /// A request about a Nexus call that waits on the other node.
     Calls(NexusCallRequest),
     /// What the node saw of a namespace's workers: `NodeSightings`. Since [`everspan_types::wire::VERDICTS`].
     Sightings(NamespaceId),
 }
 
-/// Questions about waiting Nexus calls. Used since protocol 4: see [`everspan_types::wire::OUTBOUND`].
+/// Requests about waiting Nexus calls. Used since protocol 4: see [`everspan_types::wire::OUTBOUND`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NexusCallRequest {
     /// The poll with this request ID takes a call. The reply is the encoded task, or nothing.

@@ -13,7 +13,7 @@ use everspan_types::{
 use futures::future::join_all;
 use tracing::{debug, info};
 
-/// The first interval between two questions to the shards. It doubles while no limit changes.
+/// The first interval between two requests to the shards. It doubles while no limit changes.
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 

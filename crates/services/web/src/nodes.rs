@@ -39,12 +39,12 @@ impl PageNodes {
         Self { peers, provider, handovers: Arc::default() }
     }
 
-    /// Answers another node's question.
+    /// Answers another node's request.
     ///
     /// # Errors
-    /// If the question is malformed, or this node has no identity provider.
-    pub async fn answer(&self, question: Bytes) -> RawResponse {
-        Ok(match wire::from_bytes(&question)? {
+    /// If the request is malformed, or this node has no identity provider.
+    pub async fn answer(&self, request: Bytes) -> RawResponse {
+        Ok(match wire::from_bytes(&request)? {
             WebPeerRequest::Renew(refresh) => {
                 let provider = self.provider.as_ref().ok_or(ResponseError::NoIdentityProvider)?;
                 wire::to_bytes(&provider.renew(&refresh).await)
@@ -98,10 +98,10 @@ impl PageNodes {
     async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &WebPeerRequest,
+        request: &WebPeerRequest,
     ) -> Result<T, PeerRequestError> {
         let answer =
-            self.peers.request(node, Topic::Page, wire::to_bytes(question), ANSWER_MAX).await?;
+            self.peers.request(node, Topic::Page, wire::to_bytes(request), ANSWER_MAX).await?;
         wire::from_bytes(&answer).map_err(|e| PeerRequestError::Unknown(e.to_string()))
     }
 }
@@ -116,11 +116,9 @@ mod tests {
     /// The encoding that all releases use.
     #[test]
     fn golden_page_questions() {
-        let questions =
+        let requests =
             [WebPeerRequest::Renew("r".into()), WebPeerRequest::Step(Uuid::from_u128(1), 2)];
-        MessageSamples::default()
-            .and(questions)
-            .check(env!("CARGO_MANIFEST_DIR"), "page-questions");
+        MessageSamples::default().and(requests).check(env!("CARGO_MANIFEST_DIR"), "page-questions");
     }
 
     #[test]

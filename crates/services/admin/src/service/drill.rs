@@ -105,8 +105,8 @@ pub(super) async fn start(
     let until = Instant::now() + BEGIN + drill.lasts();
     let watch = DrillWatch { service: service.clone(), members: members(&cluster), drill };
     for node in &watch.members {
-        let question = DrillPeerRequest::Join(watch.drill.clone());
-        let reason = match service.drills.request(*node, question).await {
+        let request = DrillPeerRequest::Join(watch.drill.clone());
+        let reason = match service.drills.request(*node, request).await {
             DrillPeerResponse::Done => continue,
             DrillPeerResponse::Refused(reason) => reason,
             DrillPeerResponse::On(_)
@@ -161,7 +161,7 @@ impl DrillWatch {
         let mut silent: BTreeMap<u64, u32> = BTreeMap::new();
         let mut ended_because = String::new();
         let mut suffered = None;
-        let question = match self.service.placement.peers.protocol() >= SLOW_NODES {
+        let request = match self.service.placement.peers.protocol() >= SLOW_NODES {
             true => DrillPeerRequest::Measure(self.drill.id),
             false => DrillPeerRequest::Describe(self.drill.id),
         };
@@ -169,7 +169,7 @@ impl DrillWatch {
             sleep(POLL_INTERVAL).await;
             let mut is_over = Instant::now() >= until;
             for node in self.serving() {
-                match self.service.drills.request(node, question.clone()).await {
+                match self.service.drills.request(node, request.clone()).await {
                     DrillPeerResponse::On(sums) => {
                         calls.insert(node, sums);
                         silent.remove(&node);

@@ -112,7 +112,7 @@ impl Frontend {
             cut.extend(verdicts.listing.is_cut.then_some(namespace));
             series.extend(verdicts.by_cause.into_iter().map(|(cause, n)| ((namespace, cause), n)));
         }
-        // Questions about gates would wait for a silent shard.
+        // Requests about gates would wait for a silent shard.
         if silent_shards == 0 {
             let limited: Vec<NamespaceId> =
                 self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();

@@ -11,7 +11,7 @@ use everspan_types::{Result, plain_queue};
 use super::Frontend;
 
 impl Frontend {
-    /// The task queues of a namespace that workers poll, or in which tasks wait. Costs two questions to each shard and to
+    /// The task queues of a namespace that workers poll, or in which tasks wait. Costs two requests to each shard and to
     /// each node, and reads no executions.
     ///
     /// # Errors

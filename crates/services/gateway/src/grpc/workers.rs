@@ -72,25 +72,25 @@ impl Frontend {
         if peers.is_alone() {
             return;
         }
-        let question = wire::to_bytes(&FrontendRequest::Heartbeats(of, encoded));
+        let request = wire::to_bytes(&FrontendRequest::Heartbeats(of, encoded));
         let view = peers.view();
         let others = view.nodes().filter(|node| *node != peers.me()).map(|node| {
-            peers.request(node, Topic::Frontend, question.clone(), HEARTBEAT_FORWARD_TIMEOUT)
+            peers.request(node, Topic::Frontend, request.clone(), HEARTBEAT_FORWARD_TIMEOUT)
         });
         // A node that misses this heartbeat gets the next.
         let _ = join_all(others).await;
     }
 
-    /// Answers another node's question.
+    /// Answers another node's request.
     ///
     /// # Errors
-    /// If the question is malformed.
-    pub fn answer(&self, question: &[u8]) -> RawResponse {
-        let question = wire::from_bytes(question)?;
-        let (of, heartbeats) = match question {
+    /// If the request is malformed.
+    pub fn answer(&self, request: &[u8]) -> RawResponse {
+        let request = wire::from_bytes(request)?;
+        let (of, heartbeats) = match request {
             FrontendRequest::Heartbeats(of, heartbeats) => (of, heartbeats),
-            FrontendRequest::Calls(question) => {
-                return self.inner.calls.handle_peer_request(question);
+            FrontendRequest::Calls(request) => {
+                return self.inner.calls.handle_peer_request(request);
             }
             FrontendRequest::Sightings(of) => {
                 let sightings = self.diagnosis().sightings().of(everspan_clock::now(), of);

@@ -32,7 +32,7 @@ const RECENT: i32 = 50;
 /// Events in which the reason of an end is.
 const LAST: i32 = 10;
 
-/// The server's verdicts on a workflow. A closed one needs no question.
+/// The server's verdicts on a workflow. A closed one needs no request.
 pub(crate) async fn verdicts(
     visit: &Visit,
     run: &RunName,
