@@ -6,7 +6,7 @@ use everspan_types::{Time, rpc::RpcSubject, stuck::StuckCause};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{change, progress, question::back};
+use super::{change, confirmation::back, progress};
 use crate::{
     answer,
     extract::Change,

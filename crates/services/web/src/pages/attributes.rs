@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::{
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
-    question::Weight,
+    confirmation::Weight,
 };
 use crate::{
     extract::Segments,

@@ -18,8 +18,8 @@ use maud::{Markup, html};
 use super::{
     batch_reset,
     batches::RETRY_JOB_PREFIX,
+    confirmation::{ConfirmationForm, Weight},
     failures,
-    question::{ChangeQuestion, Weight},
 };
 use crate::{
     answer,
@@ -166,10 +166,10 @@ async fn show_form(
     params: web::Query<BulkParameters>,
     visit: Visit,
 ) -> HttpResponse {
-    question(&visit, &namespace, &params, &FormFields(Vec::new()), "").await
+    confirmation_page(&visit, &namespace, &params, &FormFields(Vec::new()), "").await
 }
 
-async fn question(
+async fn confirmation_page(
     visit: &Visit,
     namespace: &str,
     params: &BulkParameters,
@@ -181,7 +181,7 @@ async fn question(
         let list = Address::within(namespace, &["workflows"]).get();
         return answer::redirect(&list);
     };
-    // The question names the number, so it must be right: it is counted now.
+    // The confirmation names the number, so it must be right: it is counted now.
     let counts = match lists::count(visit, kind, namespace, &params.query).await {
         Ok(counts) => counts,
         Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
@@ -220,7 +220,7 @@ async fn question(
         Bulk::Reset => batch_reset::preview(visit, namespace, &params.query, count).await,
         _ => html! {},
     };
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(back) { "Executions" } } },
         title: &format!("{} {number} {many}?", bulk.name()),
         text: html! {
@@ -273,7 +273,7 @@ async fn question(
         button: &format!("{} {number} {many}", bulk.name()),
         weight: if bulk == Bulk::Terminate { Weight::Danger } else { Weight::Usual },
     };
-    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Executions))
+    answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Executions))
 }
 
 /// The operation of the request.
@@ -340,7 +340,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         query: sent.get("query").to_owned(),
     };
     let again = async |refused: &str| {
-        question(&visit.repeating(&sent), &namespace, &params, &sent, refused).await
+        confirmation_page(&visit.repeating(&sent), &namespace, &params, &sent, refused).await
     };
     let Some(what) = params.read() else { return again("").await };
     if what.0.is_destructive() && sent.word("sure").replace(',', "") != sent.get("count") {

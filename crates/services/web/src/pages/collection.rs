@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, Resource, web};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::question::{ChangeQuestion, Weight};
+use super::confirmation::{ConfirmationForm, Weight};
 use crate::{
     answer,
     extract::{Change, Segments},
@@ -39,7 +39,7 @@ pub(super) struct FormRequest {
     pub(super) is_submitted: bool,
 }
 
-/// The parts of a [`ChangeQuestion`] that differ between these forms.
+/// The parts of a [`ConfirmationForm`] that differ between these forms.
 pub(super) struct FormContent {
     pub(super) title: String,
     pub(super) text: Markup,
@@ -132,7 +132,7 @@ async fn render<F: EntryForm>(
         Err(status) => return answer::problem(visit, namespace, status).await,
     };
     let list = Address::within(namespace, &[F::COLLECTION.segment]).get();
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(list) { (F::COLLECTION.title) } } },
         title: &content.title,
         text: content.text,
@@ -143,5 +143,5 @@ async fn render<F: EntryForm>(
         button: content.button,
         weight: content.weight,
     };
-    question.answer(visit, namespace, F::COLLECTION.place).await
+    confirmation.answer(visit, namespace, F::COLLECTION.place).await
 }

@@ -11,8 +11,8 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
+    confirmation::{ConfirmationForm, Weight},
     deployment::describe,
-    question::{ChangeQuestion, Weight},
 };
 use crate::{
     answer,
@@ -27,7 +27,7 @@ use crate::{
 /// Name of the hidden field with the state of the deployment that the reader saw.
 const SEEN: &str = "seen";
 
-/// An order with a question before it.
+/// An order with a confirmation before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RoutingOrder {
     SetCurrent,
@@ -62,14 +62,19 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
                               params: web::Query<RoutingParameters>,
                               visit: Visit| async move {
             let version = params.into_inner().version;
-            let form =
-                RoutingQuestion { order, namespace, name, version, sent: FormFields(Vec::new()) };
-            form.question(&visit, &FieldErrors::default(), "").await
+            let form = RoutingConfirmation {
+                order,
+                namespace,
+                name,
+                version,
+                sent: FormFields(Vec::new()),
+            };
+            form.confirmation_page(&visit, &FieldErrors::default(), "").await
         };
         let change = move |Segments([namespace, name]): Segments<2>,
                            Change { visit, sent }: Change| async move {
             let version = sent.get("version").to_owned();
-            RoutingQuestion { order, namespace, name, version, sent }.follow(&visit).await
+            RoutingConfirmation { order, namespace, name, version, sent }.follow(&visit).await
         };
         let path = format!("{root}/{}", order.segment());
         config.service(
@@ -80,7 +85,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 /// An order for a deployment, with what was typed.
-struct RoutingQuestion {
+struct RoutingConfirmation {
     order: RoutingOrder,
     namespace: String,
     name: String,
@@ -116,12 +121,17 @@ fn percentage(text: &str) -> Result<f32, String> {
     number.ok_or_else(|| "Enter a percentage between 0 and 100".into())
 }
 
-impl RoutingQuestion {
+impl RoutingConfirmation {
     fn address(&self) -> Address {
         Address::within(&self.namespace, &["deployments", &self.name])
     }
 
-    async fn question(&self, visit: &Visit, errors: &FieldErrors, refused: &str) -> HttpResponse {
+    async fn confirmation_page(
+        &self,
+        visit: &Visit,
+        errors: &FieldErrors,
+        refused: &str,
+    ) -> HttpResponse {
         let frame = Frame::read(visit, Some(&self.namespace)).await;
         let described = match describe(visit, &self.namespace, &self.name).await {
             Ok(described) => described,
@@ -164,7 +174,7 @@ impl RoutingQuestion {
         let (list, one) =
             (Address::within(&self.namespace, &["deployments"]).get(), self.address().get());
         let is_danger = matches!(self.order, RoutingOrder::DeleteVersion | RoutingOrder::Delete);
-        let question = ChangeQuestion {
+        let confirmation = ConfirmationForm {
             back: html! { p { a.link href=(list) { "Deployments" } " / " a.link href=(one) { (self.name) } } },
             title: &title,
             text: html! { p { (words) } },
@@ -179,7 +189,7 @@ impl RoutingQuestion {
             button,
             weight: if is_danger { Weight::Danger } else { Weight::Usual },
         };
-        answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Deployments))
+        answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Deployments))
     }
 
     fn fields(&self, errors: &FieldErrors, routing: &RoutingConfig) -> Markup {
@@ -215,14 +225,14 @@ impl RoutingQuestion {
             _ => 0.0,
         };
         if !errors.is_empty() {
-            return self.question(visit, &errors, "").await;
+            return self.confirmation_page(visit, &errors, "").await;
         }
         match self.call(visit, share).await {
             Ok(()) if self.order == RoutingOrder::Delete => {
                 answer::redirect(&Address::within(&self.namespace, &["deployments"]).get())
             }
             Ok(()) => answer::redirect(&self.address().get()),
-            Err(status) => self.question(visit, &errors, problem::words(&status)).await,
+            Err(status) => self.confirmation_page(visit, &errors, problem::words(&status)).await,
         }
     }
 

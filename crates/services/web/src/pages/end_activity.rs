@@ -6,7 +6,7 @@ use everspan_types::failure::manual_failure;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::question::{ChangeQuestion, Weight, back};
+use super::confirmation::{ConfirmationForm, Weight, back};
 use crate::{
     answer,
     extract::Change,
@@ -83,7 +83,7 @@ async fn page(
             ("The workflow receives this failure, and the activity is not retried.", Weight::Danger)
         }
     };
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: back(ExecutionKind::Workflow, run),
         title: &format!("{} activity {}?", end.label(), sent.get("activity")),
         text: html! { p { (effect) " A worker that still runs the activity is not stopped, and its result is ignored." } },
@@ -102,7 +102,7 @@ async fn page(
         button: end.label(),
         weight,
     };
-    question.answer(visit, &run.namespace, SidebarEntry::Executions).await
+    confirmation.answer(visit, &run.namespace, SidebarEntry::Executions).await
 }
 
 async fn send(run: RunName, Change { visit, sent }: Change, end: ActivityEnd) -> HttpResponse {

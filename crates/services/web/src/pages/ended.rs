@@ -5,7 +5,7 @@ use everspan_proto::workflowservice as api;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::question::{ChangeQuestion, Weight, back};
+use super::confirmation::{ConfirmationForm, Weight, back};
 use crate::{
     answer,
     extract::Change,
@@ -43,7 +43,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
                 ending.segment()
             );
             let show_form = move |run: RunName, visit: Visit| async move {
-                question(&visit, (kind, ending), &run, "").await
+                confirmation_page(&visit, (kind, ending), &run, "").await
             };
             let change = move |run: RunName, change: Change| end(run, change, (kind, ending));
             config.service(
@@ -74,7 +74,7 @@ fn effect((kind, ending): (ExecutionKind, Ending)) -> Markup {
     html! { p { (text) } }
 }
 
-async fn question(
+async fn confirmation_page(
     visit: &Visit,
     what: (ExecutionKind, Ending),
     run: &RunName,
@@ -85,7 +85,7 @@ async fn question(
     let to = format!("{execution}/{}", ending.segment());
     let verb = if ending == Ending::Cancel { "Cancel" } else { "Terminate" };
     let danger = ending == Ending::Terminate;
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: back(kind, run),
         title: &format!("{verb} {}?", run.id),
         text: effect(what),
@@ -97,7 +97,7 @@ async fn question(
         button: &format!("{verb} this {}", kind.one()),
         weight: if danger { Weight::Danger } else { Weight::Usual },
     };
-    let screen = question.screen(visit, SidebarEntry::Executions);
+    let screen = confirmation.screen(visit, SidebarEntry::Executions);
     answer::page(visit, &Frame::read(visit, Some(&run.namespace)).await, &screen)
 }
 
@@ -108,7 +108,7 @@ async fn end(
 ) -> HttpResponse {
     match call(&visit, what, &run, sent.word("reason").to_owned()).await {
         Ok(()) => answer::redirect(&what.0.address(&run.namespace, &run.id, &run.run)),
-        Err(status) => question(&visit, what, &run, problem::words(&status)).await,
+        Err(status) => confirmation_page(&visit, what, &run, problem::words(&status)).await,
     }
 }
 

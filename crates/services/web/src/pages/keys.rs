@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::{
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
-    question::Weight,
+    confirmation::Weight,
 };
 use crate::{
     answer,

@@ -14,8 +14,8 @@ use tonic::Status;
 
 use super::{
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+    confirmation::Weight,
     keys::read_time,
-    question::Weight,
 };
 use crate::{
     answer,

@@ -7,7 +7,7 @@ use everspan_proto::workflowservice::{
 use everspan_types::rpc::RpcSubject;
 use maud::{Markup, html};
 
-use super::question::back;
+use super::confirmation::back;
 use crate::{
     fetch::watch,
     frame::{Parts, Screen, SidebarEntry},

@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, web};
 use maud::{Markup, html};
 use tonic::Code;
 
-use super::question::back;
+use super::confirmation::back;
 use crate::{
     answer,
     extract::Change,

@@ -13,7 +13,7 @@ use everspan_types::stuck::tasks_name;
 use maud::{Markup, html};
 
 use super::{
-    question::{ChangeQuestion, Weight},
+    confirmation::{ConfirmationForm, Weight},
     queue::{KIND_TYPES, capital, describe},
 };
 use crate::{
@@ -143,7 +143,15 @@ async fn show_form(
     match describe(&visit, &namespace, &queue, api_kind).await {
         Ok(described) => {
             let typed = TypedLimits::of(&described.config.unwrap_or_default());
-            question(&visit, (&namespace, &queue), kind, &typed, &FieldErrors::default(), "").await
+            confirmation_page(
+                &visit,
+                (&namespace, &queue),
+                kind,
+                &typed,
+                &FieldErrors::default(),
+                "",
+            )
+            .await
         }
         Err(status) => {
             let frame = Frame::read(&visit, Some(&namespace)).await;
@@ -152,7 +160,7 @@ async fn show_form(
     }
 }
 
-async fn question(
+async fn confirmation_page(
     visit: &Visit,
     (namespace, queue): (&str, &str),
     kind: TaskKind,
@@ -163,7 +171,7 @@ async fn question(
     let list = Address::within(namespace, &["queues"]).get();
     let back = Address::within(namespace, &["queues", queue]).get();
     let here = Address::within(namespace, &["queues", queue, "limits"]);
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(list) { "Task queues" } " / " a.link href=(back) { (queue) } } },
         title: "Limits of the queue",
         text: html! {
@@ -182,7 +190,7 @@ async fn question(
         weight: Weight::Usual,
     };
     let frame = Frame::read(visit, Some(namespace)).await;
-    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Queues))
+    answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Queues))
 }
 
 fn fields(kind: TaskKind, typed: &TypedLimits, errors: &FieldErrors) -> Markup {
@@ -217,12 +225,13 @@ async fn send(
     let present = match describe(&visit, &namespace, &queue, api_kind).await {
         Ok(described) => described.config.unwrap_or_default(),
         Err(status) => {
-            return question(&visit, place, kind, &typed, &none, problem::words(&status)).await;
+            return confirmation_page(&visit, place, kind, &typed, &none, problem::words(&status))
+                .await;
         }
     };
     let changes = match typed.changes(&present) {
         Ok(changes) => changes,
-        Err(errors) => return question(&visit, place, kind, &typed, &errors, "").await,
+        Err(errors) => return confirmation_page(&visit, place, kind, &typed, &errors, "").await,
     };
     let update = api::UpdateTaskQueueConfigRequest {
         namespace: namespace.clone(),
@@ -233,7 +242,9 @@ async fn send(
     };
     match visit.call(&update).await {
         Ok(_) => answer::redirect(&Address::within(&namespace, &["queues", &queue]).get()),
-        Err(status) => question(&visit, place, kind, &typed, &none, problem::words(&status)).await,
+        Err(status) => {
+            confirmation_page(&visit, place, kind, &typed, &none, problem::words(&status)).await
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use everspan_types::rpc::Needs;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::question::{ChangeQuestion, Weight, back};
+use super::confirmation::{ConfirmationForm, Weight, back};
 use crate::{
     answer,
     extract::Change,
@@ -193,7 +193,7 @@ pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
     }
 }
 
-/// The question before a reset.
+/// The confirmation before a reset.
 struct ResetForm<'f> {
     run: &'f RunName,
     base: ResetBase<'f>,
@@ -314,7 +314,7 @@ impl ResetForm<'_> {
         let remarks =
             plan.into_iter().flat_map(|p| [p.kept_input(), p.restarted_timer(&self.base)]);
         let remarks: Vec<_> = remarks.flatten().collect();
-        let question = ChangeQuestion {
+        let confirmation = ConfirmationForm {
             back: back(ExecutionKind::Workflow, run),
             title: &self.title(),
             text: html! {
@@ -341,7 +341,7 @@ impl ResetForm<'_> {
             button: if self.plan.is_some() { "Retry" } else { "Reset" },
             weight: Weight::Usual,
         };
-        let mut screen = question.screen(visit, SidebarEntry::Executions);
+        let mut screen = confirmation.screen(visit, SidebarEntry::Executions);
         screen.main = html! {
             (screen.main)
             form #step action=(to) data-auto {}

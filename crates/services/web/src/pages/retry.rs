@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::{
+    confirmation::{ConfirmationForm, Weight},
     failures,
-    question::{ChangeQuestion, Weight},
     reset::{effects, sentences},
 };
 use crate::{
@@ -119,7 +119,7 @@ async fn screen(
     let mut scan = FailureScan::list(visit, (namespace, &params.query), SCANNED_MAX).await?;
     scan.read_until(visit, namespace, Instant::now() + READ_MAX).await;
     if let Some(group) = scan.groups.iter().find(|group| group.key == params.cause) {
-        return Ok(question(visit, (namespace, &params.query), &scan, group).await);
+        return Ok(confirmation_page(visit, (namespace, &params.query), &scan, group).await);
     }
     let main = html! {
         div.head {
@@ -186,7 +186,7 @@ fn member(to: &str, id: &str, remark: &Sentence) -> Markup {
     html! { li { a.link href=(to) { (id) } @if !remark.is_empty() { " " span.soft { (remark) } } } }
 }
 
-async fn question(
+async fn confirmation_page(
     visit: &Visit,
     (namespace, filter): (&str, &str),
     scan: &FailureScan,
@@ -224,7 +224,7 @@ async fn question(
     let preview = |run: &RunName| paths::run(namespace, &run.id, &run.run, "reset");
     let count = if ready.is_empty() { warned.len() } else { ready.len() };
     let list = failed_list(namespace, filter);
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(list) { "Executions" } } },
         title: &format!("Retry {} from the point of failure?", text::many(count, "workflow")),
         text: html! {
@@ -281,7 +281,7 @@ async fn question(
         },
         weight: Weight::Usual,
     };
-    question.screen(visit, SidebarEntry::Executions)
+    confirmation.screen(visit, SidebarEntry::Executions)
 }
 
 /// What became of one run.

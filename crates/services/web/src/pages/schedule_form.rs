@@ -15,7 +15,7 @@ use maud::{Markup, html};
 use tonic::{Code, Status};
 
 use super::{
-    question::{ChangeQuestion, Weight},
+    confirmation::{ConfirmationForm, Weight},
     schedule::{action, describe},
 };
 use crate::{
@@ -250,7 +250,7 @@ impl ScheduleForm<'_> {
         let one = Address::within(self.namespace, &["schedules", id]).get();
         let is_new = self.seen.is_none();
         let add = Address::within(self.namespace, &["add-schedule"]).get();
-        let question = ChangeQuestion {
+        let confirmation = ConfirmationForm {
             back: html! {
                 p { a.link href=(list) { "Schedules" } @if !is_new { " / " a.link href=(one) { (id) } } }
             },
@@ -264,7 +264,7 @@ impl ScheduleForm<'_> {
             weight: Weight::Usual,
         };
         let frame = Frame::read(visit, Some(self.namespace)).await;
-        answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Schedules))
+        answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Schedules))
     }
 
     fn fields(&self, is_new: bool) -> Markup {

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
-    question::{ChangeQuestion, Weight},
+    confirmation::{ConfirmationForm, Weight},
     schedule::describe,
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
 /// Most times that the server counts.
 const TIMES_MAX: usize = 1_000;
 
-/// An order with a question before it.
+/// An order with a confirmation before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScheduleOrder {
     Trigger,
@@ -57,12 +57,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/schedules/{{id}}");
     for order in ScheduleOrder::ALL {
         let show_form = move |Segments([namespace, id]): Segments<2>, visit: Visit| async move {
-            let form = ScheduleQuestion { order, namespace, id, sent: FormFields(Vec::new()) };
-            form.question(&visit, &FieldErrors::default(), "", None).await
+            let form = ScheduleConfirmation { order, namespace, id, sent: FormFields(Vec::new()) };
+            form.confirmation_page(&visit, &FieldErrors::default(), "", None).await
         };
         let change = move |Segments([namespace, id]): Segments<2>,
                            Change { visit, sent }: Change| async move {
-            ScheduleQuestion { order, namespace, id, sent }.follow(&visit).await
+            ScheduleConfirmation { order, namespace, id, sent }.follow(&visit).await
         };
         let path = format!("{root}/{}", order.segment());
         config.service(
@@ -73,7 +73,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 /// An order for a schedule, with what was typed.
-struct ScheduleQuestion {
+struct ScheduleConfirmation {
     order: ScheduleOrder,
     namespace: String,
     id: String,
@@ -141,13 +141,13 @@ fn overlap_choice(usual: Overlap, chosen: &str) -> Markup {
     form::choice("overlap", "If a run is still running", &options, chosen)
 }
 
-impl ScheduleQuestion {
+impl ScheduleConfirmation {
     fn address(&self) -> Address {
         Address::within(&self.namespace, &["schedules", &self.id])
     }
 
-    /// The question. `count` is the number of runs that the reader has seen, and agrees to.
-    async fn question(
+    /// The confirmation. `count` is the number of runs that the reader has seen, and agrees to.
+    async fn confirmation_page(
         &self,
         visit: &Visit,
         errors: &FieldErrors,
@@ -209,7 +209,7 @@ impl ScheduleQuestion {
         let (list, one) =
             (Address::within(&self.namespace, &["schedules"]).get(), self.address().get());
         let is_danger = self.order == ScheduleOrder::Delete;
-        let question = ChangeQuestion {
+        let confirmation = ConfirmationForm {
             back: html! { p { a.link href=(list) { "Schedules" } " / " a.link href=(one) { (self.id) } } },
             title: &title,
             text: html! { p { (words) } },
@@ -220,7 +220,7 @@ impl ScheduleQuestion {
             button: &button,
             weight: if is_danger { Weight::Danger } else { Weight::Usual },
         };
-        answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Schedules))
+        answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Schedules))
     }
 
     fn range_fields(
@@ -263,16 +263,16 @@ impl ScheduleQuestion {
             ScheduleOrder::Backfill => {
                 let range = match range(sent) {
                     Ok(range) => range,
-                    Err(errors) => return self.question(visit, &errors, "", None).await,
+                    Err(errors) => return self.confirmation_page(visit, &errors, "", None).await,
                 };
                 match self.count(visit, range).await {
                     Ok(0) => {
                         let mut errors = FieldErrors::default();
                         errors.add("until", "The schedule has no time in this range");
-                        return self.question(visit, &errors, "", None).await;
+                        return self.confirmation_page(visit, &errors, "", None).await;
                     }
                     Ok(count) if sent.get("count") != count.to_string() => {
-                        return self.question(visit, &none, "", Some(count)).await;
+                        return self.confirmation_page(visit, &none, "", Some(count)).await;
                     }
                     Ok(_) => {
                         let backfill = BackfillRequest {
@@ -296,14 +296,18 @@ impl ScheduleQuestion {
                     identity: visit.identity(),
                 };
                 if let Err(status) = visit.call(&delete).await {
-                    return self.question(visit, &none, problem::words(&status), None).await;
+                    return self
+                        .confirmation_page(visit, &none, problem::words(&status), None)
+                        .await;
                 }
                 return answer::redirect(&Address::within(&self.namespace, &["schedules"]).get());
             }
         };
         match outcome {
             Ok(()) => answer::redirect(&self.address().get()),
-            Err(status) => self.question(visit, &none, problem::words(&status), None).await,
+            Err(status) => {
+                self.confirmation_page(visit, &none, problem::words(&status), None).await
+            }
         }
     }
 

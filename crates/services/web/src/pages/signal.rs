@@ -12,7 +12,7 @@ use everspan_proto::{
 use maud::{Markup, html};
 use tokio::time::{Instant, timeout_at};
 
-use super::question::{ChangeQuestion, Weight, back};
+use super::confirmation::{ConfirmationForm, Weight, back};
 use crate::{
     answer,
     extract::Change,
@@ -64,7 +64,7 @@ async fn page(
         futures::join!(Frame::read(visit, Some(&run.namespace)), handlers::handlers(visit, run));
     let execution = paths::run(&run.namespace, &run.id, &run.run, "");
     let refused = outcome.as_ref().err().copied().unwrap_or_default();
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: back(ExecutionKind::Workflow, run),
         title: &format!("Signal or update {}", run.id),
         text: html! {
@@ -78,7 +78,7 @@ async fn page(
         button: "Send",
         weight: Weight::Usual,
     };
-    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Executions))
+    answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Executions))
 }
 
 fn fields(message: &Message, known: &CodeMetadata) -> Markup {

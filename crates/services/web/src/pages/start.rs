@@ -15,8 +15,8 @@ use tonic::Status;
 
 use super::{
     attribute_fields,
+    confirmation::{ConfirmationForm, Weight},
     execution::is_own,
-    question::{ChangeQuestion, Weight},
 };
 use crate::{
     answer,
@@ -162,7 +162,7 @@ async fn page(
 ) -> HttpResponse {
     let list = Address::within(namespace, &["workflows"]).get();
     let known = attribute_fields::custom(visit, namespace).await;
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(list) { "Executions" } } },
         title: "Start a workflow",
         text: html! { p { "A worker that polls the queue must know the type." } },
@@ -181,7 +181,7 @@ async fn page(
         weight: Weight::Usual,
     };
     let frame = Frame::read(visit, Some(namespace)).await;
-    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Executions))
+    answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Executions))
 }
 
 async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {

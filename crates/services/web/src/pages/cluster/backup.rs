@@ -12,7 +12,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     frame::SidebarEntry,
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
     pieces::{text, time},
     visit::Visit,
@@ -36,7 +36,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
     };
     let map = Address::within(&namespace, &[SEGMENT]).get();
     let restore = "everspan cluster restore --from FILE --address HOST:PORT";
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(map) { "Cluster" } } },
         title: "Back up",
         text: html! {
@@ -55,7 +55,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
         button: "Save a backup",
         weight: Weight::Usual,
     };
-    question.answer(&visit, &namespace, SidebarEntry::Cluster).await
+    confirmation.answer(&visit, &namespace, SidebarEntry::Cluster).await
 }
 
 fn name(cluster: &str, now: Time) -> String {

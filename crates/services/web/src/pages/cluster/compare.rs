@@ -15,7 +15,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     frame::{Frame, Screen, SidebarEntry},
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
     pieces::{
         mark::{Mark, Tone},
@@ -51,7 +51,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
         Err(status) => return answer::problem(&visit, &namespace, status).await,
     };
     let map = Address::within(&namespace, &[SEGMENT]).get();
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(map) { "Cluster" } } },
         title: "Compare all replicas?",
         text: html! {
@@ -67,7 +67,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
         button: "Compare",
         weight: Weight::Usual,
     };
-    question.answer(&visit, &namespace, SidebarEntry::Cluster).await
+    confirmation.answer(&visit, &namespace, SidebarEntry::Cluster).await
 }
 
 /// What the comparison of a shard found.

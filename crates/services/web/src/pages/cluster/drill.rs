@@ -12,7 +12,7 @@ use crate::{
     cluster::members,
     extract::{Change, Segments},
     frame::SidebarEntry,
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
     problem,
@@ -116,10 +116,10 @@ async fn show_form(
     choice: web::Query<DrillChoice>,
     visit: Visit,
 ) -> HttpResponse {
-    question(&visit, &namespace, &choice, "").await
+    confirmation_page(&visit, &namespace, &choice, "").await
 }
 
-async fn question(
+async fn confirmation_page(
     visit: &Visit,
     namespace: &str,
     choice: &DrillChoice,
@@ -136,7 +136,7 @@ async fn question(
         Err(status) => return answer::problem(visit, namespace, status).await,
     };
     let map = Address::within(namespace, &[SEGMENT]).get();
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(map) { "Cluster" } } },
         title: &format!("Simulate a failure of node {}?", choice.node),
         text,
@@ -147,7 +147,7 @@ async fn question(
         button: "Start the drill",
         weight: Weight::Danger,
     };
-    question.answer(visit, namespace, SidebarEntry::Cluster).await
+    confirmation.answer(visit, namespace, SidebarEntry::Cluster).await
 }
 
 async fn begin(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
@@ -164,7 +164,8 @@ async fn begin(Segments([namespace]): Segments<1>, Change { visit, sent }: Chang
     match begun.await {
         Ok(_) => answer::redirect(&Address::within(&namespace, &[SEGMENT]).get()),
         Err(status) if is_refusal(&status) => {
-            question(&visit, &namespace, &choice, &text::capital(problem::words(&status))).await
+            confirmation_page(&visit, &namespace, &choice, &text::capital(problem::words(&status)))
+                .await
         }
         Err(status) => answer::problem(&visit, &namespace, status).await,
     }

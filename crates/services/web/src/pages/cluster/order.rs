@@ -15,7 +15,7 @@ use crate::{
     cluster::{members, needs},
     extract::{Change, Segments},
     frame::SidebarEntry,
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
     problem::{self, Problem},
@@ -50,7 +50,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         let show_form = move |Segments([namespace]): Segments<1>,
                               params: web::Query<OrderSubject>,
                               visit: Visit| async move {
-            question(&visit, &namespace, (order, segment), &params, "").await
+            confirmation_page(&visit, &namespace, (order, segment), &params, "").await
         };
         let send = move |path: Segments<1>, change: Change| send(path, change, (order, segment));
         let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{segment}");
@@ -68,7 +68,7 @@ struct OrderSubject {
     shard: u32,
 }
 
-/// The words of a question.
+/// The words of a confirmation.
 struct OrderWords {
     title: String,
     text: Markup,
@@ -76,7 +76,7 @@ struct OrderWords {
     weight: Weight,
 }
 
-async fn question(
+async fn confirmation_page(
     visit: &Visit,
     namespace: &str,
     (order, segment): (ClusterOrder, &str),
@@ -100,7 +100,7 @@ async fn question(
         return answer::problem(visit, namespace, status).await;
     };
     let map = Address::within(namespace, &[SEGMENT]).get();
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(map) { "Cluster" } } },
         title: &words.title,
         text: words.text,
@@ -116,7 +116,7 @@ async fn question(
         button: &words.button,
         weight: words.weight,
     };
-    question.answer(visit, namespace, SidebarEntry::Cluster).await
+    confirmation.answer(visit, namespace, SidebarEntry::Cluster).await
 }
 
 /// The choice between all shards and one, the busiest first.
@@ -218,7 +218,7 @@ fn words(order: ClusterOrder, subject: &OrderSubject, cluster: &Cluster) -> Opti
     })
 }
 
-/// The question before a node is drained. If the node is silent, the reader first has to know whether it is lost.
+/// The confirmation before a node is drained. If the node is silent, the reader first has to know whether it is lost.
 fn drain(cluster: &Cluster, node: &Node) -> OrderWords {
     let id = node.id;
     let replicas = cluster.shards.iter().filter(|shard| needs(shard, id)).count();
@@ -286,7 +286,7 @@ async fn send(
         Ok(Some(begun)) => answer::redirect(&map.with("begun", &begun.to_string()).get()),
         Err(status) if is_refusal(&status) => {
             let refused = text::capital(problem::words(&status));
-            question(&visit, &namespace, order, &subject, &refused).await
+            confirmation_page(&visit, &namespace, order, &subject, &refused).await
         }
         Err(status) => answer::problem(&visit, &namespace, Problem::from(status)).await,
     }

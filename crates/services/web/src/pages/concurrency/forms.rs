@@ -19,7 +19,7 @@ use crate::{
     frame::SidebarEntry,
     pages::{
         collection::{Collection, EntryForm, FormContent, FormOutcome, FormRequest},
-        question::Weight,
+        confirmation::Weight,
     },
     paths::Address,
     pieces::{
@@ -62,13 +62,13 @@ fn rate_field(label: &str, value: &str, wrong: &FieldErrors) -> Markup {
 }
 
 fn keep_field(chosen: &str, wrong: &FieldErrors) -> Markup {
-    let question = wrong.of(TERMINATE);
+    let confirmation = wrong.of(TERMINATE);
     html! {
         (form::choice("keep", "Workflows that have not begun", &KEEPS, chosen))
         p."hint soft small" { "With debounce, a new run terminates the earlier runs of its key that have not begun." }
-        @if !question.is_empty() {
+        @if !confirmation.is_empty() {
             p."hint fail small" role="alert" { "Debounce also applies to existing runs. To continue, confirm this:" }
-            (form::tick(TERMINATE, question, false))
+            (form::tick(TERMINATE, confirmation, false))
         }
     }
 }
@@ -172,12 +172,12 @@ async fn ask_to_terminate(
     let namespace = request.namespace.clone();
     let count =
         ListConcurrencyLimitsRequest { namespace, include_usage: false, count_replaced: scope };
-    let question = match request.visit.admin().list_concurrency_limits(count).await {
+    let confirmation = match request.visit.admin().list_concurrency_limits(count).await {
         Ok(found) => found.get_ref().replacement()?,
         refused => return Some(FormOutcome::of_save(refused)),
     };
     let mut wrong = FieldErrors::default();
-    wrong.add(TERMINATE, question);
+    wrong.add(TERMINATE, confirmation);
     Some(FormOutcome::Invalid(wrong))
 }
 
@@ -288,8 +288,8 @@ impl EntryForm for CreateLimit {
             let why = format!("There is a limit on {} already: change that one", old.description);
             return Ok(FormOutcome::Refused(why));
         }
-        if keeps_newest && let Some(question) = ask_to_terminate(request, scope.clone()).await {
-            return Ok(question);
+        if keeps_newest && let Some(confirmation) = ask_to_terminate(request, scope.clone()).await {
+            return Ok(confirmation);
         }
         let change = SetConcurrencyLimitRequest {
             scope,
@@ -371,9 +371,9 @@ impl EntryForm for ChangeLimit {
         let (limit, keep) = (named(request, false).await?, sent.get("keep"));
         let keep_newest = (keep != sent.get("keep_before")).then_some(keep == NEWEST);
         if keep_newest == Some(true)
-            && let Some(question) = ask_to_terminate(request, limit.scope).await
+            && let Some(confirmation) = ask_to_terminate(request, limit.scope).await
         {
-            return Ok(question);
+            return Ok(confirmation);
         }
         let is_edited = read_permits(sent.word("places_before")) != Ok(places);
         let places = if is_edited { places } else { limit.places };

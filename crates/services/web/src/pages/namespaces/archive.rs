@@ -12,7 +12,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     frame::SidebarEntry,
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::ROOT,
     pieces::{
         form::{self, Field, FieldErrors, FormFields},
@@ -140,7 +140,7 @@ async fn page(
     let words = sent.unwrap_or_else(|| ArchiveWords::of(&status));
     let settings = settings_of(namespace, "");
     let default_uri = status.stores.first().map_or("", String::as_str);
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(settings) { (namespace) } } },
         title: &format!("Archive of {namespace}"),
         text: html! {
@@ -164,7 +164,7 @@ async fn page(
         button: "Save",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, SidebarEntry::Namespaces).await
+    confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn save(

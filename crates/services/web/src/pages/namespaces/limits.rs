@@ -10,7 +10,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     frame::SidebarEntry,
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::ROOT,
     pieces::{
         form::{Field, FieldErrors, FormFields},
@@ -146,7 +146,7 @@ async fn page(
         }
     });
     let settings = settings_of(namespace, "");
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(settings) { (namespace) } } },
         title: &format!("Limits of {namespace}"),
         text: html! {
@@ -162,7 +162,7 @@ async fn page(
         button: "Set the limits",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, SidebarEntry::Namespaces).await
+    confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn set(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {

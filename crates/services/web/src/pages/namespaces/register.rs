@@ -21,7 +21,7 @@ use crate::{
     fetch::lists,
     frame::SidebarEntry,
     listing::KINDS,
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
     pieces::{
         form::{Field, FieldErrors, FormFields},
@@ -136,7 +136,7 @@ async fn new_page(
         return answer::problem(visit, namespace, status).await;
     }
     let list = Address::within(namespace, &[LIST]).get();
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(list) { "Namespaces" } } },
         title: "Register a namespace",
         text: html! { p { "A namespace has its own executions, queues, limits and permissions." } },
@@ -147,7 +147,7 @@ async fn new_page(
         button: "Register",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, SidebarEntry::Namespaces).await
+    confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn register(
@@ -211,7 +211,7 @@ async fn change_page(
         return answer::problem(visit, namespace, status).await;
     }
     let settings = settings_of(namespace, "");
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(settings) { (namespace) } } },
         title: &format!("Change {namespace}"),
         text: html! {
@@ -224,7 +224,7 @@ async fn change_page(
         button: "Change",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, SidebarEntry::Namespaces).await
+    confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 /// The executions of all kinds that a retention would delete now.
@@ -248,7 +248,7 @@ async fn shortening_page(visit: &Visit, words: &NamespaceWords, kept: Retention)
         Err(_) => "an unknown number of closed executions".to_owned(),
     };
     let settings = settings_of(namespace, "");
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(settings) { (namespace) } } },
         title: &format!("Shorten the retention of {namespace}?"),
         text: html! {
@@ -268,7 +268,7 @@ async fn shortening_page(visit: &Visit, words: &NamespaceWords, kept: Retention)
         button: "Shorten",
         weight: Weight::Danger,
     };
-    question.answer(visit, namespace, SidebarEntry::Namespaces).await
+    confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn change(

@@ -23,7 +23,7 @@ use crate::{
     frame::{self, Parts, Screen, SidebarEntry},
     listing::ExecutionKind,
     live::{self, View},
-    pages::question::{ChangeQuestion, Weight},
+    pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
     pieces::{
         form::{Field, FieldErrors},
@@ -40,7 +40,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{ROOT}/{{namespace}}/{SETTINGS}"), web::get().to(page));
     for ending in NamespaceEnd::ALL {
         let show_form = move |Segments([namespace]): Segments<1>, visit: Visit| async move {
-            question(&visit, &namespace, ending, &FieldErrors::default(), "").await
+            confirmation_page(&visit, &namespace, ending, &FieldErrors::default(), "").await
         };
         let send = move |path: Segments<1>, change: Change| end(path, change, ending);
         let path = format!("{ROOT}/{{namespace}}/{SETTINGS}/{}", ending.segment());
@@ -195,7 +195,7 @@ impl NamespaceEnd {
     }
 }
 
-async fn question(
+async fn confirmation_page(
     visit: &Visit,
     namespace: &str,
     ending: NamespaceEnd,
@@ -209,7 +209,7 @@ async fn question(
         if known.is_soft_deleted {
             return Ok((known, None));
         }
-        // The question names numbers, so they must be right: executions are counted now.
+        // The confirmation names numbers, so they must be right: executions are counted now.
         let counts = lists::count(visit, ExecutionKind::Workflow, namespace, "").await?;
         Ok::<_, Status>((known, Some(counts)))
     };
@@ -222,7 +222,7 @@ async fn question(
     let settings = settings_of(namespace, "");
     let is_delete = ending == NamespaceEnd::Delete;
     let title = format!("{} {namespace}?", ending.verb());
-    let question = ChangeQuestion {
+    let confirmation = ConfirmationForm {
         back: html! { p { a.link href=(settings) { (namespace) } } },
         title: &title,
         text: html! {
@@ -270,7 +270,7 @@ async fn question(
         button: ending.verb(),
         weight: if is_delete { Weight::Danger } else { Weight::Usual },
     };
-    question.answer(visit, namespace, SidebarEntry::Namespaces).await
+    confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn end(
@@ -281,7 +281,7 @@ async fn end(
     let mut wrong = FieldErrors::default();
     if ending == NamespaceEnd::Delete && sent.word("sure") != namespace {
         wrong.read::<()>("sure", Err("The name does not match. Nothing has changed".into()));
-        return question(&visit, &namespace, ending, &wrong, "").await;
+        return confirmation_page(&visit, &namespace, ending, &wrong, "").await;
     }
     #[allow(deprecated, reason = "the API has no other way")]
     let ended = match ending {
@@ -318,7 +318,7 @@ async fn end(
         Ok(()) => answer::redirect(&settings_of(&namespace, "")),
         Err(status) => {
             let refused = text::capital(problem::words(&status));
-            question(&visit, &namespace, ending, &wrong, &refused).await
+            confirmation_page(&visit, &namespace, ending, &wrong, &refused).await
         }
     }
 }

@@ -21,8 +21,8 @@ pub(super) enum Weight {
     Danger,
 }
 
-/// A question.
-pub(super) struct ChangeQuestion<'q> {
+/// A confirmation.
+pub(super) struct ConfirmationForm<'q> {
     /// Where the reader comes from.
     pub(super) back: Markup,
     pub(super) title: &'q str,
@@ -39,7 +39,7 @@ pub(super) struct ChangeQuestion<'q> {
     pub(super) weight: Weight,
 }
 
-impl ChangeQuestion<'_> {
+impl ConfirmationForm<'_> {
     pub(super) fn screen(&self, visit: &Visit, place: SidebarEntry) -> Screen {
         let button = match self.weight {
             Weight::Usual => "button main",
@@ -68,8 +68,8 @@ impl ChangeQuestion<'_> {
     }
 }
 
-impl ChangeQuestion<'_> {
-    /// Asks the question within the frame.
+impl ConfirmationForm<'_> {
+    /// Asks the confirmation within the frame.
     pub(super) async fn answer(
         &self,
         visit: &Visit,
