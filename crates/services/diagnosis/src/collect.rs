@@ -140,13 +140,13 @@ impl Diagnosis {
         let mut listing = StuckListing { schedules, warnings, ..verdicts.listing };
         // Requests about gates would wait for a missing leader.
         if unled.is_empty() {
-            let lines = self.judge_limits(id).await;
-            listing.is_cut |= lines.is_partial;
+            let limit_verdicts = self.judge_limits(id).await;
+            listing.is_cut |= limit_verdicts.is_partial;
             let (stuck, delays): (Vec<_>, Vec<_>) =
-                lines.groups.into_iter().partition(|line| line.cause.is_stuck());
-            listing.total += stuck.iter().map(|line| line.count).sum::<u64>();
-            for (all, lines) in [(&mut listing.groups, stuck), (&mut listing.delays, delays)] {
-                all.extend(lines);
+                limit_verdicts.groups.into_iter().partition(|group| group.cause.is_stuck());
+            listing.total += stuck.iter().map(|group| group.count).sum::<u64>();
+            for (all, more) in [(&mut listing.groups, stuck), (&mut listing.delays, delays)] {
+                all.extend(more);
                 all.sort_by_key(|group| Reverse(group.count));
             }
         }

@@ -35,7 +35,7 @@ pub(crate) struct StalledQueue {
 }
 
 impl StalledQueue {
-    /// None if the line has moved within `wait`, or has no holders. `rows` is the bound of the report.
+    /// None if the queue has moved within `wait`, or has no holders. `rows` is the bound of the report.
     pub(crate) fn of(
         gate: GateId,
         report: GateReport,
@@ -84,9 +84,9 @@ fn families_of_waiters(waits: &BTreeMap<String, RunDependency>) -> BTreeSet<&Str
     found
 }
 
-/// The verdict on each line. `waits` has the workflows that cannot go on by themselves.
+/// The verdict on each queue. `waits` has the workflows that cannot go on by themselves.
 pub(crate) fn judge(
-    lines: &[StalledQueue],
+    queues: &[StalledQueue],
     mut waits: BTreeMap<String, RunDependency>,
     now: Time,
     stall_max: Duration,
@@ -95,7 +95,8 @@ pub(crate) fn judge(
     let deadlocked = loop {
         let all_wait =
             |ids: &[String]| !ids.is_empty() && ids.iter().all(|id| waits.contains_key(id));
-        let gates = lines.iter().filter(|line| all_wait(line.workflows())).map(|line| &line.gate);
+        let gates =
+            queues.iter().filter(|queue| all_wait(queue.workflows())).map(|queue| &queue.gate);
         let gates: BTreeSet<&GateId> = gates.collect();
         let related = families_of_waiters(&waits);
         let free = waits.iter().filter(|(id, dependency)| match dependency {
@@ -110,24 +111,24 @@ pub(crate) fn judge(
         }
         waits.retain(|id, _| !free.contains(id));
     };
-    let verdict = |line: &StalledQueue| {
-        let named = line.holders.len().min(NAMED_MAX);
-        let others = if named < line.holders.len() { " and others" } else { "" };
+    let verdict = |queue: &StalledQueue| {
+        let named = queue.holders.len().min(NAMED_MAX);
+        let others = if named < queue.holders.len() { " and others" } else { "" };
         StuckGroup {
-            cause: if deadlocked.contains(&line.gate) {
+            cause: if deadlocked.contains(&queue.gate) {
                 StuckCause::Deadlock
-            } else if now.since(line.since) >= stall_max {
+            } else if now.since(queue.since) >= stall_max {
                 StuckCause::LineStalled
             } else {
                 StuckCause::PlacesHeld
             },
-            detail: line.holders[..named].join(", ") + others,
-            count: line.waiters,
-            since: line.since,
-            ..group_of(&line.gate)
+            detail: queue.holders[..named].join(", ") + others,
+            count: queue.waiters,
+            since: queue.since,
+            ..group_of(&queue.gate)
         }
     };
-    lines.iter().map(verdict).collect()
+    queues.iter().map(verdict).collect()
 }
 
 /// The delay of a gate's waiters from the report's position on. The first of them can start at `start`.

@@ -32,7 +32,7 @@ const ROUNDS_REMEMBERED: u64 = 30;
 /// Longest wait for workers to reconnect. It ends before the causes of an earlier watch are forgotten.
 const RECONNECT_WAIT_MAX: Duration =
     Duration::from_secs(INTERVAL.as_secs() * (ROUNDS_REMEMBERED - 5));
-/// Most events of one round. The lines beyond them wait for the next.
+/// Most events of one round. The groups beyond them wait for the next.
 const EVENTS_MAX: usize = 100;
 /// A round is followed by a pause of at least so many times the length of its counts, since those read rows.
 const REST_FACTOR: u32 = 4;
@@ -41,11 +41,11 @@ const REST_FACTOR: u32 = 4;
 pub type StuckSource =
     Arc<dyn Fn(String) -> BoxFuture<'static, Result<StuckListing>> + Send + Sync>;
 
-/// What stays the same about a line from round to round.
-fn identity(line: &StuckGroup) -> String {
-    // That line's filter lists the step's largest errors, so it changes with their ranking.
-    let name = if line.detail == OTHER_ERRORS { &line.subject } else { &line.filter };
-    format!("{} {name}", line.cause.name())
+/// What stays the same about a group from round to round.
+fn identity(group: &StuckGroup) -> String {
+    // That group's filter lists the step's largest errors, so it changes with their ranking.
+    let name = if group.detail == OTHER_ERRORS { &group.subject } else { &group.filter };
+    format!("{} {name}", group.cause.name())
 }
 
 /// True if workers may only be reconnecting after the restart, failover or promotion that made this node send.
@@ -62,7 +62,7 @@ pub(crate) struct StuckWatch {
     announced: BTreeMap<Uuid, u64>,
     /// The causes that may last unseen, with the last such round. The journal keeps those that it has.
     unjudged: BTreeMap<Uuid, u64>,
-    /// For lines that the filter was applied to: their size then, the matching runs, and the round.
+    /// For groups that the filter was applied to: their size then, the matching runs, and the round.
     counted: BTreeMap<Uuid, (u64, u64, u64)>,
     /// True after a failed call, which may have added causes to the journal all the same.
     is_journal_unknown: bool,
@@ -87,7 +87,7 @@ impl StuckWatch {
             let (mut pause, age) = (INTERVAL, leads_since.elapsed());
             if let Ok(mut listing) = source(self.notifier.namespace_name(&self.subscription)).await
             {
-                listing.groups.retain(|line| !is_premature(line.cause, age, wait_max));
+                listing.groups.retain(|group| !is_premature(group.cause, age, wait_max));
                 // The next round repeats what has failed.
                 if let Ok(counting) = self.announce(listing).await {
                     pause = pause.max(counting * REST_FACTOR);
@@ -99,28 +99,28 @@ impl StuckWatch {
 
     /// Returns how long its counts took; zero if they may have waited for an election.
     async fn announce(&mut self, listing: StuckListing) -> Result<Duration> {
-        let mut lines = [listing.groups, listing.warnings].concat();
-        let (all, began) = (lines.len(), Instant::now());
-        lines.retain(|line| line.cause != StuckCause::NoLeader);
-        let round = self.round + u64::from(lines.len() == all);
+        let mut groups = [listing.groups, listing.warnings].concat();
+        let (all, began) = (groups.len(), Instant::now());
+        groups.retain(|group| group.cause != StuckCause::NoLeader);
+        let round = self.round + u64::from(groups.len() == all);
         self.counted.retain(|_, (_, _, at)| *at + ROUNDS_REMEMBERED / 2 > round);
         let (mut announced, mut causes) = (self.announced.clone(), Vec::new());
-        for line in lines {
-            let cause = self.cause_of(&line);
+        for group in groups {
+            let cause = self.cause_of(&group);
             if causes.len() == EVENTS_MAX && !announced.contains_key(&cause) {
                 continue;
             }
-            let count = self.matching_runs(cause, &line).await?;
+            let count = self.matching_runs(cause, &group).await?;
             if count > 0 && announced.insert(cause, round).is_none() {
-                causes.push((cause, self.event(line, count)));
+                causes.push((cause, self.event(group, count)));
             }
         }
         let counting = if round > self.round { began.elapsed() } else { Duration::ZERO };
         let mut unjudged = self.unjudged.clone();
         for filter in listing.unjudged_workers {
-            let line =
+            let group =
                 StuckGroup { cause: StuckCause::WorkerGone, filter, ..StuckGroup::default() };
-            unjudged.insert(self.cause_of(&line), round);
+            unjudged.insert(self.cause_of(&group), round);
         }
         for known in [&mut announced, &mut unjudged] {
             known.retain(|_, seen| *seen + ROUNDS_REMEMBERED > round);
@@ -143,39 +143,39 @@ impl StuckWatch {
         Ok(counting)
     }
 
-    fn cause_of(&self, line: &StuckGroup) -> Uuid {
-        Uuid::new_v5(&self.subscription.id, identity(line).as_bytes())
+    fn cause_of(&self, group: &StuckGroup) -> Uuid {
+        Uuid::new_v5(&self.subscription.id, identity(group).as_bytes())
     }
 
-    async fn matching_runs(&mut self, cause: Uuid, line: &StuckGroup) -> Result<u64> {
+    async fn matching_runs(&mut self, cause: Uuid, group: &StuckGroup) -> Result<u64> {
         let subscription = &self.subscription;
         if subscription.filter.is_empty() {
-            return Ok(line.count);
+            return Ok(group.count);
         }
         if let Some(&(size, matching, _)) = self.counted.get(&cause)
-            && (size == line.count || matching > 0)
+            && (size == group.count || matching > 0)
         {
             return Ok(matching);
         }
-        // One event too many is better than a line that blocks all others.
-        let Ok(query) = filter::parse(subscription, &filter::narrowed(subscription, &line.filter))
+        // One event too many is better than a group that blocks all others.
+        let Ok(query) = filter::parse(subscription, &filter::narrowed(subscription, &group.filter))
         else {
-            return Ok(line.count);
+            return Ok(group.count);
         };
         let counts = self.notifier.shards.count(subscription.namespace, Arc::new(query)).await?;
         let matching = count_response(counts).count.unsigned_abs();
-        self.counted.insert(cause, (line.count, matching, self.round));
+        self.counted.insert(cause, (group.count, matching, self.round));
         Ok(matching)
     }
 
-    fn event(&self, line: StuckGroup, count: u64) -> Notification {
+    fn event(&self, group: StuckGroup, count: u64) -> Notification {
         let subject = NotificationSubject::Stuck {
-            cause: line.cause.name().to_owned(),
-            message: line.sentence(now()),
-            filter: filter::narrowed(&self.subscription, &line.filter),
-            subject: line.subject,
+            cause: group.cause.name().to_owned(),
+            message: group.sentence(now()),
+            filter: filter::narrowed(&self.subscription, &group.filter),
+            subject: group.subject,
             count,
-            since: line.since,
+            since: group.since,
         };
         Notification { id: Uuid::new_v4(), time: now(), subject }
     }

@@ -109,7 +109,7 @@ impl Visit {
         self.backend.stuck(&self.sender, namespace).await
     }
 
-    /// Checks the lines of concurrency limits. All rows of a list share one round of requests.
+    /// Checks the queues of concurrency limits. All rows of a list share one round of requests.
     pub(crate) async fn limit_verdicts(&self, namespace: &str) -> Arc<LimitVerdicts> {
         if self.role().is_some() {
             return Arc::default();

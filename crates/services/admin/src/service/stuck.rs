@@ -29,7 +29,7 @@ pub(super) async fn list(
         return of_namespace(frontend, namespace).await;
     }
     let run = (workflow_id.as_str(), run_id.as_str());
-    let (verdicts, lines) = match frontend.diagnosis().is_suspended(namespace) {
+    let (verdicts, limit_verdicts) = match frontend.diagnosis().is_suspended(namespace) {
         true => (Vec::new(), everspan_rpcs::LimitVerdicts::default()),
         false => (
             frontend.diagnosis().run_verdicts(namespace, RpcSubject::Workflow, run).await?,
@@ -38,7 +38,7 @@ pub(super) async fn list(
     };
     // Many activities can have the same cause.
     let (now, mut seen) = (everspan_clock::now(), HashSet::new());
-    let causes = verdicts.into_iter().map(|verdict| verdict.group).chain(lines.groups);
+    let causes = verdicts.into_iter().map(|verdict| verdict.group).chain(limit_verdicts.groups);
     let (groups, delays): (Vec<_>, Vec<_>) = causes
         .filter(|group| seen.insert(group.sentence(now)))
         .partition(|group| group.cause.is_stuck());
@@ -46,7 +46,7 @@ pub(super) async fn list(
     let RunReport { size, errors, timers } =
         frontend.diagnosis().run_report(namespace, run, None).await?;
     let warnings = frontend.diagnosis().size_warnings(namespace, size.as_slice());
-    let is_cut = lines.is_partial;
+    let is_cut = limit_verdicts.is_partial;
     let listing =
         StuckListing { groups, total, delays, warnings, is_cut, ..StuckListing::default() };
     let timers = timers.into_iter().map(|timer| PendingTimer {
@@ -80,7 +80,7 @@ async fn of_namespace(frontend: &Frontend, namespace: &str) -> Result<StuckExecu
     let listing = frontend.diagnosis().stuck(namespace).await?;
     let has_leaders = listing.groups.iter().all(|group| group.cause != StuckCause::NoLeader);
     let mut answer = message(listing, everspan_clock::now());
-    let line = |cause: &str, message| Shown {
+    let delay = |cause: &str, message| Shown {
         cause: cause.to_owned(),
         subject: namespace.to_owned(),
         message,
@@ -88,14 +88,14 @@ async fn of_namespace(frontend: &Frontend, namespace: &str) -> Result<StuckExecu
     };
     if frontend.diagnosis().is_suspended(namespace) {
         let text = format!("Namespace {namespace} is soft-deleted: nothing runs until its restore");
-        answer.delays.push(line("namespace_deleted", text));
+        answer.delays.push(delay("namespace_deleted", text));
     } else if has_leaders
         && let Ok(Ok((count @ 1.., filter))) =
             tokio::time::timeout(COUNT_WAIT_MAX, frontend.inactive_copies(namespace)).await
     {
         let copies = if count == 1 { "import does" } else { "imports do" };
         let text = format!("{count} read-only {copies} not run ({filter})");
-        answer.delays.push(Shown { count, filter, ..line("inactive_copy", text) });
+        answer.delays.push(Shown { count, filter, ..delay("inactive_copy", text) });
     }
     Ok(answer)
 }

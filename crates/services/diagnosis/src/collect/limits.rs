@@ -15,9 +15,9 @@ use futures::future::join_all;
 use super::Diagnosis;
 use crate::limit_queues::{self, StalledQueue};
 
-/// Most lines of a namespace that are looked at: the longest ones.
-const LINES_MAX: u32 = 100;
-/// Most holders, and most waiters, that are read of a line.
+/// Most queues of a namespace that are looked at: the longest ones.
+const QUEUES_MAX: u32 = 100;
+/// Most holders, and most waiters, that are read of a queue.
 const MEMBERS_MAX: u32 = 200;
 /// Most workflows that the search for circles reads.
 const RUNS_MAX: usize = 1_000;
@@ -30,7 +30,7 @@ pub(super) enum LimitQueueState {
 }
 
 impl Diagnosis {
-    /// Like [`Self::judge_limits`], by name. The lines of a soft-deleted namespace stand on purpose.
+    /// Like [`Self::judge_limits`], by name. The queues of a soft-deleted namespace wait on purpose.
     pub async fn limit_verdicts(&self, namespace: &str) -> LimitVerdicts {
         let id = self.meta.snapshot().namespace(namespace).map(|found| found.id);
         match id {
@@ -39,13 +39,13 @@ impl Diagnosis {
         }
     }
 
-    /// The verdicts on the lines of a namespace's concurrency limits. What a shard does not answer counts as moving.
+    /// The verdicts on the queues of a namespace's concurrency limits. What a shard does not answer counts as moving.
     pub async fn judge_limits(&self, namespace: NamespaceId) -> LimitVerdicts {
         let (states, mut is_partial) = self.stalled_queues(namespace).await;
         let (mut standing, mut delays) = (Vec::new(), Vec::new());
         for state in states {
             match state {
-                LimitQueueState::Standing(line) => standing.push(line),
+                LimitQueueState::Standing(queue) => standing.push(queue),
                 LimitQueueState::RateLimited(delay) => delays.push(delay),
             }
         }
@@ -73,7 +73,7 @@ impl Diagnosis {
         LimitVerdicts { groups, is_partial }
     }
 
-    /// The lines that stand, and whether an error hides others.
+    /// The queues that are stalled, and whether an error hides others.
     async fn stalled_queues(&self, namespace: NamespaceId) -> (Vec<LimitQueueState>, bool) {
         let snapshot = self.meta.snapshot();
         let limits: Vec<_> = snapshot.concurrency_limits_of(namespace).cloned().collect();
@@ -90,13 +90,13 @@ impl Diagnosis {
                 break;
             };
             if sums.waiter_count > 0 {
-                let Ok(busiest) = self.shards.busiest_gates(namespace, limit, LINES_MAX).await
+                let Ok(busiest) = self.shards.busiest_gates(namespace, limit, QUEUES_MAX).await
                 else {
                     is_partial = true;
                     continue;
                 };
                 let loads = busiest.gates.into_iter().filter(|load| load.waiter_count > 0);
-                // A line without places stands on purpose.
+                // A queue without places waits on purpose.
                 let loads = loads.filter(|load| rule.permits_of(&load.key).admits(0));
                 gates.extend(loads.map(|load| {
                     // Queues that wait only for their rate must not crowd out stalled ones.
@@ -107,11 +107,11 @@ impl Diagnosis {
             }
         }
         gates.sort_unstable();
-        gates.truncate(LINES_MAX as usize);
+        gates.truncate(QUEUES_MAX as usize);
         let reads = gates.into_iter().map(|(.., gate)| self.limit_state(namespace, gate, None));
-        let lines = join_all(reads).await;
-        is_partial |= lines.iter().any(Result::is_err);
-        (lines.into_iter().flatten().flatten().collect(), is_partial)
+        let queues = join_all(reads).await;
+        is_partial |= queues.iter().any(Result::is_err);
+        (queues.into_iter().flatten().flatten().collect(), is_partial)
     }
 
     /// None if the queue is moving. A delay is that of the waiter `position_of`, if there is one.

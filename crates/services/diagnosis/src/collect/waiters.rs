@@ -68,7 +68,7 @@ impl Diagnosis {
             // A deadlock can involve any queue of the namespace.
             let all = self.judge_limits(id).await;
             let is_own =
-                |line: &StuckGroup| line.cause.is_stuck() && subjects.contains(&line.subject);
+                |group: &StuckGroup| group.cause.is_stuck() && subjects.contains(&group.subject);
             found.groups.extend(all.groups.into_iter().filter(is_own));
             found.is_partial |= all.is_partial;
         }

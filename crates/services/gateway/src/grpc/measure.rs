@@ -117,10 +117,12 @@ impl Frontend {
             let limited: Vec<NamespaceId> =
                 self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();
             for namespace in limited {
-                let lines = self.diagnosis().judge_limits(namespace).await;
-                cut.extend(lines.is_partial.then_some(namespace));
-                for line in lines.groups.into_iter().filter(|line| line.cause.is_stuck()) {
-                    *series.entry((namespace, line.cause)).or_default() += line.count;
+                let limit_verdicts = self.diagnosis().judge_limits(namespace).await;
+                cut.extend(limit_verdicts.is_partial.then_some(namespace));
+                for group in
+                    limit_verdicts.groups.into_iter().filter(|group| group.cause.is_stuck())
+                {
+                    *series.entry((namespace, group.cause)).or_default() += group.count;
                 }
             }
         }

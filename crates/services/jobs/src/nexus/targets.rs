@@ -41,7 +41,7 @@ const WAIT_MIN: Duration = Duration::from_millis(100);
 /// Delay of a request while a probe is in progress.
 const PROBED_WAIT: Duration = Duration::from_secs(1);
 /// Longest period over which a target's delayed requests are spread.
-const LINE_MAX: Duration = Duration::from_secs(600);
+const QUEUE_SPREAD_MAX: Duration = Duration::from_secs(600);
 /// Assumed response time of a target without measurements.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Most targets to remember.
@@ -86,7 +86,7 @@ struct TargetState {
     under_way: usize,
     breaker: Breaker,
     /// Time at which the last delayed request comes back.
-    line: Time,
+    queue_end: Time,
     /// Average response time.
     answer_time: Duration,
     last_used: Time,
@@ -97,9 +97,9 @@ impl TargetState {
     /// Requests come back at the pace at which the target responds.
     fn wait(&mut self, now: Time, from: Time) -> Duration {
         let pace = self.answer_time / REQUESTS_OF_TARGET_MAX as u32;
-        let is_long = self.line.since(from) > LINE_MAX;
-        self.line = if is_long { from } else { self.line.max(from) } + pace;
-        self.line.since(now)
+        let is_long = self.queue_end.since(from) > QUEUE_SPREAD_MAX;
+        self.queue_end = if is_long { from } else { self.queue_end.max(from) } + pace;
+        self.queue_end.since(now)
     }
 }
 
@@ -134,7 +134,7 @@ impl Targets {
         let state = self.states.entry(to.clone()).or_insert(TargetState {
             under_way: 0,
             breaker: Breaker::Closed { failures: 0 },
-            line: now,
+            queue_end: now,
             answer_time: ANSWER_TIME,
             last_used: now,
         });
@@ -180,7 +180,7 @@ impl Targets {
             (RequestOutcome::Answered, breaker) => {
                 state.answer_time = (state.answer_time * 7 + now.since(begun.at)) / 8;
                 if matches!(breaker, Breaker::Open { .. }) {
-                    state.line = now;
+                    state.queue_end = now;
                     is_open = Some(false);
                 }
                 *breaker = Breaker::Closed { failures: 0 };
@@ -203,7 +203,7 @@ impl Targets {
             _ => {}
         }
         let is_new = matches!(state.breaker, Breaker::Closed { failures: 0 });
-        if is_new && state.under_way == 0 && state.line <= now {
+        if is_new && state.under_way == 0 && state.queue_end <= now {
             self.states.remove(to);
         }
         is_open

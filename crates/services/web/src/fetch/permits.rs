@@ -29,7 +29,7 @@ const GATE_WAIT: Duration = Duration::from_secs(1);
 pub(crate) enum WaitDetail {
     /// The holders of the first gate.
     Row,
-    /// Those of each gate, and the position in line.
+    /// Those of each gate, and the position in queue.
     Page,
 }
 
@@ -52,20 +52,20 @@ async fn complete(visit: &Visit, wait: &mut PermitWait, position_of: &str) {
 }
 
 /// The verdicts on the stalled or deadlocked lines of these waits. It marks the other waits if the check fails or is late.
-async fn stuck_lines(visit: &Visit, waits: &mut [PermitWait]) -> Vec<StuckGroup> {
+async fn stuck_queue_verdicts(visit: &Visit, waits: &mut [PermitWait]) -> Vec<StuckGroup> {
     let Some(first) = waits.first() else { return Vec::new() };
     let verdicts = tokio::time::timeout(GATE_WAIT, visit.limit_verdicts(&first.namespace)).await;
-    let (lines, is_partial) = match &verdicts {
+    let (groups, is_partial) = match &verdicts {
         Ok(found) => (found.groups.as_slice(), found.is_partial),
         Err(_) => (&[][..], true),
     };
     for wait in &mut *waits {
-        wait.lacks_verdict = is_partial && !lines.iter().any(|line| wait.is_in(line));
+        wait.lacks_verdict = is_partial && !groups.iter().any(|group| wait.is_in(group));
     }
-    lines.iter().filter(|line| waits.iter().any(|wait| wait.is_in(line))).cloned().collect()
+    groups.iter().filter(|group| waits.iter().any(|wait| wait.is_in(group))).cloned().collect()
 }
 
-/// The waits of a workflow and its activities, after the verdicts on their lines.
+/// The waits of a workflow and its activities, after the verdicts on their queues.
 pub(crate) async fn troubles(
     visit: &Visit,
     run: &RunName,
@@ -81,9 +81,9 @@ pub(crate) async fn troubles(
     };
     let completions = waits.iter_mut().take(count).map(|wait| complete(visit, wait, position_of));
     future::join_all(completions).await;
-    let lines = stuck_lines(visit, &mut waits).await.into_iter().map(|line| Trouble {
-        since: line.since,
-        obstacle: Obstacle::Workers(line),
+    let groups = stuck_queue_verdicts(visit, &mut waits).await.into_iter().map(|group| Trouble {
+        since: group.since,
+        obstacle: Obstacle::Workers(group),
         is_stuck: true,
     });
     let trouble = |wait| Trouble {
@@ -91,7 +91,7 @@ pub(crate) async fn troubles(
         since: visit.now,
         is_stuck: false,
     };
-    lines.chain(waits.into_iter().map(trouble)).collect()
+    groups.chain(waits.into_iter().map(trouble)).collect()
 }
 
 /// The state of an activity without a workflow: `state`, unless it waits for a place.
@@ -104,8 +104,9 @@ pub(crate) async fn of_activity(
     let Some(mut wait) = permits::waits(&run.namespace, attributes, &[]).pop() else {
         return state;
     };
-    if let Some(line) = stuck_lines(visit, std::slice::from_mut(&mut wait)).await.first() {
-        return RunState::new(Mark::Stuck, stuck::line(line, visit.now));
+    if let Some(group) = stuck_queue_verdicts(visit, std::slice::from_mut(&mut wait)).await.first()
+    {
+        return RunState::new(Mark::Stuck, stuck::line(group, visit.now));
     }
     complete(visit, &mut wait, "").await;
     RunState::new(Mark::Waits, wait.line())

@@ -42,7 +42,7 @@ pub(crate) struct PermitWait {
     name: String,
     /// True if more activities may wait than the description lists.
     is_cut: bool,
-    /// True if the server failed to say, or to say in time, whether the line is stalled or deadlocked.
+    /// True if the server failed to say, or to say in time, whether the queue is stalled or deadlocked.
     pub(crate) lacks_verdict: bool,
     /// The limit and the gate, if the server described them.
     pub(crate) found: ConcurrencyLimitDescription,
@@ -112,10 +112,10 @@ fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
 }
 
 impl PermitWait {
-    /// True if a verdict is on its line.
-    pub(crate) fn is_in(&self, line: &StuckGroup) -> bool {
-        let (limit, key) = line.subject.split_once('/').unwrap_or((&line.subject, ""));
-        matches!(line.cause, StuckCause::Deadlock | StuckCause::LineStalled)
+    /// True if a verdict is on its queue.
+    pub(crate) fn is_in(&self, group: &StuckGroup) -> bool {
+        let (limit, key) = group.subject.split_once('/').unwrap_or((&group.subject, ""));
+        matches!(group.cause, StuckCause::Deadlock | StuckCause::LineStalled)
             && limit.parse::<u64>() == Ok(self.limit)
             && key == self.key
     }

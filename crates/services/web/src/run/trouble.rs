@@ -45,7 +45,7 @@ pub(crate) struct FailingActivity {
 /// What keeps a run from going on.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Obstacle {
-    /// Its workers are missing, gone or busy, or complete none of its updates. Or its line for a place stands.
+    /// Its workers are missing, gone or busy, or complete none of its updates. Or its queue for a permit is stalled.
     Workers(StuckGroup),
     Activity(FailingActivity),
     /// An activity waits for something by failing with a benign error.
