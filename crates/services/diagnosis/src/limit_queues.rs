@@ -64,7 +64,7 @@ impl StalledQueue {
     }
 }
 
-/// The workflows that wait for a place, and their relatives in `waits`.
+/// The workflows that wait for a permit, and their relatives in `waits`.
 fn families_of_waiters(waits: &BTreeMap<String, RunDependency>) -> BTreeSet<&String> {
     let (mut relatives, mut next) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for (id, dependency) in waits {

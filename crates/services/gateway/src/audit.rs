@@ -315,9 +315,9 @@ impl PendingRecord {
             return;
         }
         match timeout(inner.wait_max, inner.messages.reserve()).await {
-            Ok(Ok(place)) => {
+            Ok(Ok(permit)) => {
                 if let Some(pending) = self.record.take() {
-                    place.send(WriterMessage::Record(pending.1));
+                    permit.send(WriterMessage::Record(pending.1));
                 }
             }
             // The thread lives as long as this handle.

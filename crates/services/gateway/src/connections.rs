@@ -55,7 +55,7 @@ pub(crate) struct GrpcConnection {
     beginning: Option<PendingPreface>,
     write_buffer: WriteBuffer,
     seen: Arc<ConnectionInfo>,
-    _place: Permit,
+    _permit: Permit,
     /// On a test server, reports the end of the connection when dropped.
     _tracked: Option<skipping::Connection>,
 }
@@ -63,7 +63,7 @@ pub(crate) struct GrpcConnection {
 impl GrpcConnection {
     /// A connection after its TLS handshake. It ends if the client sends no preface within [`HANDSHAKE_MAX`], or
     /// before the port stops.
-    fn new(stream: Transport, place: Permit, stop: StopSignal) -> Self {
+    fn new(stream: Transport, permit: Permit, stop: StopSignal) -> Self {
         let late = Box::pin(tokio::time::sleep(HANDSHAKE_MAX));
         let end = future::select(stop.given().boxed(), late).map(drop).boxed().fuse();
         let tracked = skipping::Connection::begin();
@@ -74,7 +74,7 @@ impl GrpcConnection {
             beginning: Some(PendingPreface { received_bytes: 0, end }),
             write_buffer: WriteBuffer::default(),
             seen: Arc::new(seen),
-            _place: place,
+            _permit: permit,
             _tracked: tracked,
         }
     }
@@ -117,7 +117,7 @@ pub(crate) struct ConnectionInfo {
     stays: AtomicBool,
     certificate: Option<Certificate>,
     /// Permits for unauthenticated calls.
-    places: Permits,
+    permits: Permits,
     /// Unauthenticated calls since the client last read something.
     unread: AtomicUsize,
     intake: Arc<Intake>,
@@ -156,7 +156,7 @@ impl ConnectionInfo {
         Self {
             stays: AtomicBool::new(false),
             certificate,
-            places: Permits::new(STRANGERS_CALLS_MAX),
+            permits: Permits::new(STRANGERS_CALLS_MAX),
             unread: AtomicUsize::new(0),
             intake: Arc::default(),
             memory: Arc::default(),
@@ -194,10 +194,10 @@ impl ConnectionInfo {
         self.retirement.notified().await;
     }
 
-    /// Takes a place for an unauthenticated call, if one is free.
+    /// Takes a permit for an unauthenticated call, if one is free.
     pub(crate) fn permit_for_stranger(&self) -> Option<Permit> {
         self.unread.fetch_add(1, Ordering::Relaxed);
-        self.places.take()
+        self.permits.take()
     }
 
     /// Resets the count of unread calls if the client accepted bytes.
@@ -313,15 +313,15 @@ impl AsyncWrite for GrpcConnection {
 /// One in this many connections may be in a TLS handshake. The others are for clients that completed theirs.
 const HANDSHAKES_PART: usize = 4;
 
-/// Accepts clients until the port stops, and runs `serve` for each. Refuses clients when all places are taken.
+/// Accepts clients until the port stops, and runs `serve` for each. Refuses clients when all permits are taken.
 /// Returns once all connections have ended. If it is dropped, it closes them.
 pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
     mut accepted: impl Stream<Item = io::Result<TcpStream>> + Unpin,
-    (places, tls): (Permits, Option<Tls>),
+    (permits, tls): (Permits, Option<Tls>),
     stop: StopSignal,
     serve: impl Fn(GrpcConnection) -> F + Clone + Send + 'static,
 ) {
-    let handshakes = Handshakes::new(places.all() / HANDSHAKES_PART);
+    let handshakes = Handshakes::new(permits.all() / HANDSHAKES_PART);
     let mut connections = JoinSet::new();
     let mut stopping = stop.clone().given().boxed();
     loop {
@@ -332,12 +332,12 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
             accepted = accepted.next() => accepted,
         };
         let Some(Ok(stream)) = accepted else { break };
-        if !has_room_beside(places.in_use()) {
-            everspan_listen::refuse_for_memory(stream, places.in_use());
+        if !has_room_beside(permits.in_use()) {
+            everspan_listen::refuse_for_memory(stream, permits.in_use());
             continue;
         }
-        let Some(place) = places.take() else {
-            everspan_listen::refuse(stream, places.all());
+        let Some(permit) = permits.take() else {
+            everspan_listen::refuse(stream, permits.all());
             continue;
         };
         let (tls, handshakes) = (tls.clone(), handshakes.clone());
@@ -348,7 +348,7 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
                 Some(tls) => Box::pin(secure(stream, tls, handshakes, stop.clone())).await,
             };
             if let Some(stream) = stream {
-                let connection = GrpcConnection::new(stream, place, stop);
+                let connection = GrpcConnection::new(stream, permit, stop);
                 let info = connection.info();
                 let serving = pin!(serve(connection));
                 tokio::select! {

@@ -82,7 +82,7 @@ impl Dispatcher {
         headers: HeaderMap,
         mut body: Incoming,
     ) -> Response<ResponseBody> {
-        let (who, place) = match self.admit(&connection, &headers, false).await {
+        let (who, permit) = match self.admit(&connection, &headers, false).await {
             Ok(admitted) => admitted,
             Err(refusal) => return refusal,
         };
@@ -95,7 +95,7 @@ impl Dispatcher {
             }
             status.into_http()
         });
-        answer.map(|body| ResponseBody { body: Either::Left(body), _place: place })
+        answer.map(|body| ResponseBody { body: Either::Left(body), _permit: permit })
     }
 
     async fn serve_others(
@@ -105,16 +105,16 @@ impl Dispatcher {
     ) -> Response<ResponseBody> {
         let is_open = self.others.is_open(call.uri().path());
         let (head, body) = call.into_parts();
-        let (who, place) = match self.admit(&connection, &head.headers, is_open).await {
+        let (who, permit) = match self.admit(&connection, &head.headers, is_open).await {
             Ok(admitted) => admitted,
             Err(refusal) => return refusal,
         };
         let call = Request::from_parts(head, body);
         let answer = self.take_to_others(&connection, who, call).await;
-        answer.map(|body| ResponseBody { body: Either::Right(body), _place: place })
+        answer.map(|body| ResponseBody { body: Either::Right(body), _permit: permit })
     }
 
-    /// Finds out who calls. Callers without credentials get one of a few places on their connection. `is_open` is
+    /// Finds out who calls. Callers without credentials get one of a few permits on their connection. `is_open` is
     /// true if the call needs no credentials.
     async fn admit(
         &self,
@@ -125,16 +125,16 @@ impl Dispatcher {
         let header = headers.get(AUTHORIZATION).filter(|_| !is_open).map(HeaderValue::as_bytes);
         let certificate = connection.certificate().filter(|_| !is_open);
         let who = self.others.guard.who(header, certificate).await;
-        let mut place = None;
+        let mut permit = None;
         if matches!(who, CallerIdentity::Stranger(_)) {
-            place = connection.permit_for_stranger();
-            if place.is_none() {
+            permit = connection.permit_for_stranger();
+            if permit.is_none() {
                 let what = "too many calls without credentials are in progress on this connection";
                 return Err(refused(Status::resource_exhausted(what)));
             }
         }
         check_content_type(headers)?;
-        Ok((who, place))
+        Ok((who, permit))
     }
 
     async fn take_to_others(
@@ -167,7 +167,7 @@ impl Dispatcher {
 
 fn refused(status: Status) -> Response<ResponseBody> {
     let refusal = status.into_http::<MessageBody>();
-    refusal.map(|body| ResponseBody { body: Either::Left(body), _place: None })
+    refusal.map(|body| ResponseBody { body: Either::Left(body), _permit: None })
 }
 
 /// Refuses a request whose content type is not gRPC's.
@@ -187,8 +187,8 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), Response<ResponseBody>>
 /// The body of a response: that of the API or of another service.
 pub(crate) struct ResponseBody {
     body: Either<MessageBody, Body>,
-    /// The place of a caller without credentials, until the response is sent.
-    _place: Option<Permit>,
+    /// The permit of a caller without credentials, until the response is sent.
+    _permit: Option<Permit>,
 }
 
 impl http_body::Body for ResponseBody {

@@ -118,7 +118,7 @@ struct NamespaceUsage {
     long: HashMap<&'static str, Arc<AtomicUsize>>,
 }
 
-/// A place for a long call, freed when dropped.
+/// A permit for a long call, freed when dropped.
 struct LongCallSlot(Arc<AtomicUsize>);
 
 impl Drop for LongCallSlot {

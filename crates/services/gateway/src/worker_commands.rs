@@ -37,7 +37,7 @@ const WORKERS_MAX: usize = 5_000;
 /// Most commands in one call.
 const BATCH_MAX: usize = 1_000;
 
-/// Places of which a namespace holds no more than are still free, so that others always find some.
+/// Permits of which a namespace holds no more than are still free, so that others always find some.
 struct SharedPermits {
     free: usize,
     held: HashMap<NamespaceId, usize>,
@@ -162,10 +162,10 @@ mod tests {
     #[test]
     fn no_namespace_takes_all_places() {
         let [loud, quiet] = [1, 2].map(|n| NamespaceId(uuid::Uuid::from_u128(n)));
-        let mut places = SharedPermits::new(100);
-        assert_eq!((0..100).filter(|_| places.take(loud)).count(), 50);
-        assert!(places.take(quiet));
-        places.release(loud, 50);
-        assert_eq!((places.free, places.held.len()), (99, 1));
+        let mut permits = SharedPermits::new(100);
+        assert_eq!((0..100).filter(|_| permits.take(loud)).count(), 50);
+        assert!(permits.take(quiet));
+        permits.release(loud, 50);
+        assert_eq!((permits.free, permits.held.len()), (99, 1));
     }
 }

@@ -20,7 +20,7 @@ pub struct ListedQueue {
     pub taken: f64,
     /// The rate limit, in tasks a second, if it delayed tasks in the last 30 s.
     pub held_to: Option<f64>,
-    /// True if a concurrency limit counts its activities. Those that wait for a place are in none of the figures.
+    /// True if a concurrency limit counts its activities. Those that wait for a permit are in none of the figures.
     pub has_concurrency_limit: bool,
 }
 

@@ -86,7 +86,7 @@ struct Following<V> {
     is_first: bool,
     is_over: bool,
     health_due: Instant,
-    _place: StreamPermit,
+    _permit: StreamPermit,
 }
 
 impl<V: View> Following<V> {
@@ -149,7 +149,7 @@ impl<V: View> Following<V> {
 }
 
 fn follow(visit: Visit, view: impl View + 'static) -> HttpResponse {
-    let Some(place) = visit.site.streams.take() else {
+    let Some(permit) = visit.site.streams.take() else {
         return HttpResponse::ServiceUnavailable().finish();
     };
     let following = Following {
@@ -159,7 +159,7 @@ fn follow(visit: Visit, view: impl View + 'static) -> HttpResponse {
         is_first: true,
         is_over: false,
         health_due: Instant::now() + HEALTH_EVERY,
-        _place: place,
+        _permit: permit,
     };
     let events = stream::unfold(following, |mut following| async move {
         let event = following.next().await?;

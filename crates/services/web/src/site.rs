@@ -72,14 +72,14 @@ impl Site {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamCount(Arc<AtomicUsize>);
 
-/// A place among the streams, free when dropped.
+/// A permit among the streams, free when dropped.
 pub(crate) struct StreamPermit(StreamCount);
 
 impl StreamCount {
     /// `None` if too many streams are open.
     pub(crate) fn take(&self) -> Option<StreamPermit> {
-        let place = StreamPermit(self.clone());
-        (self.0.fetch_add(1, Ordering::Relaxed) < STREAMS_MAX).then_some(place)
+        let permit = StreamPermit(self.clone());
+        (self.0.fetch_add(1, Ordering::Relaxed) < STREAMS_MAX).then_some(permit)
     }
 }
 
@@ -96,10 +96,10 @@ mod tests {
     #[test]
     fn streams_are_limited() {
         let count = StreamCount::default();
-        let places: Vec<_> = (0..STREAMS_MAX).map_while(|_| count.take()).collect();
-        assert_eq!(places.len(), STREAMS_MAX);
+        let permits: Vec<_> = (0..STREAMS_MAX).map_while(|_| count.take()).collect();
+        assert_eq!(permits.len(), STREAMS_MAX);
         assert!(count.take().is_none());
-        drop(places);
+        drop(permits);
         assert!(count.take().is_some());
     }
 }

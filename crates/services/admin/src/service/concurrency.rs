@@ -290,14 +290,14 @@ fn find(
 }
 
 fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
-    let places = match (r.places, r.unlimited) {
+    let permits = match (r.places, r.unlimited) {
         (Some(_), true) => {
             return Err(Error::invalid(
                 "the request cannot set both `places` (the number of permits) and `unlimited`",
             ));
         }
-        (places, is_unlimited) => {
-            (places.is_some() || is_unlimited).then(|| PermitCount::from(places))
+        (permits, is_unlimited) => {
+            (permits.is_some() || is_unlimited).then(|| PermitCount::from(permits))
         }
     };
     let set = r.overrides.iter().map(|own| (own.key.clone(), PermitCount::from(own.places)));
@@ -319,8 +319,13 @@ fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
             ));
         }
     };
-    let settings =
-        LimitSettings { places, overrides, rates, rate_overrides, keeps_newest: r.keep_newest };
+    let settings = LimitSettings {
+        places: permits,
+        overrides,
+        rates,
+        rate_overrides,
+        keeps_newest: r.keep_newest,
+    };
     if settings == LimitSettings::default() {
         return Err(Error::invalid(
             "the request sets none of `places` (the number of permits), `overrides`, `rate` and `keep_newest`",
@@ -354,9 +359,9 @@ fn message(
     limit: &ConcurrencyLimit,
     usage: Option<admin::ConcurrencyUsage>,
 ) -> admin::ConcurrencyLimit {
-    let own = |(key, places): (&String, &PermitCount)| admin::ConcurrencyOverride {
+    let own = |(key, permits): (&String, &PermitCount)| admin::ConcurrencyOverride {
         key: key.clone(),
-        places: places.count(),
+        places: permits.count(),
     };
     let rated = |(key, rates): (&String, &StartRates)| admin::RateOverride {
         key: key.clone(),

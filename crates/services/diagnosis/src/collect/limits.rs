@@ -96,7 +96,7 @@ impl Diagnosis {
                     continue;
                 };
                 let loads = busiest.gates.into_iter().filter(|load| load.waiter_count > 0);
-                // A queue without places waits on purpose.
+                // A queue without permits waits on purpose.
                 let loads = loads.filter(|load| rule.permits_of(&load.key).admits(0));
                 gates.extend(loads.map(|load| {
                     // Queues that wait only for their rate must not crowd out stalled ones.

@@ -162,7 +162,7 @@ impl KeyRing {
         if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
             return found;
         }
-        let Some(_place) = self.waiting.take() else { return found };
+        let Some(_permit) = self.waiting.take() else { return found };
         let mut fetches: FuturesUnordered<_> =
             self.renewals.iter().flatten().map(KeyRenewal::renew).collect();
         while fetches.next().await.is_some() {

@@ -40,13 +40,13 @@ where
             InitError = (),
         > + 'static,
 {
-    let places = Permits::of_open_files(HTTP_PART, 4).all();
-    let places = (places / options.http_threads.max(1)).max(1);
+    let permits = Permits::of_open_files(HTTP_PART, 4).all();
+    let permits = (permits / options.http_threads.max(1)).max(1);
     // With a lower limit, a few hundred clients without a handshake could lock out all others.
-    max_concurrent_tls_connect(places);
+    max_concurrent_tls_connect(permits);
     let mut server = Server::build()
         .workers(options.http_threads)
-        .max_concurrent_connections(places)
+        .max_concurrent_connections(permits)
         .disable_signals();
     let tls = options.tls.as_ref().map(|tls| tls.http_config().map_err(io::Error::other));
     let tls = tls.transpose()?;

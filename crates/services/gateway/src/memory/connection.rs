@@ -78,18 +78,18 @@ impl ConnectionMemory {
             && self.holder.held(Pool::Calls) < budget().limit() / 16
     }
 
-    /// Takes a place for a request that waits for memory, if one is free.
+    /// Takes a permit for a request that waits for memory, if one is free.
     pub(super) fn begin_waiting(&self, urgency: Urgency) -> Option<WaitingRequest<'_>> {
         let window = stream_window() as usize;
-        let places = NODE_WAITING_MAX.min(budget().limit() / 8 / window);
+        let permits = NODE_WAITING_MAX.min(budget().limit() / 8 / window);
         let before = self.waiting.fetch_add(1, Relaxed);
         let _window = budget().force(Claim::new(Pool::Calls, window));
         let waiting = WaitingRequest { connection: self, _window };
-        // Some places stay for connections that have none.
-        let places = if before == 0 { places } else { places / 4 * 3 };
-        let has_place =
-            urgency == Urgency::FinishesWork || budget().waiting(Pool::Requests) < places;
-        (before < WAITING_MAX && has_place).then_some(waiting)
+        // Some permits stay for connections that have none.
+        let permits = if before == 0 { permits } else { permits / 4 * 3 };
+        let has_permit =
+            urgency == Urgency::FinishesWork || budget().waiting(Pool::Requests) < permits;
+        (before < WAITING_MAX && has_permit).then_some(waiting)
     }
 
     pub(super) fn begin_transfer(self: &Arc<Self>) -> Transfer {

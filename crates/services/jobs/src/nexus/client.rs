@@ -167,10 +167,10 @@ impl Outbound {
         bytes_max: usize,
         time: Duration,
     ) -> Result<http::Response<Bytes>, Failure> {
-        let place = self.breakers.begin(to);
-        let mut place = place.map_err(|(why, wait)| why.failure(wait))?;
+        let permit = self.breakers.begin(to);
+        let mut permit = permit.map_err(|(why, wait)| why.failure(wait))?;
         let answer = self.client.post(url, header, body, bytes_max, time).await;
-        place.outcome = outcome(&answer);
+        permit.outcome = outcome(&answer);
         answer.map_err(|error| unanswered(&error))
     }
 

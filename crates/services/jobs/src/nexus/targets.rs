@@ -36,7 +36,7 @@ const PROBES_MAX: usize = REQUESTS_MAX / 4;
 const FAILURES_MAX: u32 = 5;
 /// Time before each probe of an open breaker. The longest is the Temporal server's default.
 const RESTS: Backoff = Backoff::from_millis(10_000, 60_000);
-/// Shortest delay of a request when all places are taken.
+/// Shortest delay of a request when all permits are taken.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 /// Delay of a request while a probe is in progress.
 const PROBED_WAIT: Duration = Duration::from_secs(1);
@@ -151,7 +151,7 @@ impl Targets {
                 *is_probed = true;
                 true
             }
-            // One target may use only as many places as stay free, so that the next target always finds some.
+            // One target may use only as many permits as stay free, so that the next target always finds some.
             Breaker::Closed { .. } if state.under_way >= free.min(REQUESTS_OF_TARGET_MAX) => {
                 return Err((BlockReason::Busy, state.wait(now, now + WAIT_MIN)));
             }
@@ -231,7 +231,7 @@ impl Breakers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a place for a request.
+    /// Takes a permit for a request.
     ///
     /// # Errors
     /// The reason for the block, and the request's delay.
@@ -249,7 +249,7 @@ impl Breakers {
     }
 }
 
-/// The place of a request in progress, freed when dropped.
+/// The permit of a request in progress, freed when dropped.
 #[derive(Debug)]
 pub(super) struct RequestSlot {
     breakers: Breakers,

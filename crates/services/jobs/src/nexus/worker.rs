@@ -88,21 +88,21 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
         for queue in wanted {
             polled.entry(queue.to_owned()).or_insert_with(|| {
                 let at_once = if queue == SYSTEM_QUEUE { OPERATIONS_MAX } else { REQUESTS_MAX };
-                let places = Arc::new(Semaphore::new(at_once));
-                let poll = || self.clone().poll(queue.to_owned(), places.clone());
+                let permits = Arc::new(Semaphore::new(at_once));
+                let poll = || self.clone().poll(queue.to_owned(), permits.clone());
                 (0..POLLS).map(|_| tokio::spawn(poll()).abort_handle()).collect()
             });
         }
     }
 
-    async fn poll(self, queue: String, places: Arc<Semaphore>) {
+    async fn poll(self, queue: String, permits: Arc<Semaphore>) {
         while !self.stopping.is_cancelled() {
             let changed = self.meta.changed();
             if !self.meta.snapshot().mode().takes_changes() {
                 self.stopping.run_until_cancelled(changed).await;
                 continue;
             }
-            let Ok(place) = places.clone().acquire_owned().await else { return };
+            let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let key =
                 QueueKey { namespace: OWN_NAMESPACE, kind: TaskKind::Nexus, name: queue.clone() };
             let poller = Poller {
@@ -119,7 +119,7 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
                             // The request is retried after its timeout.
                             debug!(%error, "cannot record the result of an outbound Nexus request or callback");
                         }
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Ok(_) => {}

@@ -87,14 +87,14 @@ pub(crate) async fn troubles(
         is_stuck: true,
     });
     let trouble = |wait| Trouble {
-        obstacle: Obstacle::SidebarEntry(Box::new(wait)),
+        obstacle: Obstacle::Permit(Box::new(wait)),
         since: visit.now,
         is_stuck: false,
     };
     groups.chain(waits.into_iter().map(trouble)).collect()
 }
 
-/// The state of an activity without a workflow: `state`, unless it waits for a place.
+/// The state of an activity without a workflow: `state`, unless it waits for a permit.
 pub(crate) async fn of_activity(
     visit: &Visit,
     run: &RunName,

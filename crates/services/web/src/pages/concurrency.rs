@@ -78,8 +78,8 @@ fn number_in(segment: &str) -> Result<u64, Status> {
 /// What "Admitted" counts.
 const ADMITTED: &str = "Running, or waiting for a worker or another limit";
 
-fn amount(places: Option<u32>) -> String {
-    places.map_or_else(|| "unlimited".to_owned(), text::number)
+fn amount(permits: Option<u32>) -> String {
+    permits.map_or_else(|| "unlimited".to_owned(), text::number)
 }
 
 /// "At most 3 for each key, with 2 overrides".
@@ -89,12 +89,12 @@ pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
     let line = match (limit.places, limit.rate.map(|_| limit.start_rates().in_words())) {
         (Some(0), None) => Sentence::new("None may start"),
         (Some(0), Some(rate)) => Sentence::new(format!("None may start (rate: {rate})")),
-        (Some(places), None) => {
+        (Some(permits), None) => {
             let of = if is_by_key { " per key" } else { " at a time" };
-            Sentence::new("At most ").strong(text::number(places)).plain(of)
+            Sentence::new("At most ").strong(text::number(permits)).plain(of)
         }
-        (Some(places), Some(rate)) => {
-            let line = Sentence::new("At most ").strong(text::number(places));
+        (Some(permits), Some(rate)) => {
+            let line = Sentence::new("At most ").strong(text::number(permits));
             line.plain(" at a time and ").strong(rate).plain(each)
         }
         (None, Some(rate)) => Sentence::new("At most ").strong(rate).plain(each),

@@ -101,7 +101,7 @@ pub(crate) fn execution<'m>(namespace: &str, member: &'m GateMember) -> (&'m str
     }
 }
 
-/// What has the places of a gate: its key, or else the limit's queue or type.
+/// What has the permits of a gate: its key, or else the limit's queue or type.
 fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
     match limit.scope.as_ref().filter(|_| key.is_empty()) {
         Some(scope) if !scope.activity_type.is_empty() => format!("type {}", scope.activity_type),
@@ -120,7 +120,7 @@ impl PermitWait {
             && key == self.key
     }
 
-    /// "Waits for one of 3 places of customer-42, held by order-1, order-2 and order-3".
+    /// "Waits for one of 3 permits of customer-42, held by order-1, order-2 and order-3".
     pub(crate) fn line(&self) -> Sentence {
         let line = self.awaited_permit();
         if self.lacks_verdict {
@@ -145,7 +145,7 @@ impl PermitWait {
         };
         // A child may wait for the rate with a borrowed permit, and then only the next start shows that.
         let has_free_permit = gate.next_start_seconds.is_some()
-            || gate.places.is_none_or(|places| gate.holder_count < u64::from(places));
+            || gate.places.is_none_or(|permits| gate.holder_count < u64::from(permits));
         let rates = limit.rates_of(&self.key);
         if !rates.is_empty() && has_free_permit && !limit.is_counting {
             let next = match gate.start_seconds.map(Duration::from_secs) {
@@ -160,7 +160,7 @@ impl PermitWait {
         let line = match gate.places {
             None | Some(0) => line.plain("a permit of "),
             Some(1) => line.plain("the only permit of "),
-            Some(places) => line.plain(format!("one of {} permits of ", text::number(places))),
+            Some(permits) => line.plain(format!("one of {} permits of ", text::number(permits))),
         };
         let line = line.link(owner(limit, &self.key), to);
         match gate.places {
@@ -219,7 +219,7 @@ mod tests {
 
     use super::*;
 
-    fn wait(places: u32, holders: &[&str], holder_count: u64) -> String {
+    fn wait(permits: u32, holders: &[&str], holder_count: u64) -> String {
         let data = r#"["{\"limit\":7,\"key\":\"customer-42\",\"permit\":1}"]"#.into();
         let indexed_fields = [(WAITERS.to_owned(), Payload { data, ..Payload::default() })].into();
         let mut wait = waits("n", Some(&SearchAttributes { indexed_fields }), &[]).remove(0);
@@ -227,7 +227,7 @@ mod tests {
         let holders = holders.iter().map(holder).collect();
         wait.found.limit = Some(ConcurrencyLimit::default());
         wait.found.gate =
-            Some(Gate { places: Some(places), holders, holder_count, ..Gate::default() });
+            Some(Gate { places: Some(permits), holders, holder_count, ..Gate::default() });
         wait.line().text()
     }
 

@@ -56,8 +56,8 @@ pub(crate) enum Obstacle {
     Operation(String, String),
     /// A child is stuck: which, and why. Its parent only waits, and is not stuck itself.
     Child(RunName, Sentence),
-    /// It, or some of its activities, wait for a place of a concurrency limit.
-    SidebarEntry(Box<PermitWait>),
+    /// It, or some of its activities, wait for a permit of a concurrency limit.
+    Permit(Box<PermitWait>),
 }
 
 /// An obstacle, since when it is there, and whether somebody has to act.
@@ -93,7 +93,7 @@ impl Trouble {
             Obstacle::Operation(name, why) => {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
-            Obstacle::SidebarEntry(wait) => wait.line(),
+            Obstacle::Permit(wait) => wait.line(),
             Obstacle::Child(RunName { id, .. }, why) => {
                 Sentence::new("Child ").strong(id).plain(" is stuck: ").and(why.clone())
             }
@@ -106,10 +106,7 @@ pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
         matches!(
             trouble.obstacle,
-            Obstacle::Workers(_)
-                | Obstacle::Polls(_)
-                | Obstacle::Child(..)
-                | Obstacle::SidebarEntry(_)
+            Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..) | Obstacle::Permit(_)
         )
     };
     if troubles.iter().all(waits) { "Waiting for" } else { "Recent failures" }

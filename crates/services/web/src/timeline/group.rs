@@ -98,9 +98,9 @@ fn activity<'t>(troubles: &'t [Trouble], lane: &RunStep) -> Option<(&'t FailingA
     })
 }
 
-fn waits_for_place(troubles: &[Trouble], lane: &RunStep) -> bool {
+fn waits_for_permit(troubles: &[Trouble], lane: &RunStep) -> bool {
     troubles.iter().any(|trouble| match &trouble.obstacle {
-        Obstacle::SidebarEntry(wait) => wait.activities.iter().any(|id| *id == *lane.id),
+        Obstacle::Permit(wait) => wait.activities.iter().any(|id| *id == *lane.id),
         _ => false,
     })
 }
@@ -143,7 +143,7 @@ fn worked(lane: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     let Some(started) = lane.started.map(|started| started.min(end)) else {
         // The start of an open activity is written with its end.
         let is_over = lane.closed.is_some() || of.closed.is_some();
-        let is_queued = is_over || waits_for_place(of.troubles, lane);
+        let is_queued = is_over || waits_for_permit(of.troubles, lane);
         let piece = if is_queued { Piece::Queued } else { Piece::Works };
         return vec![piece(lane.begun, end)];
     };
@@ -168,7 +168,7 @@ fn row(lane: &RunStep, of: &Timeline<'_>) -> Row {
     let mark = match lane.end() {
         StepEnd::Open if is_stuck => Mark::Stuck,
         StepEnd::Open if !is_on => Mark::Ended,
-        StepEnd::Open if waits_for_place(of.troubles, lane) => Mark::Waits,
+        StepEnd::Open if waits_for_permit(of.troubles, lane) => Mark::Waits,
         StepEnd::Open if lane.kind == StepKind::Activity && failing.is_none() => Mark::Works,
         StepEnd::Open => Mark::Waits,
         StepEnd::Completed => Mark::Completed,

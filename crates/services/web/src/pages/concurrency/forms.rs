@@ -73,15 +73,15 @@ fn keep_field(chosen: &str, wrong: &FieldErrors) -> Markup {
     }
 }
 
-/// Places as a reader types them. None stands for unlimited.
+/// Permits as a reader types them. None stands for unlimited.
 fn read_permits(text: &str) -> Result<Option<u32>, String> {
     text.parse()
         .map(PermitCount::count)
         .map_err(|_| format!("“{text}” is neither a whole number nor “{UNLIMITED}”"))
 }
 
-fn typed_permits(places: Option<u32>) -> String {
-    places.map_or_else(|| UNLIMITED.to_owned(), |places| places.to_string())
+fn typed_permits(permits: Option<u32>) -> String {
+    permits.map_or_else(|| UNLIMITED.to_owned(), |permits| permits.to_string())
 }
 
 /// A field with one override on each line.
@@ -249,12 +249,12 @@ impl EntryForm for CreateLimit {
         let mut wrong = FieldErrors::default();
         let keeps_newest = sent.get("keep") == NEWEST;
         let rates = read_rates(sent.word("rate"));
-        let places = match sent.word("places") {
+        let permits = match sent.word("places") {
             "" if keeps_newest || rates != Ok(StartRates::default()) => Ok(None),
             "" => Err("A number of permits or a rate is required".to_owned()),
             typed => read_permits(typed),
         };
-        let places = wrong.read_or_default("places", places);
+        let permits = wrong.read_or_default("places", permits);
         let rates = wrong.read_or_default("rate", rates);
         let (name, key) = (sent.word("name").to_owned(), sent.get("key"));
         let mut scope = ConcurrencyScope {
@@ -282,7 +282,7 @@ impl EntryForm for CreateLimit {
         if !wrong.is_empty() {
             return Ok(FormOutcome::Invalid(wrong));
         }
-        let (scope, unlimited) = (Some(scope), places.is_none());
+        let (scope, unlimited) = (Some(scope), permits.is_none());
         if let Some(old) = all(visit, namespace, false).await?.iter().find(|old| old.scope == scope)
         {
             let why = format!("There is a limit on {} already: change that one", old.description);
@@ -293,7 +293,7 @@ impl EntryForm for CreateLimit {
         }
         let change = SetConcurrencyLimitRequest {
             scope,
-            places,
+            places: permits,
             unlimited,
             keep_newest: keeps_newest.then_some(true),
             ..Default::default()
@@ -321,8 +321,8 @@ impl EntryForm for ChangeLimit {
             .map(|own| (own.key.as_str(), own.start_rates().to_string()))
             .collect();
         let value = |name, present: String| if *is_submitted { sent.lines(name) } else { present };
-        let places = value("places", typed_permits(limit.places));
-        let places_before = value("places_before", typed_permits(limit.places));
+        let permits = value("places", typed_permits(limit.places));
+        let permits_before = value("places_before", typed_permits(limit.places));
         let rates = limit.start_rates().to_string();
         let (rate, rate_before) = (value("rate", rates.clone()), value("rate_before", rates));
         let keep = if limit.keep_newest { NEWEST } else { "all" };
@@ -340,8 +340,8 @@ impl EntryForm for ChangeLimit {
             ". Lowering the limit does not interrupt running work." } },
             to: Address::within(namespace, &[LIST, id, "change"]).get(),
             fields: html! {
-                (Field::new("places", label).value(&places).wrong(wrong.of("places")).required())
-                input type="hidden" name="places_before" value=(places_before);
+                (Field::new("places", label).value(&permits).wrong(wrong.of("places")).required())
+                input type="hidden" name="places_before" value=(permits_before);
                 @if is_by_key { (PERMIT_LINES.draw(request, &own_permits, wrong)) }
                 (rate_field(rate_label, &rate, wrong))
                 input type="hidden" name="rate_before" value=(rate_before);
@@ -360,7 +360,7 @@ impl EntryForm for ChangeLimit {
     async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
         let FormRequest { id, sent, .. } = request;
         let mut wrong = FieldErrors::default();
-        let places = wrong.read_or_default("places", read_permits(sent.word("places")));
+        let permits = wrong.read_or_default("places", read_permits(sent.word("places")));
         let (overrides, remove_overrides) = PERMIT_LINES.edits(sent, &mut wrong);
         let rates = wrong.read_or_default("rate", read_rates(sent.word("rate")));
         let (rate_overrides, remove_rate_overrides) = RATE_LINES.edits(sent, &mut wrong);
@@ -375,17 +375,17 @@ impl EntryForm for ChangeLimit {
         {
             return Ok(confirmation);
         }
-        let is_edited = read_permits(sent.word("places_before")) != Ok(places);
-        let places = if is_edited { places } else { limit.places };
+        let is_edited = read_permits(sent.word("places_before")) != Ok(permits);
+        let permits = if is_edited { permits } else { limit.places };
         let rated = |(key, rates)| RateOverride { key, rates: StartRate::all(&rates) };
         let change = SetConcurrencyLimitRequest {
             number: number_in(id)?,
-            places,
-            unlimited: places.is_none(),
+            places: permits,
+            unlimited: permits.is_none(),
             keep_newest,
             overrides: overrides
                 .into_iter()
-                .map(|(key, places)| ConcurrencyOverride { key, places })
+                .map(|(key, permits)| ConcurrencyOverride { key, places: permits })
                 .collect(),
             remove_overrides,
             rate_overrides: rate_overrides.into_iter().map(rated).collect(),

@@ -42,7 +42,7 @@ impl Shown<'_> {
                 "",
                 Markup::default(),
             ),
-            Obstacle::SidebarEntry(wait) => (wait.line(), wait.hint(), "", Markup::default()),
+            Obstacle::Permit(wait) => (wait.line(), wait.hint(), "", Markup::default()),
             Obstacle::Child(child, why) => {
                 let to = paths::run(&child.namespace, &child.id, "", "");
                 let pending =
