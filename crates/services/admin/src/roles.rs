@@ -45,13 +45,13 @@ pub fn table() -> String {
         (needs, is_in_namespace, format!("Admin.{name}"))
     });
     for (needs, is_in_namespace, name) in api.chain(admin) {
-        let place = ROLES.iter().position(|(known, _)| *known == needs).unwrap_or(ROLES.len());
-        rows.entry((place, !is_in_namespace)).or_default().push(name);
+        let position = ROLES.iter().position(|(known, _)| *known == needs).unwrap_or(ROLES.len());
+        rows.entry((position, !is_in_namespace)).or_default().push(name);
     }
     let mut text = "| role | where | RPCs |\n|---|---|---|\n".to_owned();
-    for ((place, is_in_all), mut names) in rows {
+    for ((position, is_in_all), mut names) in rows {
         names.sort_unstable();
-        let (needs, role) = ROLES.get(place).copied().unwrap_or((Needs::Admin, "`admin`"));
+        let (needs, role) = ROLES.get(position).copied().unwrap_or((Needs::Admin, "`admin`"));
         let scope = match (needs, is_in_all) {
             (Needs::Nothing | Needs::Credentials, _) => "",
             (_, true) => "all namespaces",

@@ -338,9 +338,9 @@ fn summed(groups: impl Iterator<Item = StuckGroup>) -> Vec<StuckGroup> {
     let mut all = BTreeMap::new();
     for group in groups {
         match all.entry((group.cause, group.subject.clone(), group.kind, group.version.clone())) {
-            Entry::Vacant(place) => drop(place.insert(group)),
-            Entry::Occupied(mut place) => {
-                let sum: &mut StuckGroup = place.get_mut();
+            Entry::Vacant(entry) => drop(entry.insert(group)),
+            Entry::Occupied(mut entry) => {
+                let sum: &mut StuckGroup = entry.get_mut();
                 sum.count += group.count;
                 sum.is_estimate |= group.is_estimate;
                 sum.tasks += group.tasks;

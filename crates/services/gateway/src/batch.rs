@@ -80,11 +80,11 @@ pub(crate) fn check(r: &StartBatchOperationRequest, is_supported: bool) -> Resul
             "visibility query, executions, and target executions are mutually exclusive",
         );
     }
-    for (place, execution) in r.target_executions.iter().enumerate() {
+    for (position, execution) in r.target_executions.iter().enumerate() {
         let (kind, wanted) = (type_name(execution.r#type()), type_name(execution_type(r)));
         if kind != wanted {
             return invalid(format!(
-                "target_executions[{place}] has type {kind}, but operation {} requires {wanted}",
+                "target_executions[{position}] has type {kind}, but operation {} requires {wanted}",
                 name(operation)
             ));
         }

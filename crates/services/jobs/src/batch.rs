@@ -132,17 +132,17 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         &self,
         name: &BatchName,
         order: &BatchOrder,
-        place: &BatchCursor,
+        cursor: &BatchCursor,
         seen: &SeenWorkflows,
     ) -> Result<TargetPage, Status> {
-        if let BatchCursor::Archived(token) = place {
+        if let BatchCursor::Archived(token) = cursor {
             let is_pending = |run| async move {
                 let is_pending = self.shards.is_erasure_pending(name.namespace, run).await;
                 is_pending.map_err(|error| Status::unavailable(error.to_string()))
             };
             return archived::find(&self.rpcs, order, token, is_pending).await;
         }
-        let mut page = if let BatchCursor::Continued(token) = place {
+        let mut page = if let BatchCursor::Continued(token) = cursor {
             let namespace = self.meta.snapshot().by_id.get(&name.namespace).cloned();
             let namespace =
                 namespace.ok_or_else(|| Status::not_found("the namespace is deleted"))?;
@@ -152,13 +152,13 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 error => Status::unavailable(error.to_string()),
             })?
         } else {
-            let mut page = targets::find(&self.rpcs, order, place).await?;
+            let mut page = targets::find(&self.rpcs, order, cursor).await?;
             if page.next == BatchCursor::End && chains::deletes_successors(order) {
                 page.next = BatchCursor::Continued(Bytes::new());
             }
             page
         };
-        if seen.may_miss(order, place) {
+        if seen.may_miss(order, cursor) {
             let is_new = |run| seen::is_new((&self.rpcs, &self.shards), name.namespace, order, run);
             let mut are_new = try_join_all(page.targets.iter().map(is_new)).await?.into_iter();
             page.targets.retain(|_| are_new.next().unwrap_or(true));
@@ -175,10 +175,10 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         &self,
         name: &BatchName,
         order: &BatchOrder,
-        place: &BatchCursor,
+        cursor: &BatchCursor,
         seen: &SeenWorkflows,
     ) -> Option<Result<TargetPage, Status>> {
-        let mut found = pin!(self.find(name, order, place, seen));
+        let mut found = pin!(self.find(name, order, cursor, seen));
         loop {
             if let Ok(found) = tokio::time::timeout(POLL_INTERVAL, &mut found).await {
                 return Some(found);
@@ -224,14 +224,14 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 JobState::Gone => return name,
             }
             match job.next(now()) {
-                JobStep::Find(place) => match self
-                    .find_while_wanted(&name, &order, &place, &seen)
+                JobStep::Find(cursor) => match self
+                    .find_while_wanted(&name, &order, &cursor, &seen)
                     .await
                 {
                     None => job.not_found(now()),
                     Some(Ok(mut page)) => {
                         if order.follows_chains() {
-                            follow_page(&order, &place, &mut page, &mut seen);
+                            follow_page(&order, &cursor, &mut page, &mut seen);
                         }
                         job.found(now(), page.targets, page.next, page.total);
                     }
@@ -308,13 +308,13 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
 /// Drops the workflows that the job has had, and goes on with those that continued after the last page of a filter.
 fn follow_page(
     order: &BatchOrder,
-    place: &BatchCursor,
+    cursor: &BatchCursor,
     page: &mut TargetPage,
     seen: &mut SeenWorkflows,
 ) {
     let has_filter = !order.request.visibility_query.is_empty();
     seen.keep_new(order, &mut page.targets);
-    if has_filter && page.next == BatchCursor::End && !matches!(place, BatchCursor::Continued(_)) {
+    if has_filter && page.next == BatchCursor::End && !matches!(cursor, BatchCursor::Continued(_)) {
         page.next = BatchCursor::Continued(Bytes::new());
     }
 }

@@ -39,13 +39,13 @@ impl CallerIdentity {
             Self::Known(caller) if caller.may(needs, namespace) => Ok(()),
             Self::Known(caller) => {
                 let name = &caller.name;
-                let place = match namespace {
+                let scope = match namespace {
                     Some(namespace) => format!("in the namespace {namespace}"),
                     None => format!("in all namespaces (system:{needs})"),
                 };
                 let why = caller.why_none.as_ref().map(|why| format!("; {why}"));
                 let why = why.unwrap_or_default();
-                Err(denied(format!("{name} needs the role {needs} {place}{why}")))
+                Err(denied(format!("{name} needs the role {needs} {scope}{why}")))
             }
         }
     }

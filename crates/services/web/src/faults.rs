@@ -83,8 +83,8 @@ impl RunFaults {
         self.rows.is_empty()
     }
 
-    /// A row of the timeline for each fault. `place` gives the position of a time, as a part of the whole.
-    pub(crate) fn draw(&self, place: impl Fn(Time) -> f64) -> Markup {
+    /// A row of the timeline for each fault. `position` gives the position of a time, as a part of the whole.
+    pub(crate) fn draw(&self, position: impl Fn(Time) -> f64) -> Markup {
         html! {
             @for (name, fired) in &self.rows {
                 li.faults {
@@ -92,7 +92,7 @@ impl RunFaults {
                     svg.lane {
                         @for fault in fired.iter().take(MARKS_MAX) {
                             @let at = Time::from_nanos(fault.time_ns);
-                            circle role="img" cx=(format!("{:.2}%", place(at) * 100.0)) cy="16" r="4" {
+                            circle role="img" cx=(format!("{:.2}%", position(at) * 100.0)) cy="16" r="4" {
                                 title { (name) " hit " (fault.target) " at " (time::clock_ms(at)) }
                             }
                         }

@@ -32,7 +32,7 @@ const BACKUP_AGE: Duration = Duration::from_secs(15);
 const BACKUP_WAIT: Duration = Duration::from_millis(100);
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// A place in the side bar. To add one, add a line to [`SIDEBAR`].
+/// A sidebar entry in the side bar. To add one, add a line to [`SIDEBAR`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SidebarEntry {
     None,
@@ -52,7 +52,7 @@ pub(crate) enum SidebarEntry {
 }
 
 impl SidebarEntry {
-    /// True if the reader's role allows the place.
+    /// True if the reader's role allows the sidebar entry.
     fn is_open_to(self, visit: &Visit) -> bool {
         match self {
             Self::Cluster => visit.may(Needs::Read, None),
@@ -62,7 +62,7 @@ impl SidebarEntry {
     }
 }
 
-/// A place with its icon, its name, and the segment of its address after the namespace. Those without an icon are under
+/// A sidebar entry with its icon, its name, and the segment of its address after the namespace. Those without an icon are under
 /// "More" on a telephone.
 const SIDEBAR: &[(SidebarEntry, &str, &str, &str)] = &[
     (SidebarEntry::Executions, "list", "Executions", "workflows"),
@@ -98,7 +98,7 @@ impl Parts {
 #[derive(Debug)]
 pub(crate) struct Screen {
     pub(crate) title: String,
-    pub(crate) place: SidebarEntry,
+    pub(crate) entry: SidebarEntry,
     pub(crate) main: Markup,
     pub(crate) parts: Parts,
     /// Its form. If that changes, the browser loads the page again.
@@ -111,10 +111,10 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    pub(crate) fn new(title: &str, place: SidebarEntry, main: Markup) -> Self {
+    pub(crate) fn new(title: &str, entry: SidebarEntry, main: Markup) -> Self {
         Self {
             title: title.to_owned(),
-            place,
+            entry,
             main,
             parts: Parts::default(),
             form: "",
@@ -225,9 +225,9 @@ impl Frame {
         }
     }
 
-    /// Number of things at a place that wait for somebody.
-    fn waits(&self, place: SidebarEntry) -> u64 {
-        match place {
+    /// Number of things at a sidebar entry that wait for somebody.
+    fn waits(&self, entry: SidebarEntry) -> u64 {
+        match entry {
             SidebarEntry::Executions => self.stuck,
             SidebarEntry::Queues => self.unpolled,
             SidebarEntry::Schedules => self.blocked,
@@ -239,11 +239,11 @@ impl Frame {
         }
     }
 
-    fn places(&self, visit: &Visit, current: SidebarEntry) -> Markup {
-        let item = |&(place, image, name, segment): &(SidebarEntry, &str, &str, &str)| {
+    fn entries(&self, visit: &Visit, current: SidebarEntry) -> Markup {
+        let item = |&(entry, image, name, segment): &(SidebarEntry, &str, &str, &str)| {
             let address = Address::within(&self.namespace, &[segment]).get();
-            let here = (place == current).then_some("page");
-            let waits = self.waits(place);
+            let here = (entry == current).then_some("page");
+            let waits = self.waits(entry);
             html! {
                 li {
                     a href=(address) aria-current=[here] {
@@ -253,17 +253,17 @@ impl Frame {
                 }
             }
         };
-        let open = SIDEBAR.iter().filter(|place| place.0.is_open_to(visit));
-        let (main, more): (Vec<_>, Vec<_>) = open.partition(|place| !place.1.is_empty());
+        let open = SIDEBAR.iter().filter(|entry| entry.0.is_open_to(visit));
+        let (main, more): (Vec<_>, Vec<_>) = open.partition(|entry| !entry.1.is_empty());
         html! {
             nav aria-label="Sections" {
                 ul {
-                    @for place in main { (item(place)) }
+                    @for entry in main { (item(entry)) }
                     li.more {
                         button type="button" popovertarget="places" { (icon("dots")) span { "More" } }
                     }
                 }
-                ul #places popover { @for place in more { (item(place)) } }
+                ul #places popover { @for entry in more { (item(entry)) } }
             }
         }
     }
@@ -288,7 +288,7 @@ impl Frame {
     }
 
     fn side(&self, visit: &Visit, current: SidebarEntry) -> Markup {
-        let segment = SIDEBAR.iter().find(|place| place.0 == current).map_or("workflows", |p| p.3);
+        let segment = SIDEBAR.iter().find(|entry| entry.0 == current).map_or("workflows", |p| p.3);
         html! {
             header.side {
                 a.brand href=(paths::seen("/")) { svg aria-hidden="true" { use href="#span" {} } "Everspan" }
@@ -304,7 +304,7 @@ impl Frame {
                     input type="hidden" name="place" value=(segment);
                     noscript { button."button less" { "Go" } }
                 }
-                (self.places(visit, current))
+                (self.entries(visit, current))
                 (self.foot(visit))
             }
         }
@@ -339,7 +339,7 @@ pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup 
                 data-codec-credentials=[credentials] {
                 (PreEscaped(assets::ICONS))
                 a.skip href="#main" { "Skip to content" }
-                (frame.side(visit, screen.place))
+                (frame.side(visit, screen.entry))
                 main #main {
                     p.strip #lost hidden { (Mark::Stuck.silent()) span {} }
                     @if codec.is_some() {
@@ -355,7 +355,7 @@ pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup 
     }
 }
 
-/// A page without places.
+/// A page without sidebar entry.
 pub(crate) fn plain_document(_: &Visit, screen: &Screen) -> Markup {
     html! {
         (DOCTYPE)
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn places_have_segments_of_their_own() {
-        let segments: std::collections::BTreeSet<_> = SIDEBAR.iter().map(|place| place.3).collect();
+        let segments: std::collections::BTreeSet<_> = SIDEBAR.iter().map(|entry| entry.3).collect();
         assert_eq!(segments.len(), SIDEBAR.len());
     }
 }

@@ -9,12 +9,12 @@ use crate::{frame::Parts, paths::encoded};
 pub(crate) struct RowOrder(Option<Vec<String>>);
 
 impl RowOrder {
-    /// Takes the present rows, in the order of a new page. Known rows keep their places, and new ones come last. Returns
+    /// Takes the present rows, in the order of a new page. Known rows keep their positions, and new ones come last. Returns
     /// the rows, and whether they are others than before.
     pub(crate) fn keep<T>(&mut self, mut rows: Vec<T>, key: impl Fn(&T) -> &str) -> (Vec<T>, bool) {
         let known = self.0.take().unwrap_or_default();
-        let place = |row: &T| known.iter().position(|known| known == key(row));
-        rows.sort_by_key(|row| place(row).unwrap_or(usize::MAX));
+        let position = |row: &T| known.iter().position(|known| known == key(row));
+        rows.sort_by_key(|row| position(row).unwrap_or(usize::MAX));
         let keys: Vec<String> = rows.iter().map(|row| key(row).to_owned()).collect();
         let is_other = keys != known;
         self.0 = Some(keys);
@@ -27,7 +27,7 @@ pub(crate) fn row_id(kind: &str, key: &str) -> String {
     format!("{kind}-{}", encoded(key))
 }
 
-/// A table that follows changes. Each row changes in its place. The table as a whole is sent only if `is_other`: it has
+/// A table that follows changes. Each row changes in its position. The table as a whole is sent only if `is_other`: it has
 /// other rows than before. A row comes with the ID of its element.
 pub(crate) fn table(
     parts: &mut Parts,

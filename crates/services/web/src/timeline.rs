@@ -53,7 +53,7 @@ impl Timeline<'_> {
                     (draw::row(row, &scale, &link((!is_open).then_some(row.event)), is_open))
                     @if is_open { li #step { (panel(&row.steps)) } }
                 }
-                (self.faults.draw(|time| scale.place(time)))
+                (self.faults.draw(|time| scale.position(time)))
             }
             @if left_out > 0 {
                 p."soft small" { "And " (text::many(left_out, "more step type")) ". See the history below" }

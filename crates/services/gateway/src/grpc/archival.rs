@@ -126,12 +126,12 @@ impl Frontend {
                 "Cannot update existing archival URI: {error}. Copy all of {from} to {to} first"
             ))
         })?;
-        let place = ArchiveLocation {
+        let location = ArchiveLocation {
             history_uri: new.history_uri.clone(),
             visibility_uri: new.visibility_uri.clone(),
             root,
         };
-        self.meta().change_archive(old.namespace, ArchiveChange::Move(place)).await?;
+        self.meta().change_archive(old.namespace, ArchiveChange::Move(location)).await?;
         // The writer leaves the note too, but forgets the move if its node stops first.
         if self.writes_archive(old) {
             let _ = tokio::time::timeout(NOTE_WAIT_MAX, leave_note(stores, old, &new)).await;

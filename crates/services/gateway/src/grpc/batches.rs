@@ -249,12 +249,12 @@ impl Frontend {
         let snapshot = self.meta().snapshot_if_led().await?;
         let own = snapshot.batches.iter().filter(|(name, _)| name.namespace == namespace.id);
         let mut jobs: Vec<_> = own.map(|(name, job)| (JobPosition::of(name, job), job)).collect();
-        jobs.retain(|(place, _)| after.as_ref().is_none_or(|after| place > after));
+        jobs.retain(|(position, _)| after.as_ref().is_none_or(|after| position > after));
         jobs.sort_by(|(a, _), (b, _)| a.cmp(b));
         let (jobs, next_page_token) =
             take_page(jobs.into_iter(), size, |(last, _)| json!(last).to_string().into());
-        let info = |(place, job): (JobPosition, &BatchJob)| BatchOperationInfo {
-            job_id: place.2,
+        let info = |(position, job): (JobPosition, &BatchJob)| BatchOperationInfo {
+            job_id: position.2,
             state: state(job) as i32,
             start_time: Some(job.order.start_time.to_proto()),
             close_time: job.progress.close_time.map(Time::to_proto),

@@ -74,9 +74,9 @@ impl UnreadableValues {
         if self.0 == 0 {
             return answer;
         }
-        let Some(kind) = PLACES.kinds.get(&message()) else { return answer };
+        let Some(kind) = LATE_FIELDS.kinds.get(&message()) else { return answer };
         // `None` cannot happen, because the response was just encoded.
-        answer.edit(|raw| PLACES.replace(raw, *kind, self) == Some(true))
+        answer.edit(|raw| LATE_FIELDS.replace(raw, *kind, self) == Some(true))
     }
 }
 
@@ -104,39 +104,39 @@ struct LateFields {
     fields: Vec<HashMap<u32, LateField>>,
 }
 
-static PLACES: LazyLock<LateFields> =
+static LATE_FIELDS: LazyLock<LateFields> =
     LazyLock::new(|| descriptors::pool().map(|pool| LateFields::of(&pool)).unwrap_or_default());
 
 impl LateFields {
     fn of(pool: &DescriptorPool) -> Self {
-        let mut places = Self::default();
-        let leads = |places: &Self, message: &MessageDescriptor| {
-            message.fields().any(|field| places.place(&field.kind()).is_some())
+        let mut late_fields = Self::default();
+        let leads = |late_fields: &Self, message: &MessageDescriptor| {
+            message.fields().any(|field| late_fields.late_field(&field.kind()).is_some())
         };
         // Starts with messages that contain an enum directly, then adds messages that contain those, until none is
         // left.
         let mut found: Vec<MessageDescriptor> = Vec::new();
         loop {
-            let is_new = |m: &MessageDescriptor| !places.kinds.contains_key(m.full_name());
-            let more = pool.all_messages().filter(|m| is_new(m) && leads(&places, m));
+            let is_new = |m: &MessageDescriptor| !late_fields.kinds.contains_key(m.full_name());
+            let more = pool.all_messages().filter(|m| is_new(m) && leads(&late_fields, m));
             let more: Vec<_> = more.collect();
             if more.is_empty() {
                 break;
             }
             for message in more {
-                places.kinds.insert(message.full_name().to_owned(), found.len());
+                late_fields.kinds.insert(message.full_name().to_owned(), found.len());
                 found.push(message);
             }
         }
         let fields = |message: MessageDescriptor| {
             let fields = message.fields();
-            fields.filter_map(|f| Some((f.number(), places.place(&f.kind())?))).collect()
+            fields.filter_map(|f| Some((f.number(), late_fields.late_field(&f.kind())?))).collect()
         };
-        places.fields = found.into_iter().map(fields).collect();
-        places
+        late_fields.fields = found.into_iter().map(fields).collect();
+        late_fields
     }
 
-    fn place(&self, kind: &Kind) -> Option<LateField> {
+    fn late_field(&self, kind: &Kind) -> Option<LateField> {
         match kind {
             Kind::Enum(kind) => {
                 LATE.iter().position(|late| late.of == kind.full_name()).map(LateField::Value)
@@ -154,13 +154,13 @@ impl LateFields {
         while at < raw.len() {
             let mut rest = &raw[at..];
             let (number, wire) = decode_key(&mut rest).ok()?;
-            let place = self.fields[kind].get(&number).copied();
+            let late_field = self.fields[kind].get(&number).copied();
             let begin = raw.len() - rest.len();
             at = match wire {
                 WireType::Varint => {
                     decode_varint(&mut rest).ok()?;
                     let end = raw.len() - rest.len();
-                    if let Some(LateField::Value(late)) = place {
+                    if let Some(LateField::Value(late)) = late_field {
                         found |= swap(&mut raw[begin..end], late, unknown);
                     }
                     end
@@ -170,7 +170,7 @@ impl LateFields {
                     let begin = raw.len() - rest.len();
                     let end = begin.checked_add(length)?;
                     let part = raw.get_mut(begin..end)?;
-                    match place {
+                    match late_field {
                         Some(LateField::Message(kind)) => {
                             found |= self.replace(part, kind, unknown)?
                         }
@@ -315,13 +315,13 @@ mod tests {
         {
             for method in service.methods() {
                 let (name, answer) = (method.name(), method.output());
-                let kind = PLACES.kinds.get(answer.full_name());
+                let kind = LATE_FIELDS.kinds.get(answer.full_name());
                 assert_eq!(kind.is_some(), leads(&answer), "{name}");
                 let Some(kind) = kind else { continue };
                 seen.push(name.to_owned());
                 let mut raw = filled(&answer, 8, 9).encode_to_vec();
                 assert_eq!(
-                    PLACES.replace(&mut raw, *kind, UnreadableValues(1)),
+                    LATE_FIELDS.replace(&mut raw, *kind, UnreadableValues(1)),
                     Some(true),
                     "{name}"
                 );

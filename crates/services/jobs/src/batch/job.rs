@@ -270,8 +270,8 @@ mod tests {
             loop {
                 let next = job.next(self.now);
                 match next {
-                    JobStep::Find(place) => {
-                        let from = match place {
+                    JobStep::Find(cursor) => {
+                        let from = match cursor {
                             BatchCursor::Start => 0,
                             BatchCursor::Given(from) => from,
                             other => panic!("{other:?}"),

@@ -61,10 +61,10 @@ impl SeenWorkflows {
     }
 
     /// True if a page may have workflows that the job has had, and does not remember. Only a reset lists closed runs.
-    pub(super) fn may_miss(&self, order: &BatchOrder, place: &BatchCursor) -> bool {
+    pub(super) fn may_miss(&self, order: &BatchOrder, cursor: &BatchCursor) -> bool {
         self.pages_left == 0
             && !order.request.visibility_query.is_empty()
-            && (is_reset(order) || matches!(place, BatchCursor::Continued(_)))
+            && (is_reset(order) || matches!(cursor, BatchCursor::Continued(_)))
     }
 }
 

@@ -44,16 +44,16 @@ pub(super) struct TargetPage {
 pub(super) async fn find<R: Rpcs>(
     rpcs: &R,
     order: &BatchOrder,
-    place: &BatchCursor,
+    cursor: &BatchCursor,
 ) -> Result<TargetPage, Status> {
     let server = Sender::server(LOOKUP_MAX);
     let request = &order.request;
     if request.visibility_query.is_empty() {
-        return named(rpcs, request, place).await;
+        return named(rpcs, request, cursor).await;
     }
     let (namespace, query) = (request.namespace.clone(), batch::filter(request));
     let kind = batch::execution_type(request);
-    let total = if *place == BatchCursor::Start {
+    let total = if *cursor == BatchCursor::Start {
         // The total is corrected at the end, so a count that fails must not delay the job.
         let (namespace, query) = (namespace.clone(), query.clone());
         let counted = if kind == ExecutionType::Activity {
@@ -70,7 +70,7 @@ pub(super) async fn find<R: Rpcs>(
     } else {
         None
     };
-    let next_page_token = match place {
+    let next_page_token = match cursor {
         BatchCursor::Page(token) => token.clone(),
         _ => bytes::Bytes::new(),
     };
@@ -127,10 +127,10 @@ fn was_reset(order: &BatchOrder, info: &WorkflowExecutionInfo) -> bool {
 async fn named<R: Rpcs>(
     rpcs: &R,
     request: &StartBatchOperationRequest,
-    place: &BatchCursor,
+    cursor: &BatchCursor,
 ) -> Result<TargetPage, Status> {
     let all = batch::named(request);
-    let from = match place {
+    let from = match cursor {
         BatchCursor::Given(from) => usize::try_from(*from).unwrap_or(usize::MAX),
         _ => 0,
     };

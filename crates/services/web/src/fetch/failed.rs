@@ -100,19 +100,19 @@ impl FailureScan {
         let causes = stream::iter(&self.listed[self.read..]).map(read).buffered(AT_ONCE);
         let causes: Vec<_> = causes.take_until(tokio::time::sleep_until(until)).collect().await;
         self.read += causes.len();
-        let places =
-            self.groups.iter().enumerate().map(|(place, group)| (group.key.clone(), place));
-        let mut places: HashMap<String, usize> = places.collect();
+        let indexes =
+            self.groups.iter().enumerate().map(|(index, group)| (group.key.clone(), index));
+        let mut indexes: HashMap<String, usize> = indexes.collect();
         for (cause, run) in causes {
             match cause {
                 Ok(Some(cause)) => {
-                    let place = *places.entry(cause.key()).or_insert_with_key(|key| {
+                    let index = *indexes.entry(cause.key()).or_insert_with_key(|key| {
                         let (key, cause) = (key.clone(), cause.clone());
                         self.groups.push(FailureGroup { key, cause, runs: Vec::new() });
                         self.groups.len() - 1
                     });
-                    self.groups[place].cause.merge(&cause);
-                    self.groups[place].runs.push(run);
+                    self.groups[index].cause.merge(&cause);
+                    self.groups[index].runs.push(run);
                 }
                 Ok(None) => self.superseded += 1,
                 Err(status) => {

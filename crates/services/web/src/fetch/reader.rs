@@ -89,7 +89,7 @@ pub(crate) async fn news(
 ) -> Result<(), Status> {
     if token.is_empty() {
         let shared = visit.history(run);
-        *token = shared.get().places.last().map(|(_, token)| token.clone()).unwrap_or_default();
+        *token = shared.get().bookmarks.last().map(|(_, token)| token.clone()).unwrap_or_default();
     }
     let mut pager = pager(run, PAGE, token.clone());
     pager.request.wait_new_event = true;
@@ -121,7 +121,7 @@ async fn read_on(
     length: i64,
 ) -> Result<(), Status> {
     shrink_cache(visit);
-    // The first time, pages go forward and leave places to jump to.
+    // The first time, pages go forward and leave bookmarks to jump to.
     loop {
         let (token, next) = {
             let read = shared.get();
@@ -129,7 +129,7 @@ async fn read_on(
                 break;
             }
             (
-                read.places.last().map(|(_, token)| token.clone()).unwrap_or_default(),
+                read.bookmarks.last().map(|(_, token)| token.clone()).unwrap_or_default(),
                 read.lanes.next,
             )
         };
@@ -140,8 +140,8 @@ async fn read_on(
         let reached = read.lanes.next;
         if pager.is_done() || reached == next {
             read.end = reached;
-        } else if read.places.last().is_none_or(|(place, _)| *place < reached) {
-            read.add_place(reached, &pager.request.next_page_token);
+        } else if read.bookmarks.last().is_none_or(|(bookmark, _)| *bookmark < reached) {
+            read.add_bookmark(reached, &pager.request.next_page_token);
         }
     }
     // Later events are few, so they are read from the end.
@@ -203,16 +203,16 @@ pub(crate) async fn range(
     first: i64,
     last: i64,
 ) -> Result<Vec<HistoryEvent>, Status> {
-    let place = {
+    let bookmark = {
         let shared = visit.history(run);
         let read = shared.get();
         let is_known = read.end == 0 || last < read.end;
-        let place = read.places.iter().rev().find(|(place, _)| *place <= first);
-        is_known.then(|| place.map(|(_, token)| token.clone()).unwrap_or_default())
+        let bookmark = read.bookmarks.iter().rev().find(|(bookmark, _)| *bookmark <= first);
+        is_known.then(|| bookmark.map(|(_, token)| token.clone()).unwrap_or_default())
     };
     let mut found = Vec::new();
     let is_wanted = |event: &HistoryEvent| (first..=last).contains(&event.event_id);
-    if let Some(token) = place {
+    if let Some(token) = bookmark {
         let mut pager = pager(run, PAGE, token);
         while let Some(events) = forward(visit, &mut pager).await? {
             let reached = events.last().map_or(last, |event| event.event_id);

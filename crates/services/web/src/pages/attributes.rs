@@ -27,8 +27,11 @@ use crate::{
 };
 
 const LIST: &str = "attributes";
-const COLLECTION: Collection =
-    Collection { segment: LIST, title: "Search attributes", place: SidebarEntry::Attributes };
+const COLLECTION: Collection = Collection {
+    segment: LIST,
+    title: "Search attributes",
+    sidebar_entry: SidebarEntry::Attributes,
+};
 /// The types with the words that commands know, and what each is for.
 const KINDS: [(Kind, &str, &str); 7] = [
     (Kind::Keyword, "Keyword", "Keyword: an ID or a name, matched exactly"),

@@ -25,7 +25,7 @@ pub(super) struct Collection {
     /// Segment of its address after the namespace.
     pub(super) segment: &'static str,
     pub(super) title: &'static str,
-    pub(super) place: SidebarEntry,
+    pub(super) sidebar_entry: SidebarEntry,
 }
 
 /// A request for a form, or its submission.
@@ -143,5 +143,5 @@ async fn render<F: EntryForm>(
         button: content.button,
         weight: content.weight,
     };
-    confirmation.answer(visit, namespace, F::COLLECTION.place).await
+    confirmation.answer(visit, namespace, F::COLLECTION.sidebar_entry).await
 }

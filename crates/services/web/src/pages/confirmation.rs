@@ -40,7 +40,7 @@ pub(super) struct ConfirmationForm<'q> {
 }
 
 impl ConfirmationForm<'_> {
-    pub(super) fn screen(&self, visit: &Visit, place: SidebarEntry) -> Screen {
+    pub(super) fn screen(&self, visit: &Visit, sidebar_entry: SidebarEntry) -> Screen {
         let button = match self.weight {
             Weight::Usual => "button main",
             Weight::Danger => "button danger",
@@ -64,7 +64,7 @@ impl ConfirmationForm<'_> {
                 }
             }
         };
-        Screen::new(self.title, place, main)
+        Screen::new(self.title, sidebar_entry, main)
     }
 }
 
@@ -74,10 +74,10 @@ impl ConfirmationForm<'_> {
         &self,
         visit: &Visit,
         namespace: &str,
-        place: SidebarEntry,
+        sidebar_entry: SidebarEntry,
     ) -> HttpResponse {
         let frame = Frame::read(visit, Some(namespace)).await;
-        answer::page(visit, &frame, &self.screen(visit, place))
+        answer::page(visit, &frame, &self.screen(visit, sidebar_entry))
     }
 }
 

@@ -33,7 +33,7 @@ use crate::{
 
 const LIST: &str = "endpoints";
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: "Nexus endpoints", place: SidebarEntry::Endpoints };
+    Collection { segment: LIST, title: "Nexus endpoints", sidebar_entry: SidebarEntry::Endpoints };
 /// Most endpoints of the list.
 const ROWS: i32 = 1_000;
 /// Segment of a new endpoint, in place of an ID.

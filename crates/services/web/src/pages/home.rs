@@ -42,6 +42,6 @@ struct Choice {
 }
 
 async fn choose(choice: web::Query<Choice>) -> HttpResponse {
-    let place = if choice.place.is_empty() { "workflows" } else { &choice.place };
-    answer::redirect(&Address::within(&choice.name, &[place]).get())
+    let section = if choice.place.is_empty() { "workflows" } else { &choice.place };
+    answer::redirect(&Address::within(&choice.name, &[section]).get())
 }

@@ -35,7 +35,7 @@ use crate::{
 
 const LIST: &str = "keys";
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: "API keys", place: SidebarEntry::Keys };
+    Collection { segment: LIST, title: "API keys", sidebar_entry: SidebarEntry::Keys };
 /// Time before the end of a key in which somebody should replace it.
 const SOON: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a key is valid unless the reader says otherwise.
@@ -180,8 +180,8 @@ impl EntryForm for CreateKey {
         ]);
         let sent = if request.is_submitted { sent } else { &defaults };
         let names = namespaces(visit).await;
-        let mut places = vec![("", "All namespaces")];
-        places.extend(names.iter().map(|name| (name.as_str(), name.as_str())));
+        let mut scopes = vec![("", "All namespaces")];
+        scopes.extend(names.iter().map(|name| (name.as_str(), name.as_str())));
         Ok(FormContent {
             title: "Create an API key".into(),
             text: html! { p { "The next page shows the key. Nobody can see it again later." } },
@@ -190,7 +190,7 @@ impl EntryForm for CreateKey {
                 (Field::new("description", "Description")
                     .value(sent.word("description")).wrong(wrong.of("description")).required())
                 (form::choice("role", "Role", &ROLES, sent.get("role")))
-                (form::choice("namespace", "Where", &places, sent.get("namespace")))
+                (form::choice("namespace", "Where", &scopes, sent.get("namespace")))
                 (Field::new("valid", "Valid for")
                     .value(sent.word("valid")).placeholder("No expiry").wrong(wrong.of("valid")))
             },

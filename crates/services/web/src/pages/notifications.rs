@@ -35,7 +35,7 @@ use crate::{
 const LIST: &str = "notifications";
 const TITLE: &str = "Notifications";
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: TITLE, place: SidebarEntry::Notifications };
+    Collection { segment: LIST, title: TITLE, sidebar_entry: SidebarEntry::Notifications };
 const FORMATS: [(&str, &str); 3] = [
     ("", "Detect from the URL"),
     ("webhook", "Webhook: a signed request for each event"),

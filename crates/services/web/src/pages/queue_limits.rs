@@ -220,18 +220,18 @@ async fn send(
 ) -> HttpResponse {
     let (kind, api_kind) = kind_in(sent.get("kind"));
     let typed = TypedLimits::read(&sent);
-    let place = (namespace.as_str(), queue.as_str());
+    let target = (namespace.as_str(), queue.as_str());
     let none = FieldErrors::default();
     let present = match describe(&visit, &namespace, &queue, api_kind).await {
         Ok(described) => described.config.unwrap_or_default(),
         Err(status) => {
-            return confirmation_page(&visit, place, kind, &typed, &none, problem::words(&status))
+            return confirmation_page(&visit, target, kind, &typed, &none, problem::words(&status))
                 .await;
         }
     };
     let changes = match typed.changes(&present) {
         Ok(changes) => changes,
-        Err(errors) => return confirmation_page(&visit, place, kind, &typed, &errors, "").await,
+        Err(errors) => return confirmation_page(&visit, target, kind, &typed, &errors, "").await,
     };
     let update = api::UpdateTaskQueueConfigRequest {
         namespace: namespace.clone(),
@@ -243,7 +243,7 @@ async fn send(
     match visit.call(&update).await {
         Ok(_) => answer::redirect(&Address::within(&namespace, &["queues", &queue]).get()),
         Err(status) => {
-            confirmation_page(&visit, place, kind, &typed, &none, problem::words(&status)).await
+            confirmation_page(&visit, target, kind, &typed, &none, problem::words(&status)).await
         }
     }
 }

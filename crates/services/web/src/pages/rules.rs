@@ -34,7 +34,7 @@ use crate::{
 
 const LIST: &str = "rules";
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: "Rules", place: SidebarEntry::Rules };
+    Collection { segment: LIST, title: "Rules", sidebar_entry: SidebarEntry::Rules };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/{LIST}");

@@ -380,9 +380,9 @@ async fn update(
     const CHANGED: &str =
         "Somebody has changed the schedule meanwhile. Save again to replace that.";
     let typed = TypedSchedule { id: id.clone(), ..TypedSchedule::read(&sent) };
-    let place = (namespace.as_str(), id.as_str());
+    let target = (namespace.as_str(), id.as_str());
     let again = async |errors: &FieldErrors, refused: &str| {
-        edit_form(&visit, place, Some(typed.clone()), errors, refused).await
+        edit_form(&visit, target, Some(typed.clone()), errors, refused).await
     };
     let described = match describe(&visit, &namespace, &id).await {
         Ok(described) => described,

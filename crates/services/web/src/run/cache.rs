@@ -25,17 +25,17 @@ const OPEN_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct ReadHistory {
     pub(crate) lanes: RunSteps,
-    /// Places to read on from: the next event, and its page token.
-    pub(crate) places: Vec<(i64, Bytes)>,
-    /// The event after the last that these places lead to; 0 until it is known.
+    /// Bookmarks to read on from: the next event, and its page token.
+    pub(crate) bookmarks: Vec<(i64, Bytes)>,
+    /// The event after the last that these bookmarks lead to; 0 until it is known.
     pub(crate) end: i64,
     memory: Option<Reservation>,
 }
 
 impl ReadHistory {
     /// Copies the token, which shares the memory of its whole page of events.
-    pub(crate) fn add_place(&mut self, next_event: i64, token: &[u8]) {
-        self.places.push((next_event, Bytes::copy_from_slice(token)));
+    pub(crate) fn add_bookmark(&mut self, next_event: i64, token: &[u8]) {
+        self.bookmarks.push((next_event, Bytes::copy_from_slice(token)));
     }
 
     /// Adds events to the lanes, which count in the pool of calls.

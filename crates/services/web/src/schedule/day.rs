@@ -20,11 +20,11 @@ pub(crate) fn draw(times: &[Time], goes_on: bool, now: Time) -> Markup {
         slots.extend(last + 1..LINES_MAX);
     }
     slots.dedup();
-    let place = |slot: u128| format!("{:.1}%", slot as f64 * 100.0 / LINES_MAX as f64);
+    let position = |slot: u128| format!("{:.1}%", slot as f64 * 100.0 / LINES_MAX as f64);
     html! {
         svg.day aria-hidden="true" {
             @for (n, slot) in slots.iter().enumerate() {
-                line class=[(n == 0).then_some("next")] x1=(place(*slot)) x2=(place(*slot)) y1="4" y2="16" {}
+                line class=[(n == 0).then_some("next")] x1=(position(*slot)) x2=(position(*slot)) y1="4" y2="16" {}
             }
         }
     }

@@ -71,7 +71,7 @@ pub(super) fn row(row: &Row, scale: &Scale, to: &str, is_open: bool) -> Markup {
     }
 }
 
-/// A piece with its place.
+/// A piece with its position.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Shape {
     piece: Piece,
@@ -82,7 +82,7 @@ struct Shape {
 fn shapes(pieces: &[Piece], scale: &Scale) -> Vec<Shape> {
     let shape = |piece: &Piece| {
         let (from, to) = piece.times();
-        Shape { piece: *piece, from: scale.place(from), to: scale.place(to) }
+        Shape { piece: *piece, from: scale.position(from), to: scale.position(to) }
     };
     let mut all: Vec<Shape> = pieces.iter().map(shape).collect();
     if all.len() <= PIECES_MAX {
@@ -117,8 +117,8 @@ impl Shape {
             let (x1, x2) = (percent(self.from), percent(self.to));
             html! { line class=(class) x1=(x1) x2=(x2) y1="16" y2="16" {} }
         };
-        let dot = |class: &str, place: f64, r: &str| {
-            html! { circle class=(class) cx=(percent(place)) cy="16" r=(r) {} }
+        let dot = |class: &str, position: f64, r: &str| {
+            html! { circle class=(class) cx=(percent(position)) cy="16" r=(r) {} }
         };
         let is_wide = self.to - self.from > BAR_MIN;
         match self.piece {

@@ -41,7 +41,7 @@ const STEPS: [u64; 24] = [
     2_592_000_000,
 ];
 
-/// A label on the axis. That at 0 begins there, and the others have their middle at their place.
+/// A label on the axis. That at 0 begins there, and the others have their middle at their position.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Label {
     pub(super) at: f64,
@@ -131,10 +131,10 @@ fn ticks(stretch: &Stretch, start: Time, apart: f64) -> Vec<Label> {
         .filter(|at| *at <= stretch.to.as_nanos() / 1_000_000)
         .map(|at| {
             let when = Time::from_millis(at);
-            let place = stretch.left + width * part(when.since(stretch.from), long);
+            let position = stretch.left + width * part(when.since(stretch.from), long);
             if is_short {
                 return Label::of_text(
-                    place,
+                    position,
                     &format!("+{}", since(Duration::from_millis(at - zero))),
                 );
             }
@@ -143,7 +143,7 @@ fn ticks(stretch: &Stretch, start: Time, apart: f64) -> Vec<Label> {
                 60_000..86_400_000 => time::clock_min(when),
                 _ => time::day(when),
             };
-            Label::of_time(place, time)
+            Label::of_time(position, time)
         })
         .collect()
 }

@@ -15,7 +15,7 @@ const FOLDS_MAX: usize = 6;
 const BUSY: f64 = 0.9;
 /// Number of other moments from which there is much else to see.
 const MANY: usize = 8;
-/// Place of "now", if the run is open: after it comes what is planned.
+/// Position of "now", if the run is open: after it comes what is planned.
 const NOW: f64 = 0.88;
 /// Up to about this duration, a stretch gets room in proportion. Beyond it, room grows with the logarithm.
 const EVEN_MAX: Duration = Duration::from_millis(100);
@@ -33,11 +33,11 @@ pub(super) struct Stretch {
     pub(super) is_fold: bool,
 }
 
-/// Places for the times of a run.
+/// Positions for the times of a run.
 #[derive(Debug)]
 pub(super) struct Scale {
     pub(super) stretches: Vec<Stretch>,
-    /// Place of "now", if the run is open.
+    /// Position of "now", if the run is open.
     pub(super) now: Option<f64>,
 }
 
@@ -78,12 +78,12 @@ impl Scale {
             }
         }
         let right = if of.closed.is_none() { NOW } else { 1.0 };
-        let stretches = placed(&stretches, right);
+        let stretches = position_stretches(&stretches, right);
         Self { stretches, now: of.closed.is_none().then_some(NOW) }
     }
 
-    /// The place of a time, as a part of the whole.
-    pub(super) fn place(&self, time: Time) -> f64 {
+    /// The position of a time, as a part of the whole.
+    pub(super) fn position(&self, time: Time) -> f64 {
         let Some(first) = self.stretches.first() else { return 0.0 };
         if time <= first.from {
             return first.left;
@@ -136,20 +136,20 @@ fn merged(times: impl Iterator<Item = (Time, Time)>) -> Vec<(Time, Time)> {
     found
 }
 
-/// Gives each stretch its place. A longer one gets more room, and so does one in which more happens.
-fn placed(stretches: &[(Time, Time, bool, usize)], right: f64) -> Vec<Stretch> {
+/// Gives each stretch its position. A longer one gets more room, and so does one in which more happens.
+fn position_stretches(stretches: &[(Time, Time, bool, usize)], right: f64) -> Vec<Stretch> {
     let weight = |&(from, to, _, moments): &(Time, Time, bool, usize)| {
         part(to.since(from), EVEN_MAX).ln_1p() * (moments as f64).sqrt().min(DETAIL_MAX)
     };
     let all: f64 = stretches.iter().map(weight).sum();
     let mut at = 0.0;
-    let place = |stretch: &(Time, Time, bool, usize)| {
+    let position = |stretch: &(Time, Time, bool, usize)| {
         let (from, to, is_fold, _) = *stretch;
         let left = at;
         at += right * weight(stretch) / all;
         Stretch { from, to, left, right: at, is_fold }
     };
-    stretches.iter().map(place).collect()
+    stretches.iter().map(position).collect()
 }
 
 #[cfg(test)]
@@ -187,7 +187,7 @@ pub(super) mod tests {
         let folds: Vec<_> = scale.folds().collect();
         assert_eq!(folds.len(), 1);
         assert!((0.25..0.5).contains(&(folds[0].1 - folds[0].0)), "{folds:?}");
-        assert!(scale.place(at(6_000)) > 0.2, "what happened before has room");
+        assert!(scale.position(at(6_000)) > 0.2, "what happened before has room");
     }
 
     #[test]
@@ -199,7 +199,7 @@ pub(super) mod tests {
             timer(8, 17, "1", 86_400),
         ];
         let scale = scale(&events, 900_000);
-        assert!(scale.place(at(17)) < 0.05, "{scale:?}");
+        assert!(scale.position(at(17)) < 0.05, "{scale:?}");
     }
 
     #[test]
@@ -218,10 +218,10 @@ pub(super) mod tests {
             timer(9, 100_010, "far", 1_000_000),
         ];
         let scale = scale(&events, 200_000);
-        let places = [0, 5, 10, 50_000, 100_010, 150_000, 200_000, 900_000_000];
-        let places: Vec<f64> = places.into_iter().map(|ms| scale.place(at(ms))).collect();
-        assert!(places.is_sorted(), "{places:?}");
-        assert_eq!((places[0], places[7]), (0.0, 1.0));
-        assert!((places[6] - NOW).abs() < 1e-9);
+        let positions = [0, 5, 10, 50_000, 100_010, 150_000, 200_000, 900_000_000];
+        let positions: Vec<f64> = positions.into_iter().map(|ms| scale.position(at(ms))).collect();
+        assert!(positions.is_sorted(), "{positions:?}");
+        assert_eq!((positions[0], positions[7]), (0.0, 1.0));
+        assert!((positions[6] - NOW).abs() < 1e-9);
     }
 }

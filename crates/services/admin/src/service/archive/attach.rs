@@ -71,13 +71,14 @@ pub(in crate::service) async fn attach(
             ..ArchiveStatus::default()
         });
     }
-    let place = ArchiveLocation {
+    let location = ArchiveLocation {
         history_uri: histories_url,
         visibility_uri: tables_url,
         root: root.number,
     };
     let retention = root.settings.and_then(|stored| stored.retention());
-    meta.change_archive(namespace.id, ArchiveChange::Attach { place, retention, former }).await?;
+    meta.change_archive(namespace.id, ArchiveChange::Attach { place: location, retention, former })
+        .await?;
     let before = own.map_or(0, |own| own.generation);
     let late = |_| {
         Error::DeadlineExceeded(

@@ -30,7 +30,7 @@ use crate::{
 };
 
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: TITLE, place: SidebarEntry::Concurrency };
+    Collection { segment: LIST, title: TITLE, sidebar_entry: SidebarEntry::Concurrency };
 const UNLIMITED: &str = "unlimited";
 const KINDS: [(&str, &str); 3] = [
     ("activities", "Activities of a task queue"),
