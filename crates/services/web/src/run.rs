@@ -4,7 +4,6 @@ pub(crate) mod cache;
 pub(crate) mod cause;
 pub(crate) mod event;
 pub(crate) mod failure;
-pub(crate) mod lane;
 mod name;
 pub(crate) mod permits;
 pub(crate) mod progress;
@@ -12,6 +11,7 @@ pub(crate) mod reset;
 pub(crate) mod standalone;
 pub(crate) mod state;
 pub(crate) mod step;
+pub(crate) mod step_labels;
 pub(crate) mod stream;
 pub(crate) mod trouble;
 

@@ -1,7 +1,7 @@
 //! The timeline of a run. It is drawn without knowing its width: all positions are fractions of it.
 //!
 //! ```text
-//! Lanes ─ group ─▶ Row ─┬─ scale ─▶ Scale (times to positions, with folds) ─┐
+//! Steps ─ group ─▶ Row ─┬─ scale ─▶ Scale (times to positions, with folds) ─┐
 //!                       └────────────────── draw ◀──────────────────────────┘
 //! ```
 
@@ -17,13 +17,13 @@ use maud::{Markup, html};
 
 use crate::{pieces::text, run::trouble::Trouble};
 
-/// Most lanes that are drawn one by one. Beyond that, those of one name become one.
-const LANES_MAX: usize = 40;
+/// Most steps that are drawn one by one. Beyond that, those of one name become one.
+const ROWS_MAX: usize = 40;
 
 /// What a timeline is drawn from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeline<'t> {
-    pub(crate) lanes: &'t RunSteps,
+    pub(crate) steps: &'t RunSteps,
     pub(crate) troubles: &'t [Trouble],
     /// When the run closed; `None` if it is open.
     pub(crate) closed: Option<Time>,

@@ -1,6 +1,6 @@
-//! Reads histories, and caches their timeline lanes.
+//! Reads histories, and caches their timeline steps.
 //!
-//! A history may have 50,000 events, and the web UI renders an open run each second. So the lanes of the runs that
+//! A history may have 50,000 events, and the web UI renders an open run each second. So the steps of the runs that
 //! people look at stay in memory, and only new events are read. Users still need the permission to see the run: each
 //! render describes it first.
 
@@ -13,13 +13,13 @@ use everspan_types::error_text::ARCHIVED_WITHOUT_HISTORY;
 use tonic::Status;
 
 use crate::{
-    run::{RunName, cache::SharedHistory, lane::WORDING},
+    run::{RunName, cache::SharedHistory, step_labels::WORDING},
     visit::Visit,
 };
 
 /// Events of one request.
 const PAGE: i32 = 500;
-/// How long an answer waits for the lanes. The stream of changes brings what comes later.
+/// How long an answer waits for the steps. The stream of changes brings what comes later.
 const WAIT: Duration = Duration::from_millis(60);
 const SHRINK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -113,7 +113,7 @@ fn shrink_cache(visit: &Visit) {
     });
 }
 
-/// Folds events until the lanes have all `length` events.
+/// Folds events until the steps have all `length` events.
 async fn read_on(
     visit: &Visit,
     run: &RunName,
@@ -125,19 +125,19 @@ async fn read_on(
     loop {
         let (token, next) = {
             let read = shared.get();
-            if read.end > 0 || read.lanes.next > length {
+            if read.end > 0 || read.steps.next > length {
                 break;
             }
             (
                 read.bookmarks.last().map(|(_, token)| token.clone()).unwrap_or_default(),
-                read.lanes.next,
+                read.steps.next,
             )
         };
         let mut pager = pager(run, PAGE, token);
         let events = forward(visit, &mut pager).await?.unwrap_or_default();
         let mut read = shared.get();
         read.fold(&events);
-        let reached = read.lanes.next;
+        let reached = read.steps.next;
         if pager.is_done() || reached == next {
             read.end = reached;
         } else if read.bookmarks.last().is_none_or(|(bookmark, _)| *bookmark < reached) {
@@ -145,7 +145,7 @@ async fn read_on(
         }
     }
     // Later events are few, so they are read from the end.
-    let next = shared.get().lanes.next;
+    let next = shared.get().steps.next;
     if next <= length {
         let new = range(visit, run, next, length).await?;
         shared.get().fold(&new);
@@ -153,11 +153,11 @@ async fn read_on(
     Ok(())
 }
 
-/// The lanes of a run with `length` events. If there are too many events to read them in time, the rest follows in the
+/// The steps of a run with `length` events. If there are too many events to read them in time, the rest follows in the
 /// background.
-pub(crate) async fn lanes(visit: &Visit, run: &RunName, length: i64) -> SharedHistory {
+pub(crate) async fn steps(visit: &Visit, run: &RunName, length: i64) -> SharedHistory {
     let shared = visit.history(run);
-    if shared.get().lanes.next > length {
+    if shared.get().steps.next > length {
         return shared;
     }
     let reading = crate::background::spawn({
@@ -171,8 +171,8 @@ pub(crate) async fn lanes(visit: &Visit, run: &RunName, length: i64) -> SharedHi
     shared
 }
 
-/// All lanes of a run, however long that takes.
-pub(crate) async fn all_lanes(
+/// All steps of a run, however long that takes.
+pub(crate) async fn all_steps(
     visit: &Visit,
     run: &RunName,
     length: i64,
@@ -182,18 +182,18 @@ pub(crate) async fn all_lanes(
     Ok(shared)
 }
 
-/// The lanes and the last event of a run. They stay out of the cache, which has the runs that people look at.
-pub(crate) async fn uncached_lanes(
+/// The steps and the last event of a run. They stay out of the cache, which has the runs that people look at.
+pub(crate) async fn uncached_steps(
     visit: &Visit,
     run: &RunName,
 ) -> Result<(RunSteps, Option<HistoryEvent>), Status> {
-    let (mut lanes, mut last) = (RunSteps::default(), None);
+    let (mut steps, mut last) = (RunSteps::default(), None);
     let mut pager = pager(run, PAGE, Bytes::new());
     while let Some(mut events) = forward(visit, &mut pager).await? {
-        events.iter().for_each(|event| lanes.fold_with(event, &WORDING));
+        events.iter().for_each(|event| steps.fold_with(event, &WORDING));
         last = events.pop().or(last);
     }
-    Ok((lanes, last))
+    Ok((steps, last))
 }
 
 /// Events from `first` to `last`, in order.

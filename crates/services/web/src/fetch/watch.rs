@@ -17,10 +17,9 @@ use crate::{
     listing::{self, ExecutionKind, Listed},
     pieces::mark::Mark,
     run::{
-        RunName,
-        lane::WORDING,
-        standalone,
+        RunName, standalone,
         state::{self, RunState},
+        step_labels::WORDING,
         trouble,
     },
     stuck,
@@ -143,10 +142,10 @@ async fn open_workflow(
     if troubles.is_empty() && state::working(described).is_none() {
         troubles = permits::troubles(visit, run, described, WaitDetail::Row).await;
     }
-    let mut lanes = RunSteps::default();
-    recent.iter().rev().for_each(|event| lanes.fold_with(event, &WORDING));
+    let mut steps = RunSteps::default();
+    recent.iter().rev().for_each(|event| steps.fold_with(event, &WORDING));
     let is_whole = recent.last().is_some_and(|event| event.event_id == 1);
-    Ok(state::open(described, (&lanes, is_whole), &troubles, visit.now))
+    Ok(state::open(described, (&steps, is_whole), &troubles, visit.now))
 }
 
 async fn activity(

@@ -37,7 +37,7 @@ async fn of_run(visit: &Visit, run: &RunName) -> Result<Option<ResetPreview>, St
     if run_id(&info) != run.run {
         return Ok(None);
     }
-    let (steps, last) = reader::uncached_lanes(visit, run).await?;
+    let (steps, last) = reader::uncached_steps(visit, run).await?;
     let Some((_, point)) = steps.first_and_last_task() else {
         let warnings = vec![Sentence::new("It has no workflow task to go back to.")];
         return Ok(Some(ResetPreview { warnings, ..ResetPreview::default() }));

@@ -139,14 +139,14 @@ impl View for Execution {
             selected.read_errors(visit, &run).await;
         }
         let (shared, verdicts, mut waits) = futures::join!(
-            reader::lanes(visit, &run, length),
+            reader::steps(visit, &run, length),
             watch::verdicts(visit, &run, &described),
             permits::troubles(visit, &run, &described, WaitDetail::Page),
         );
         let code = watch::code_failure(&seen.table.latest);
         let mut troubles = trouble::troubles(&described, code, &verdicts, visit.now);
         let children = described.pending_children.iter().take(CHILDREN_MAX).map(|child| RunName {
-            namespace: shared.get().lanes.child_namespace(child.initiated_id, &run.namespace),
+            namespace: shared.get().steps.child_namespace(child.initiated_id, &run.namespace),
             id: child.workflow_id.clone(),
             run: child.run_id.clone(),
         });
@@ -155,14 +155,14 @@ impl View for Execution {
         troubles.sort_by_key(|trouble| !trouble.is_stuck);
         let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
-        let is_whole = read.lanes.next > length;
+        let is_whole = read.steps.next > length;
         self.is_loading = !is_whole && seen.source != reader::HistorySource::Missing;
         let standstill = Standstill::of(&info);
         let state = if let Some(mode) = standstill {
             troubles.clear();
             state::standing(mode)
         } else if is_open {
-            state::open(&described, (&read.lanes, is_whole), &troubles, visit.now)
+            state::open(&described, (&read.steps, is_whole), &troubles, visit.now)
         } else {
             state::closed(&info, &seen.table.latest)
         };
@@ -176,7 +176,7 @@ impl View for Execution {
             is_inactive: standstill.is_some(),
             faults,
         };
-        let screen = self.draw(visit, &shown, &seen, &read.lanes);
+        let screen = self.draw(visit, &shown, &seen, &read.steps);
         drop(read);
         self.seen = Some(seen);
         Ok(screen)
@@ -214,7 +214,7 @@ async fn stuck_children(visit: &Visit, children: Vec<RunName>) -> Vec<Trouble> {
 }
 
 impl Execution {
-    fn draw(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, lanes: &RunSteps) -> Screen {
+    fn draw(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, steps: &RunSteps) -> Screen {
         let mut parts = Parts::default();
         let RunName { namespace, id, .. } = shown.run;
         let may_write = visit.may_write(namespace) && !shown.is_inactive;
@@ -222,12 +222,12 @@ impl Execution {
         let current = if shown.is_open { self.details.metadata.details() } else { String::new() };
         let about = parts.keep("about", progress::about(shown.run, shown.described, &current));
         let running =
-            parts.keep("running", progress::activities(shown.described, lanes, visit.now));
+            parts.keep("running", progress::activities(shown.described, steps, visit.now));
         let work = parts.keep("work", shown.work(visit, may_write));
         let limit = parts.keep("limit", shown.limit(visit));
-        let timeline = parts.keep("timeline", self.timeline(visit, shown, seen, lanes));
-        let facts = parts.keep("facts", shown.facts(visit, seen, lanes));
-        let table = parts.keep("events", seen.table.draw(&self.params, shown.run, lanes));
+        let timeline = parts.keep("timeline", self.timeline(visit, shown, seen, steps));
+        let facts = parts.keep("facts", shown.facts(visit, seen, steps));
+        let table = parts.keep("events", seen.table.draw(&self.params, shown.run, steps));
         let archived = shown.archived(seen.source);
         if seen.source == reader::HistorySource::Missing {
             return Screen::new(
@@ -237,7 +237,7 @@ impl Execution {
             );
         }
         let stream =
-            stream::section(&mut parts, (shown.run, seen.length), lanes, &self.details.metadata);
+            stream::section(&mut parts, (shown.run, seen.length), steps, &self.details.metadata);
         let main = html! {
             (head) (about) (archived) (limit) (work) (running) (stream)
             section {
@@ -254,14 +254,14 @@ impl Execution {
                 (timeline)
             }
             (facts)
-            (history::section(&self.params, &seen.table, shown.run, lanes, table))
+            (history::section(&self.params, &seen.table, shown.run, steps, table))
         };
         Screen::new(id, SidebarEntry::Executions, main).live(parts)
     }
 
-    fn timeline(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, lanes: &RunSteps) -> Markup {
+    fn timeline(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, steps: &RunSteps) -> Markup {
         let timeline = Timeline {
-            lanes,
+            steps,
             troubles: &shown.troubles,
             closed: time::read(shown.info.close_time.as_ref()),
             now: visit.now,
@@ -272,13 +272,13 @@ impl Execution {
         let panel = |row: &[i64]| {
             html! {
                 @if let Some(selected) = &seen.selected {
-                    (selected.pager(row, lanes, &self.params, shown.run))
-                    (selected.draw(shown, lanes, visit.now))
+                    (selected.pager(row, steps, &self.params, shown.run))
+                    (selected.draw(shown, steps, visit.now))
                     @if visit.may_write(&shown.run.namespace) { (selected.buttons(shown)) }
                 }
             }
         };
-        let (read, all) = (lanes.next - 1, shown.info.history_length);
+        let (read, all) = (steps.next - 1, shown.info.history_length);
         html! {
             div #timeline {
                 @if read < all && all > 0 {
@@ -287,7 +287,7 @@ impl Execution {
                         span { (text::number(read.max(0))) " of " (text::number(all)) " events loaded" }
                     }
                 }
-                @if lanes.all.is_empty() && shown.faults.is_empty() {
+                @if steps.all.is_empty() && shown.faults.is_empty() {
                     p.soft { "No activities, timers, child workflows or signals" }
                 } @else {
                     (timeline.draw(|step| self.params.step_address(shown.run, step), panel))

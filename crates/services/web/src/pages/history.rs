@@ -128,7 +128,7 @@ impl EventTable {
         };
         let has_stream = {
             let shared = visit.history(run);
-            folds_stream(&events, params, &shared.get().lanes)
+            folds_stream(&events, params, &shared.get().steps)
         };
         if let Some(first) =
             events.last().map(|event| event.event_id).filter(|first| has_stream && *first > 1)
@@ -145,11 +145,11 @@ impl EventTable {
         &self,
         params: &HistoryParameters,
         run: &RunName,
-        lanes: &RunSteps,
+        steps: &RunSteps,
     ) -> Markup {
-        let start = lanes.times.map(|(first, _)| first);
-        let folds = folds_stream(&self.events, params, lanes);
-        let stretches = self.events.chunk_by(|a, b| is_foldable(a, lanes) && is_foldable(b, lanes));
+        let start = steps.times.map(|(first, _)| first);
+        let folds = folds_stream(&self.events, params, steps);
+        let stretches = self.events.chunk_by(|a, b| is_foldable(a, steps) && is_foldable(b, steps));
         html! {
             table."list events" #events {
                 thead {
@@ -164,9 +164,9 @@ impl EventTable {
                 }
                 tbody {
                     @for events in stretches {
-                        @match events.iter().find(|event| folds && stream::has_event(event, lanes)) {
+                        @match events.iter().find(|event| folds && stream::has_event(event, steps)) {
                             Some(latest) => (folded_row(events.len(), latest, run, start)),
-                            None => { @for event in events { (row(event, params, run, lanes, start)) } },
+                            None => { @for event in events { (row(event, params, run, steps, start)) } },
                         }
                     }
                 }
@@ -175,15 +175,15 @@ impl EventTable {
     }
 }
 
-fn is_foldable(event: &HistoryEvent, lanes: &RunSteps) -> bool {
-    is_minor(event) || stream::has_event(event, lanes)
+fn is_foldable(event: &HistoryEvent, steps: &RunSteps) -> bool {
+    is_minor(event) || stream::has_event(event, steps)
 }
 
 /// True if there are events of a stream, and the reader has opened none that a fold would hide.
-fn folds_stream(events: &[HistoryEvent], params: &HistoryParameters, lanes: &RunSteps) -> bool {
+fn folds_stream(events: &[HistoryEvent], params: &HistoryParameters, steps: &RunSteps) -> bool {
     let opened = events.iter().find(|event| Some(event.event_id) == params.event());
-    events.iter().any(|event| stream::has_event(event, lanes))
-        && !opened.is_some_and(|event| is_foldable(event, lanes))
+    events.iter().any(|event| stream::has_event(event, steps))
+        && !opened.is_some_and(|event| is_foldable(event, steps))
 }
 
 fn number_and_time(event: &HistoryEvent, start: Option<Time>) -> Markup {
@@ -211,10 +211,10 @@ fn row(
     event: &HistoryEvent,
     params: &HistoryParameters,
     run: &RunName,
-    lanes: &RunSteps,
+    steps: &RunSteps,
     start: Option<Time>,
 ) -> Markup {
-    let (id, described) = (event.event_id, event_text(event, lanes));
+    let (id, described) = (event.event_id, event_text(event, steps));
     let is_open = params.event() == Some(id);
     let name = if described.name.is_empty() { described.what } else { described.name.as_str() };
     let to = if is_open {
@@ -258,7 +258,7 @@ pub(super) fn section(
     params: &HistoryParameters,
     table: &EventTable,
     run: &RunName,
-    lanes: &RunSteps,
+    steps: &RunSteps,
     rows: Markup,
 ) -> Markup {
     let (first, last) = (
@@ -282,8 +282,8 @@ pub(super) fn section(
                 h2 { "History" }
                 label.tick {
                     input type="checkbox" id="tasks" checked[opens_minor];
-                    "Show " (text::number(lanes.task_events))
-                    @if lanes.task_events == 1 { " workflow task event" } @else { " workflow task events" }
+                    "Show " (text::number(steps.task_events))
+                    @if steps.task_events == 1 { " workflow task event" } @else { " workflow task events" }
                 }
             }
             (rows)
@@ -350,7 +350,7 @@ fn json(history: &History) -> Result<String, String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::run::lane::tests::{folded, scheduled, task_done};
+    use crate::run::step_labels::tests::{folded, scheduled, task_done};
 
     fn parameters(latest: &str, event: &str) -> HistoryParameters {
         HistoryParameters {
@@ -379,10 +379,10 @@ mod tests {
     #[test]
     fn an_open_event_has_its_data() {
         let events = vec![scheduled(5, 0, "<i>Pay"), task_done(4, 0)];
-        let (lanes, run) =
+        let (steps, run) =
             (folded(&events), RunName { namespace: "n".into(), id: "w".into(), run: "r".into() });
         let table = EventTable { events, length: 5, latest: vec![] };
-        let html = table.draw(&parameters("", "5"), &run, &lanes).into_string();
+        let html = table.draw(&parameters("", "5"), &run, &steps).into_string();
         assert!(
             html.contains("class=\"open\"") && html.contains("This event has no data"),
             "{html}"

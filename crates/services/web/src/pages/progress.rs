@@ -56,12 +56,12 @@ pub(super) fn about(
 /// The running activities of a workflow, the oldest first.
 pub(super) fn activities(
     described: &DescribeWorkflowExecutionResponse,
-    lanes: &RunSteps,
+    steps: &RunSteps,
     now: Time,
 ) -> Markup {
-    let open = lanes.all.iter().filter(|lane| lane.kind == StepKind::Activity && lane.is_open());
+    let open = steps.all.iter().filter(|step| step.kind == StepKind::Activity && step.is_open());
     let summaries: HashMap<&str, &str> =
-        open.filter_map(|lane| Some((&*lane.id, lane.summary.as_deref()?))).collect();
+        open.filter_map(|step| Some((&*step.id, step.summary.as_deref()?))).collect();
     let is_open =
         described.workflow_execution_info.as_ref().is_some_and(|i| i.close_time.is_none());
     let pending = described.pending_activities.iter().filter(|_| is_open);

@@ -29,9 +29,9 @@ use crate::{
     problem::{self, Problem},
     run::{
         RunName,
-        lane::{labelled, labels},
         reset::{ResetPreview, step_name, step_names},
         state,
+        step_labels::{labelled, labels},
     },
     visit::Visit,
 };
@@ -91,8 +91,8 @@ async fn screen(
     let pending = &described.pending_activities;
     // The cache has histories by their run IDs.
     let run = &RunName { run: run_id(&info).to_owned(), ..run.clone() };
-    let shared = reader::all_lanes(visit, run, info.history_length).await?;
-    let children = reset::unfinished_children(&shared.get().lanes, &run.namespace);
+    let shared = reader::all_steps(visit, run, info.history_length).await?;
+    let children = reset::unfinished_children(&shared.get().steps, &run.namespace);
     let (latest, last, children) = futures::try_join!(
         fetch::reset::latest_or_deleted(visit, run),
         reader::latest(visit, run, 1),
@@ -107,7 +107,7 @@ async fn screen(
     let read = shared.get();
     let is_open = state::is_open(info.status());
     let base =
-        ResetBase { steps: &read.lanes, is_open, children: &children, pending, now: visit.now };
+        ResetBase { steps: &read.steps, is_open, children: &children, pending, now: visit.now };
     let plan = last.first().and_then(|last| RetryPlan::new(&base, last));
     let point = match (event, plan) {
         (None, Some(plan)) => Some(plan.point),
@@ -210,26 +210,26 @@ struct ResetForm<'f> {
 }
 
 /// A step among the choices: "ship (activity, failed)".
-fn choice(lane: &RunStep) -> String {
-    let end = match lane.end() {
+fn choice(step: &RunStep) -> String {
+    let end = match step.end() {
         StepEnd::Failed => ", failed",
         StepEnd::Open | StepEnd::Completed | StepEnd::Ended => "",
     };
-    let (name, summary) = labels(lane);
+    let (name, summary) = labels(step);
     let summary = summary.map(|summary| format!(": {summary}")).unwrap_or_default();
     let name = text::short(&format!("{name}{summary}"), NAME_MAX);
-    format!("{name} ({}{end}, event {})", lane.kind.name(), lane.first)
+    format!("{name} ({}{end}, event {})", step.kind.name(), step.first)
 }
 
-fn steps(lanes: &RunSteps) -> Vec<&RunStep> {
-    lanes.all.iter().filter(|lane| !lane.is_message()).collect()
+fn resettable_steps(steps: &RunSteps) -> Vec<&RunStep> {
+    steps.all.iter().filter(|step| !step.is_message()).collect()
 }
 
 impl ResetForm<'_> {
     fn title(&self) -> String {
         let id = &self.run.id;
         let step = match self.event {
-            Some(event) => self.base.steps.by_event(event).filter(|lane| !lane.is_message()),
+            Some(event) => self.base.steps.by_event(event).filter(|step| !step.is_message()),
             None => self.plan.and_then(|plan| plan.failed.step()),
         };
         match (self.plan.is_some(), step) {
@@ -271,10 +271,10 @@ impl ResetForm<'_> {
 
     /// The steps by name, the latest first. The field belongs to a form of its own, which only shows.
     fn choices(&self) -> Markup {
-        let lanes = self.base.steps;
-        let steps = steps(lanes);
-        let last_task = lanes.first_and_last_task().map(|(_, last)| last);
-        let default = self.plan.map(|plan| plan.point).or(reset::point(lanes, None));
+        let steps = self.base.steps;
+        let choosable = resettable_steps(steps);
+        let last_task = steps.first_and_last_task().map(|(_, last)| last);
+        let default = self.plan.map(|plan| plan.point).or(reset::point(steps, None));
         let failed = self.plan.and_then(|plan| plan.failed.step());
         let mut choices = vec![match failed {
             Some(step) => {
@@ -286,7 +286,7 @@ impl ResetForm<'_> {
             choices.push((last_task, "The last workflow task".to_owned()));
         }
         choices.extend(
-            steps.iter().rev().take(STEPS_MAX).map(|step| (Some(step.first), choice(step))),
+            choosable.iter().rev().take(STEPS_MAX).map(|step| (Some(step.first), choice(step))),
         );
         choices.push((Some(1), "The start".to_owned()));
         if !choices.iter().any(|(event, _)| *event == self.event) {
@@ -345,7 +345,7 @@ impl ResetForm<'_> {
         screen.main = html! {
             (screen.main)
             form #step action=(to) data-auto {}
-            @if steps(self.base.steps).len() > STEPS_MAX {
+            @if resettable_steps(self.base.steps).len() > STEPS_MAX {
                 div.first {
                     form.row action=(to) {
                         label for="event" { "The list has the latest " (STEPS_MAX) " reset points. Go back to event" }
@@ -367,8 +367,8 @@ async fn is_reset_of(
     latest: &WorkflowExecutionInfo,
 ) -> Result<bool, Status> {
     let later = RunName { run: run_id(latest).to_owned(), ..run.clone() };
-    let shared = reader::all_lanes(visit, &later, latest.history_length).await?;
-    let origin = shared.get().lanes.origin.clone();
+    let shared = reader::all_steps(visit, &later, latest.history_length).await?;
+    let origin = shared.get().steps.origin.clone();
     // The reset first starts a workflow task that no worker has taken.
     Ok(origin.is_some_and(|origin| {
         origin.base_run == run.run && (point..=point + 1).contains(&origin.event)
@@ -401,11 +401,11 @@ async fn repeats_more(
     visit.check(Needs::Write, Some(&run.namespace))?;
     let info = watch::describe(visit, run).await?.workflow_execution_info.unwrap_or_default();
     let run = &RunName { run: run_id(&info).to_owned(), ..run.clone() };
-    let shared = reader::all_lanes(visit, run, info.history_length).await?;
+    let shared = reader::all_steps(visit, run, info.history_length).await?;
     let read = shared.get();
     let is_open = state::is_open(info.status());
     let base = ResetBase {
-        steps: &read.lanes,
+        steps: &read.steps,
         is_open,
         children: &HashMap::new(),
         pending: &[],

@@ -146,11 +146,11 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
     let described = watch::describe(visit, run).await?;
     let info = described.workflow_execution_info.unwrap_or_default();
     let pending = &described.pending_activities;
-    let (lanes, last) = reader::uncached_lanes(visit, run).await?;
-    let children = reset::unfinished_children(&lanes, &run.namespace);
+    let (steps, last) = reader::uncached_steps(visit, run).await?;
+    let children = reset::unfinished_children(&steps, &run.namespace);
     let children = fetch::reset::running_children(visit, children).await?;
     let base =
-        ResetBase { steps: &lanes, is_open: false, children: &children, pending, now: visit.now };
+        ResetBase { steps: &steps, is_open: false, children: &children, pending, now: visit.now };
     let Some(plan) = last.and_then(|last| RetryPlan::new(&base, &last)) else { return Ok(None) };
     let preview = ResetPreview {
         effects: base.effects_by_type(plan.point, plan.failed.step()),

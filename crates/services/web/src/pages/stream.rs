@@ -44,13 +44,13 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 pub(super) fn section(
     parts: &mut Parts,
     (run, length): (&RunName, i64),
-    lanes: &RunSteps,
+    steps: &RunSteps,
     metadata: &CodeMetadata,
 ) -> Markup {
     let address = paths::run(&run.namespace, &run.id, &run.run, "stream");
     let source = html! {
         div #stream-source hidden data-address=(address) data-events=(length) {
-            @if lanes.all.iter().any(stream::has_step) { (stream::POLL) } @else { (metadata.handler(stream::POLL)) }
+            @if steps.all.iter().any(stream::has_step) { (stream::POLL) } @else { (metadata.handler(stream::POLL)) }
         }
     };
     html! {
@@ -92,12 +92,12 @@ async fn batches(run: RunName, params: web::Query<StreamParameters>, visit: Visi
 async fn from_history(visit: &Visit, run: &RunName, after: i64) -> Result<Value, Status> {
     let described = watch::describe(visit, run).await?;
     let length = described.workflow_execution_info.map_or(0, |info| info.history_length);
-    let shared = reader::all_lanes(visit, run, length).await?;
+    let shared = reader::all_steps(visit, run, length).await?;
     let mut last = length.min(after + EVENTS_MAX);
     let events = reader::range(visit, run, after + 1, last).await?;
     let (mut payloads, mut bytes) = (Vec::new(), 0);
     for event in &events {
-        let Some(batch) = stream::batch(event, &shared.get().lanes) else { continue };
+        let Some(batch) = stream::batch(event, &shared.get().steps) else { continue };
         payloads.push(encoded::to_json(batch));
         bytes += batch.data.len();
         if bytes >= BYTES_MAX {

@@ -1,6 +1,6 @@
 //! Payloads that only a codec can read. The user's browser decodes them, so the server never has their content.
 //!
-//! [`embed`] puts such a payload into an ordinary string, which may go wherever a text goes: into a sentence, a lane,
+//! [`embed`] puts such a payload into an ordinary string, which may go wherever a text goes: into a sentence, a step,
 //! an attribute or a field. Every response passes through [`resolve`], which leaves a fallback text in that place, and
 //! gives its element a template for `assets/codec.js`.
 //!

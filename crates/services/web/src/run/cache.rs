@@ -1,4 +1,4 @@
-//! Caches the timeline lanes of recently viewed runs.
+//! Caches the timeline steps of recently viewed runs.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -12,11 +12,11 @@ use everspan_proto::history::HistoryEvent;
 use everspan_types::NamespaceId;
 use hashlink::LinkedHashMap;
 
-use super::{RunName, lane::WORDING};
+use super::{RunName, step_labels::WORDING};
 
-/// Most runs whose lanes stay in memory. A run has up to some megabytes of them.
+/// Most runs whose steps stay in memory. A run has up to some megabytes of them.
 const KEPT_MAX: usize = 32;
-/// The lanes take one part in this many of the node's budget, beside those of open pages.
+/// The steps take one part in this many of the node's budget, beside those of open pages.
 const BUDGET_PARTS: usize = 64;
 /// Time for which a used history counts as that of an open page. A page needs several renders to read a long one.
 const OPEN_TIME: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ const OPEN_TIME: Duration = Duration::from_secs(5);
 /// What was read of a history.
 #[derive(Debug, Default)]
 pub(crate) struct ReadHistory {
-    pub(crate) lanes: RunSteps,
+    pub(crate) steps: RunSteps,
     /// Bookmarks to read on from: the next event, and its page token.
     pub(crate) bookmarks: Vec<(i64, Bytes)>,
     /// The event after the last that these bookmarks lead to; 0 until it is known.
@@ -38,11 +38,11 @@ impl ReadHistory {
         self.bookmarks.push((next_event, Bytes::copy_from_slice(token)));
     }
 
-    /// Adds events to the lanes, which count in the pool of calls.
+    /// Adds events to the steps, which count in the pool of calls.
     pub(crate) fn fold(&mut self, events: &[HistoryEvent]) {
-        events.iter().for_each(|event| self.lanes.fold_with(event, &WORDING));
+        events.iter().for_each(|event| self.steps.fold_with(event, &WORDING));
         let memory = self.memory.get_or_insert_with(|| budget().force(Claim::new(Pool::Calls, 0)));
-        memory.resize(self.lanes.bytes());
+        memory.resize(self.steps.bytes());
     }
 }
 

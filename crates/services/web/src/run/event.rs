@@ -11,7 +11,7 @@ use everspan_proto::{
 
 use super::{
     failure,
-    lane::{summary, timer_name, type_or_name},
+    step_labels::{summary, timer_name, type_or_name},
 };
 use crate::pieces::{
     payload::{self, list},
@@ -121,29 +121,29 @@ fn type_name(name: Option<&everspan_proto::common::WorkflowType>) -> String {
     name.map(|t| t.name.clone()).unwrap_or_default()
 }
 
-/// The name of the lane that an event belongs to, or the number of its first event if the history was not read so far.
-fn of(lanes: &RunSteps, first: i64) -> String {
-    lanes
+/// The name of the step that an event belongs to, or the number of its first event if the history was not read so far.
+fn of(steps: &RunSteps, first: i64) -> String {
+    steps
         .by_event(first)
-        .map_or_else(|| format!("event {first}"), |lane| type_or_name(lane).to_owned())
+        .map_or_else(|| format!("event {first}"), |step| type_or_name(step).to_owned())
 }
 
-fn tries(lanes: &RunSteps, first: i64) -> String {
-    match lanes.by_event(first).map_or(1, |lane| lane.tries) {
+fn tries(steps: &RunSteps, first: i64) -> String {
+    match steps.by_event(first).map_or(1, |step| step.tries) {
         1 => String::new(),
         tries => format!("at attempt {tries}"),
     }
 }
 
 /// Puts an event into words.
-pub(crate) fn event_text<'e>(event: &'e HistoryEvent, lanes: &RunSteps) -> EventText<'e> {
+pub(crate) fn event_text<'e>(event: &'e HistoryEvent, steps: &RunSteps) -> EventText<'e> {
     let Some(attributes) = &event.attributes else {
         return EventText::new("Unknown event", "").extra("of a later release");
     };
     let text = own_of_run(attributes)
-        .or_else(|| of_activity(event, attributes, lanes))
-        .or_else(|| of_child(attributes, lanes))
-        .or_else(|| of_operation(attributes, lanes))
+        .or_else(|| of_activity(event, attributes, steps))
+        .or_else(|| of_child(attributes, steps))
+        .or_else(|| of_operation(attributes, steps))
         .or_else(|| of_others(attributes))
         .unwrap_or_else(|| EventText::new("Changed", event.event_type().as_str_name()));
     let Some(caller) = &event.principal else { return text };
@@ -249,10 +249,10 @@ fn own_of_run(attributes: &Attributes) -> Option<EventText<'_>> {
 fn of_activity<'e>(
     event: &HistoryEvent,
     attributes: &'e Attributes,
-    lanes: &RunSteps,
+    steps: &RunSteps,
 ) -> Option<EventText<'e>> {
     use Attributes as A;
-    let new = |what, first| EventText::new(what, of(lanes, first));
+    let new = |what, first| EventText::new(what, of(steps, first));
     Some(match attributes {
         A::ActivityTaskScheduledEventAttributes(a) => {
             let name = a.activity_type.as_ref().map(|t| t.name.clone()).unwrap_or_default();
@@ -272,15 +272,15 @@ fn of_activity<'e>(
         }
         A::ActivityTaskCompletedEventAttributes(a) => {
             new("Activity completed", a.scheduled_event_id)
-                .extra(tries(lanes, a.scheduled_event_id))
+                .extra(tries(steps, a.scheduled_event_id))
                 .data(list(a.result.as_ref()))
         }
         A::ActivityTaskFailedEventAttributes(a) => new("Activity failed", a.scheduled_event_id)
-            .extra(tries(lanes, a.scheduled_event_id))
+            .extra(tries(steps, a.scheduled_event_id))
             .failure(a.failure.as_ref()),
         A::ActivityTaskTimedOutEventAttributes(a) => {
             new("Activity timed out", a.scheduled_event_id)
-                .extra(tries(lanes, a.scheduled_event_id))
+                .extra(tries(steps, a.scheduled_event_id))
                 .failure(a.failure.as_ref())
         }
         A::ActivityTaskCancelRequestedEventAttributes(a) => {
@@ -303,11 +303,11 @@ fn of_activity<'e>(
     })
 }
 
-fn of_child<'e>(attributes: &'e Attributes, lanes: &RunSteps) -> Option<EventText<'e>> {
+fn of_child<'e>(attributes: &'e Attributes, steps: &RunSteps) -> Option<EventText<'e>> {
     use Attributes as A;
     let new = |what, first| {
-        let id = lanes.by_event(first).map_or("", |lane| &*lane.id);
-        EventText::new(what, of(lanes, first)).extra(id)
+        let id = steps.by_event(first).map_or("", |step| &*step.id);
+        EventText::new(what, of(steps, first)).extra(id)
     };
     Some(match attributes {
         A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
@@ -348,9 +348,9 @@ fn of_child<'e>(attributes: &'e Attributes, lanes: &RunSteps) -> Option<EventTex
     })
 }
 
-fn of_operation<'e>(attributes: &'e Attributes, lanes: &RunSteps) -> Option<EventText<'e>> {
+fn of_operation<'e>(attributes: &'e Attributes, steps: &RunSteps) -> Option<EventText<'e>> {
     use Attributes as A;
-    let new = |what, first| EventText::new(what, of(lanes, first));
+    let new = |what, first| EventText::new(what, of(steps, first));
     Some(match attributes {
         A::NexusOperationScheduledEventAttributes(a) => {
             EventText::new("Operation called", format!("{}.{}", a.service, a.operation))
@@ -498,15 +498,15 @@ mod tests {
     use everspan_proto::history as h;
 
     use super::{
-        super::lane::tests::{completed, event, folded, scheduled, started, timer},
+        super::step_labels::tests::{completed, event, folded, scheduled, started, timer},
         *,
     };
 
     #[test]
     fn an_end_names_what_ended() {
         let events = [scheduled(5, 0, "AuthorizeCard"), started(6, 1, 5, 2), completed(7, 2, 5)];
-        let lanes = folded(&events);
-        let text = event_text(&events[2], &lanes);
+        let steps = folded(&events);
+        let text = event_text(&events[2], &steps);
         assert_eq!((text.what, text.name.as_str()), ("Activity completed", "AuthorizeCard"));
         assert_eq!(text.extra, "at attempt 2");
         // The history was not read so far.

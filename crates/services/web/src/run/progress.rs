@@ -107,7 +107,7 @@ impl<'a> RunningActivity<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::lane::tests::at, *};
+    use super::{super::step_labels::tests::at, *};
 
     #[test]
     fn only_plain_numbers_are_progress() {

@@ -54,13 +54,15 @@ mod tests {
     };
 
     use super::{
-        super::lane::tests::{at, completed, fired, folded, scheduled, signal, task_done, timer},
+        super::step_labels::tests::{
+            at, completed, fired, folded, scheduled, signal, task_done, timer,
+        },
         *,
     };
 
     #[test]
     fn a_reset_keeps_what_ended_before() {
-        let lanes = folded(&[
+        let steps = folded(&[
             task_done(4, 0),
             scheduled(5, 0, "AuthorizeCard"),
             completed(7, 10, 5),
@@ -72,14 +74,14 @@ mod tests {
             signal(17, 4_000_000, "address-changed"),
         ]);
         let base = ResetBase {
-            steps: &lanes,
+            steps: &steps,
             is_open: true,
             children: &HashMap::new(),
             pending: &[],
             now: at(0),
         };
         let lines = |event| -> Vec<String> {
-            let effects = base.effects(point(&lanes, event).unwrap(), None);
+            let effects = base.effects(point(&steps, event).unwrap(), None);
             effects
                 .iter()
                 .map(|(effect, steps)| format!("{effect:?} {}", step_names(steps).text()))
@@ -98,20 +100,20 @@ mod tests {
 
     #[test]
     fn a_warning_names_the_steps_after_the_failure() {
-        let lanes = folded(&[
+        let steps = folded(&[
             task_done(4, 0),
             scheduled(5, 0, "Ship"),
             completed(7, 10, 5),
             scheduled(11, 20, "Refund"),
         ]);
         let base = ResetBase {
-            steps: &lanes,
+            steps: &steps,
             is_open: false,
             children: &HashMap::new(),
             pending: &[],
             now: at(0),
         };
-        let warning = base.warnings(4, lanes.by_event(5))[0].to_string();
+        let warning = base.warnings(4, steps.by_event(5))[0].to_string();
         assert!(warning.starts_with("After the failure, the workflow ran activity Refund. If"));
     }
 

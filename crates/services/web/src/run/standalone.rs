@@ -120,7 +120,7 @@ pub(crate) fn operation(
 mod tests {
     use everspan_proto::enums::ActivityExecutionStatus as ActivityStatus;
 
-    use super::{super::lane::tests::at, *};
+    use super::{super::step_labels::tests::at, *};
 
     fn refused() -> Failure {
         Failure { message: "connection refused".into(), ..Failure::default() }

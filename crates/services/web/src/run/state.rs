@@ -9,7 +9,7 @@ use everspan_proto::{
 };
 use everspan_types::Time;
 
-use super::{failure, lane::is_generated_id, trouble::Trouble};
+use super::{failure, step_labels::is_generated_id, trouble::Trouble};
 use crate::pieces::{
     line::{Sentence, names},
     mark::{Mark, Tone},
@@ -114,14 +114,14 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
 }
 
 /// What a timer is called, unless it has only the number that an SDK gave it.
-fn timer(lane: &RunStep) -> Sentence {
-    if lane.is_named { Sentence::new("Timer ").strong(&*lane.name) } else { Sentence::new("Timer") }
+fn timer(step: &RunStep) -> Sentence {
+    if step.is_named { Sentence::new("Timer ").strong(&*step.name) } else { Sentence::new("Timer") }
 }
 
-/// An open run. `lanes` are of its whole history if `is_whole`, otherwise of its latest part.
+/// An open run. `steps` are of its whole history if `is_whole`, otherwise of its latest part.
 pub(crate) fn open(
     run: &DescribeWorkflowExecutionResponse,
-    (lanes, is_whole): (&RunSteps, bool),
+    (steps, is_whole): (&RunSteps, bool),
     troubles: &[Trouble],
     now: Time,
 ) -> RunState {
@@ -142,7 +142,7 @@ pub(crate) fn open(
         let mark = if trouble.is_stuck { Mark::Stuck } else { Mark::Waits };
         return RunState::new(mark, trouble.line(now));
     }
-    working(run).unwrap_or_else(|| RunState::new(Mark::Waits, waiting(run, lanes, is_whole, now)))
+    working(run).unwrap_or_else(|| RunState::new(Mark::Waits, waiting(run, steps, is_whole, now)))
 }
 
 /// What happens at this moment, if anything does.
@@ -165,7 +165,7 @@ pub(crate) fn working(run: &DescribeWorkflowExecutionResponse) -> Option<RunStat
 
 fn waiting(
     run: &DescribeWorkflowExecutionResponse,
-    lanes: &RunSteps,
+    steps: &RunSteps,
     is_whole: bool,
     now: Time,
 ) -> Sentence {
@@ -199,13 +199,13 @@ fn waiting(
     }
     // A signal-with-start, an update or a cancel request may have begun the run early.
     let begins = info.and_then(|info| time::read(info.execution_time.as_ref()));
-    if let Some(begins) = begins.filter(|begins| *begins > now && lanes.task_events == 0) {
+    if let Some(begins) = begins.filter(|begins| *begins > now && steps.task_events == 0) {
         return Sentence::new(format!("Starts {}", time::seen(begins, now)));
     }
-    match lanes.next_timer() {
-        Some(lane) => {
-            let left = lane.due().unwrap_or(now).since(now);
-            timer(lane).plain(format!(", {} left", time::took(left)))
+    match steps.next_timer() {
+        Some(step) => {
+            let left = step.due().unwrap_or(now).since(now);
+            timer(step).plain(format!(", {} left", time::took(left)))
         }
         None if is_whole => Sentence::new("Waiting for a signal or update"),
         None => Sentence::new("Waiting for a timer, signal or update"),
@@ -218,14 +218,14 @@ mod tests {
 
     use super::{
         super::{
-            lane::tests::{at, event, folded, timer},
+            step_labels::tests::{at, event, folded, timer},
             trouble::tests::failing,
         },
         *,
     };
 
-    fn text(run: &DescribeWorkflowExecutionResponse, lanes: &RunSteps) -> (Mark, String) {
-        let state = open(run, (lanes, true), &[], at(1_000));
+    fn text(run: &DescribeWorkflowExecutionResponse, steps: &RunSteps) -> (Mark, String) {
+        let state = open(run, (steps, true), &[], at(1_000));
         (state.mark, state.line.text())
     }
 

@@ -15,8 +15,8 @@ pub(crate) fn has_step(step: &RunStep) -> bool {
     step.is_message() && matches!(&*step.name, PUBLISH | POLL)
 }
 
-/// True for the events of a batch or a poll. Only `lanes` tell the end of a poll from that of another update.
-pub(crate) fn has_event(event: &HistoryEvent, lanes: &RunSteps) -> bool {
+/// True for the events of a batch or a poll. Only `steps` tell the end of a poll from that of another update.
+pub(crate) fn has_event(event: &HistoryEvent, steps: &RunSteps) -> bool {
     match &event.attributes {
         Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => a.signal_name == PUBLISH,
         Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => {
@@ -24,15 +24,15 @@ pub(crate) fn has_event(event: &HistoryEvent, lanes: &RunSteps) -> bool {
             input.is_some_and(|input| input.name == POLL)
         }
         Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => {
-            lanes.by_event(a.accepted_event_id).is_some_and(has_step)
+            steps.by_event(a.accepted_event_id).is_some_and(has_step)
         }
         _ => false,
     }
 }
 
 /// The items in an event: a published batch, or the result of a poll.
-pub(crate) fn batch<'e>(event: &'e HistoryEvent, lanes: &RunSteps) -> Option<&'e Payload> {
-    match event.attributes.as_ref().filter(|_| has_event(event, lanes))? {
+pub(crate) fn batch<'e>(event: &'e HistoryEvent, steps: &RunSteps) -> Option<&'e Payload> {
+    match event.attributes.as_ref().filter(|_| has_event(event, steps))? {
         Attributes::WorkflowExecutionSignaledEventAttributes(a) => {
             a.input.as_ref()?.payloads.first()
         }

@@ -254,7 +254,7 @@ pub(crate) fn troubles(
 pub(crate) mod tests {
     use everspan_proto::{common, workflow};
 
-    use super::{super::lane::tests::at, *};
+    use super::{super::step_labels::tests::at, *};
 
     pub(crate) fn failing(name: &str, attempt: i32, next_ms: u64) -> PendingActivityInfo {
         PendingActivityInfo {

@@ -148,7 +148,7 @@ impl Shape {
 mod tests {
     use super::*;
     use crate::{
-        run::lane::tests::{at, completed, folded, scheduled, started},
+        run::step_labels::tests::{at, completed, folded, scheduled, started},
         timeline::{Timeline, group::tests::timeline},
     };
 
@@ -166,8 +166,8 @@ mod tests {
             events.push(started(6 + 3 * n, ms + 1, 5 + 3 * n, 1));
             events.push(completed(7 + 3 * n, ms + 9, 5 + 3 * n));
         }
-        let lanes = folded(&events);
-        let drawn = timeline(&lanes, at(50_000))
+        let steps = folded(&events);
+        let drawn = timeline(&steps, at(50_000))
             .draw(|_| "/ui/x".into(), |_| Markup::default())
             .into_string();
         assert!(drawn.contains("activity, 5,000 times"));
@@ -176,8 +176,8 @@ mod tests {
 
     #[test]
     fn names_stay_text() {
-        let lanes = folded(&[scheduled(5, 0, "<script>alert(1)</script>")]);
-        let closed = Timeline { closed: Some(at(1)), ..timeline(&lanes, at(1)) };
+        let steps = folded(&[scheduled(5, 0, "<script>alert(1)</script>")]);
+        let closed = Timeline { closed: Some(at(1)), ..timeline(&steps, at(1)) };
         let drawn = closed.draw(|_| "/ui/x".into(), |_| Markup::default()).into_string();
         assert!(drawn.contains("&lt;script&gt;") && !drawn.contains("<script"), "{drawn}");
         assert!(!drawn.contains("now"), "a closed run has no now");

@@ -1,18 +1,18 @@
-//! The rows of a timeline: one for each lane, or one for all lanes of a name if there are too many.
+//! The rows of a timeline: one for each step, or one for all steps of a name if there are too many.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_history::{RunStep, StepEnd, StepKind};
 use everspan_types::Time;
 
-use super::{LANES_MAX, Timeline, names::ShortNames};
+use super::{ROWS_MAX, Timeline, names::ShortNames};
 use crate::{
     pieces::{
         mark::{Mark, Tone},
         text, time,
     },
     run::{
-        lane::{is_generated_id, labels, type_or_name},
+        step_labels::{is_generated_id, labels, type_or_name},
         stream,
         trouble::{FailingActivity, Obstacle, Trouble},
     },
@@ -91,146 +91,146 @@ pub(super) struct Row {
     pub(super) pieces: Vec<Piece>,
 }
 
-fn activity<'t>(troubles: &'t [Trouble], lane: &RunStep) -> Option<(&'t FailingActivity, bool)> {
+fn activity<'t>(troubles: &'t [Trouble], step: &RunStep) -> Option<(&'t FailingActivity, bool)> {
     troubles.iter().find_map(|trouble| match &trouble.obstacle {
-        Obstacle::Activity(failing) if failing.id == *lane.id => Some((failing, trouble.is_stuck)),
+        Obstacle::Activity(failing) if failing.id == *step.id => Some((failing, trouble.is_stuck)),
         _ => None,
     })
 }
 
-fn waits_for_permit(troubles: &[Trouble], lane: &RunStep) -> bool {
+fn waits_for_permit(troubles: &[Trouble], step: &RunStep) -> bool {
     troubles.iter().any(|trouble| match &trouble.obstacle {
-        Obstacle::Permit(wait) => wait.activities.iter().any(|id| *id == *lane.id),
+        Obstacle::Permit(wait) => wait.activities.iter().any(|id| *id == *step.id),
         _ => false,
     })
 }
 
-fn is_held(troubles: &[Trouble], lane: &RunStep) -> bool {
-    let holds = |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(child, _) if *child.id == *lane.id);
+fn is_held(troubles: &[Trouble], step: &RunStep) -> bool {
+    let holds = |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(child, _) if *child.id == *step.id);
     troubles.iter().any(holds)
 }
 
-fn pieces(lane: &RunStep, of: &Timeline<'_>) -> Vec<Piece> {
-    let end = lane.closed.or(of.closed).unwrap_or(of.now).max(lane.begun);
-    let begun = lane.begun;
-    match lane.kind {
+fn pieces(step: &RunStep, of: &Timeline<'_>) -> Vec<Piece> {
+    let end = step.closed.or(of.closed).unwrap_or(of.now).max(step.begun);
+    let begun = step.begun;
+    match step.kind {
         StepKind::Signal | StepKind::SentSignal => vec![Piece::Message(begun)],
-        StepKind::LocalActivity if lane.end() == StepEnd::Failed => vec![Piece::Failed(begun, end)],
+        StepKind::LocalActivity if step.end() == StepEnd::Failed => vec![Piece::Failed(begun, end)],
         StepKind::LocalActivity => vec![Piece::Work(begun, end)],
-        StepKind::Update => match lane.closed {
+        StepKind::Update => match step.closed {
             Some(closed) if closed > begun => vec![Piece::Work(begun, closed)],
             _ => vec![Piece::Message(begun)],
         },
         StepKind::Timer => {
-            let is_on = lane.is_open() && of.closed.is_none();
-            let due = if is_on { lane.due().unwrap_or(end).max(of.now) } else { end };
+            let is_on = step.is_open() && of.closed.is_none();
+            let due = if is_on { step.due().unwrap_or(end).max(of.now) } else { end };
             vec![Piece::Timer(begun, due, is_on)]
         }
-        StepKind::Child if is_held(of.troubles, lane) => vec![Piece::Held(begun, end)],
-        StepKind::Child | StepKind::Operation if lane.is_open() && of.closed.is_none() => {
+        StepKind::Child if is_held(of.troubles, step) => vec![Piece::Held(begun, end)],
+        StepKind::Child | StepKind::Operation if step.is_open() && of.closed.is_none() => {
             vec![Piece::ChildRuns(begun, end)]
         }
         StepKind::Child | StepKind::Operation => vec![Piece::Child(begun, end)],
-        StepKind::Activity => match activity(of.troubles, lane).filter(|_| lane.is_open()) {
-            Some((failing, _)) => tries(lane, failing, of.now),
-            None => worked(lane, end, of),
+        StepKind::Activity => match activity(of.troubles, step).filter(|_| step.is_open()) {
+            Some((failing, _)) => tries(step, failing, of.now),
+            None => worked(step, end, of),
         },
     }
 }
 
 /// An activity of which the history tells when its last try began.
-fn worked(lane: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
-    let Some(started) = lane.started.map(|started| started.min(end)) else {
+fn worked(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
+    let Some(started) = step.started.map(|started| started.min(end)) else {
         // The start of an open activity is written with its end.
-        let is_over = lane.closed.is_some() || of.closed.is_some();
-        let is_queued = is_over || waits_for_permit(of.troubles, lane);
+        let is_over = step.closed.is_some() || of.closed.is_some();
+        let is_queued = is_over || waits_for_permit(of.troubles, step);
         let piece = if is_queued { Piece::Queued } else { Piece::Works };
-        return vec![piece(lane.begun, end)];
+        return vec![piece(step.begun, end)];
     };
-    let before = if lane.tries > 1 { Piece::Tries } else { Piece::Queued };
-    let last = if lane.end() == StepEnd::Failed { Piece::Failed } else { Piece::Work };
-    vec![before(lane.begun, started), last(started, end)]
+    let before = if step.tries > 1 { Piece::Tries } else { Piece::Queued };
+    let last = if step.end() == StepEnd::Failed { Piece::Failed } else { Piece::Work };
+    vec![before(step.begun, started), last(started, end)]
 }
 
 /// An open activity whose tries fail: the API tells the times of the last one, and of the next.
-fn tries(lane: &RunStep, failing: &FailingActivity, now: Time) -> Vec<Piece> {
-    let until = failing.next.unwrap_or(now).max(lane.begun);
-    let mut pieces = vec![Piece::Rest(lane.begun, until)];
+fn tries(step: &RunStep, failing: &FailingActivity, now: Time) -> Vec<Piece> {
+    let until = failing.next.unwrap_or(now).max(step.begun);
+    let mut pieces = vec![Piece::Rest(step.begun, until)];
     pieces.extend(failing.last.map(|last| Piece::Failed(last, last)));
     pieces.extend(failing.next.map(Piece::NextTry));
     pieces
 }
 
-fn row(lane: &RunStep, of: &Timeline<'_>) -> Row {
-    let failing = activity(of.troubles, lane).filter(|_| lane.is_open());
-    let is_stuck = failing.is_some_and(|(_, is_stuck)| is_stuck) || is_held(of.troubles, lane);
-    let is_on = lane.is_open() && of.closed.is_none();
-    let mark = match lane.end() {
+fn row(step: &RunStep, of: &Timeline<'_>) -> Row {
+    let failing = activity(of.troubles, step).filter(|_| step.is_open());
+    let is_stuck = failing.is_some_and(|(_, is_stuck)| is_stuck) || is_held(of.troubles, step);
+    let is_on = step.is_open() && of.closed.is_none();
+    let mark = match step.end() {
         StepEnd::Open if is_stuck => Mark::Stuck,
         StepEnd::Open if !is_on => Mark::Ended,
-        StepEnd::Open if waits_for_permit(of.troubles, lane) => Mark::Waits,
-        StepEnd::Open if lane.kind == StepKind::Activity && failing.is_none() => Mark::Works,
+        StepEnd::Open if waits_for_permit(of.troubles, step) => Mark::Waits,
+        StepEnd::Open if step.kind == StepKind::Activity && failing.is_none() => Mark::Works,
         StepEnd::Open => Mark::Waits,
         StepEnd::Completed => Mark::Completed,
         StepEnd::Failed => Mark::Failed,
         StepEnd::Ended => Mark::Ended,
     };
-    let tries = failing.map_or(lane.tries, |(failing, _)| failing.failed);
-    let (name, summary) = labels(lane);
-    let what = summary.unwrap_or(lane.kind.name());
-    let name = lane.type_name.as_deref().unwrap_or(name);
+    let tries = failing.map_or(step.tries, |(failing, _)| failing.failed);
+    let (name, summary) = labels(step);
+    let what = summary.unwrap_or(step.kind.name());
+    let name = step.type_name.as_deref().unwrap_or(name);
     let what = match tries {
-        _ if summary.is_none() && lane.kind == StepKind::Child && !is_generated_id(&lane.id) => {
-            format!("{what} {}", lane.id)
+        _ if summary.is_none() && step.kind == StepKind::Child && !is_generated_id(&step.id) => {
+            format!("{what} {}", step.id)
         }
         ..=1 => what.to_owned(),
         n => format!("{what}, {n} attempts"),
     };
-    let end = lane.closed.or(of.closed).unwrap_or(of.now);
-    let took = match (lane.kind, lane.due()) {
+    let end = step.closed.or(of.closed).unwrap_or(of.now);
+    let took = match (step.kind, step.due()) {
         (StepKind::Signal | StepKind::SentSignal | StepKind::LocalActivity, _) => String::new(),
         (StepKind::Timer, Some(due)) if is_on => format!("{} left", time::took(due.since(of.now))),
-        _ => time::took(end.since(lane.begun)),
+        _ => time::took(end.since(step.begun)),
     };
     let tone = if is_stuck { Tone::Wait } else { Tone::Soft };
-    let pieces = pieces(lane, of);
+    let pieces = pieces(step, of);
     Row {
         mark,
         name: name.into(),
         what,
         took: (took, tone),
-        event: lane.first,
-        steps: vec![lane.first],
+        event: step.first,
+        steps: vec![step.first],
         pieces,
     }
 }
 
-/// All lanes of one name.
-fn grouped(lanes: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
-    let first = lanes.first()?;
-    let single: Vec<Row> = lanes.iter().map(|lane| row(lane, of)).collect();
-    if let ([_], Some(row)) = (lanes, single.into_iter().next()) {
+/// All steps of one name.
+fn grouped(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
+    let first = steps.first()?;
+    let single: Vec<Row> = steps.iter().map(|step| row(step, of)).collect();
+    if let ([_], Some(row)) = (steps, single.into_iter().next()) {
         return Some(row);
     }
-    let count = |mark: Mark| lanes.iter().filter(|lane| row(lane, of).mark == mark).count();
+    let count = |mark: Mark| steps.iter().filter(|step| row(step, of).mark == mark).count();
     let (failed, stuck) = (count(Mark::Failed), count(Mark::Stuck));
-    let open = lanes.iter().filter(|lane| lane.is_open() && of.closed.is_none()).count();
-    let mut what = format!("{}, {} times", first.kind.name(), text::number(lanes.len() as u64));
+    let open = steps.iter().filter(|step| step.is_open() && of.closed.is_none()).count();
+    let mut what = format!("{}, {} times", first.kind.name(), text::number(steps.len() as u64));
     if failed > 0 {
         what += &format!(", {} failed", text::number(failed as u64));
     }
     let mark = match () {
         () if stuck > 0 => Mark::Stuck,
         () if open > 0 => Mark::Works,
-        () if failed == lanes.len() => Mark::Failed,
+        () if failed == steps.len() => Mark::Failed,
         () => Mark::Completed,
     };
-    let all: Duration = lanes
+    let all: Duration = steps
         .iter()
-        .map(|lane| lane.closed.or(of.closed).unwrap_or(of.now).since(lane.begun))
+        .map(|step| step.closed.or(of.closed).unwrap_or(of.now).since(step.begun))
         .sum();
-    let each = all / u32::try_from(lanes.len()).unwrap_or(u32::MAX);
-    let find = |mark: Mark| lanes.iter().find(|lane| row(lane, of).mark == mark);
+    let each = all / u32::try_from(steps.len()).unwrap_or(u32::MAX);
+    let find = |mark: Mark| steps.iter().find(|step| row(step, of).mark == mark);
     let troubled = find(Mark::Stuck).or_else(|| find(Mark::Failed));
     Some(Row {
         mark,
@@ -242,16 +242,16 @@ fn grouped(lanes: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
         what,
         took: (format!("{} each", time::took(each)), Tone::Soft),
         event: troubled.unwrap_or(first).first,
-        steps: lanes.iter().map(|lane| lane.first).collect(),
-        pieces: lanes.iter().flat_map(|lane| pieces(lane, of)).collect(),
+        steps: steps.iter().map(|step| step.first).collect(),
+        pieces: steps.iter().flat_map(|step| pieces(step, of)).collect(),
     })
 }
 
 /// The rows of a timeline, and the number of groups that it leaves out.
 pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
-    let (streamed, lanes): (Vec<_>, Vec<_>) =
-        of.lanes.all.iter().partition(|lane| stream::has_step(lane));
-    let (mut rows, left_out) = rows_of(lanes, of);
+    let (streamed, steps): (Vec<_>, Vec<_>) =
+        of.steps.all.iter().partition(|step| stream::has_step(step));
+    let (mut rows, left_out) = rows_of(steps, of);
     if let Some(row) = stream_row(&streamed, of) {
         rows.insert(rows.partition_point(|other| other.steps.first() < row.steps.first()), row);
     }
@@ -259,51 +259,51 @@ pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
 }
 
 /// One row for all batches and polls of a workflow's stream.
-fn stream_row(lanes: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
+fn stream_row(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     Some(Row {
-        event: lanes.first()?.first,
-        steps: lanes.iter().map(|lane| lane.first).collect(),
+        event: steps.first()?.first,
+        steps: steps.iter().map(|step| step.first).collect(),
         mark: if of.closed.is_some() { Mark::Completed } else { Mark::Waits },
         name: "Stream".into(),
-        what: text::many(lanes.len(), "message"),
+        what: text::many(steps.len(), "message"),
         took: (String::new(), Tone::Soft),
-        pieces: lanes
+        pieces: steps
             .iter()
-            .map(|lane| lane.closed.unwrap_or(lane.begun))
+            .map(|step| step.closed.unwrap_or(step.begun))
             .map(|at| Piece::Work(at, at))
             .collect(),
     })
 }
 
-fn rows_of(lanes: Vec<&RunStep>, of: &Timeline<'_>) -> (Vec<Row>, usize) {
-    let names = ShortNames::of(&of.lanes.all);
+fn rows_of(steps: Vec<&RunStep>, of: &Timeline<'_>) -> (Vec<Row>, usize) {
+    let names = ShortNames::of(&of.steps.all);
     // The full name stays in the rest of the line, and so in its tooltip.
-    let shortened = |row: Row, lane: &RunStep| match names.short(lane) {
+    let shortened = |row: Row, step: &RunStep| match names.short(step) {
         Some(short) => {
             let what = row
                 .what
                 .strip_prefix(short)
-                .map_or(row.what.clone(), |rest| format!("{}{rest}", lane.kind.name()));
+                .map_or(row.what.clone(), |rest| format!("{}{rest}", step.kind.name()));
             Row { name: short.into(), what: format!("{what} · {}", row.name), ..row }
         }
         None => row,
     };
-    if lanes.len() <= LANES_MAX {
-        return (lanes.iter().map(|lane| shortened(row(lane, of), lane)).collect(), 0);
+    if steps.len() <= ROWS_MAX {
+        return (steps.iter().map(|step| shortened(row(step, of), step)).collect(), 0);
     }
     let mut groups: BTreeMap<(StepKind, &str, Option<&str>), Vec<&RunStep>> = BTreeMap::new();
-    for lane in lanes {
+    for step in steps {
         // Timers have names of their own, so the kind groups them.
-        let name = if lane.kind == StepKind::Timer { "" } else { type_or_name(lane) };
-        groups.entry((lane.kind, name, names.short(lane))).or_default().push(lane);
+        let name = if step.kind == StepKind::Timer { "" } else { type_or_name(step) };
+        groups.entry((step.kind, name, names.short(step))).or_default().push(step);
     }
     let mut groups: Vec<Vec<&RunStep>> = groups.into_values().collect();
-    groups.sort_by_key(|lanes| lanes.first().map(|lane| lane.first));
-    let left_out = groups.len().saturating_sub(LANES_MAX);
+    groups.sort_by_key(|steps| steps.first().map(|step| step.first));
+    let left_out = groups.len().saturating_sub(ROWS_MAX);
     let rows = groups
         .iter()
-        .take(LANES_MAX)
-        .filter_map(|lanes| Some(shortened(grouped(lanes, of)?, lanes.first()?)));
+        .take(ROWS_MAX)
+        .filter_map(|steps| Some(shortened(grouped(steps, of)?, steps.first()?)));
     (rows.collect(), left_out)
 }
 
@@ -312,18 +312,20 @@ pub(super) mod tests {
     use everspan_history::RunSteps;
 
     use super::*;
-    use crate::run::lane::tests::{at, completed, folded, scheduled, signal, started, timer};
+    use crate::run::step_labels::tests::{
+        at, completed, folded, scheduled, signal, started, timer,
+    };
 
-    pub(in super::super) fn timeline(lanes: &RunSteps, now: Time) -> Timeline<'_> {
+    pub(in super::super) fn timeline(steps: &RunSteps, now: Time) -> Timeline<'_> {
         let faults = Box::leak(Box::default());
-        Timeline { lanes, troubles: &[], closed: None, now, folds: true, faults, selected: None }
+        Timeline { steps, troubles: &[], closed: None, now, folds: true, faults, selected: None }
     }
 
     #[test]
     fn a_lane_shows_its_earlier_tries() {
-        let lanes =
+        let steps =
             folded(&[scheduled(5, 0, "Pay"), started(6, 3_000, 5, 2), completed(7, 3_600, 5)]);
-        let (rows, _) = rows(&timeline(&lanes, at(9_000)));
+        let (rows, _) = rows(&timeline(&steps, at(9_000)));
         assert_eq!(rows[0].what, "activity, 2 attempts");
         assert_eq!(rows[0].took.0, "3.6 s");
         let wanted = [Piece::Tries(at(0), at(3_000)), Piece::Work(at(3_000), at(3_600))];
@@ -332,8 +334,8 @@ pub(super) mod tests {
 
     #[test]
     fn an_open_timer_says_what_is_left() {
-        let lanes = folded(&[timer(5, 0, "remind", 60), signal(6, 10, "go")]);
-        let (rows, _) = rows(&timeline(&lanes, at(20_000)));
+        let steps = folded(&[timer(5, 0, "remind", 60), signal(6, 10, "go")]);
+        let (rows, _) = rows(&timeline(&steps, at(20_000)));
         assert_eq!((rows[0].mark, rows[0].took.0.as_str()), (Mark::Waits, "40 s left"));
         assert_eq!(rows[0].pieces, [Piece::Timer(at(0), at(60_000), true)]);
         assert_eq!(rows[1].pieces, [Piece::Message(at(10))]);
@@ -349,8 +351,8 @@ pub(super) mod tests {
             events.push(completed(7 + 3 * n, ms + 50, 5 + 3 * n));
         }
         events.push(timer(200, 6_000, "1", 5));
-        let lanes = folded(&events);
-        let (rows, left_out) = rows(&timeline(&lanes, at(7_000)));
+        let steps = folded(&events);
+        let (rows, left_out) = rows(&timeline(&steps, at(7_000)));
         assert_eq!((rows.len(), left_out), (2, 0));
         assert_eq!((&*rows[0].name, rows[0].what.as_str()), ("ProcessPage", "activity, 50 times"));
         assert_eq!(rows[0].took.0, "50 ms each");

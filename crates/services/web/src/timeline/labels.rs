@@ -162,7 +162,7 @@ fn since(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::{super::scale::tests::scale, *};
-    use crate::run::lane::tests::{completed, scheduled, started, timer};
+    use crate::run::step_labels::tests::{completed, scheduled, started, timer};
 
     #[test]
     fn labels_keep_apart_at_any_width() {

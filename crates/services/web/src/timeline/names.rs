@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use everspan_history::RunStep;
 
-use super::LANES_MAX;
-use crate::run::lane::type_or_name;
+use super::ROWS_MAX;
+use crate::run::step_labels::type_or_name;
 
-/// Longest name that fits beside a lane, in bytes.
+/// Longest name that fits beside a step, in bytes.
 const FITS_MAX: usize = 28;
 
 /// How the long names of one run are shown.
@@ -33,7 +33,7 @@ impl ShortNames {
             }
             _ => 0,
         };
-        Self { common_bytes, uses_summaries: summaries.len() <= LANES_MAX }
+        Self { common_bytes, uses_summaries: summaries.len() <= ROWS_MAX }
     }
 
     /// The step's summary, or else the part of its name that differs from the others. None if its name fits.

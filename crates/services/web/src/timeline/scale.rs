@@ -49,7 +49,7 @@ pub(super) fn part(of: Duration, whole: Duration) -> f64 {
 impl Scale {
     pub(super) fn new(rows: &[Row], of: &Timeline<'_>) -> Self {
         let pieces = || rows.iter().flat_map(|row| row.pieces.iter().copied());
-        let begin = of.lanes.times.map_or(of.now, |(first, _)| first);
+        let begin = of.steps.times.map_or(of.now, |(first, _)| first);
         let end = of.closed.unwrap_or(of.now).max(begin);
         let is_within = |time: &Time| *time > begin && *time < end;
         let mut moments: Vec<Time> =
@@ -158,14 +158,14 @@ pub(super) mod tests {
         super::group::{rows, tests::timeline},
         *,
     };
-    use crate::run::lane::tests::{at, completed, fired, folded, scheduled, started, timer};
+    use crate::run::step_labels::tests::{at, completed, fired, folded, scheduled, started, timer};
 
     pub(in super::super) fn scale(
         events: &[everspan_proto::history::HistoryEvent],
         now: u64,
     ) -> Scale {
-        let lanes = folded(events);
-        let timeline = timeline(&lanes, at(now));
+        let steps = folded(events);
+        let timeline = timeline(&steps, at(now));
         Scale::new(&rows(&timeline).0, &timeline)
     }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Shown<'_> {
-    pub(super) fn facts(&self, visit: &Visit, seen: &Seen, lanes: &RunSteps) -> Markup {
+    pub(super) fn facts(&self, visit: &Visit, seen: &Seen, steps: &RunSteps) -> Markup {
         let input = seen.first.as_ref().map(|event| event_text(event, &RunSteps::default()).data);
         let last = seen.table.latest.first().filter(|_| !self.is_open);
         let none = RunSteps::default();
@@ -37,14 +37,14 @@ impl Shown<'_> {
                 div {
                     header { h2 { "Details" } }
                     dl {
-                        @for (name, value) in self.fact_rows(visit, seen, lanes) { dt title=(name) { (name) } (value) }
+                        @for (name, value) in self.fact_rows(visit, seen, steps) { dt title=(name) { (name) } (value) }
                     }
                 }
             }
         }
     }
 
-    fn fact_rows(&self, visit: &Visit, seen: &Seen, lanes: &RunSteps) -> Vec<(String, Markup)> {
+    fn fact_rows(&self, visit: &Visit, seen: &Seen, steps: &RunSteps) -> Vec<(String, Markup)> {
         let (info, now) = (self.info, visit.now);
         let namespace = &self.run.namespace;
         let mut rows: Vec<(String, Markup)> = Vec::new();
@@ -80,14 +80,14 @@ impl Shown<'_> {
         {
             add("Previous run", link("View run", other(before)));
         }
-        if let Some(origin) = &lanes.origin {
+        if let Some(origin) = &steps.origin {
             add("Reset of", link("An earlier run", other(&origin.base_run)));
         }
         if let Some(next) = seen.table.latest.first().and_then(next_run_id) {
             add("Next run", link("View run", other(next)));
         }
         if let Some(parent) = info.parent_execution.as_ref().filter(|p| !p.workflow_id.is_empty()) {
-            let namespace = lanes.parent_namespace.as_ref().unwrap_or(namespace);
+            let namespace = steps.parent_namespace.as_ref().unwrap_or(namespace);
             let to = paths::run(namespace, &parent.workflow_id, &parent.run_id, "");
             add("Parent", link(&parent.workflow_id, to));
         }

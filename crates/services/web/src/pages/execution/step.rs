@@ -38,8 +38,8 @@ impl SelectedStep {
         first: i64,
         earlier: Option<Self>,
     ) -> Result<Option<Self>, Status> {
-        let shared = reader::all_lanes(visit, run, length).await?;
-        let step = shared.get().lanes.by_event(first).cloned();
+        let shared = reader::all_steps(visit, run, length).await?;
+        let step = shared.get().steps.by_event(first).cloned();
         let Some(step) = step else { return Ok(None) };
         let mut events = earlier.map(|earlier| earlier.events).unwrap_or_default();
         for id in event_ids(&step) {
@@ -81,7 +81,7 @@ impl SelectedStep {
         }
     }
 
-    pub(super) fn draw(&self, shown: &Shown<'_>, lanes: &RunSteps, now: Time) -> Markup {
+    pub(super) fn draw(&self, shown: &Shown<'_>, steps: &RunSteps, now: Time) -> Markup {
         let step = &self.step;
         let details = StepDetails::new(step, &self.events, shown.described);
         let whole = |event: i64| history::data_address(shown.run, event);
@@ -90,7 +90,7 @@ impl SelectedStep {
         let no_input = if details.input.is_some() { "None" } else { "Not recorded with this step" };
         let no_result = if step.is_open() && shown.is_open { "None yet" } else { "None" };
         html! {
-            (self.summary(&details, shown, lanes, now))
+            (self.summary(&details, shown, steps, now))
             @if step.kind != StepKind::Timer {
                 div.panes {
                     (pane::data("Input", details.input.unwrap_or_default(), Some(&whole(step.first)), no_input))
@@ -127,7 +127,7 @@ impl SelectedStep {
         &self,
         details: &StepDetails<'_>,
         shown: &Shown<'_>,
-        lanes: &RunSteps,
+        steps: &RunSteps,
         now: Time,
     ) -> Markup {
         let step = &self.step;
@@ -144,7 +144,7 @@ impl SelectedStep {
             dl {
                 div { dt { "Status" } dd.fail[has_failed] { (details.status) } }
                 @if let Some(child) = &step.child {
-                    @let namespace = lanes.child_namespace(step.first, &shown.run.namespace);
+                    @let namespace = steps.child_namespace(step.first, &shown.run.namespace);
                     div {
                         dt { "Workflow ID" }
                         dd {
@@ -178,14 +178,14 @@ impl SelectedStep {
     pub(super) fn pager(
         &self,
         row: &[i64],
-        lanes: &RunSteps,
+        steps: &RunSteps,
         params: &HistoryParameters,
         run: &RunName,
     ) -> Markup {
         let (before, rest) = row.split_at(row.partition_point(|first| *first < self.step.first));
         let after = rest.get(1..).unwrap_or_default();
         let failed = after.iter().chain(before).find(|first| {
-            lanes.by_event(**first).is_some_and(|step| step.end() == StepEnd::Failed)
+            steps.by_event(**first).is_some_and(|step| step.end() == StepEnd::Failed)
         });
         let button = |label: &str, to: Option<&i64>| match to {
             Some(to) => {

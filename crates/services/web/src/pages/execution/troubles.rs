@@ -133,7 +133,7 @@ pub(super) fn tries(failing: &FailingActivity, now: Time) -> Sentence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::lane::tests::at;
+    use crate::run::step_labels::tests::at;
 
     #[test]
     fn tries_are_a_sentence() {

@@ -1,4 +1,4 @@
-//! The web UI's names for the steps of a run. Each step is a lane of the timeline.
+//! The web UI's names for the steps of a run. Each step is a step of the timeline.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::pieces::{encoded::PayloadFormat, markdown, payload, text, time};
 
-/// Longest summary of a lane, in characters.
+/// Longest summary of a step, in characters.
 const SUMMARY_MAX: usize = 200;
 /// The name of a local activity whose type only a codec can read.
 const UNNAMED: &str = "unnamed";
@@ -181,45 +181,45 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn folded(events: &[HistoryEvent]) -> RunSteps {
-        let mut lanes = RunSteps::default();
-        events.iter().for_each(|event| lanes.fold_with(event, &WORDING));
-        lanes
+        let mut steps = RunSteps::default();
+        events.iter().for_each(|event| steps.fold_with(event, &WORDING));
+        steps
     }
 
     #[test]
     fn an_activity_has_its_last_try_and_its_end() {
-        let lanes = folded(&[
+        let steps = folded(&[
             scheduled(5, 0, "AuthorizeCard"),
             started(6, 3_000, 5, 2),
             completed(7, 3_600, 5),
             scheduled(8, 4_000, "AuthorizeCard"),
         ]);
-        let [first, second] = &lanes.all[..] else { panic!("{lanes:?}") };
+        let [first, second] = &steps.all[..] else { panic!("{steps:?}") };
         assert_eq!((first.tries, first.end(), first.last), (2, StepEnd::Completed, 7));
         assert_eq!((first.started, first.closed), (Some(at(3_000)), Some(at(3_600))));
         assert!(second.is_open() && Arc::ptr_eq(&first.name, &second.name));
-        assert_eq!(lanes.by_event(8).unwrap().first, 8);
+        assert_eq!(steps.by_event(8).unwrap().first, 8);
     }
 
     #[test]
     fn the_next_timer_is_the_first_that_fires() {
-        let lanes = folded(&[
+        let steps = folded(&[
             timer(5, 0, "long", 60),
             timer(6, 0, "short", 5),
             timer(7, 0, "fired", 1),
             fired(8, 1_000, 7),
         ]);
-        let next = lanes.next_timer().unwrap();
+        let next = steps.next_timer().unwrap();
         assert_eq!((&*next.name, next.due()), ("short", Some(at(5_000))));
     }
 
     #[test]
     fn events_are_folded_once() {
         let events = [task_done(4, 0), signal(5, 10, "go")];
-        let mut lanes = folded(&events);
-        lanes.fold(&events[1]);
-        assert_eq!((lanes.all.len(), lanes.next, lanes.task_events), (1, 6, 1));
-        assert_eq!(lanes.points, [4]);
-        assert_eq!(lanes.times, Some((at(0), at(10))));
+        let mut steps = folded(&events);
+        steps.fold(&events[1]);
+        assert_eq!((steps.all.len(), steps.next, steps.task_events), (1, 6, 1));
+        assert_eq!(steps.points, [4]);
+        assert_eq!(steps.times, Some((at(0), at(10))));
     }
 }
