@@ -529,7 +529,7 @@ impl Admin for AdminService {
     type BackupStream = PartStream;
 
     async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<PartStream>, Status> {
-        // The shards of a standby are at different moments while it applies one.
+        // The shards of a standby are at different restore points while it applies one.
         if let role @ everspan_meta::ClusterRole::Standby { .. } =
             &self.placement.meta.snapshot().role
         {

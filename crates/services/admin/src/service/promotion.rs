@@ -109,8 +109,9 @@ async fn take_stores(
         }
         everspan_backup::thaw(&service.placement).await?;
         let took_backup = backup.is_some();
-        let moment = backup.as_ref().and_then(|checked| checked.restored_moment);
-        let moment = moment.map(|time| time.to_proto().to_string()).unwrap_or_default();
+        let restore_point = backup.as_ref().and_then(|checked| checked.restored_moment);
+        let restore_point =
+            restore_point.map(|time| time.to_proto().to_string()).unwrap_or_default();
         if let Some(checked) = backup {
             service.backup.take_over(checked).await?;
             service.placement.settle_role().await?;
@@ -137,7 +138,7 @@ async fn take_stores(
             });
         }
         let archives = archives.into_iter().map(|archive| archive.name).collect();
-        Ok(Promoted { took_backup, archives, moment, ..Promoted::default() })
+        Ok(Promoted { took_backup, archives, moment: restore_point, ..Promoted::default() })
     });
     work.await.map_err(|_| Error::unavailable("the node is stopping"))?
 }

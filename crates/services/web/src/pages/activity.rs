@@ -122,10 +122,10 @@ fn draw(
                     dl {
                         dt { "Type" } dd { (name) }
                         @if let Some(at) = time::read(info.schedule_time.as_ref()) {
-                            dt { "Scheduled" } dd { (time::moment(at, visit.now)) }
+                            dt { "Scheduled" } dd { (time::timestamp(at, visit.now)) }
                         }
                         @if let Some(at) = time::read(info.close_time.as_ref()) {
-                            dt { "Closed" } dd { (time::moment(at, visit.now)) }
+                            dt { "Closed" } dd { (time::timestamp(at, visit.now)) }
                         }
                         dt { "Run" } dd.id { (text::id(&run.run)) (text::copy(&run.run, "run ID")) }
                         dt { "Queue" } dd { (info.task_queue) }

@@ -267,7 +267,7 @@ impl ArchivedList {
                     a.aside href=(paths::workflow_type(&self.namespace, &listed.name).get()) { (listed.name) }
                 }
                 td class={ "sub " (state.tone.class()) } { (state.line) }
-                td."n up soft" { (time::moment(listed.started + took, visit.now)) }
+                td."n up soft" { (time::timestamp(listed.started + took, visit.now)) }
                 td."n end soft" { (time::took(took)) }
             }
         }

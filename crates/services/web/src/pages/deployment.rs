@@ -61,7 +61,7 @@ fn build_id(version: &WorkerDeploymentVersionSummary) -> &str {
 /// What a version gets, and since when.
 fn state(version: &WorkerDeploymentVersionSummary, ramp: f32, now: Time) -> (Mark, Sentence) {
     let since = |line: &str, at: Option<&prost_types::Timestamp>| match time::read(at) {
-        Some(at) => Sentence::new(line).plain(", since ").moment(at, now),
+        Some(at) => Sentence::new(line).plain(", since ").timestamp(at, now),
         None => Sentence::new(line),
     };
     match version.status() {

@@ -168,7 +168,7 @@ impl DeploymentList {
                 td.lead { a href=(to) { (text::id(&deployment.name)) } }
                 td class={ "sub " (tone.class()) } title=(line) { (line) }
                 td.soft { (latest.map_or("", |version| version.build_id.as_str())) }
-                td."n up soft" { @if let Some(changed) = changed { (time::moment(changed, now)) } }
+                td."n up soft" { @if let Some(changed) = changed { (time::timestamp(changed, now)) } }
             }
         };
         (id, row)

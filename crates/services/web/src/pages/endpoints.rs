@@ -125,7 +125,7 @@ impl EndpointList {
                                     }
                                     td.sub title=(line.text()) { (line) }
                                     td."n up soft" {
-                                        @if let Some(at) = time::read(changed) { (time::moment(at, now)) }
+                                        @if let Some(at) = time::read(changed) { (time::timestamp(at, now)) }
                                     }
                                 }
                             }

@@ -151,10 +151,10 @@ impl KeyList {
                 td.icon { (mark.silent()) }
                 td.lead title=(title) { b { (text::id(name)) } }
                 td class={ "sub " (tone.class()) } title=(allows(key)) { (allows(key)) }
-                td."n soft" { (time::moment(created, now)) }
+                td."n soft" { (time::timestamp(created, now)) }
                 td class={ "n up " (if is_soon { "wait" } else { "soft" }) } {
                     @match read_time(&key.expires) {
-                        Some(ends) => (time::moment(ends, now)),
+                        Some(ends) => (time::timestamp(ends, now)),
                         None => "never",
                     }
                 }

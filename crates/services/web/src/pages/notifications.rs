@@ -148,7 +148,7 @@ fn deliveries(all: &[NotificationDelivery], now: Time) -> Markup {
                                 @if one.events > 1 { " and " (text::number(one.events - 1)) " more" }
                             }
                             td.sub title=(one.outcome) { (one.outcome) }
-                            td."n up soft" { (time::moment(read_time(&one.time).unwrap_or(now), now)) }
+                            td."n up soft" { (time::timestamp(read_time(&one.time).unwrap_or(now), now)) }
                             td."n end" { (one.duration_ms) " ms" }
                         }
                     }

@@ -110,7 +110,7 @@ fn item(activity: &RunningActivity<'_>, now: Time) -> Markup {
                     dt { "Last heartbeat" }
                     dd {
                         @match activity.heartbeat {
-                            Some(at) => (time::moment(at.min(now), now)),
+                            Some(at) => (time::timestamp(at.min(now), now)),
                             None => span.soft { "None yet" },
                         }
                     }
@@ -120,11 +120,11 @@ fn item(activity: &RunningActivity<'_>, now: Time) -> Markup {
                     dt { "Times out" }
                     dd {
                         @match activity.deadline {
-                            Some(at) => (time::moment(at, now)),
+                            Some(at) => (time::timestamp(at, now)),
                             None => span.soft { "No deadline" },
                         }
                         @if let Some(at) = activity.heartbeat_deadline() {
-                            p."soft small" { "or " (time::moment(at, now)) " without a heartbeat" }
+                            p."soft small" { "or " (time::timestamp(at, now)) " without a heartbeat" }
                         }
                     }
                 }

@@ -312,7 +312,7 @@ impl QueuePage {
                                         }
                                     }
                                     td."sub soft" { (row.name) }
-                                    td."n up soft" { (time::moment(row.started, now)) }
+                                    td."n up soft" { (time::timestamp(row.started, now)) }
                                 }
                             }
                         }
@@ -408,7 +408,7 @@ fn limits_of(described: &api::DescribeTaskQueueResponse, now: Time) -> Vec<Marku
             (queues::pace(rate.requests_per_second.into())) (of)
             span.soft {
                 @if !metadata.reason.is_empty() { ": " (metadata.reason) }
-                @if let Some(set) = set { " (" (time::moment(set, now)) @if !metadata.update_identity.is_empty() { " by " (metadata.update_identity) } ")" }
+                @if let Some(set) = set { " (" (time::timestamp(set, now)) @if !metadata.update_identity.is_empty() { " by " (metadata.update_identity) } ")" }
             }
         });
     };

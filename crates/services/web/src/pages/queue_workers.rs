@@ -148,7 +148,7 @@ impl WorkerSection<'_> {
                                             None => "–",
                                         }
                                     }
-                                    td."n up soft" { (time::moment(worker.seen, now)) }
+                                    td."n up soft" { (time::timestamp(worker.seen, now)) }
                                 }
                             }
                         }

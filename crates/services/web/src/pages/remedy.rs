@@ -39,7 +39,7 @@ pub(super) fn for_run(
         @if let Some(task) = task {
             span."soft small" {
                 "Attempt " (task.attempt)
-                @if let Some(started) = started { (Sentence::new(" started ").moment(started, visit.now)) }
+                @if let Some(started) = started { (Sentence::new(" started ").timestamp(started, visit.now)) }
                 @else { " is waiting for a worker" }
             }
         }

@@ -134,7 +134,7 @@ impl RuleList {
                 td.icon { (mark.silent()) }
                 td.lead title=(why) { b { (text::id(&spec.id)) } }
                 td class={ "sub " (tone.class()) } title=(line.text()) { (line) }
-                td."n up soft" { @if let Some(ends) = ends { (time::moment(ends, now)) } @else { "never" } }
+                td."n up soft" { @if let Some(ends) = ends { (time::timestamp(ends, now)) } @else { "never" } }
                 td."n end" {
                     @if may_change {
                         a.link href=(Address::within(&self.namespace, &[LIST, &spec.id, "delete"]).get()) {

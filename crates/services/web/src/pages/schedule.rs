@@ -203,7 +203,7 @@ impl SchedulePage {
                                 @else { "Its last " (text::word(failed.len())) " runs failed" }
                             }
                             b.n { (failed.len()) }
-                            span."n soft" { @if let Some(latest) = latest { (time::moment(latest, now)) } }
+                            span."n soft" { @if let Some(latest) = latest { (time::timestamp(latest, now)) } }
                             a.go href=(to) aria-label={ "See " (id) } {
                                 svg."i soft" aria-hidden="true" { use href="#go" {} }
                             }
@@ -238,7 +238,7 @@ impl SchedulePage {
                                     }
                                 }
                                 td class={ "sub " (state.tone.class()) } title=(state.line.text()) { (state.line) }
-                                td."n up soft" { (time::moment(listed.started, now)) }
+                                td."n up soft" { (time::timestamp(listed.started, now)) }
                             }
                         }
                     }
@@ -292,7 +292,7 @@ impl SchedulePage {
                                             td.lead {
                                                 @if let Some((id, to)) = self.run(action) { a href=(to) { (text::id(&id)) } }
                                             }
-                                            td."n up soft" { (time::moment(started, now)) }
+                                            td."n up soft" { (time::timestamp(started, now)) }
                                         }
                                     }
                                 }
@@ -316,8 +316,8 @@ fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Markup {
         (schedule.state.clone().unwrap_or_default(), schedule.spec.clone().unwrap_or_default());
     let kind = action.workflow_type.as_ref().map_or("", |kind| &kind.name);
     let queue = action.task_queue.as_ref().map_or("", |queue| &queue.name);
-    let moment =
-        |at: Option<&prost_types::Timestamp>| time::read(at).map(|at| time::moment(at, now));
+    let timestamp =
+        |at: Option<&prost_types::Timestamp>| time::read(at).map(|at| time::timestamp(at, now));
     let span = |span: Option<&prost_types::Duration>| time::span(span).map(time::exactly);
     let counts = [
         ("Started", info.action_count),
@@ -344,8 +344,8 @@ fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Markup {
                     }
                     @if policies.pause_on_failure { dt { "If it fails" } dd { "The schedule pauses" } }
                     @if let Some(jitter) = span(spec.jitter.as_ref()) { dt { "Jitter" } dd { "Up to " (jitter) } }
-                    @if let Some(from) = moment(spec.start_time.as_ref()) { dt { "From" } dd { (from) } }
-                    @if let Some(until) = moment(spec.end_time.as_ref()) { dt { "Until" } dd { (until) } }
+                    @if let Some(from) = timestamp(spec.start_time.as_ref()) { dt { "From" } dd { (from) } }
+                    @if let Some(until) = timestamp(spec.end_time.as_ref()) { dt { "Until" } dd { (until) } }
                     @if state.limited_actions {
                         dt { "Remaining" } dd { (text::many(state.remaining_actions, "start")) }
                     }
@@ -359,8 +359,8 @@ fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Markup {
                             dt { (name) } dd { (text::number(count)) @if count == 1 { " time" } @else { " times" } }
                         }
                     }
-                    @if let Some(created) = moment(info.create_time.as_ref()) { dt { "Created" } dd { (created) } }
-                    @if let Some(updated) = moment(info.update_time.as_ref()) { dt { "Changed" } dd { (updated) } }
+                    @if let Some(created) = timestamp(info.create_time.as_ref()) { dt { "Created" } dd { (created) } }
+                    @if let Some(updated) = timestamp(info.update_time.as_ref()) { dt { "Changed" } dd { (updated) } }
                     @if !state.notes.is_empty() { dt { "Notes" } dd { (state.notes) } }
                 }
             }

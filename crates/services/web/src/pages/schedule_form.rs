@@ -85,7 +85,7 @@ impl TypedSchedule {
         let spec = schedule.spec.clone().unwrap_or_default();
         let policies = schedule.policies.unwrap_or_default();
         let state = schedule.state.clone().unwrap_or_default();
-        let moment = |at: Option<&prost_types::Timestamp>| {
+        let timestamp = |at: Option<&prost_types::Timestamp>| {
             time::read(at).map(time::for_field).unwrap_or_default()
         };
         Self {
@@ -99,8 +99,8 @@ impl TypedSchedule {
             overlap: overlap::name(policies.overlap_policy()).to_owned(),
             catch_up: span(policies.catchup_window.as_ref()),
             spread: span(spec.jitter.as_ref()),
-            from: moment(spec.start_time.as_ref()),
-            until: moment(spec.end_time.as_ref()),
+            from: timestamp(spec.start_time.as_ref()),
+            until: timestamp(spec.end_time.as_ref()),
             left: if state.limited_actions {
                 state.remaining_actions.to_string()
             } else {

@@ -331,7 +331,7 @@ impl ScheduleList {
                 td.lead { a href=(to) { (text::id(&entry.schedule_id)) } }
                 td.soft title=(kind) { (kind) }
                 td.sub title=(when) { (when) }
-                td."n up" { @match next { Some(next) => (time::moment(*next, now)), None => span.soft { "–" } } }
+                td."n up" { @match next { Some(next) => (time::timestamp(*next, now)), None => span.soft { "–" } } }
                 td.ahead { (drawn(if info.paused { &[] } else { times }, now)) }
                 td."end last" { span { @for action in &info.recent_actions { (mark(action)) } } }
             }

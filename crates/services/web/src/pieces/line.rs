@@ -12,7 +12,7 @@ enum Word {
     Strong(String),
     Link(String, String),
     /// A time, as seen from the second one.
-    Moment(Time, Time),
+    Timestamp(Time, Time),
 }
 
 /// A line of text.
@@ -46,8 +46,8 @@ impl Sentence {
     }
 
     /// Adds a time.
-    pub(crate) fn moment(mut self, time: Time, now: Time) -> Self {
-        self.0.push(Word::Moment(time, now));
+    pub(crate) fn timestamp(mut self, time: Time, now: Time) -> Self {
+        self.0.push(Word::Timestamp(time, now));
         self
     }
 
@@ -65,7 +65,7 @@ impl Sentence {
     pub(crate) fn text(&self) -> String {
         let text = |word: &Word| match word {
             Word::Plain(text) | Word::Strong(text) | Word::Link(text, _) => text.clone(),
-            Word::Moment(time, now) => time::seen(*time, *now),
+            Word::Timestamp(time, now) => time::seen(*time, *now),
         };
         self.0.iter().map(text).collect()
     }
@@ -79,7 +79,7 @@ impl Render for Sentence {
                     Word::Plain(text) => (text),
                     Word::Strong(name) => b { (name) },
                     Word::Link(text, to) => a href=(to) { (text) },
-                    Word::Moment(time, now) => (time::moment(*time, *now)),
+                    Word::Timestamp(time, now) => (time::timestamp(*time, *now)),
                 }
             }
         }

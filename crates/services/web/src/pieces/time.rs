@@ -177,7 +177,7 @@ pub(crate) fn exact(time: Time, now: Time) -> Markup {
 }
 
 /// A time that the reader can see as a distance from now, or exactly.
-pub(crate) fn moment(time: Time, now: Time) -> Markup {
+pub(crate) fn timestamp(time: Time, now: Time) -> Markup {
     let exact = shortest(time, now);
     html! {
         time datetime=(iso(time)) title=(full(time).in_utc()) {

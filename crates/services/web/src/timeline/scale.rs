@@ -52,24 +52,24 @@ impl Scale {
         let begin = of.steps.times.map_or(of.now, |(first, _)| first);
         let end = of.closed.unwrap_or(of.now).max(begin);
         let is_within = |time: &Time| *time > begin && *time < end;
-        let mut moments: Vec<Time> =
+        let mut instants: Vec<Time> =
             pieces().flat_map(|piece| <[Time; 2]>::from(piece.times())).filter(is_within).collect();
-        moments.extend([begin, end]);
-        moments.sort_unstable();
-        moments.dedup();
+        instants.extend([begin, end]);
+        instants.sort_unstable();
+        instants.dedup();
 
         let whole = end.since(begin);
         let busy = merged(pieces().filter(|piece| piece.is_busy()).map(super::group::Piece::times));
         let may_fold = |&(from, to): &(Time, Time)| {
             let is_busy = || busy.iter().any(|(a, b)| *a < to && *b > from);
-            let is_nearly_all = part(to.since(from), whole) > BUSY && moments.len() > MANY;
+            let is_nearly_all = part(to.since(from), whole) > BUSY && instants.len() > MANY;
             of.folds && to.since(from) >= FOLD_MIN && (is_nearly_all || !is_busy())
         };
-        let gaps = moments.windows(2).map(|pair| (pair[0], pair[1])).filter(may_fold);
+        let gaps = instants.windows(2).map(|pair| (pair[0], pair[1])).filter(may_fold);
         let folds = folded_gaps(gaps.collect(), whole);
         // Neighbours without a fold between them share a stretch, which gets room for what happens in it.
         let mut stretches: Vec<(Time, Time, bool, usize)> = Vec::new();
-        for pair in moments.windows(2) {
+        for pair in instants.windows(2) {
             let (from, to) = (pair[0], pair[1]);
             let is_fold = folds.contains(&(from, to));
             match stretches.last_mut() {
@@ -138,8 +138,8 @@ fn merged(times: impl Iterator<Item = (Time, Time)>) -> Vec<(Time, Time)> {
 
 /// Gives each stretch its position. A longer one gets more room, and so does one in which more happens.
 fn position_stretches(stretches: &[(Time, Time, bool, usize)], right: f64) -> Vec<Stretch> {
-    let weight = |&(from, to, _, moments): &(Time, Time, bool, usize)| {
-        part(to.since(from), EVEN_MAX).ln_1p() * (moments as f64).sqrt().min(DETAIL_MAX)
+    let weight = |&(from, to, _, instants): &(Time, Time, bool, usize)| {
+        part(to.since(from), EVEN_MAX).ln_1p() * (instants as f64).sqrt().min(DETAIL_MAX)
     };
     let all: f64 = stretches.iter().map(weight).sum();
     let mut at = 0.0;

@@ -90,9 +90,9 @@ impl BatchJob {
                 }
                 section {
                     dl {
-                        dt { "Started" } dd { (time::moment(start, visit.now)) " " span.soft { "by " (job.identity) } }
+                        dt { "Started" } dd { (time::timestamp(start, visit.now)) " " span.soft { "by " (job.identity) } }
                         @if let Some(end) = time::read(job.close_time.as_ref()) {
-                            dt { "Ended" } dd { (time::moment(end, visit.now)) }
+                            dt { "Ended" } dd { (time::timestamp(end, visit.now)) }
                         }
                         dt { "Reason" } dd { (job.reason) }
                         @if !job.query.is_empty() {

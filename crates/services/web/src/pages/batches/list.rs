@@ -76,7 +76,7 @@ impl BatchList {
                                 }
                             }
                             td."sub soft" { (text::id(&job.job_id)) }
-                            td."n up soft" { (time::moment(start, now)) }
+                            td."n up soft" { (time::timestamp(start, now)) }
                             td."n end soft" { (time::took(end.unwrap_or(now).since(start))) }
                         }
                     }

@@ -59,9 +59,9 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
 }
 
 fn name(cluster: &str, now: Time) -> String {
-    let moment = time::iso(now).replace(':', "-");
+    let timestamp = time::iso(now).replace(':', "-");
     let cluster = if cluster.is_empty() { "everspan" } else { cluster };
-    format!("{cluster}-{moment}.{}", backup_file::EXTENSION)
+    format!("{cluster}-{timestamp}.{}", backup_file::EXTENSION)
 }
 
 async fn save(Segments([namespace]): Segments<1>, Change { visit, .. }: Change) -> HttpResponse {

@@ -9,7 +9,7 @@ use crate::{
     pieces::{mark::Mark, text, time},
 };
 
-fn moment(text: &str) -> Option<Time> {
+fn parse_time(text: &str) -> Option<Time> {
     time::read(text.parse::<prost_types::Timestamp>().ok().as_ref())
 }
 
@@ -43,7 +43,8 @@ fn details(status: &BackupStatus) -> Vec<Markup> {
     }
     lines.dedup();
     let mut lines: Vec<Markup> = lines.iter().map(|line| text::with_commands(line)).collect();
-    if let Some((oldest, newest)) = moment(&status.oldest_moment).zip(moment(&status.newest_moment))
+    if let Some((oldest, newest)) =
+        parse_time(&status.oldest_moment).zip(parse_time(&status.newest_moment))
     {
         lines.push(
             html! { "Restore points from " (time::full(oldest)) " to " (time::full(newest)) },

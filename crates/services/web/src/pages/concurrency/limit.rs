@@ -119,7 +119,7 @@ impl LimitPage {
                             @if limit.keep_newest { ". Keeps the newest run" }
                         } @else {
                             (rule(limit))
-                            @if let Some(changed) = changed { ". Set " (time::moment(changed, visit.now)) }
+                            @if let Some(changed) = changed { ". Set " (time::timestamp(changed, visit.now)) }
                             @if !limit.identity.is_empty() { " by " (limit.identity) }
                             @if !limit.reason.is_empty() { ": " (limit.reason) }
                         }

@@ -62,12 +62,12 @@ impl Shown<'_> {
             add(
                 "Started",
                 html! {
-                    (time::moment(start, now)) @if let Some(by) = by { " " span.soft { "by " (by) } }
+                    (time::timestamp(start, now)) @if let Some(by) = by { " " span.soft { "by " (by) } }
                 },
             );
         }
         if let Some(close) = time::read(info.close_time.as_ref()) {
-            add("Closed", time::moment(close, now));
+            add("Closed", time::timestamp(close, now));
         }
         let run =
             html! { dd.id { (text::id(&self.run.run)) (text::copy(&self.run.run, "run ID")) } };
@@ -106,7 +106,7 @@ impl Shown<'_> {
             .and_then(|extended| time::read(extended.run_expiration_time.as_ref()))
             .filter(|_| self.is_open)
         {
-            add("Times out", time::moment(expires, now));
+            add("Times out", time::timestamp(expires, now));
         }
         let size = usize::try_from(info.history_size_bytes).unwrap_or(0);
         add(

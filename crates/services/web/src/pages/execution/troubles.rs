@@ -112,15 +112,15 @@ pub(super) fn tries(failing: &FailingActivity, now: Time) -> Sentence {
         n => Sentence::new(format!("{n} attempts failed")),
     };
     let line = match failing.last {
-        Some(last) if failing.failed == 1 => line.plain(" ").moment(last, now),
-        Some(last) => line.plain(", the last ").moment(last, now),
+        Some(last) if failing.failed == 1 => line.plain(" ").timestamp(last, now),
+        Some(last) => line.plain(", the last ").timestamp(last, now),
         None => line,
     };
     let on = failing.worker.as_str();
     let line = if on.is_empty() { line } else { line.plain(format!(" on {on}")) };
     match failing.next {
         Some(next) => {
-            line.plain(format!(". Attempt {} is due ", failing.failed + 1)).moment(next, now)
+            line.plain(format!(". Attempt {} is due ", failing.failed + 1)).timestamp(next, now)
         }
         None if failing.is_paused => line.plain(". Its retries are paused"),
         None if failing.is_running => {

@@ -233,7 +233,7 @@ impl Executions {
         let KnownRow { listed, state } = row;
         let over = if is_open(listed.status) { "" } else { " soft" };
         let took = listed.took.unwrap_or_else(|| now.since(listed.started));
-        let closed = listed.took.map(|took| time::moment(listed.started + took, now));
+        let closed = listed.took.map(|took| time::timestamp(listed.started + took, now));
         // A narrow screen shows only the time that the list is sorted by.
         let (start_class, close_class) = match self.order().is_by_close() {
             true => ("n soft", "n up soft"),
@@ -255,7 +255,7 @@ impl Executions {
                 }
                 (self.cells(listed))
                 td class={ "sub " (state.tone.class()) } title=(state.line.text()) { (state.line) }
-                td class=(start_class) { (time::moment(listed.started, now)) }
+                td class=(start_class) { (time::timestamp(listed.started, now)) }
                 td class=(close_class) { @if let Some(closed) = closed { (closed) } }
                 td class={ "n end" (over) } { (time::took(took)) }
             }

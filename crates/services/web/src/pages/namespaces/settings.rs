@@ -138,7 +138,7 @@ impl NamespaceSettings {
 fn restored(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit) -> Markup {
     let executions = usize::try_from(restore.total_execution_count).unwrap_or(0);
     html! {
-        @if let Some(at) = time::read(restore.start_time.as_ref()) { (time::moment(at, visit.now)) " " }
+        @if let Some(at) = time::read(restore.start_time.as_ref()) { (time::timestamp(at, visit.now)) " " }
         span.soft {
             @match restore.state() {
                 NamespaceRestoreState::Completed => { "with " (text::many(executions, "execution")) }

@@ -267,7 +267,7 @@ impl RunsPage {
                         " after " (text::many(row.failed_attempts, noun))
                     }
                 }
-                td."n up soft" { @if let Some(start) = row.start { (time::moment(start, now)) } }
+                td."n up soft" { @if let Some(start) = row.start { (time::timestamp(start, now)) } }
                 td."n end" { @if let Some(seconds) = row.seconds { (took(seconds)) } }
             }
         }
