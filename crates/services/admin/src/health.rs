@@ -33,7 +33,7 @@ pub(crate) struct HealthFacts {
     pub(crate) reports: BTreeMap<u64, PeerStatus>,
     pub(crate) replicas: BTreeMap<u64, Vec<ReplicaStatus>>,
     /// The nodes that should have each shard with slots.
-    pub(crate) wanted: BTreeMap<ShardId, Vec<u64>>,
+    pub(crate) desired: BTreeMap<ShardId, Vec<u64>>,
     pub(crate) meta_votes: Votes,
     pub(crate) has_meta_leader: bool,
     pub(crate) rejects_starts: bool,
@@ -120,7 +120,7 @@ impl HealthFacts {
             }
             findings.extend(own);
         }
-        verdict(findings, stopped > 0 && stopped == self.wanted.len())
+        verdict(findings, stopped > 0 && stopped == self.desired.len())
     }
 
     fn replicas_of(&self, node: u64) -> &[ReplicaStatus] {
@@ -132,7 +132,7 @@ impl HealthFacts {
     }
 
     fn is_needed(&self, node: u64) -> bool {
-        self.meta_votes.has(node) || self.wanted.values().any(|nodes| nodes.contains(&node))
+        self.meta_votes.has(node) || self.desired.values().any(|nodes| nodes.contains(&node))
     }
 
     /// The number of shards that accept no changes. A sleeping leader does not notice that it has lost its majority.
@@ -143,14 +143,14 @@ impl HealthFacts {
         let works = |(_, leader): &(u64, &ReplicaStatus)| {
             leader.voters.intersection(&writers).count() * 2 > leader.voters.len()
         };
-        self.wanted.keys().filter(|shard| !leaders.get(shard).is_some_and(works)).count()
+        self.desired.keys().filter(|shard| !leaders.get(shard).is_some_and(works)).count()
     }
 
     /// The nodes because of which a shard has too few replicas. A planned move lacks none.
     fn nodes_behind(&self) -> BTreeSet<u64> {
         let mut behind = BTreeSet::new();
         for (shard, (_, leader)) in leaders(&self.replicas) {
-            let Some(wanted) = self.wanted.get(&shard) else { continue };
+            let Some(desired) = self.desired.get(&shard) else { continue };
             // A leader forgets once a second which replicas have caught up.
             let follows = |own: &ReplicaStatus| {
                 // Until it hears from the leader, a replica does not know whether it needs a copy.
@@ -168,8 +168,8 @@ impl HealthFacts {
                     && (leader.caught_up.contains(node)
                         || self.replicas_of(**node).iter().any(follows))
             };
-            if leader.voters.iter().filter(counts).count() < wanted.len() {
-                behind.extend(wanted.iter().filter(|node| !counts(node)));
+            if leader.voters.iter().filter(counts).count() < desired.len() {
+                behind.extend(desired.iter().filter(|node| !counts(node)));
             }
         }
         behind
@@ -209,7 +209,7 @@ impl HealthFacts {
                 self.outage_advice(),
             );
         } else if stopped > 0 {
-            let what = format!("{stopped} of {} shards accept no changes", self.wanted.len());
+            let what = format!("{stopped} of {} shards accept no changes", self.desired.len());
             add("shards_stopped", &what, self.outage_advice());
         } else if !self.has_meta_leader {
             add("no_meta_leader", "the metadata Raft group has no leader", self.outage_advice());
@@ -285,7 +285,7 @@ impl HealthFacts {
             add(("relayed", &what, "repair that link before you stop any node"));
         }
         let staying = self.members.values().filter(|state| **state == MemberState::Up).count();
-        if state == MemberState::Draining && self.wanted.values().any(|all| all.len() > staying) {
+        if state == MemberState::Draining && self.desired.values().any(|all| all.len() > staying) {
             let next = format!("add a node, or run `everspan cluster drain {node} --undo`");
             add(("draining", "is draining, but too few other nodes can take its replicas", &next));
         }

@@ -209,9 +209,9 @@ impl Admin for AdminService {
 
     async fn set_nodes(&self, request: Request<SetNodesRequest>) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
-        let SetNodesRequest { wanted, known } = request.into_inner();
-        let (wanted, known) = (wanted.into_iter().collect(), known.into_iter().collect());
-        done(self.placement.meta.set_nodes(wanted, known, everspan_clock::unskipped()).await)
+        let SetNodesRequest { wanted: desired, known } = request.into_inner();
+        let (desired, known) = (desired.into_iter().collect(), known.into_iter().collect());
+        done(self.placement.meta.set_nodes(desired, known, everspan_clock::unskipped()).await)
     }
 
     async fn remove_node(

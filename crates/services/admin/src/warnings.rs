@@ -138,7 +138,7 @@ impl WarningFacts<'_> {
 
     fn few_replicas(&self) -> Option<HealthFinding> {
         let fewest =
-            self.health.wanted.values().map(Vec::len).min().filter(|n| *n < self.replicas)?;
+            self.health.desired.values().map(Vec::len).min().filter(|n| *n < self.replicas)?;
         let summary = format!("shards have only {fewest} of {} replicas", self.replicas);
         Some(warning("few_replicas", 0, summary, "add nodes, or lower cluster.replicas"))
     }
@@ -146,7 +146,7 @@ impl WarningFacts<'_> {
     fn zone(&self) -> Option<HealthFinding> {
         let zone_of = |node| self.metadata.members.get(node).map_or("", |member| &member.zone);
         let voters: Vec<u64> = self.health.meta_votes.now.iter().copied().collect();
-        let mut groups = self.health.wanted.values().chain([&voters]);
+        let mut groups = self.health.desired.values().chain([&voters]);
         let zone = groups
             .find_map(|nodes| critical_zone(&nodes.iter().map(zone_of).collect::<Vec<_>>()))?;
         let summary = format!(

@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn only_close_names_are_suggested() {
         let known = ["shop", "host-1", "order-fulfilment", "a"];
-        for (typed, wanted) in [
+        for (typed, expected) in [
             ("shpo", Some("shop")),
             ("Shop", Some("shop")),
             ("shops", Some("shop")),
@@ -59,7 +59,7 @@ mod tests {
             ("mail", None),
             ("b", None),
         ] {
-            assert_eq!(similar(typed, known.into_iter()), wanted, "{typed}");
+            assert_eq!(similar(typed, known.into_iter()), expected, "{typed}");
         }
     }
 }

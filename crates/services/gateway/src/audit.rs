@@ -244,7 +244,7 @@ impl Audit {
     ) -> PendingRecord {
         let is_small = rpc.effect == RpcEffect::Reads || rpc.needs == Needs::Worker;
         let mut entry = self.begin(who, rpc.name, about);
-        entry.is_wanted = !is_small || self.0.as_ref().is_some_and(|inner| inner.has_all);
+        entry.must_be_logged = !is_small || self.0.as_ref().is_some_and(|inner| inner.has_all);
         entry
     }
 
@@ -268,7 +268,7 @@ impl Audit {
             };
             Box::new((inner, record))
         });
-        PendingRecord { record, is_wanted: true }
+        PendingRecord { record, must_be_logged: true }
     }
 
     /// Waits until all earlier records are written, for `at_most`.
@@ -291,7 +291,7 @@ impl Audit {
 pub(crate) struct PendingRecord {
     /// In a box, because most calls have none.
     record: Option<Box<(Arc<AuditQueue>, AuditRecord)>>,
-    is_wanted: bool,
+    must_be_logged: bool,
 }
 
 impl PendingRecord {
@@ -304,9 +304,9 @@ impl PendingRecord {
 
     /// Writes the record. Waits for space in the queue, up to [`AuditOptions::wait_max`].
     pub(crate) async fn end(mut self, outcome: Code) {
-        self.is_wanted |= outcome == Code::PermissionDenied;
+        self.must_be_logged |= outcome == Code::PermissionDenied;
         let Some((inner, record)) = self.record.as_deref_mut() else { return };
-        if !self.is_wanted {
+        if !self.must_be_logged {
             return;
         }
         record.close(outcome);
@@ -329,7 +329,7 @@ impl PendingRecord {
 
 impl Drop for PendingRecord {
     fn drop(&mut self) {
-        let Some(pending) = self.record.take().filter(|_| self.is_wanted) else { return };
+        let Some(pending) = self.record.take().filter(|_| self.must_be_logged) else { return };
         let (inner, mut record) = *pending;
         if record.outcome.is_empty() {
             record.close(Code::Cancelled);

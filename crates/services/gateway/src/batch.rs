@@ -81,10 +81,10 @@ pub(crate) fn check(r: &StartBatchOperationRequest, is_supported: bool) -> Resul
         );
     }
     for (position, execution) in r.target_executions.iter().enumerate() {
-        let (kind, wanted) = (type_name(execution.r#type()), type_name(execution_type(r)));
-        if kind != wanted {
+        let (kind, required) = (type_name(execution.r#type()), type_name(execution_type(r)));
+        if kind != required {
             return invalid(format!(
-                "target_executions[{position}] has type {kind}, but operation {} requires {wanted}",
+                "target_executions[{position}] has type {kind}, but operation {} requires {required}",
                 name(operation)
             ));
         }

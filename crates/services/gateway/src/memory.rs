@@ -244,8 +244,8 @@ impl CallMemory {
             if length < LARGE {
                 return Ok(response);
             }
-            let wanted = || budget().try_reserve(claim(Pool::Responses, length));
-            match reserved.take().map_or_else(wanted, Ok) {
+            let try_reserve = || budget().try_reserve(claim(Pool::Responses, length));
+            match reserved.take().map_or_else(try_reserve, Ok) {
                 Ok(reservation) => {
                     self.with_large(|large| large.response = Some(reservation));
                     return Ok(response);

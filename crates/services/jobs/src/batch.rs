@@ -57,7 +57,7 @@ type AttemptReport = (u64, AttemptOutcome, Option<BatchFailure>);
 
 /// State of a job in the meta group.
 enum JobState {
-    Wanted,
+    Active,
     Stopped,
     /// Another node runs the job, or it was deleted.
     Gone,
@@ -95,9 +95,9 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             let snapshot = meta.snapshot().clone();
             for (name, job) in &snapshot.batches {
                 // Jobs of deleted namespaces would end at once, then start again.
-                let is_wanted =
-                    job.is_running() && matches!(self.state_of(name, &job.order), JobState::Wanted);
-                if is_wanted && names.insert(name.clone()) {
+                let is_active =
+                    job.is_running() && matches!(self.state_of(name, &job.order), JobState::Active);
+                if is_active && names.insert(name.clone()) {
                     running.spawn(self.clone().run_job(name.clone(), job.clone()));
                 }
             }
@@ -116,7 +116,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             snapshot.by_id.get(&name.namespace).is_some_and(|n| n.check(false).is_ok());
         match known {
             Some(_) if !self.meta.leads_primary() => JobState::Gone,
-            Some(job) if job.is_running() && has_namespace => JobState::Wanted,
+            Some(job) if job.is_running() && has_namespace => JobState::Active,
             Some(job) if !job.is_running() => JobState::Stopped,
             _ => JobState::Gone,
         }
@@ -170,8 +170,8 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         Ok(page)
     }
 
-    /// Waits for a page of a job's executions. None if the job is no longer wanted before it comes.
-    async fn find_while_wanted(
+    /// Waits for a page of a job's executions. None if the job is no longer active before it comes.
+    async fn find_while_active(
         &self,
         name: &BatchName,
         order: &BatchOrder,
@@ -183,7 +183,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             if let Ok(found) = tokio::time::timeout(POLL_INTERVAL, &mut found).await {
                 return Some(found);
             }
-            if !matches!(self.state_of(name, order), JobState::Wanted) {
+            if !matches!(self.state_of(name, order), JobState::Active) {
                 return None;
             }
         }
@@ -219,13 +219,13 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             }
             let changed = self.meta.changed();
             match self.state_of(&name, &order) {
-                JobState::Wanted => {}
+                JobState::Active => {}
                 JobState::Stopped => job.stop(),
                 JobState::Gone => return name,
             }
             match job.next(now()) {
                 JobStep::Find(cursor) => match self
-                    .find_while_wanted(&name, &order, &cursor, &seen)
+                    .find_while_active(&name, &order, &cursor, &seen)
                     .await
                 {
                     None => job.not_found(now()),

@@ -115,8 +115,8 @@ impl Search {
     /// gives "order-wait". The index then finds all that begin so, however old.
     pub(crate) fn partial(&self, kind: ExecutionKind, recent: &[Listed]) -> (Vec<String>, bool) {
         let (text, (id, name)) = (self.text.trim(), kind.fields());
-        let wanted = text.to_ascii_lowercase();
-        let end = |name: &str| name.to_ascii_lowercase().find(&wanted).map(|at| at + wanted.len());
+        let needle = text.to_ascii_lowercase();
+        let end = |name: &str| name.to_ascii_lowercase().find(&needle).map(|at| at + needle.len());
         let mut starts = vec![text];
         let mut is_cut = false;
         for start in recent.iter().filter_map(|row| row.id.get(..end(&row.id)?)) {

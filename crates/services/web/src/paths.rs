@@ -131,10 +131,11 @@ mod tests {
     fn any_id_is_one_segment() {
         assert_eq!(run("default", "a/b c?ä", "", ""), "/ui/default/workflows/a%2Fb%20c%3F%C3%A4");
         assert_eq!(run("n", "w", "r", "signal"), "/ui/n/workflows/w/r/signal");
-        for (id, wanted) in [("..", "~.."), (".", "~."), ("~x", "~~x"), ("", "~"), ("%2F", "%252F")]
+        for (id, expected) in
+            [("..", "~.."), (".", "~."), ("~x", "~~x"), ("", "~"), ("%2F", "%252F")]
         {
-            assert_eq!(segment(id), wanted);
-            let decoded = percent_encoding::percent_decode_str(wanted).decode_utf8_lossy();
+            assert_eq!(segment(id), expected);
+            let decoded = percent_encoding::percent_decode_str(expected).decode_utf8_lossy();
             assert_eq!(id_in(&decoded), id);
         }
     }

@@ -11,7 +11,7 @@ use std::{
 use everspan_base::Time;
 
 use crate::{
-    FaultPlan, FaultRates, InjectedFault, LOST_WORK_MAX, WantedVersion, draw::draw,
+    DesiredVersion, FaultPlan, FaultRates, InjectedFault, LOST_WORK_MAX, draw::draw,
     fault::BRIEF_DELAY,
 };
 
@@ -447,14 +447,14 @@ impl FaultDecider {
     }
 
     /// The version of the workers that gets a workflow's next task; `None` if any may.
-    pub fn version(&mut self, key: &WorkflowKey) -> Option<WantedVersion> {
+    pub fn version(&mut self, key: &WorkflowKey) -> Option<DesiredVersion> {
         let cx = self.context(key);
         let changes = cx.version_changes();
         let is_newest = match changes.get(cx.progress.version_changes) {
             Some(next) => *next == InjectedFault::Rollback,
             None => *changes.last()? == InjectedFault::Upgrade,
         };
-        Some(if is_newest { WantedVersion::Newest } else { WantedVersion::Oldest })
+        Some(if is_newest { DesiredVersion::Newest } else { DesiredVersion::Oldest })
     }
 
     /// One of several versions completes a workflow task. Returns the fault that gives the next one to another.

@@ -255,7 +255,7 @@ impl FaultJournal {
     /// The report of one namespace, or of all.
     #[must_use]
     pub fn report(&self, plan: FaultPlan, namespace: Option<NamespaceId>) -> FaultReport {
-        let has = |id: NamespaceId| namespace.is_none_or(|wanted| wanted == id);
+        let has = |id: NamespaceId| namespace.is_none_or(|desired| desired == id);
         let totals = || self.totals.iter().filter(|(id, _)| has(**id)).map(|(_, totals)| totals);
         let count =
             |fault: &InjectedFault| (*fault, totals().map(|t| t.fired[*fault as usize]).sum());

@@ -35,4 +35,4 @@ pub use journal::{
 };
 pub use plan::FaultPlan;
 pub use rule::{FaultRates, FaultRule, FaultScope, RuleError};
-pub use versions::{QueueVersions, WantedVersion};
+pub use versions::{DesiredVersion, QueueVersions};

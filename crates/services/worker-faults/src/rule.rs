@@ -54,7 +54,8 @@ pub struct FaultScope {
 impl FaultScope {
     /// True if the rule selects this workflow.
     pub(crate) fn has(&self, namespace: &str, task_queue: &str, workflow_type: &str) -> bool {
-        let is = |wanted: &Option<String>, given: &str| wanted.as_ref().is_none_or(|w| w == given);
+        let is =
+            |desired: &Option<String>, given: &str| desired.as_ref().is_none_or(|w| w == given);
         is(&self.namespace, namespace)
             && is(&self.task_queue, task_queue)
             && is(&self.workflow_type, workflow_type)

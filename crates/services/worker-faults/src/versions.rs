@@ -13,7 +13,7 @@ const WAITING_MAX: usize = 1_000;
 
 /// One of the versions that poll a task queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WantedVersion {
+pub enum DesiredVersion {
     Oldest,
     Newest,
 }
@@ -24,7 +24,7 @@ pub struct QueueVersions<T> {
     first_poll: Duration,
     /// Build IDs with the times of their last polls, the oldest version first.
     versions: Vec<(String, Duration)>,
-    waiting: VecDeque<(WantedVersion, T)>,
+    waiting: VecDeque<(DesiredVersion, T)>,
 }
 
 impl<T> QueueVersions<T> {
@@ -41,16 +41,16 @@ impl<T> QueueVersions<T> {
             self.versions.push((build_id.to_owned(), now));
             self.versions.sort_by(|a, b| (order(&a.0), &a.0).cmp(&(order(&b.0), &b.0)));
         }
-        let at = self.waiting.iter().position(|(wanted, _)| self.is(*wanted, build_id))?;
+        let at = self.waiting.iter().position(|(desired, _)| self.is(*desired, build_id))?;
         self.waiting.remove(at).map(|(_, task)| task)
     }
 
-    /// A worker got a task. Returns it if the worker may have it. Otherwise, it waits for the wanted version.
-    pub fn route(&mut self, build_id: &str, wanted: WantedVersion, task: T) -> Option<T> {
-        if self.is(wanted, build_id) || self.waiting.len() >= WAITING_MAX {
+    /// A worker got a task. Returns it if the worker may have it. Otherwise, it waits for the desired version.
+    pub fn route(&mut self, build_id: &str, desired: DesiredVersion, task: T) -> Option<T> {
+        if self.is(desired, build_id) || self.waiting.len() >= WAITING_MAX {
             return Some(task);
         }
-        self.waiting.push_back((wanted, task));
+        self.waiting.push_back((desired, task));
         None
     }
 
@@ -72,10 +72,10 @@ impl<T> QueueVersions<T> {
         self.versions.iter().all(|(_, polled)| now >= *polled + REMEMBERED)
     }
 
-    fn is(&self, wanted: WantedVersion, build_id: &str) -> bool {
-        let version = match wanted {
-            WantedVersion::Oldest => self.versions.first(),
-            WantedVersion::Newest => self.versions.last(),
+    fn is(&self, desired: DesiredVersion, build_id: &str) -> bool {
+        let version = match desired {
+            DesiredVersion::Oldest => self.versions.first(),
+            DesiredVersion::Newest => self.versions.last(),
         };
         version.is_none_or(|(known, _)| known == build_id)
     }
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn a_task_waits_for_its_version() {
         let mut queue = polled(&["v10", "v2.1", "v9"]);
-        assert_eq!(queue.route("v10", WantedVersion::Newest, 1), Some(1));
-        assert_eq!(queue.route("v10", WantedVersion::Oldest, 2), None);
+        assert_eq!(queue.route("v10", DesiredVersion::Newest, 1), Some(1));
+        assert_eq!(queue.route("v10", DesiredVersion::Oldest, 2), None);
         assert_eq!(["v10", "v9", "v2.1", "v2.1"].map(|v| queue.poll(BEGIN, v)), {
             [None, None, Some(2), None]
         });
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn the_task_of_a_version_that_left_goes_to_one_that_stays() {
         let mut queue = polled(&["1", "2"]);
-        assert_eq!(queue.route("2", WantedVersion::Oldest, 7), None);
+        assert_eq!(queue.route("2", DesiredVersion::Oldest, 7), None);
         assert!(!queue.is_deserted(REMEMBERED / 2) && queue.is_deserted(REMEMBERED));
         assert_eq!(queue.poll(REMEMBERED, "2"), Some(7));
         assert!(!queue.has_several());

@@ -24,7 +24,7 @@ fn cluster(count: u64) -> HealthFacts {
         view: View::of(nodes()),
         reports: nodes().map(|node| (node, PeerStatus::default())).collect(),
         replicas: nodes().take(3).map(|node| (node, vec![replica.clone()])).collect(),
-        wanted: [(ShardId(1), nodes().take(3).collect())].into(),
+        desired: [(ShardId(1), nodes().take(3).collect())].into(),
         meta_votes: Votes { now: replica.voters, before: BTreeSet::new() },
         has_meta_leader: true,
         rejects_starts: false,
@@ -112,7 +112,7 @@ fn full_disks_are_no_reason_to_recover() {
 #[test]
 fn planned_changes_are_healthy_unless_they_cannot_end() {
     let mut moving = cluster(4);
-    moving.wanted.insert(ShardId(1), vec![1, 2, 4]);
+    moving.desired.insert(ShardId(1), vec![1, 2, 4]);
     assert_eq!(moving.summary(), "healthy");
     let mut drained = cluster(4).without(4);
     drained.members.insert(4, MemberState::Draining);

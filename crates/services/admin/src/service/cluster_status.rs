@@ -79,22 +79,22 @@ impl AdminService {
         load: Option<&ShardLoad>,
         sizes: &BTreeMap<u64, NodeSizes>,
     ) -> Shard {
-        let wanted = self.placement.routes.wanted(id);
+        let desired = self.placement.routes.wanted(id);
         let list = |nodes: &BTreeSet<u64>| nodes.iter().copied().collect();
         let Some((leader, status)) = leader else {
             let slots = known.copied().unwrap_or_default();
             let (first_slot, slots) = (slots.start.into(), slots.len().into());
-            return Shard { id: id.0, wanted, first_slot, slots, ..Shard::default() };
+            return Shard { id: id.0, wanted: desired, first_slot, slots, ..Shard::default() };
         };
         let mut voters: Vec<u64> = list(&status.voters);
         voters.retain(|voter| !everspan_types::incarnation::is_former(*voter));
-        let is_settled = status.is_settled_on(&wanted);
+        let is_settled = status.is_settled_on(&desired);
         // Shards report their slots only while slots are moving from or to them.
         let slots = status.slots.or(known.copied()).unwrap_or_default();
         Shard {
             id: id.0,
             leader: *leader,
-            wanted,
+            wanted: desired,
             voters,
             learners: list(&status.learners),
             close: list(&status.caught_up),

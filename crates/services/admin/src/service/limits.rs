@@ -128,12 +128,12 @@ mod tests {
     fn a_request_says_what_it_changes() {
         let set = Limits { starts: Some(5), open: Some(0), ..Limits::default() };
         let reset = ["requests".to_owned()];
-        let wanted = vec![
+        let expected = vec![
             (LimitKind::Requests, None),
             (LimitKind::Starts, Some(5)),
             (LimitKind::OpenExecutions, Some(0)),
         ];
-        assert_eq!(changes(set, &reset), Ok(wanted));
+        assert_eq!(changes(set, &reset), Ok(expected));
         for (set, reset) in [(set, "starts"), (set, "nonsense"), (Limits::default(), "Requests")] {
             assert!(changes(set, &[reset.to_owned()]).is_err(), "{reset}");
         }

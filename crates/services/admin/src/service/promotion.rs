@@ -87,7 +87,7 @@ async fn take_stores(
     accepts_loss: bool,
 ) -> Result<Promoted, GuardError> {
     let check_archives = async {
-        let archives = if accepts_loss { Vec::new() } else { WantedArchive::all(service, false) };
+        let archives = if accepts_loss { Vec::new() } else { DesiredArchive::all(service, false) };
         for some in archives.chunks(ARCHIVES_AT_ONCE) {
             try_join_all(some.iter().map(|archive| archive.check(service, true))).await?;
         }
@@ -100,7 +100,7 @@ async fn take_stores(
     checked?;
     // An archive whose store fails is given up only by a command that has nothing else to do.
     let takes_failing = accepts_loss && backup.is_none() && mode == ClusterMode::Primary;
-    let archives = WantedArchive::all(service, takes_failing);
+    let archives = DesiredArchive::all(service, takes_failing);
     // From here on, the work goes on if the caller goes away.
     let service = service.clone();
     let work = tokio::spawn(async move {
@@ -185,7 +185,7 @@ pub(super) async fn take_over_archive(
     snapshot.refusal().map_or(Ok(()), Err).map_err(status)?;
     let known = snapshot.archives.get(&snapshot.namespace(name).map_err(status)?.id);
     let known = known.ok_or_else(|| Status::failed_precondition("the namespace has no archive"))?;
-    let archive = WantedArchive::new(service, name, known);
+    let archive = DesiredArchive::new(service, name, known);
     archive.check(service, false).await.map_err(|e| status(e.into()))?;
     archive.take(service).await
 }
@@ -195,7 +195,7 @@ fn refused(reason: impl ToString) -> Error {
 }
 
 /// An archive that this cluster is to write.
-struct WantedArchive {
+struct DesiredArchive {
     /// The name of its namespace.
     name: String,
     archive: Arc<NamespaceArchive>,
@@ -203,7 +203,7 @@ struct WantedArchive {
     has_twin: bool,
 }
 
-impl WantedArchive {
+impl DesiredArchive {
     fn new(service: &AdminService, name: &str, archive: &Arc<NamespaceArchive>) -> Self {
         Self {
             name: name.to_owned(),

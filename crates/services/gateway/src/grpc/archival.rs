@@ -97,14 +97,16 @@ impl Frontend {
         // One URI moves all of an archive that has only one.
         let both = r.uris().next().filter(|_| old.history_uri == old.visibility_uri);
         let (both, id) = (both.unwrap_or_default().to_owned(), stores.folder_id(old));
-        for (wanted, uri) in [
+        for (requested, uri) in [
             (&mut r.history_uri, &mut new.history_uri),
             (&mut r.visibility_uri, &mut new.visibility_uri),
         ] {
-            let wanted = if wanted.is_empty() { both.clone() } else { std::mem::take(wanted) };
-            if !wanted.is_empty() && wanted != *uri {
-                self.check_archival_uri(&wanted).await?;
-                *uri = if id == old.namespace { wanted } else { stores.folder_url(&wanted, id) };
+            let requested =
+                if requested.is_empty() { both.clone() } else { std::mem::take(requested) };
+            if !requested.is_empty() && requested != *uri {
+                self.check_archival_uri(&requested).await?;
+                *uri =
+                    if id == old.namespace { requested } else { stores.folder_url(&requested, id) };
             }
         }
         if new.uris() == old.uris() {
@@ -181,7 +183,8 @@ impl Frontend {
                 (config.visibility_archival_state, &config.visibility_archival_uri),
             )
         });
-        let archival = archival.transpose()?.filter(|wanted| *wanted != ArchivalRequest::default());
+        let archival =
+            archival.transpose()?.filter(|requested| *requested != ArchivalRequest::default());
         let mut change = None;
         if let Some(archival) = archival {
             let id = meta.snapshot().namespace(&r.namespace)?.id;

@@ -121,7 +121,7 @@ mod tests {
             max_session_skip_count,
             ..TimeSkippingConfig::default()
         };
-        for (mut given, wanted) in [
+        for (mut given, expected) in [
             (config(true, None, 0), Ok(200)),
             (config(false, None, 0), Ok(200)),
             (config(true, fast_forward("a", 1), 3), Ok(3)),
@@ -132,10 +132,10 @@ mod tests {
             (config(true, fast_forward(" ", 1), 0), Err("fast_forward_id")),
             (config(false, fast_forward("a", 1), 0), Err("enabled is false")),
         ] {
-            match (complete(&mut given, 200), wanted) {
+            match (complete(&mut given, 200), expected) {
                 (Ok(()), Ok(skips)) => assert_eq!(given.max_session_skip_count, skips),
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
-                (found, wanted) => panic!("{found:?} for {given:?}, not {wanted:?}"),
+                (found, expected) => panic!("{found:?} for {given:?}, not {expected:?}"),
             }
         }
     }

@@ -92,7 +92,7 @@ impl WatchedSource {
 struct KeyRenewal {
     /// End of the latest fetch. Its keys are in use by then.
     fetched: watch::Sender<Instant>,
-    wanted: Notify,
+    requested: Notify,
 }
 
 impl KeyRenewal {
@@ -102,7 +102,7 @@ impl KeyRenewal {
         if fetched.borrow().elapsed() < FETCHES_APART {
             return;
         }
-        self.wanted.notify_one();
+        self.requested.notify_one();
         // After a timeout, the key stays unknown.
         let _ = timeout(FETCH_MAX, fetched.changed()).await;
     }
@@ -135,7 +135,7 @@ impl KeyRing {
         let fetches: Vec<_> = followed.iter_mut().map(WatchedSource::reload_or_log).collect();
         join_all(fetches).await;
         let now = Instant::now();
-        let renewal = || KeyRenewal { fetched: watch::Sender::new(now), wanted: Notify::new() };
+        let renewal = || KeyRenewal { fetched: watch::Sender::new(now), requested: Notify::new() };
         let documents: Vec<Bytes> = followed.iter().map(|one| one.document.clone()).collect();
         let this = Arc::new(Self {
             keys: ArcSwap::new(merge(&documents)),
@@ -179,7 +179,7 @@ impl KeyRing {
         loop {
             match renewal {
                 Some(renewal) => {
-                    timeout(refresh, renewal.wanted.notified()).await.unwrap_or_default()
+                    timeout(refresh, renewal.requested.notified()).await.unwrap_or_default()
                 }
                 None => sleep(RELOAD_INTERVAL).await,
             }

@@ -351,8 +351,8 @@ mod tests {
     #[test]
     fn a_body_as_windows_tools_save_it() {
         let path = "/namespaces/n/workflows/w/signal/s";
-        let wanted = (400, r#"{"code":3,"message":"n w s \"hi\""}"#.into());
-        assert_eq!(send_request("POST", path, "\u{feff}{\"input\": [\"hi\"]}\r\n", None), wanted);
+        let expected = (400, r#"{"code":3,"message":"n w s \"hi\""}"#.into());
+        assert_eq!(send_request("POST", path, "\u{feff}{\"input\": [\"hi\"]}\r\n", None), expected);
         let (status, text) = send_request("POST", path, "{\0}\0", None);
         assert_eq!(status, 400);
         assert!(
@@ -387,8 +387,8 @@ mod tests {
             ("/cluster/namespaces", "{\"a\":1}", None, "(line 1:4): unknown field \\\"a\\\""),
             ("/cluster/namespaces", "{}", Some("soon"), "invalid grpc-timeout: soon"),
         ] {
-            let wanted = format!(r#"{{"code":3,"message":"{text}"}}"#);
-            assert_eq!(send_request("POST", uri, body, timeout), (400, wanted));
+            let expected = format!(r#"{{"code":3,"message":"{text}"}}"#);
+            assert_eq!(send_request("POST", uri, body, timeout), (400, expected));
         }
     }
 }

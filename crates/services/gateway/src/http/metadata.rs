@@ -70,14 +70,14 @@ mod tests {
             ("Supported-Features", "b,c"),
             ("Grpc-Timeout", "5S"),
         ];
-        let wanted = [
+        let expected = [
             ("authorization", "Bearer x"),
             ("tenant", "a"),
             ("client-name", "mine"),
             ("supported-features", "b,c"),
             ("grpc-timeout", "5S"),
         ];
-        assert_eq!(of(&headers), pairs(&wanted));
+        assert_eq!(of(&headers), pairs(&expected));
     }
 
     #[test]

@@ -109,10 +109,10 @@ impl ConnectionMemory {
             let had_transfers = self.transfers.load(Relaxed) > 0;
             self.progress.store(0, Relaxed);
             sleep(time).await;
-            let is_wanted = |pool| self.holder.held(pool) > 0 && is_short(pool);
+            let is_contended = |pool| self.holder.held(pool) > 0 && is_short(pool);
             if had_transfers
                 && self.progress.load(Relaxed) < bytes_min
-                && (is_wanted(Pool::Requests) || is_wanted(Pool::Responses))
+                && (is_contended(Pool::Requests) || is_contended(Pool::Responses))
             {
                 return;
             }

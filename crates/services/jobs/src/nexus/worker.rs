@@ -76,16 +76,16 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
     fn follow(&self, polled: &mut HashMap<String, Vec<AbortHandle>>) {
         let snapshot = self.meta.snapshot();
         let targets = snapshot.endpoints.values().filter_map(|e| e.spec.external_url());
-        let wanted: Vec<&str> = targets.chain([CALLBACKS_QUEUE, SYSTEM_QUEUE]).collect();
+        let desired: Vec<&str> = targets.chain([CALLBACKS_QUEUE, SYSTEM_QUEUE]).collect();
         polled.retain(|queue, polls| {
-            let is_wanted = wanted.contains(&queue.as_str());
-            if !is_wanted {
+            let is_desired = desired.contains(&queue.as_str());
+            if !is_desired {
                 // Waiting tasks are offered again, to the endpoint's current target.
                 polls.iter().for_each(AbortHandle::abort);
             }
-            is_wanted
+            is_desired
         });
-        for queue in wanted {
+        for queue in desired {
             polled.entry(queue.to_owned()).or_insert_with(|| {
                 let at_once = if queue == SYSTEM_QUEUE { OPERATIONS_MAX } else { REQUESTS_MAX };
                 let permits = Arc::new(Semaphore::new(at_once));

@@ -172,7 +172,7 @@ mod tests {
             "Standby west at w:7233 has the latest restore point"
         );
         standby.report_age_seconds = 180;
-        let wanted = "Standby west at w:7233 has not reported for 3 min";
-        assert_eq!(of_standby(&standby).line.text(), wanted);
+        let expected = "Standby west at w:7233 has not reported for 3 min";
+        assert_eq!(of_standby(&standby).line.text(), expected);
     }
 }

@@ -310,8 +310,8 @@ fn open_nodes(cluster: &Cluster) -> Vec<ClusterReason> {
 fn drains(cluster: &Cluster) -> Vec<ClusterReason> {
     let draining = members(cluster).filter(|node| node.state == "draining" && node.is_there);
     let line = |node: &Node| {
-        let wanted = cluster.shards.iter().filter(|shard| needs(shard, node.id)).count();
-        let left = wanted.max(node.replicas as usize);
+        let needed = cluster.shards.iter().filter(|shard| needs(shard, node.id)).count();
+        let left = needed.max(node.replicas as usize);
         let name = Sentence::default().strong(format!("Node {}", node.id));
         if left == 0 {
             let line = name.plain(" has no replicas left. Stop it, then remove it");
@@ -464,8 +464,8 @@ mod tests {
         let mut one = cluster(2);
         (one.nodes[1].is_there, one.nodes[2].is_there) = (false, false);
         one.shards[1].leader = 0;
-        let wanted = "Shard 2 has one of three replicas, and no leader. Its executions wait";
-        assert_eq!(headings(&one)[0], (Mark::Stuck, wanted.into()));
+        let expected = "Shard 2 has one of three replicas, and no leader. Its executions wait";
+        assert_eq!(headings(&one)[0], (Mark::Stuck, expected.into()));
         let waits = "1 of 2 shards has no leader, and two nodes are not responding";
         assert_eq!(headlined(&one), (String::new(), waits.into()));
         assert_eq!(urgent(&one, None), 3);
@@ -473,8 +473,8 @@ mod tests {
         assert!(!headlined(&one).1.contains("leader"), "a new shard has nothing to serve");
         let mut many = cluster(9);
         many.shards.iter_mut().for_each(|shard| shard.leader = 0);
-        let wanted = "9 shards have no leader. Their executions wait";
-        assert_eq!(headings(&many), [(Mark::Stuck, wanted.into())]);
+        let expected = "9 shards have no leader. Their executions wait";
+        assert_eq!(headings(&many), [(Mark::Stuck, expected.into())]);
     }
 
     #[test]
@@ -482,8 +482,8 @@ mod tests {
         let (role, state) = ("primary".into(), "behind".into());
         let backup = BackupStatus { role, state, age_ms: Some(120_000), ..BackupStatus::default() };
         let reason = reasons(&cluster(1), Some(&backup)).remove(0);
-        let wanted = "The backup is behind: a restore would lose the last 2 min";
-        assert_eq!((reason.line.text().as_str(), reason.next), (wanted, Some(NextStep::Backup)));
+        let expected = "The backup is behind: a restore would lose the last 2 min";
+        assert_eq!((reason.line.text().as_str(), reason.next), (expected, Some(NextStep::Backup)));
         let waits = headline(&cluster(1), Some(&backup)).unwrap_or_default().waits;
         assert_eq!(waits, "and the backup needs attention");
     }
@@ -505,9 +505,9 @@ mod tests {
     fn a_drain_says_what_it_needs() {
         let mut one = cluster(4);
         one.nodes[0].state = "draining".into();
-        let wanted =
+        let expected =
             "Node 1 cannot be drained: the 3 replicas of each shard need three other nodes";
-        assert_eq!(headings(&one), [(Mark::Stuck, wanted.into())]);
+        assert_eq!(headings(&one), [(Mark::Stuck, expected.into())]);
         assert_eq!(headlined(&one).1, "and one drain needs more nodes");
         one.nodes.push(node(4));
         assert_eq!(headings(&one), [(Mark::Works, "Node 1 is being drained".into())]);
@@ -515,8 +515,8 @@ mod tests {
             (shard.leader, shard.wanted) = (2, vec![2, 3, 4]);
             (shard.voters, shard.close) = (vec![2, 3, 4], vec![2, 3, 4]);
         });
-        let wanted = "Node 1 has no replicas left. Stop it, then remove it";
-        assert_eq!(headings(&one), [(Mark::Waits, wanted.into())]);
+        let expected = "Node 1 has no replicas left. Stop it, then remove it";
+        assert_eq!(headings(&one), [(Mark::Waits, expected.into())]);
     }
 
     #[test]
@@ -535,15 +535,15 @@ mod tests {
         );
         one.moves.clear();
         one.shards[0].close = vec![1, 2];
-        let wanted = "Shard 1 has two of three replicas. Node 3 is copying it";
-        assert_eq!(headings(&one), [(Mark::Works, wanted.into())]);
+        let expected = "Shard 1 has two of three replicas. Node 3 is copying it";
+        assert_eq!(headings(&one), [(Mark::Works, expected.into())]);
     }
 
     #[test]
     fn an_upgrade_is_not_complete_until_all_nodes_have_it() {
         let mut one = cluster(1);
         one.nodes[1].protocol = 9;
-        let wanted = "The upgrade is not complete: node 1 and node 3 run an older release";
-        assert_eq!(headings(&one), [(Mark::Waits, wanted.into())]);
+        let expected = "The upgrade is not complete: node 1 and node 3 run an older release";
+        assert_eq!(headings(&one), [(Mark::Waits, expected.into())]);
     }
 }

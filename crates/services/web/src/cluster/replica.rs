@@ -44,14 +44,14 @@ impl Presence {
 /// What a node has of a shard, as the shard's leader tells.
 pub(crate) fn presence(node: &Node, shard: &Shard) -> Presence {
     let id = &node.id;
-    let is_wanted = shard.wanted.contains(id);
+    let is_desired = shard.wanted.contains(id);
     if shard.leader == *id {
         Presence::Leads
-    } else if !is_wanted && !shard.voters.contains(id) && !shard.learners.contains(id) {
+    } else if !is_desired && !shard.voters.contains(id) && !shard.learners.contains(id) {
         Presence::Nothing
     } else if !node.is_there {
         Presence::Silent
-    } else if shard.leader == 0 || !is_wanted || shard.close.contains(id) {
+    } else if shard.leader == 0 || !is_desired || shard.close.contains(id) {
         // Without a leader, nobody knows how complete a replica is. One that is about to leave is complete enough.
         Presence::Replica
     } else {
@@ -71,8 +71,8 @@ pub(super) fn node_names(nodes: &[u64]) -> String {
 
 /// The nodes that should have a complete replica of a shard, and have none. Those that answer come first.
 pub(super) fn incomplete(cluster: &Cluster, shard: &Shard) -> (Vec<u64>, Vec<u64>) {
-    let of = |wanted: Presence| {
-        members(cluster).filter(|node| presence(node, shard) == wanted).map(|n| n.id).collect()
+    let of = |expected: Presence| {
+        members(cluster).filter(|node| presence(node, shard) == expected).map(|n| n.id).collect()
     };
     (of(Presence::Copies), of(Presence::Silent))
 }

@@ -211,12 +211,12 @@ pub(crate) async fn range(
         is_known.then(|| bookmark.map(|(_, token)| token.clone()).unwrap_or_default())
     };
     let mut found = Vec::new();
-    let is_wanted = |event: &HistoryEvent| (first..=last).contains(&event.event_id);
+    let is_in_range = |event: &HistoryEvent| (first..=last).contains(&event.event_id);
     if let Some(token) = bookmark {
         let mut pager = pager(run, PAGE, token);
         while let Some(events) = forward(visit, &mut pager).await? {
             let reached = events.last().map_or(last, |event| event.event_id);
-            found.extend(events.into_iter().filter(is_wanted));
+            found.extend(events.into_iter().filter(is_in_range));
             if reached >= last {
                 break;
             }
@@ -226,7 +226,7 @@ pub(crate) async fn range(
     let mut pager = pager(run, PAGE, Bytes::new());
     while let Some(events) = backward(visit, &mut pager).await? {
         let reached = events.last().map_or(first, |event| event.event_id);
-        found.extend(events.into_iter().filter(is_wanted));
+        found.extend(events.into_iter().filter(is_in_range));
         if reached <= first {
             break;
         }

@@ -223,8 +223,8 @@ impl QueueList {
         known.sort_by(|(a, x), (b, y)| (a.need, &x.name).cmp(&(b.need, &y.name)));
         let mut parts = Parts::default();
         let why = parts.keep("why", why(&known, silent_shards, is_cut));
-        let wanted = self.params.query.trim().to_lowercase();
-        known.retain(|(_, queue)| queue.name.to_lowercase().contains(&wanted));
+        let needle = self.params.query.trim().to_lowercase();
+        known.retain(|(_, queue)| queue.name.to_lowercase().contains(&needle));
         let matches = known.len();
         let rows = known.into_iter().skip(self.params.skipped as usize).take(ROWS).collect();
         let (rows, is_other) = self.order.keep(rows, |(_, queue)| &queue.name);

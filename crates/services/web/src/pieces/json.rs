@@ -141,9 +141,9 @@ mod tests {
     fn short_parts_stay_on_a_line() {
         let text =
             r#"{"order":84213,"items":[{"sku":"LAMP-0419","count":2}],"total":{"amount":182.4}}"#;
-        let wanted = "{\n  \"order\": 84213,\n  \"items\": [{ \"sku\": \"LAMP-0419\", \"count\": 2 }],\n  \
+        let expected = "{\n  \"order\": 84213,\n  \"items\": [{ \"sku\": \"LAMP-0419\", \"count\": 2 }],\n  \
                       \"total\": { \"amount\": 182.4 }\n}";
-        assert_eq!(pretty(text).as_deref(), Some(wanted));
+        assert_eq!(pretty(text).as_deref(), Some(expected));
         assert_eq!(compact(r#"{"a":[1,{}]}"#).as_deref(), Some(r#"{"a": [1, {}]}"#));
     }
 

@@ -92,8 +92,8 @@ mod tests {
     #[test]
     fn emphasis_is_drawn_and_links_stay_text() {
         let drawn = draw("**a** *<i>* `c` [d](javascript:e)").into_string();
-        let wanted = "<b>a</b> <em>&lt;i&gt;</em> <code>c</code> d <span class=\"soft\">(javascript:e)</span>";
-        assert_eq!(drawn, wanted);
+        let expected = "<b>a</b> <em>&lt;i&gt;</em> <code>c</code> d <span class=\"soft\">(javascript:e)</span>";
+        assert_eq!(drawn, expected);
     }
 
     #[test]

@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn only_plain_numbers_are_progress() {
-        for (details, wanted) in [
+        for (details, expected) in [
             (r#"{"Percent":12.5}"#, Some(12.5)),
             (r#"{"done":3,"total":4}"#, Some(75.0)),
             (r#"{"done":0,"total":0}"#, None),
@@ -121,7 +121,7 @@ mod tests {
             let details = [Payload { data: details.into(), ..Payload::default() }];
             assert_eq!(
                 RunningActivity { details: &details, ..Default::default() }.percent(),
-                wanted
+                expected
             );
         }
     }

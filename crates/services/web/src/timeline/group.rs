@@ -328,8 +328,8 @@ pub(super) mod tests {
         let (rows, _) = rows(&timeline(&steps, at(9_000)));
         assert_eq!(rows[0].what, "activity, 2 attempts");
         assert_eq!(rows[0].took.0, "3.6 s");
-        let wanted = [Piece::Tries(at(0), at(3_000)), Piece::Work(at(3_000), at(3_600))];
-        assert_eq!(rows[0].pieces, wanted);
+        let expected = [Piece::Tries(at(0), at(3_000)), Piece::Work(at(3_000), at(3_600))];
+        assert_eq!(rows[0].pieces, expected);
     }
 
     #[test]

@@ -104,7 +104,7 @@ fn rules_hold_for_what_they_name() {
 
 #[test]
 fn a_workflow_goes_up_a_version_and_back() {
-    use WantedVersion::{Newest, Oldest};
+    use DesiredVersion::{Newest, Oldest};
     let versions = |rules| {
         let (mut decider, key) = (decider(rules), workflow("w"));
         let tasks = (0..4).filter_map(|_| {

@@ -147,8 +147,8 @@ impl FaultInjector {
                 }
                 continue;
             };
-            let Some(wanted) = self.decider().version(&key) else { return Ok(answer) };
-            let own = self.versions.with(queue, |queue, _| queue.route(build_id, wanted, answer));
+            let Some(desired) = self.decider().version(&key) else { return Ok(answer) };
+            let own = self.versions.with(queue, |queue, _| queue.route(build_id, desired, answer));
             if let Some(task) = own {
                 return Ok(task);
             }

@@ -35,7 +35,7 @@ fn ends_run(command: CommandType) -> bool {
 
 fn summary(token: &TaskToken, r: &api::RespondWorkflowTaskCompletedRequest) -> TaskSummary {
     let commands = || r.commands.iter().map(Command::command_type);
-    let has = |wanted| commands().any(|command| command == wanted);
+    let has = |kind| commands().any(|command| command == kind);
     TaskSummary {
         is_retry: token.attempt > 1,
         closes_run: commands().any(ends_run),

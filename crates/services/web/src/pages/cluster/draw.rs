@@ -72,8 +72,8 @@ impl MapPage<'_> {
 pub(super) fn map(page: &MapPage<'_>) -> Markup {
     let cluster = page.cluster;
     let columns = Columns::of(cluster);
-    let has = |wanted| {
-        let of = |node| columns.shards.iter().any(|shard| presence(node, shard) == wanted);
+    let has = |expected| {
+        let of = |node| columns.shards.iter().any(|shard| presence(node, shard) == expected);
         members(cluster).any(of)
     };
     html! {
