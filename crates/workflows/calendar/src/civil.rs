@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_and_dates_are_each_others_inverse() {
+    fn day_numbers_and_dates_round_trip() {
         // Every day from 1600 to 2800, with every kind of leap year.
         let mut expected = Date { year: 1600, month: 1, day: 1 };
         for day in days(1600, 1, 1)..days(2800, 1, 1) {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn known_days() {
+    fn day_numbers_and_weekdays_match_known_dates() {
         assert_eq!(days(1970, 1, 1), 0);
         assert_eq!(days(2000, 3, 1), 11_017);
         assert_eq!(weekday(days(1970, 1, 1)), 4);

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_start_is_refused_with() {
+    fn invalid_or_unsatisfiable_cron_is_rejected_with_its_error_message() {
         let now = Time::from_millis(1_790_000_000_000);
         let message = |text| validate(text, now).map_err(|e| e.to_string());
         assert_eq!(message(""), Ok(()));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_time_is_no_panic() {
+    fn next_cron_time_after_maximum_time_is_none() {
         let daily = Cron::parse("@daily").unwrap();
         assert_eq!(daily.next(Time::MAX), None);
         let every = Cron::parse("@every 2562047h").unwrap();

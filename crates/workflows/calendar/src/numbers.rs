@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_and_words() {
+    fn durations_accept_days_and_parse_errors_use_go_wording() {
         assert_eq!(parse_with_days("1d"), go("24h"));
         assert_eq!(parse_with_days("1.5d2h"), go("38h"));
         assert_eq!(parse_with_days(".5d"), go("12h"));

@@ -117,7 +117,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn calendars_are_cron_expressions() {
+    fn calendars_and_intervals_are_written_as_cron_expressions() {
         let weekdays = StructuredCalendarSpec {
             minute: range(0, 59, 15),
             hour: range(9, 17, 1),
@@ -142,14 +142,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_never_matches_has_no_line() {
+    fn calendar_that_never_matches_has_no_cron_expression() {
         let never = StructuredCalendarSpec { hour: Vec::new(), ..daily() };
         let spec = ScheduleSpec { structured_calendar: vec![never], ..ScheduleSpec::default() };
         assert_eq!(write(&spec), None);
     }
 
     #[test]
-    fn other_lines_keep_the_rest() {
+    fn replacing_rules_of_a_spec_keeps_its_time_zone() {
         let spec = ScheduleSpec {
             structured_calendar: vec![daily()],
             timezone_name: "Europe/Oslo".into(),

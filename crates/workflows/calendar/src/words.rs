@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn calendars_are_read_out() {
+    fn calendars_are_described_in_english() {
         let at = |hour, minute| StructuredCalendarSpec {
             hour: range(hour, hour, 1),
             minute: range(minute, minute, 1),
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_is_one_line() {
+    fn spec_with_several_rules_is_summarized_in_one_line() {
         let spec = ScheduleSpec {
             structured_calendar: vec![daily()],
             interval: vec![interval(10_800, 0), interval(86_400, 600)],

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_exact() {
+    fn time_zone_lookup_requires_exact_name() {
         for name in ["", "UTC", "Local", "Europe/Berlin", "Etc/GMT+5", "EST5EDT", "Asia/Kolkata"] {
             assert!(Zone::named(name).is_some(), "{name}");
         }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn changes() {
+    fn next_change_finds_daylight_saving_transitions() {
         let zone = Zone::named("America/New_York").unwrap();
         let clock = |unix| {
             let local = zone.local(unix);

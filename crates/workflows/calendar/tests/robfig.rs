@@ -10,7 +10,7 @@ fn seconds(text: &str) -> i64 {
 }
 
 #[test]
-fn as_the_library_of_the_temporal_server() {
+fn cron_times_match_recorded_results_of_temporals_cron_library() {
     let (mut refused, mut compared, mut others, mut wrong) = (0, 0, 0, Vec::new());
     let mut current = ("", None);
     for line in include_str!("robfig.txt").lines().filter(|line| !line.starts_with('#')) {

@@ -75,7 +75,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_missed(
+    fn next_cron_time_matches_minute_by_minute_scan(
         fields in (field(0, 59), field(0, 23), field(1, 31), field(1, 12), field(0, 6)),
         zone in prop::sample::select(&ZONES),
         // 2015 to 2035.
@@ -107,7 +107,7 @@ proptest! {
 
 /// On the day on which summer begins in Cairo, Havana, Beirut or Santiago, there is no midnight.
 #[test]
-fn days_without_a_midnight() {
+fn next_cron_time_is_correct_when_daylight_saving_skips_midnight() {
     let cases = [
         ("Africa/Cairo 59 9 30 4 *", "2027-04-01T00:00:00Z", "2027-04-30T06:59:00Z"),
         ("Africa/Cairo 59 9 * * FRI", "2027-04-24T00:00:00Z", "2027-04-30T06:59:00Z"),

@@ -65,7 +65,7 @@ proptest! {
 
     /// A calendar without one day of each year.
     #[test]
-    fn nothing_is_missed(
+    fn next_schedule_time_matches_minute_by_minute_scan(
         fields in (some(0..=59), some(0..=23), some(1..=31), some(1..=12), some(0..=6)),
         (day, month) in (1..=28_i8, 1..=12_i8),
         zone in prop::sample::select(&ZONES),
@@ -104,7 +104,7 @@ proptest! {
 
 /// Leap days, ends of months, and hours that are skipped or repeated.
 #[test]
-fn odd_days() {
+fn next_schedule_time_handles_leap_days_month_ends_and_daylight_saving() {
     let cases = [
         ("0 12 29 2 *", "UTC", "2024-03-01T00:00:00Z", "2028-02-29T12:00:00Z"),
         // 2100 is not a leap year, and the last year of a search.
@@ -136,7 +136,7 @@ fn odd_days() {
 
 /// Includes clock changes by half an hour, by two hours, and a minute past midnight.
 #[test]
-fn the_next_time_is_later() {
+fn next_schedule_time_always_advances_across_clock_changes() {
     let zones =
         ["America/St_Johns", "Australia/Lord_Howe", "Antarctica/Troll", "Africa/Casablanca"];
     for name in zones {
@@ -172,7 +172,7 @@ fn the_next_time_is_later() {
 }
 
 #[test]
-fn a_spec_has_bounds() {
+fn spec_with_over_100_calendars_or_ranges_is_rejected() {
     let crons = |count| ScheduleSpec {
         cron_string: vec!["* * * * *".to_owned(); count],
         ..ScheduleSpec::default()
@@ -188,7 +188,7 @@ fn a_spec_has_bounds() {
 }
 
 #[test]
-fn an_oversized_step_selects_only_the_start() {
+fn cron_step_larger_than_its_range_selects_only_the_first_value() {
     for step in [60_i64, 1 << 31, 1 << 32, (1 << 32) + 5, i64::MAX] {
         let cron_string = vec![format!("*/{step} * * * *")];
         let spec = Spec::compile(&ScheduleSpec { cron_string, ..ScheduleSpec::default() }).unwrap();

@@ -58,7 +58,7 @@ enum Subject {
 }
 
 #[test]
-fn as_the_temporal_server() {
+fn schedule_times_and_cron_backoffs_match_recorded_temporal_results() {
     let (mut refused, mut compared, mut wrong) = (0, 0, Vec::new());
     let mut subject = Subject::Nothing;
     for line in include_str!("temporal.txt").lines().filter(|line| !line.starts_with('#')) {

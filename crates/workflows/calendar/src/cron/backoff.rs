@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_passed_are_left_out() {
+    fn cron_backoff_skips_times_that_have_passed() {
         assert_eq!(wait("*/10 * * * *", 0.0, 1.0), Some(599));
         assert_eq!(wait("*/10 * * * *", 0.0, 2_399.5), Some(1));
         assert_eq!(wait("*/10 * * * *", 0.0, 2_400.0), Some(0));
@@ -66,12 +66,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_still_to_come_is_waited_for() {
+    fn cron_backoff_waits_for_scheduled_time_in_the_future() {
         assert_eq!(wait("@daily", 30.0, 10.25), Some(20));
     }
 
     #[test]
-    fn a_long_run_is_no_long_search() {
+    fn cron_backoff_is_computed_after_a_run_of_fifty_years() {
         let year = 365.0 * 86_400.0;
         assert_eq!(wait("* * * * *", 0.0, 50.0 * year + 1.0), Some(59));
         assert_eq!(wait("@every 1s", 0.0, 50.0 * year + 0.5), Some(1));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn never() {
+    fn cron_backoff_is_none_for_impossible_date() {
         assert_eq!(wait("0 0 31 4 *", 0.0, 1.0), None);
     }
 }
