@@ -164,12 +164,12 @@ impl DrillMember {
             }
             DrillPeerRequest::Measure(id) => match calls::call_watch() {
                 Some(calls) if self.current() == Some(id) => {
-                    DrillPeerResponse::Measured(calls.sums(), calls.suffered())
+                    DrillPeerResponse::Measured(calls.totals(), calls.suffered())
                 }
                 _ => DrillPeerResponse::Over,
             },
             DrillPeerRequest::Describe(id) => match calls::call_watch() {
-                Some(calls) if self.current() == Some(id) => DrillPeerResponse::On(calls.sums()),
+                Some(calls) if self.current() == Some(id) => DrillPeerResponse::On(calls.totals()),
                 _ => DrillPeerResponse::Over,
             },
         }

@@ -166,7 +166,7 @@ impl Drill {
 
 /// The outcomes of calls, summed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CallSums {
+pub struct CallTotals {
     /// Calls that failed because of the cluster, not because of the request itself.
     pub failed: u64,
     /// Microseconds that the longest call took.
@@ -175,7 +175,7 @@ pub struct CallSums {
     classes: BTreeMap<u8, u64>,
 }
 
-impl CallSums {
+impl CallTotals {
     /// Adds a call.
     pub fn add(&mut self, took: Duration, has_failed: bool) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
@@ -225,7 +225,7 @@ impl CallSums {
 /// Why a drill has to end early; `None` if it may continue. `missing` are nodes that do not answer, and are not in the
 /// drill.
 #[must_use]
-pub fn reason_to_end(calls: &CallSums, failures_max: u64, missing: &[u64]) -> Option<String> {
+pub fn reason_to_end(calls: &CallTotals, failures_max: u64, missing: &[u64]) -> Option<String> {
     if let Some(node) = missing.first() {
         return Some(format!("node {node} does not respond, and is not in the drill"));
     }
@@ -252,11 +252,11 @@ pub enum DrillPeerResponse {
     /// The node does not take part, for this reason.
     Refused(String),
     /// The drill is running. Carries the outcomes of the node's calls.
-    On(CallSums),
+    On(CallTotals),
     /// The drill is over, or never was.
     Over,
     /// Like `On`, with the [`crate::Suffering`] of the node's callers.
-    Measured(CallSums, Duration),
+    Measured(CallTotals, Duration),
 }
 
 #[cfg(test)]
@@ -287,7 +287,7 @@ mod tests {
             )
             .and([DrillKind::DamagedLog, DrillKind::OldDisk].map(join))
             .check(env!("CARGO_MANIFEST_DIR"), "drill-questions");
-        let mut calls = CallSums::default();
+        let mut calls = CallTotals::default();
         calls.add(Duration::from_millis(3), true);
         MessageSamples::default()
             .and([DrillPeerResponse::Done, DrillPeerResponse::Refused("no".into())])
@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     fn calls_are_summed_over_nodes() {
-        let (mut one, mut other) = (CallSums::default(), CallSums::default());
+        let (mut one, mut other) = (CallTotals::default(), CallTotals::default());
         assert_eq!((one.count(), one.median()), (0, Duration::ZERO));
         for millis in [1, 2, 3, 4] {
             one.add(Duration::from_millis(millis), false);
@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     fn failures_and_missing_nodes_end_a_drill() {
-        let mut calls = CallSums::default();
+        let mut calls = CallTotals::default();
         calls.add(Duration::from_millis(1), true);
         assert_eq!(reason_to_end(&calls, 1, &[]), None);
         assert_eq!(reason_to_end(&calls, 0, &[]).as_deref(), Some("1 calls failed"));

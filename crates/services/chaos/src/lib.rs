@@ -34,7 +34,7 @@ mod verdict;
 pub use acknowledged::{Acknowledgement, Promise, acknowledged};
 pub use course::{Course, is_whole, survives};
 pub use drill::{
-    CallSums, Drill, DrillKind, DrillPart, DrillPeerRequest, DrillPeerResponse, DrillRefusal,
+    CallTotals, Drill, DrillKind, DrillPart, DrillPeerRequest, DrillPeerResponse, DrillRefusal,
     reason_to_end,
 };
 pub use fault::{Breakage, FaultKind, PAUSE_COMMAND, PlannedFault};

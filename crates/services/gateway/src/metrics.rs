@@ -200,13 +200,13 @@ fn gauge<S: AsRef<str> + std::fmt::Debug, const N: usize>(
 /// Series by namespace and one more label. The namespaces with the largest values get their own labels.
 fn by_namespace<'a>(mut series: Vec<(&'a str, &'a str, u64)>) -> BTreeMap<[&'a str; 2], u64> {
     series.sort_by_key(|(.., value)| std::cmp::Reverse(*value));
-    let (mut named, mut sums) = (HashSet::new(), BTreeMap::new());
+    let (mut named, mut totals) = (HashSet::new(), BTreeMap::new());
     for (namespace, label, value) in series {
         let is_named =
             named.contains(namespace) || (named.len() < NAMESPACES_MAX && named.insert(namespace));
-        *sums.entry([if is_named { namespace } else { OTHERS }, label]).or_default() += value;
+        *totals.entry([if is_named { namespace } else { OTHERS }, label]).or_default() += value;
     }
-    sums
+    totals
 }
 
 /// Waiting tasks by queue.

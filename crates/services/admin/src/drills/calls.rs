@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_chaos::{CallSums, Suffering};
+use everspan_chaos::{CallTotals, Suffering};
 use everspan_gateway::{AnsweredCall, CallObserver};
 use parking_lot::Mutex;
 use tonic::Code;
@@ -21,7 +21,7 @@ pub(crate) struct CallWatch(Mutex<WatchedCalls>);
 #[derive(Debug, Default)]
 struct WatchedCalls {
     began: Option<Instant>,
-    sums: CallSums,
+    totals: CallTotals,
     suffering: Suffering,
 }
 
@@ -42,8 +42,8 @@ impl CallWatch {
         *self.0.lock() = WatchedCalls { began: Some(Instant::now()), ..WatchedCalls::default() };
     }
 
-    pub(super) fn sums(&self) -> CallSums {
-        self.0.lock().sums.clone()
+    pub(super) fn totals(&self) -> CallTotals {
+        self.0.lock().totals.clone()
     }
 
     pub(super) fn suffered(&self) -> Duration {
@@ -56,7 +56,7 @@ impl CallObserver for CallWatch {
         let mut calls = self.0.lock();
         if let Some(began) = calls.began.filter(|_| !call.waits) {
             let has_failed = call.answer.is_err_and(is_failure);
-            calls.sums.add(call.took, has_failed);
+            calls.totals.add(call.took, has_failed);
             calls.suffering.add(began.elapsed(), call.took, has_failed);
         }
     }

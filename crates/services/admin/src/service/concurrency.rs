@@ -22,9 +22,9 @@ use super::AdminService;
 
 /// How long a change waits until a new limit has counted what runs.
 const COUNTING_WAIT: Duration = Duration::from_secs(10);
-/// How long a list waits for the shards' sums, and how long it counts replaced runs.
+/// How long a list waits for the shards' totals, and how long it counts replaced runs.
 const USAGE_WAIT: Duration = Duration::from_secs(5);
-/// Limits whose sums a list requests at once.
+/// Limits whose totals a list requests at once.
 const USAGES_AT_ONCE: usize = 8;
 /// Keys whose rates a description requests at once.
 const RATES_AT_ONCE: usize = 16;
@@ -89,9 +89,9 @@ pub(super) async fn list(
             if !has_usage {
                 return message(&limit, None);
             }
-            let sums = service.placement.shards.busiest_gates(id, limit.number, 0);
-            let sums = timeout_at(until, sums).await.ok().and_then(Result::ok);
-            message(&limit, sums.as_ref().map(usage))
+            let totals = service.placement.shards.busiest_gates(id, limit.number, 0);
+            let totals = timeout_at(until, totals).await.ok().and_then(Result::ok);
+            message(&limit, totals.as_ref().map(usage))
         };
         let configured: Vec<bool> =
             limits.iter().map(|limit| is_configured(service, &namespace, limit)).collect();
@@ -347,11 +347,11 @@ fn changed_keys<T>(set: Vec<(String, T)>, removed: &[String]) -> Result<Vec<(Str
     }
 }
 
-fn usage(sums: &BusiestGates) -> admin::ConcurrencyUsage {
+fn usage(totals: &BusiestGates) -> admin::ConcurrencyUsage {
     admin::ConcurrencyUsage {
-        holder_count: sums.holder_count,
-        waiter_count: sums.waiter_count,
-        key_count: sums.gate_count,
+        holder_count: totals.holder_count,
+        waiter_count: totals.waiter_count,
+        key_count: totals.gate_count,
     }
 }
 

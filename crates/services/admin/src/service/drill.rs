@@ -7,7 +7,7 @@ use std::{
 
 use everspan_admin_api::{Cluster, DrillAction, DrillProgress, StartDrillRequest};
 use everspan_chaos::{
-    CallSums, Drill, DrillKind, DrillPeerRequest, DrillPeerResponse, is_whole, reason_to_end,
+    CallTotals, Drill, DrillKind, DrillPeerRequest, DrillPeerResponse, is_whole, reason_to_end,
 };
 use everspan_peers::Peers;
 use everspan_types::{Error, Result, wire::SLOW_NODES};
@@ -157,7 +157,7 @@ impl DrillWatch {
     }
 
     async fn run(self, until: Instant, failures_max: u64, sender: mpsc::Sender<DrillProgress>) {
-        let mut calls: BTreeMap<u64, CallSums> = BTreeMap::new();
+        let mut calls: BTreeMap<u64, CallTotals> = BTreeMap::new();
         let mut silent: BTreeMap<u64, u32> = BTreeMap::new();
         let mut ended_because = String::new();
         let mut suffered = None;
@@ -170,13 +170,13 @@ impl DrillWatch {
             let mut is_over = Instant::now() >= until;
             for node in self.serving() {
                 match self.service.drills.request(node, request.clone()).await {
-                    DrillPeerResponse::On(sums) => {
-                        calls.insert(node, sums);
+                    DrillPeerResponse::On(totals) => {
+                        calls.insert(node, totals);
                         silent.remove(&node);
                     }
-                    DrillPeerResponse::Measured(sums, time) => {
+                    DrillPeerResponse::Measured(totals, time) => {
                         suffered = suffered.max(Some(time));
-                        calls.insert(node, sums);
+                        calls.insert(node, totals);
                         silent.remove(&node);
                     }
                     DrillPeerResponse::Over if Instant::now() < until => {
@@ -223,7 +223,7 @@ impl DrillWatch {
         let _ = sender.send(last).await;
     }
 
-    fn progress(&self, calls: &CallSums, suffered: Option<Duration>) -> DrillProgress {
+    fn progress(&self, calls: &CallTotals, suffered: Option<Duration>) -> DrillProgress {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         DrillProgress {
             nodes: self.drill.nodes.iter().copied().collect(),
@@ -237,8 +237,8 @@ impl DrillWatch {
     }
 }
 
-fn sum(calls: &BTreeMap<u64, CallSums>) -> CallSums {
-    let mut sum = CallSums::default();
+fn sum(calls: &BTreeMap<u64, CallTotals>) -> CallTotals {
+    let mut sum = CallTotals::default();
     calls.values().for_each(|one| sum.merge(one));
     sum
 }

@@ -85,11 +85,11 @@ impl Diagnosis {
         for rule in limits {
             let limit = rule.number;
             // Each further limit would wait for the same shard.
-            let Ok(sums) = self.shards.busiest_gates(namespace, limit, 0).await else {
+            let Ok(totals) = self.shards.busiest_gates(namespace, limit, 0).await else {
                 is_partial = true;
                 break;
             };
-            if sums.waiter_count > 0 {
+            if totals.waiter_count > 0 {
                 let Ok(busiest) = self.shards.busiest_gates(namespace, limit, QUEUES_MAX).await
                 else {
                     is_partial = true;
