@@ -113,7 +113,7 @@ mod tests {
         QueueKey { namespace, kind: TaskKind::Activity, name: name.into() }
     }
 
-    fn survey(queues: impl IntoIterator<Item = (QueueKey, u64)>) -> Option<BacklogSurvey> {
+    fn report(queues: impl IntoIterator<Item = (QueueKey, u64)>) -> Option<BacklogSurvey> {
         let backlog = |(queue, tasks)| QueueBacklog { queue, tasks, oldest: None };
         Some(queues.into_iter().map(backlog).collect::<Vec<_>>().into())
     }
@@ -127,18 +127,18 @@ mod tests {
             assert!(found.series.len() <= 1 && found.cut.is_empty());
             (found.series.get(&queue(1, "mail")).copied(), found.silent_shards)
         };
-        let pinned = survey([(queue(1, &version.queue("mail")), 4)]);
-        assert_eq!(round(T0, survey([(mail, 3)]), pinned), (Some(7), 0));
-        assert_eq!(round(T0, survey([]), None), (Some(4), 1));
-        assert_eq!(round(T0 + EMPTY_MAX / 2, survey([]), survey([])), (Some(0), 0));
-        assert_eq!(round(T0 + EMPTY_MAX, survey([]), survey([])), (None, 0));
+        let pinned = report([(queue(1, &version.queue("mail")), 4)]);
+        assert_eq!(round(T0, report([(mail, 3)]), pinned), (Some(7), 0));
+        assert_eq!(round(T0, report([]), None), (Some(4), 1));
+        assert_eq!(round(T0 + EMPTY_MAX / 2, report([]), report([])), (Some(0), 0));
+        assert_eq!(round(T0 + EMPTY_MAX, report([]), report([])), (None, 0));
     }
 
     #[test]
     fn a_crowded_namespace_takes_no_series_from_another() {
         let crowd = (0..SERIES_MAX + 5).map(|n| (queue(1, &n.to_string()), 2));
         let answers =
-            vec![(ShardId(1), survey(crowd)), (ShardId(2), survey([(queue(2, "mail"), 1)]))];
+            vec![(ShardId(1), report(crowd)), (ShardId(2), report([(queue(2, "mail"), 1)]))];
         let found = BacklogFigures::default().update(T0, answers);
         assert_eq!(found.series[&queue(2, "mail")], 1);
         assert_eq!(found.series[&queue(1, OTHERS)], 12);

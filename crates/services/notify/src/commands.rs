@@ -22,7 +22,7 @@ use uuid::Uuid;
 use crate::{
     filter,
     notifier::{Notifier, is_disabled},
-    queues::{self, QueueSurvey},
+    queues::{self, SubscriptionQueueReport},
     webhook::{self, rfc3339},
 };
 
@@ -175,11 +175,11 @@ impl Notifier {
     async fn status(
         &self,
         subscription: &Subscription,
-        survey: &QueueSurvey,
+        report: &SubscriptionQueueReport,
     ) -> admin::SubscriptionInfo {
         let mut info = self.info(subscription);
-        info.is_incomplete = survey.silent > 0;
-        for (_, backlog) in survey.backlogs.get(&subscription.id).into_iter().flatten() {
+        info.is_incomplete = report.silent > 0;
+        for (_, backlog) in report.backlogs.get(&subscription.id).into_iter().flatten() {
             info.waiting += backlog.waiting;
             info.dropped += backlog.dropped;
         }
@@ -204,9 +204,9 @@ impl Notifier {
         if snapshot.subscriptions_of(namespace).next().is_none() {
             return Ok(admin::SubscriptionList::default());
         }
-        let survey = queues::survey(&self.shards, false).await;
+        let report = queues::collect_report(&self.shards, false).await;
         let requests: Vec<_> =
-            snapshot.subscriptions_of(namespace).map(|one| self.status(one, &survey)).collect();
+            snapshot.subscriptions_of(namespace).map(|one| self.status(one, &report)).collect();
         Ok(admin::SubscriptionList { subscriptions: join_all(requests).await })
     }
 

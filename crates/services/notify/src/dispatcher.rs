@@ -17,12 +17,12 @@ use uuid::Uuid;
 
 use crate::{
     notifier::Notifier,
-    queues::{self, QueueSurvey, SHARD_WAIT},
+    queues::{self, SHARD_WAIT, SubscriptionQueueReport},
     sender::EventSender,
     stuck::{StuckSource, StuckWatch},
 };
 
-const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Most queues of removed subscriptions that one round shortens.
 const CLEARED_AT_ONCE: usize = 16;
 
@@ -65,20 +65,20 @@ impl Notifier {
                 changed.await;
                 continue;
             }
-            sleep(SURVEY_INTERVAL).await;
+            sleep(REPORT_INTERVAL).await;
             if leads {
-                let mut survey = queues::survey(&self.shards, may_have_orphans).await;
+                let mut report = queues::collect_report(&self.shards, may_have_orphans).await;
                 for (id, tasks) in &running {
-                    let backlogs = survey.backlogs.remove(id).unwrap_or_default().into_iter();
+                    let backlogs = report.backlogs.remove(id).unwrap_or_default().into_iter();
                     let due =
                         backlogs.filter_map(|(shard, backlog)| backlog.is_due.then_some(shard));
                     tasks.due.send_replace(due.collect());
                 }
-                survey.backlogs.retain(|id, _| !known.contains_key(id));
+                report.backlogs.retain(|id, _| !known.contains_key(id));
                 // A silent shard keeps no cluster without subscriptions busy.
-                let is_unsure = may_have_orphans && survey.silent > 0 && !known.is_empty();
-                may_have_orphans = is_unsure || !survey.backlogs.is_empty();
-                self.clear_orphans(survey).await;
+                let is_unsure = may_have_orphans && report.silent > 0 && !known.is_empty();
+                may_have_orphans = is_unsure || !report.backlogs.is_empty();
+                self.clear_orphans(report).await;
             }
         }
     }
@@ -93,9 +93,10 @@ impl Notifier {
         stuck: &StuckSource,
         leads_since: Instant,
     ) -> SubscriptionTasks {
-        let (due, surveys) = watch::channel(BTreeSet::new());
-        let mut tasks =
-            vec![tokio::spawn(EventSender::new(self.clone(), subscription.clone()).run(surveys))];
+        let (due, due_shards) = watch::channel(BTreeSet::new());
+        let mut tasks = vec![tokio::spawn(
+            EventSender::new(self.clone(), subscription.clone()).run(due_shards),
+        )];
         if subscription.events.contains(&NotifyOn::Stuck) {
             tasks.push(tokio::spawn(
                 StuckWatch::new(self.clone(), subscription.clone()).run(stuck.clone(), leads_since),
@@ -104,13 +105,13 @@ impl Notifier {
         SubscriptionTasks { due, _tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect() }
     }
 
-    async fn clear_orphans(&self, survey: QueueSurvey) {
+    async fn clear_orphans(&self, report: SubscriptionQueueReport) {
         // A shard's node may know a new subscription before this one does.
-        if survey.backlogs.is_empty() || self.meta.catch_up().await.is_err() {
+        if report.backlogs.is_empty() || self.meta.catch_up().await.is_err() {
             return;
         }
         let (known, mut requests) = (self.subscriptions(), Vec::new());
-        for (id, backlogs) in survey.backlogs.into_iter().filter(|(id, _)| !known.contains_key(id))
+        for (id, backlogs) in report.backlogs.into_iter().filter(|(id, _)| !known.contains_key(id))
         {
             for (shard, _) in backlogs.into_iter().take(CLEARED_AT_ONCE - requests.len()) {
                 requests.push(self.shards.notifications(

@@ -4,7 +4,7 @@
 //! them. What may not: the queues, which are rows of shards, and the roles of callers.
 //!
 //! ```text
-//! a run closes ─ same batch ─▶ queue in its shard ◀─ survey ─ dispatcher, on the metadata group's leader
+//! a run closes ─ same batch ─▶ queue in its shard ◀─ report ─ dispatcher, on the metadata group's leader
 //! stuck watch ─ new cause ───▶ queue in shard 1                   │ one for each subscription
 //!                                    ▲                            ▼
 //!                                    └───── fetch, settle ───── sender ─ POST ─▶ receiver

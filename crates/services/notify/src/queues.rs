@@ -25,29 +25,29 @@ pub(crate) const PAGE: usize = 256;
 
 /// What the shards have, by subscription.
 #[derive(Default)]
-pub(crate) struct QueueSurvey {
+pub(crate) struct SubscriptionQueueReport {
     pub(crate) backlogs: BTreeMap<Uuid, Vec<(ShardId, NotificationBacklog)>>,
     pub(crate) silent: u32,
 }
 
-pub(crate) async fn survey(shards: &Shards, with_idle: bool) -> QueueSurvey {
+pub(crate) async fn collect_report(shards: &Shards, with_idle: bool) -> SubscriptionQueueReport {
     let requests = shards.layout().0.into_iter().map(|shard| async move {
         (
             shard,
             shards.notifications(shard, NotificationCall::Survey { with_idle }, SHARD_WAIT).await,
         )
     });
-    let mut survey = QueueSurvey::default();
+    let mut report = SubscriptionQueueReport::default();
     for (shard, answer) in join_all(requests).await {
         let Ok(NotificationResponse::Backlogs(found)) = answer else {
-            survey.silent += 1;
+            report.silent += 1;
             continue;
         };
         for (id, backlog) in found {
-            survey.backlogs.entry(id).or_default().push((shard, backlog));
+            report.backlogs.entry(id).or_default().push((shard, backlog));
         }
     }
-    survey
+    report
 }
 
 /// Adds requests to a journal. It may fail: the receiver repeats a lost 410 on the next request.

@@ -96,7 +96,7 @@ impl EventSender {
         }
     }
 
-    /// `due` has the shards in which the last survey found due events.
+    /// `due` has the shards in which the last report found due events.
     pub(crate) async fn run(mut self, mut due: watch::Receiver<BTreeSet<ShardId>>) {
         while due.changed().await.is_ok() {
             if due.borrow().is_empty() {

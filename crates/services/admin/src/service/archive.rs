@@ -119,9 +119,9 @@ impl AdminService {
         else {
             return none;
         };
-        let survey = self.placement.shards.survey_archives(Some(namespace.id));
-        let (survey, contents) =
-            tokio::join!(survey, self.archive_contents(&archive, proposed_days));
+        let report = self.placement.shards.survey_archives(Some(namespace.id));
+        let (report, contents) =
+            tokio::join!(report, self.archive_contents(&archive, proposed_days));
         let (contents, root) = contents.unzip();
         // An idle writer has not noticed yet.
         let problem = match root.filter(|root| archive.is_begun && *root < archive.promised_root) {
@@ -132,18 +132,18 @@ impl AdminService {
                 self.frontend.mode_reason().unwrap_or_default()
             }
             None if archive.problem.is_empty()
-                && !survey.silent.is_empty()
+                && !report.silent.is_empty()
                 && self.frontend.mode().takes_changes() =>
             {
                 format!(
                     "shards that do not respond: {}. See `everspan cluster status`",
-                    survey.silent.len()
+                    report.silent.len()
                 )
             }
             None => archive.problem.clone(),
         };
         let mut backlog = ArchiveBacklog::default();
-        survey.backlogs.iter().for_each(|(_, _, more)| backlog.add(*more));
+        report.backlogs.iter().for_each(|(_, _, more)| backlog.add(*more));
         let orders = self.placement.meta.snapshot().archive_orders.get(&namespace.id).cloned();
         for order in orders.unwrap_or_default().iter().filter(|o| o.kind == ArchiveOrderKind::Erase)
         {
@@ -164,7 +164,7 @@ impl AdminService {
             retention_days: archive.retention.and_then(days).unwrap_or(0),
             pending_runs: backlog.runs,
             pending_erasures: backlog.erasures,
-            has_more_pending: backlog.is_cut_off || !survey.silent.is_empty(),
+            has_more_pending: backlog.is_cut_off || !report.silent.is_empty(),
             oldest_pending_ms: backlog.oldest.map(|since| {
                 u64::try_from(everspan_clock::now().since(since).as_millis()).unwrap_or(u64::MAX)
             }),

@@ -65,8 +65,8 @@ impl Frontend {
                 false => None,
             };
             if let Some(answers) = answers {
-                let surveys = answers.iter().filter_map(|(_, survey)| survey.as_ref());
-                let queues: usize = surveys.map(|survey| survey.queues.len()).sum();
+                let reports = answers.iter().filter_map(|(_, report)| report.as_ref());
+                let queues: usize = reports.map(|report| report.queues.len()).sum();
                 let found = figures.update(asked, answers);
                 self.measured().backlog = Some(found);
                 sleep(PAUSE_PER_QUEUE * u32::try_from(queues).unwrap_or(u32::MAX)).await;

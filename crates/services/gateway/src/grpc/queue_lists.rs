@@ -26,11 +26,11 @@ impl Frontend {
             async { Ok(self.diagnosis().all_sightings(id).await) },
         )?;
         let silent_shards = answers.iter().filter(|(_, backlogs)| backlogs.is_none()).count();
-        let surveys: Vec<_> = answers.into_iter().filter_map(|(_, survey)| survey).collect();
+        let reports: Vec<_> = answers.into_iter().filter_map(|(_, report)| report).collect();
         let is_cut = polled.len() >= POLLED_QUEUES_MAX
-            || surveys.iter().any(|survey| !survey.others.is_empty());
+            || reports.iter().any(|report| !report.others.is_empty());
         let backlogs: Vec<QueueBacklog> =
-            surveys.into_iter().flat_map(|survey| survey.queues).collect();
+            reports.into_iter().flat_map(|report| report.queues).collect();
         let verdicts = self.diagnosis().judge_with(round.facts, &nodes, Some(&polled));
         let mut queues = listed(&backlogs, &polled, &verdicts);
         let snapshot = self.meta().snapshot();
