@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_loses_as_little_as_possible() {
+    fn undo_chooses_reset_point_that_loses_fewest_events() {
         let task = [WorkflowTaskScheduled, WorkflowTaskStarted, WorkflowTaskCompleted];
         assert_eq!(point(&task), Ok((4, false)));
         assert_eq!(point(&[&task[..], &[TimerStarted]].concat()), Ok((4, true)));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_reset_would_lose_or_repeat_is_named() {
+    fn undo_error_names_event_that_reset_would_lose_or_repeat() {
         assert_eq!(point(&[]), Err(UndoError::NoTask));
         for kind in [
             ActivityTaskCompleted,
