@@ -312,7 +312,7 @@ mod nesting_tests {
     use super::*;
 
     #[test]
-    fn a_deeply_nested_message_of_a_peer_is_an_error() {
+    fn decoding_deeply_nested_peer_message_fails() {
         // Each pair reads as the variant `And` with one operand.
         let raw = wire::to_bytes(&vec![(0_u8, 1_u8); 1_000_000]);
         let refused = wire::from_bytes::<(u64, Expr)>(&raw).unwrap_err();

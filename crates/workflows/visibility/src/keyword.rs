@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_are_sorted() {
+    fn sql_keyword_tables_are_sorted_and_classify_words() {
         for table in [RESERVED, SOFT, OTHER] {
             assert!(table.is_sorted());
         }

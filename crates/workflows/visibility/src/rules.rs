@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn workflow_rule_filters_match_workflow_and_activity_fields() {
         for (workflows, activities, expected) in [
             ("", "", true),
             ("WorkflowType = 'Order'", "ActivityType = \"charge\"", true),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_never_match_is_refused() {
+    fn workflow_rule_filter_that_can_never_match_is_rejected() {
         for (workflows, activities) in [
             ("WorkflowType = ", ""),
             ("ActivityType = 'charge'", ""),

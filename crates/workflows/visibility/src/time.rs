@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn datetimes() {
+    fn rfc3339_datetimes_are_parsed_and_formatted() {
         for (text, nanos) in [
             ("1970-01-01T00:00:00Z", Some(0)),
             ("1970-01-01T02:00:00.5+02:00", Some(500_000_000)),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn each_time_that_is_shown_parses() {
+    fn formatted_datetimes_parse_back_even_for_extreme_years() {
         for text in
             ["9999-12-31T23:59:59-05:00", "0000-01-01T00:00:00+01:00", "2024-02-29T12:00:00.5Z"]
         {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn durations() {
+    fn filter_durations_parse_with_units_or_as_hours_minutes_seconds() {
         let hour = 3_600_000_000_000;
         for (text, nanos) in [
             ("10", Some(10)),

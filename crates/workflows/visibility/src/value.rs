@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_back_as_they_went() {
+    fn attribute_values_round_trip_through_payloads() {
         for value in [
             Value::Keyword("a \"b\" ü".into()),
             Value::Text("x y".into()),
@@ -219,7 +219,7 @@ mod tests {
 
     /// Whatever type a payload keeps, filters find its value.
     #[test]
-    fn a_type_stays_if_filters_see_the_same() {
+    fn payload_keeps_its_type_only_if_filters_read_the_same_value() {
         use AttributeType as T;
         let kinds = [T::Keyword, T::Text, T::KeywordList, T::Int, T::Double, T::Bool, T::Datetime];
         let values = ["\"a\"", "[\"a\"]", "1", "1.5", "true", "\"2026-01-02T03:04:05Z\""];
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn types_of_payloads() {
+    fn payloads_are_decoded_and_validated_by_attribute_type() {
         let read = |name, kind, data| Value::from_payload(name, &payload(kind, data));
         assert_eq!(read("x", "Keyword", "[\"a\"]"), Some(Value::Keyword("a".into())));
         assert_eq!(read("x", "KeywordList", "\"a\""), Some(Value::KeywordList(vec!["a".into()])));

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_becomes_its_runs() {
+    fn waits_in_queue_filter_matches_runs_waiting_in_that_queue() {
         let query = |text| Query::parse(text, &|_| None).unwrap();
         let id = |n| RunId(Uuid::from_u128(n));
         let runs = |queue: &str| {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_backlog_is_asked_run_by_run() {
+    fn waits_in_queue_filter_checks_each_run_when_backlog_is_too_long() {
         let matches = |text, queue: &str| {
             let query = Query::parse(text, &|_| None).unwrap();
             let query = query.with_waiting_runs(|_| Ok(None)).unwrap().unwrap();

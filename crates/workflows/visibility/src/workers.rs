@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn worker_filter_conditions_match_heartbeat_fields() {
         for (text, expected) in [
             ("", true),
             ("TaskQueue = 'queue'", true),

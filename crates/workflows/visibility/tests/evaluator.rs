@@ -337,7 +337,7 @@ proptest! {
 
     /// Each page must match the evaluator's result after the last listed run, for the runs at that time.
     #[test]
-    fn pages_are_what_an_evaluator_finds(
+    fn list_pages_match_reference_evaluator_while_runs_change(
         filter in filter(),
         first in changes(50),
         rest in prop::collection::vec(changes(4), 12),
@@ -410,7 +410,7 @@ fn open(n: u8) -> Record {
 
 /// The search finds the run twice. The page must still have a next one.
 #[test]
-fn a_run_that_closes_between_two_parts_hides_no_other() {
+fn run_closing_during_search_does_not_end_pagination_early() {
     let mut cluster = Cluster { runs: BTreeMap::new(), shards: Default::default() };
     let closed = |n: u8, at: u64| Record {
         status: 2,
@@ -438,7 +438,7 @@ fn a_run_that_closes_between_two_parts_hides_no_other() {
 /// With memos of a megabyte, a page has as many runs as clients accept in one message. The next page continues
 /// there.
 #[test]
-fn large_records_come_on_more_pages() {
+fn large_records_are_split_over_more_pages() {
     let mut cluster = Cluster { runs: BTreeMap::new(), shards: Default::default() };
     let run = |n: u8| Record { memo: Some(vec![0; 1 << 20].into()), ..open(n) };
     cluster.apply((0..20).map(|n| (n, Some(run(n)))).collect());

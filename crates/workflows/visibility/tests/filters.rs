@@ -26,7 +26,7 @@ fn answer(text: &str) -> String {
 }
 
 #[test]
-fn answers_are_the_real_servers() {
+fn filter_parse_results_match_recorded_temporal_responses() {
     let mut wrong = Vec::new();
     let mut lines = include_str!("filters.txt").lines().filter(|l| !l.starts_with('#'));
     while let (Some(query), Some(expected)) = (lines.next(), lines.next()) {
@@ -48,7 +48,7 @@ fn answers_are_the_real_servers() {
 
 /// Limits of the Temporal server that a line in a file cannot show.
 #[test]
-fn nesting_and_depth_are_bounded() {
+fn filters_beyond_nesting_depth_or_length_limits_are_rejected() {
     let nested = |n: usize| format!("{}WorkflowId = 'a'{}", "(".repeat(n), ")".repeat(n));
     assert_eq!(answer(&nested(199)), "ok");
     assert_eq!(
@@ -89,7 +89,7 @@ fn deep_filters_need_little_stack() {
 }
 
 #[test]
-fn system_attributes_come_before_custom_ones() {
+fn system_attributes_take_precedence_over_custom_ones() {
     let query = Query::parse("ScheduleId = 1", &|name| {
         (name == "ScheduleId").then_some(AttributeType::Int)
     });
@@ -107,12 +107,12 @@ proptest::proptest! {
     })]
 
     #[test]
-    fn any_text_is_answered(text in "\\PC*") {
+    fn filter_parser_never_panics_on_random_text(text in "\\PC*") {
         let _ = answer(&text);
     }
 
     #[test]
-    fn any_tokens_are_answered(parts in proptest::collection::vec(
+    fn filter_parser_never_panics_on_random_tokens(parts in proptest::collection::vec(
         proptest::sample::select(vec![
             "WorkflowId", "Num", "Txt", "Tags", "When", "Flag", "StartTime", "ExecutionStatus",
             "ExecutionDuration", "nope", "=", "!=", "<", ">=", "<=>", "(", ")", ",", "AND", "OR",

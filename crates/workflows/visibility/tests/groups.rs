@@ -44,7 +44,7 @@ fn by_customer(customers: &[String]) -> Counts {
 }
 
 #[test]
-fn groups_within_the_limits_are_exact_and_the_rest_is_summed() {
+fn grouped_count_is_exact_up_to_group_limit_and_merges_the_rest() {
     // The second set exceeds the limit of bytes first, with short values after long ones.
     for (padding, groups) in [(0, GROUPS_MAX), (1996, 131)] {
         let name = |n: usize| format!("{n:04}{}", "x".repeat(padding * (n % 2)));
@@ -84,7 +84,7 @@ fn a_run_with_several_keywords_is_in_each_group_and_once_in_the_total() {
 }
 
 #[test]
-fn only_counts_group_by_keywords_and_only_types_have_sums() {
+fn only_counts_group_by_keyword_and_only_workflow_type_uses_totals() {
     assert!(parse("ExecutionStatus = 'Failed' GROUP BY WorkflowType").has_totals());
     assert!(!parse("GROUP BY TaskQueue").has_totals());
     assert!(!parse("GROUP BY ExecutionStatus").groups_by_keyword());

@@ -154,7 +154,7 @@ proptest! {
     #![proptest_config(config(40))]
 
     #[test]
-    fn a_value_finds_itself_and_nothing_else(values in values(), at in any::<prop::sample::Index>()) {
+    fn keyword_filter_matches_exactly_its_value_despite_special_characters(values in values(), at in any::<prop::sample::Index>()) {
         let target = at.get(&values);
         for (field, kind) in keywords() {
             let records: Vec<Record> =
@@ -195,7 +195,7 @@ proptest! {
     }
 
     #[test]
-    fn a_worker_is_found_by_its_own_values(values in values(), at in any::<prop::sample::Index>()) {
+    fn worker_filter_matches_exactly_its_value_despite_special_characters(values in values(), at in any::<prop::sample::Index>()) {
         let target = at.get(&values);
         // The Temporal server refuses empty texts.
         prop_assume!(!target.is_empty());
@@ -219,7 +219,7 @@ proptest! {
 }
 
 #[test]
-fn numbers_are_what_they_say() {
+fn hex_binary_and_overflowing_number_literals_are_rejected() {
     for refused in [
         // Hexadecimal digits and bits must not be read as decimal numbers.
         "HistoryLength = x'10'",

@@ -84,7 +84,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(12), cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn merged_pages_are_the_sorted_list(
+    fn pages_merged_from_shards_equal_the_sorted_list(
         kinds in kinds(),
         runs in prop::collection::vec((0..1_000_usize, any::<bool>(), 0..8), 0..250),
         (skew, per_node, limit) in (0..4, 1..9_usize, 1..70_usize),
@@ -153,7 +153,7 @@ fn cost(shards: usize, shard_of: impl Fn(u32) -> usize) -> (usize, usize, usize)
 }
 
 #[test]
-fn shards_send_little_more_than_the_page() {
+fn list_merge_fetches_few_records_beyond_page_size() {
     let hash = |n: u32| {
         let mixed = (n + 1).wrapping_mul(0x9E37_79B9);
         ((mixed ^ mixed >> 15).wrapping_mul(0x85EB_CA6B) >> 13) as usize
@@ -186,7 +186,7 @@ fn a_run_that_closes_between_two_rounds_is_listed_once() {
 }
 
 #[test]
-fn large_records_end_the_requests_at_the_size_of_a_page() {
+fn list_merge_stops_requesting_when_page_reaches_byte_limit() {
     let large = |n| Record { memo: Some(vec![0; 400_000].into()), ..record(n, false, "q") };
     let tables: Vec<_> =
         (0..4).map(|shard| (0..10).map(|n| large(n * 4 + shard)).collect::<Vec<_>>()).collect();

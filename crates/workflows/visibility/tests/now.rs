@@ -13,7 +13,7 @@ fn parse(text: &str) -> Result<Query> {
 }
 
 #[test]
-fn each_expression_becomes_its_time() {
+fn now_expressions_in_filters_resolve_to_absolute_times() {
     for (text, absolute) in [
         ("StartTime>now( )", "StartTime> '2023-11-14T22:13:20Z'"),
         (" StartTime > NOW() - '1h' ", "StartTime > '2023-11-14T21:13:20Z'"),
@@ -36,7 +36,7 @@ fn each_expression_becomes_its_time() {
 }
 
 #[test]
-fn runs_match_by_their_age() {
+fn filter_relative_to_now_matches_runs_by_age() {
     let query = parse("StartTime >= NOW() - '2m'").unwrap();
     let aged = |seconds: u64| Record {
         start_time: Time::from_millis(1_699_999_000_000) + Duration::from_secs(1000 - seconds),
@@ -46,7 +46,7 @@ fn runs_match_by_their_age() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_now_expressions_get_specific_errors() {
     let far = format!("StartTime > NOW(){}", " + '100000d'".repeat(30));
     let long = format!("StartTime > NOW(){}", " + '1s'".repeat(5000));
     for (text, words) in [

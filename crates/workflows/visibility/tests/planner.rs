@@ -201,7 +201,7 @@ proptest! {
     #![proptest_config(config(3000))]
 
     #[test]
-    fn pages_are_the_naive_result(
+    fn indexed_lists_and_counts_match_full_scan(
         records in records(60),
         filter in filter(),
         sizes in prop::collection::vec(1usize..9, 1..4),
@@ -227,14 +227,14 @@ proptest! {
     }
 
     #[test]
-    fn negation_is_the_other_way_round(record in record(), test in test()) {
+    fn condition_and_its_negation_never_both_match(record in record(), test in test()) {
         // A test and its negation never both hold. Both fail only if a value is missing.
         let (yes, no) = (parse(&test), parse(&format!("NOT {test}")));
         prop_assert!(!(yes.matches(&record) && no.matches(&record)));
     }
 
     #[test]
-    fn changes_leave_the_rows_of_the_last_state(states in prop::collection::vec(
+    fn record_updates_leave_only_index_rows_of_final_state(states in prop::collection::vec(
         prop::option::of(record()), 1..6,
     )) {
         let mut table = Table::default();
@@ -249,7 +249,7 @@ proptest! {
     }
 
     #[test]
-    fn shards_merge_to_the_whole(
+    fn lists_and_counts_merged_from_shards_match_full_scan(
         records in records(60),
         filter in filter(),
         limit in 1usize..9,
@@ -282,7 +282,7 @@ proptest! {
 
     /// Shards end their searches early, each after its own number of records.
     #[test]
-    fn a_page_is_empty_only_at_the_end(
+    fn page_is_empty_only_at_end_of_list_even_if_shards_stop_early(
         records in records(60),
         filter in filter(),
         limit in 1usize..9,
@@ -316,7 +316,7 @@ proptest! {
 
     /// Runs last from no time to centuries. A count may begin before the extra index is complete.
     #[test]
-    fn starts_are_found_whatever_the_duration(
+    fn start_time_filter_finds_runs_of_any_duration(
         runs in prop::collection::vec((micros(), prop::option::of(micros()), 2i32..5), 1..30),
         ends in any::<[prop::sample::Index; 2]>(),
         status in select(vec!["", "AND ExecutionStatus != 'Failed'", "AND TaskQueue = ''"]),
@@ -351,7 +351,7 @@ proptest! {
 
     /// Runs that do not change must be listed exactly once while others close between pages.
     #[test]
-    fn pages_are_exact_while_runs_close(
+    fn unchanged_runs_are_listed_once_while_others_close(
         records in records(60),
         closing in prop::collection::vec((any::<prop::sample::Index>(), TIMES), 1..20),
         size in 1usize..5,

@@ -39,7 +39,7 @@ fn many() -> Vec<Record> {
 }
 
 #[test]
-fn few_rows_are_read() {
+fn indexed_filters_read_few_rows_beyond_their_results() {
     let table = Table::of(&many());
     for (filter, results, reads_max) in [
         ("WorkflowId = 'w7'", 1, 2),
@@ -109,7 +109,7 @@ fn numbers_and_task_queues_are_found_without_a_scan() {
 }
 
 #[test]
-fn the_index_misses_no_number_that_a_float_rounds() {
+fn number_index_finds_integers_that_floats_cannot_represent() {
     let near = [i64::MIN + 2, -(1 << 53), 0, 256, 1 << 53, i64::MAX - 1];
     let whole: Vec<i64> = near.into_iter().flat_map(|n| n - 1..=n + 1).collect();
     let floats = [-1e300, -0.5, -0.0, 5e-324, 1.0, 9_007_199_254_740_992.0, 1e19];
@@ -128,7 +128,7 @@ fn the_index_misses_no_number_that_a_float_rounds() {
 /// A run starts each minute, and lasts a millisecond, an hour, or until all end together. Every other run is a child
 /// of the one before it.
 #[test]
-fn ancestors_and_starts_are_found_without_a_scan() {
+fn parent_root_and_start_time_filters_need_no_full_scan() {
     let minute = |n: u64| Time::from_millis(n * 60_000);
     let id = |n: u64| Uuid::from_u128(u128::from(n));
     let record = |n: u64| {
@@ -172,7 +172,7 @@ fn ancestors_and_starts_are_found_without_a_scan() {
 }
 
 #[test]
-fn a_costly_filter_looks_at_fewer_records_in_a_part() {
+fn expensive_filter_reads_fewer_records_per_search_step() {
     let mut records = many();
     for record in &mut records {
         record.search_attributes.insert("MyText".into(), Value::Text("word ".repeat(400)));
@@ -192,7 +192,7 @@ fn a_costly_filter_looks_at_fewer_records_in_a_part() {
 }
 
 #[test]
-fn counts_in_the_apis_form() {
+fn count_response_has_total_and_groups() {
     let mut records = many();
     records[3].search_attributes =
         [("TemporalNamespaceDivision".to_owned(), Value::Keyword("x".into()))].into();
@@ -215,7 +215,7 @@ fn counts_in_the_apis_form() {
 }
 
 #[test]
-fn divisions_are_hidden_unless_named() {
+fn namespace_divisions_are_hidden_unless_filter_names_them() {
     let mut records = many();
     records.truncate(2);
     records[1].search_attributes =
@@ -234,7 +234,7 @@ fn divisions_are_hidden_unless_named() {
 }
 
 #[test]
-fn older_lists() {
+fn legacy_open_and_closed_list_requests_apply_their_filters() {
     let records = many();
     let timestamp = |millis: i64| prost_types::Timestamp {
         seconds: millis.div_euclid(1000),
@@ -278,7 +278,7 @@ fn older_lists() {
 }
 
 #[test]
-fn tokens_and_pages_of_others() {
+fn foreign_page_tokens_are_rejected_and_merging_no_pages_is_empty() {
     for raw in [&b""[..], b"x", b"{\"CloseTime\":1}", &[1; 80]] {
         let message = "unable to deserialize page token";
         assert_eq!(PageToken::from_bytes(raw), Err(Error::invalid(message)));
@@ -296,7 +296,7 @@ fn a_run_in_the_pages_of_two_shards_is_listed_once() {
 }
 
 #[test]
-fn infos_are_complete() {
+fn record_converts_to_execution_info_for_open_and_closed_runs() {
     let record = Record {
         workflow_id: "w".into(),
         run_id: RunId(Uuid::from_u128(5)),

@@ -115,7 +115,7 @@ proptest! {
 
     /// Most of these times tie.
     #[test]
-    fn any_filter_is_sorted(records in records(90), filter in filter(), limit in 1..9_usize, pace in pace()) {
+    fn order_by_matches_plain_sort_for_any_filter(records in records(90), filter in filter(), limit in 1..9_usize, pace in pace()) {
         for order in ORDERS {
             let listed = pages(&records, &parse(&filter, order), limit, pace);
             prop_assert_eq!(listed, expected_order(&records, &filter, order), "{}", order);
@@ -123,7 +123,7 @@ proptest! {
     }
 
     #[test]
-    fn any_durations_are_sorted(
+    fn order_by_matches_plain_sort_for_any_run_durations(
         records in varied_runs(),
         filter in select(vec![
             "",
@@ -142,7 +142,7 @@ proptest! {
     }
 
     #[test]
-    fn a_run_that_closes_keeps_its_position_by_start(
+    fn run_closing_during_search_keeps_its_position_in_start_time_order(
         records in varied_runs(),
         order in select(&ORDERS[..2]),
         limit in 1..60_usize,
@@ -191,7 +191,7 @@ fn a_sorted_page_reads_few_rows() {
 }
 
 #[test]
-fn a_page_of_the_latest_starts_reads_no_record_twice() {
+fn page_ordered_by_latest_start_reads_no_record_twice() {
     let nth = |n: usize| run(n, n as u64 * 1_000, n.is_multiple_of(2).then_some(100));
     let records: Vec<_> = (1..1_000).map(nth).collect();
     let (query, table) = (parse("", "StartTime DESC"), Table::of(&records));

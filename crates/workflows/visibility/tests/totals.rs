@@ -97,7 +97,7 @@ proptest! {
     })]
 
     #[test]
-    fn sums_give_the_counts_of_records(records in records()) {
+    fn counts_from_stored_totals_match_counts_of_records(records in records()) {
         let table = table_of(&records);
         for text in QUERIES {
             let query = Query::parse(text, &|_| None).unwrap();
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn steps_find_each_record_once(mut records in records(), limit in 1usize..9) {
+    fn batched_record_scan_returns_each_record_once(mut records in records(), limit in 1usize..9) {
         let table = table_of(&records);
         let (mut found, mut after) = (Vec::new(), Vec::new());
         loop {
@@ -124,7 +124,7 @@ proptest! {
 }
 
 #[test]
-fn a_sum_without_records_has_no_row() {
+fn total_of_zero_records_has_no_row() {
     let mut total = Sum::default();
     total.add(1, 1);
     assert!(total.to_row().is_some());
@@ -133,7 +133,7 @@ fn a_sum_without_records_has_no_row() {
 }
 
 #[test]
-fn other_conditions_have_no_sums() {
+fn filters_on_workflow_id_or_start_time_cannot_use_stored_totals() {
     let table = Table::default();
     assert_eq!(counts_from_totals(&table, ""), Some(Counts::new()));
     for text in
@@ -145,7 +145,7 @@ fn other_conditions_have_no_sums() {
 
 /// Totals of runs that each have a type of their own would hold up the shard for as long as all records.
 #[test]
-fn too_many_sums_are_not_read() {
+fn count_does_not_use_stored_totals_when_there_are_too_many() {
     let record = |n: u32| Record {
         namespace: NAMESPACE,
         run_id: RunId(Uuid::from_u128(n.into())),
