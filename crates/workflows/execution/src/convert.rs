@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_holds_a_failure_can_be_read() {
+    fn history_with_deeply_nested_failure_decodes_after_causes_are_cut() {
         let mut failure = server_failure("first", false);
         for n in 0..98 {
             failure =

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_spellings_mean_the_same() {
+    fn field_mask_accepts_snake_case_and_camel_case() {
         let mask = |path: &str| paths(&FieldMask { paths: vec![path.to_owned()] });
         for path in ["retry_policy.maximum_attempts", "retryPolicy.maximumAttempts"] {
             assert!(mask(path).contains("retryPolicy.maximumAttempts"), "{path}");

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_oldest_requests_are_forgotten() {
+    fn request_deduplication_forgets_only_the_oldest_ids() {
         let (mut state, kind) = (State::default(), RequestKind::ResetActivity);
         for n in 0..=2 * GENERATION {
             state.record_request(kind, &n.to_string());

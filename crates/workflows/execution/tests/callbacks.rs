@@ -83,7 +83,7 @@ impl TestRun {
 }
 
 #[test]
-fn each_target_has_its_turns() {
+fn each_callback_target_gets_its_own_fairness_key() {
     let urls = ["http://a", "http://a:80/b", "https://a", "http://a:81", "http://b"];
     let keys = TestRun::with_callbacks(&urls, true).fairness_keys();
     assert_eq!(keys[0], keys[1]);
@@ -94,7 +94,7 @@ fn each_target_has_its_turns() {
 }
 
 #[test]
-fn a_request_that_is_not_made_is_no_attempt() {
+fn blocked_callback_backs_off_without_counting_an_attempt() {
     for names_targets in [false, true] {
         let mut run = TestRun::with_callbacks(&["http://a"], names_targets);
         let second = Duration::from_secs(1);

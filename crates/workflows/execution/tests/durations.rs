@@ -193,7 +193,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn changed_options_are_as_good_as_the_first(
+    fn updated_activity_options_behave_like_initial_options(
         requested in durations(),
         // Before the change there was nothing, a start, or a failed attempt.
         before in 0..3_usize,
@@ -215,7 +215,7 @@ proptest! {
 
     /// A pause does not reduce the activity's time either.
     #[test]
-    fn what_changes_nothing_changes_no_time(
+    fn unchanged_options_and_pauses_do_not_shorten_activity_deadlines(
         durations in durations(),
         has_started in any::<bool>(),
         requested in 0..3_u8,
@@ -251,7 +251,7 @@ proptest! {
 }
 
 #[test]
-fn a_reset_activity_has_its_time_whole() {
+fn activity_reset_restarts_schedule_to_close_timeout() {
     let mut run =
         TestRun::with_activity(Durations { whole: 100, queue: 0, first_wait: 20, ..LONG });
     run.pass(Duration::from_secs(90));
@@ -265,7 +265,7 @@ fn a_reset_activity_has_its_time_whole() {
 }
 
 #[test]
-fn a_longer_whole_lengthens_the_wait_for_a_worker_but_no_attempt() {
+fn longer_schedule_to_close_extends_schedule_to_start_but_not_start_to_close() {
     let mut run =
         TestRun::with_activity(Durations { whole: 10, queue: 0, attempt: 0, heartbeat: 0, ..LONG });
     let change = |run: &mut TestRun, whole| {
@@ -292,7 +292,7 @@ fn a_longer_whole_lengthens_the_wait_for_a_worker_but_no_attempt() {
 }
 
 #[test]
-fn a_closed_run_refuses_to_restore_options() {
+fn restoring_activity_options_fails_on_closed_run() {
     let mut run = TestRun::with_activity(LONG);
     run.change(|t| t.terminate(&api::TerminateWorkflowExecutionRequest::default())).unwrap();
     let request =

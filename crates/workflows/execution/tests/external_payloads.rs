@@ -64,7 +64,7 @@ fn fill(message: &mut DynamicMessage, field: &FieldDescriptor, depth: usize) -> 
 }
 
 #[test]
-fn every_payload_of_every_event_counts() {
+fn external_payloads_are_counted_in_every_field_of_every_event() {
     let pool = DescriptorPool::decode(DESCRIPTORS).unwrap();
     let event = pool.get_message_by_name("temporal.api.history.v1.HistoryEvent").unwrap();
     let attributes = event.oneofs().find(|one| one.name() == "attributes").unwrap();

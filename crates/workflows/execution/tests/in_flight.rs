@@ -32,7 +32,7 @@ fn take(state: &mut State, now: Time) {
 }
 
 #[test]
-fn tasks_hold_the_time_until_they_are_done() {
+fn tasks_block_time_skipping_until_they_finish() {
     let request = api::StartWorkflowExecutionRequest::default();
     let mut state = begin(&Limits::default(), request).0;
     let offered = InFlightTasks { until: START_DEADLINE, ..InFlightTasks::default() };
@@ -72,7 +72,7 @@ fn tasks_hold_the_time_until_they_are_done() {
 }
 
 #[test]
-fn a_workflow_task_that_failed_before_does_not_hold_it_for_long() {
+fn retried_workflow_task_blocks_time_skipping_for_only_five_seconds() {
     let request = api::StartWorkflowExecutionRequest::default();
     let mut state = begin(&Limits::default(), request).0;
     take(&mut state, NOW);

@@ -137,7 +137,7 @@ const STATE: &[(Fates, &[&str])] = &[
     ),
     // A reset restarts their timeouts.
     ([Gone, Gone, Gone, Own], &["activities", "nexus"]),
-    // See `who_waits_for_a_result`.
+    // See `callbacks_carry_over_on_continue_and_retry_but_fire_after_each_cron_run`.
     ([Own; 4], &["callbacks", "deliveries"]),
     // See `tests/versions` and `time_skipping.rs`.
     ([Own; 4], &["versioning", "time_skipping"]),
@@ -193,7 +193,7 @@ const FIRST_EVENT: &[(Fates, &[&str])] = &[
             "root_workflow_execution",
         ],
     ),
-    // See `the_last_outcome_is_told`.
+    // See `next_run_receives_last_result_and_failure`.
     ([Own; 4], &["continued_failure", "last_completion_result"]),
     // In the state.
     ([Own; 4], &["attempt", "memo", "search_attributes", "priority", "completion_callbacks"]),
@@ -637,7 +637,7 @@ fn completes() -> (CommandType, Commands) {
 }
 
 #[test]
-fn each_part_of_a_run_has_its_fate() {
+fn next_run_inherits_expected_fields_after_continue_retry_cron_and_reset() {
     for (column, kind) in ["continue-as-new", "retry", "cron", "reset"].into_iter().enumerate() {
         let mut before = Before::new();
         before.state.info.cancel_requested &= !matches!(kind, "retry" | "cron");
@@ -679,7 +679,7 @@ fn no_retry_or_cron_run_follows_a_cancel_request() {
 }
 
 #[test]
-fn the_last_outcome_is_told() {
+fn next_run_receives_last_result_and_failure() {
     let reported = |close: fn(&Before) -> (CommandType, Commands)| {
         let event = after(close).0;
         let a = started_attributes(&event).clone();
@@ -695,7 +695,7 @@ fn the_last_outcome_is_told() {
 }
 
 #[test]
-fn who_waits_for_a_result() {
+fn callbacks_carry_over_on_continue_and_retry_but_fire_after_each_cron_run() {
     let all = [callback("https://first"), callback("https://second")];
     let waiting = |close: fn(&Before) -> (CommandType, Commands)| {
         let (event, closed) = after(close);

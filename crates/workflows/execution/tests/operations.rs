@@ -59,7 +59,7 @@ fn by(request_id: &str) -> Pause {
 }
 
 #[test]
-fn an_eager_activity_is_started_with_the_completion() {
+fn eager_activity_starts_with_workflow_task_completion() {
     let mut run = start(Default::default());
     let done = run.schedule(&[("a", "q"), ("b", "q")]);
     assert_eq!(done.eager.len(), 1);
@@ -76,7 +76,7 @@ fn an_activity_of_another_queue_is_never_eager() {
 }
 
 #[test]
-fn an_eager_start_has_its_task_started() {
+fn eager_workflow_start_starts_first_task_unless_delayed() {
     let eager =
         api::StartWorkflowExecutionRequest { request_eager_execution: true, ..Default::default() };
     let run = start(eager.clone());
@@ -90,7 +90,7 @@ fn an_eager_start_has_its_task_started() {
 }
 
 #[test]
-fn a_paused_activity_has_no_deadline_after_its_attempt() {
+fn paused_activity_has_no_deadline_once_its_attempt_ends() {
     let mut run = start(Default::default());
     let done = run.schedule(&[("a", "q")]);
     assert!(next_deadline(&run.state).is_some());
@@ -109,7 +109,7 @@ fn a_paused_activity_has_no_deadline_after_its_attempt() {
 }
 
 #[test]
-fn a_paused_run_records_and_offers_nothing() {
+fn paused_run_accepts_signals_but_offers_no_task_until_unpaused() {
     let mut run = start(Default::default());
     let pause = api::PauseWorkflowExecutionRequest::default();
     run.change(|t| t.pause(&pause)).unwrap();
@@ -135,7 +135,7 @@ fn a_paused_run_records_and_offers_nothing() {
 }
 
 #[test]
-fn a_completion_in_a_paused_run_schedules_but_offers_nothing() {
+fn activities_scheduled_in_paused_run_are_offered_only_after_unpause() {
     let mut run = start(Default::default());
     run.start_task();
     run.change(|t| t.pause(&Default::default())).unwrap();
@@ -146,7 +146,7 @@ fn a_completion_in_a_paused_run_schedules_but_offers_nothing() {
 }
 
 #[test]
-fn a_request_is_attached_with_the_event_that_tells_of_it() {
+fn attached_request_gets_its_event_id_when_buffered_event_is_written() {
     let mut run = start(Default::default());
     run.start_task();
     let r = api::StartWorkflowExecutionRequest {
@@ -164,7 +164,7 @@ fn a_request_is_attached_with_the_event_that_tells_of_it() {
 }
 
 #[test]
-fn a_new_priority_of_the_run_moves_the_activities_that_wait() {
+fn changing_run_priority_requeues_waiting_activities() {
     let mut run = start(Default::default());
     run.schedule(&[("a", "elsewhere"), ("b", "elsewhere")]);
     let added: Vec<_> = run.last.tasks.clone();
@@ -198,7 +198,7 @@ fn a_new_priority_of_the_run_moves_the_activities_that_wait() {
 }
 
 #[test]
-fn only_the_poll_that_took_a_task_is_told_of_it_again() {
+fn started_task_is_returned_again_only_to_the_same_poll() {
     let mut run = start(Default::default());
     let poll = |id: &str| Poller { request_id: id.into(), ..Poller::default() };
     let stamp = run.state.info.workflow_task_stamp;
@@ -223,7 +223,7 @@ fn only_the_poll_that_took_a_task_is_told_of_it_again() {
 }
 
 #[test]
-fn a_workflow_that_tries_to_close_takes_no_signals() {
+fn closing_workflow_rejects_signals() {
     let mut run = start(Default::default());
     run.start_task();
     run.state.info.close_attempted = true;
@@ -244,7 +244,7 @@ fn a_workflow_that_tries_to_close_takes_no_signals() {
 }
 
 #[test]
-fn a_repeated_signal_is_known_when_the_workflow_has_ended() {
+fn repeated_signal_is_deduplicated_after_workflow_closes() {
     let mut run = start(Default::default());
     let signal = |id: &str| api::SignalWorkflowExecutionRequest {
         signal_name: "s".into(),
@@ -259,7 +259,7 @@ fn a_repeated_signal_is_known_when_the_workflow_has_ended() {
 }
 
 #[test]
-fn a_pause_ends_no_start_delay() {
+fn pause_and_unpause_do_not_change_start_delay() {
     let delay = Duration::from_secs(36_000);
     let mut run = start(api::StartWorkflowExecutionRequest {
         workflow_start_delay: Some(proto_duration(delay)),
@@ -324,7 +324,7 @@ fn a_signal_with_start_ends_the_start_delay_but_not_the_pause() {
 }
 
 #[test]
-fn an_operation_that_comes_again_changes_nothing() {
+fn repeated_pause_and_unpause_requests_are_idempotent() {
     let mut run = start(Default::default());
     run.schedule(&[("a", "q"), ("b", "q")]);
     let pause = api::PauseWorkflowExecutionRequest { request_id: "1".into(), ..Default::default() };

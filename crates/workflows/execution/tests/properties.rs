@@ -552,7 +552,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_life_of_a_run_keeps_history_and_state_equal(
+    fn random_inputs_keep_history_and_state_consistent(
         steps in prop::collection::vec(step(), 1..60)
     ) {
         let mut model = Model::new();

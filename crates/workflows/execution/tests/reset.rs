@@ -83,7 +83,7 @@ fn kinds(events: &[HistoryEvent]) -> Vec<EventType> {
 }
 
 #[test]
-fn signals_since_the_point_are_taken_over_once() {
+fn reset_reapplies_later_signals_once() {
     let mut base = Base::new();
     let (state, events) = base.reset(3, &api::ResetWorkflowExecutionRequest::default());
     assert_eq!(
@@ -104,7 +104,7 @@ fn signals_since_the_point_are_taken_over_once() {
 }
 
 #[test]
-fn signals_can_be_left_behind() {
+fn reset_can_exclude_signals() {
     let request = api::ResetWorkflowExecutionRequest {
         reset_reapply_exclude_types: vec![ResetReapplyExcludeType::Signal as i32],
         ..Default::default()
@@ -114,7 +114,7 @@ fn signals_can_be_left_behind() {
 }
 
 #[test]
-fn a_task_that_only_waited_is_started_and_failed() {
+fn reset_to_scheduled_workflow_task_starts_and_fails_it() {
     let (_, events) = Base::new().reset(2, &api::ResetWorkflowExecutionRequest::default());
     assert_eq!(
         kinds(&events)[..2],
@@ -128,7 +128,7 @@ fn a_task_that_only_waited_is_started_and_failed() {
 }
 
 #[test]
-fn a_point_without_a_workflow_task_is_refused() {
+fn reset_point_without_workflow_task_is_rejected() {
     let base = Base::new();
     let refused = ResetState::new(base.ctx(), &base.state, NEW, &base.events[..1], 0, true);
     assert!(matches!(refused, Err(Error::InvalidArgument(m)) if m.ends_with("+ 1]: 2")));
@@ -150,7 +150,7 @@ fn accepted_event(id: &str) -> HistoryEvent {
 }
 
 #[test]
-fn updates_since_the_point_are_admitted_anew() {
+fn reset_readmits_later_updates() {
     let mut base = Base::new();
     base.events.extend([accepted_event("u"), accepted_event("v"), accepted_event("u")]);
     let (mut state, events) = base.reset(3, &api::ResetWorkflowExecutionRequest::default());
@@ -180,7 +180,7 @@ fn updates_since_the_point_are_admitted_anew() {
 }
 
 #[test]
-fn updates_can_be_left_behind() {
+fn reset_can_exclude_updates() {
     let request = api::ResetWorkflowExecutionRequest {
         reset_reapply_exclude_types: vec![ResetReapplyExcludeType::Update as i32],
         ..Default::default()
@@ -208,7 +208,7 @@ fn with_message(
 }
 
 #[test]
-fn who_waits_for_an_update_hears_that_the_new_run_refused_it() {
+fn update_callback_reports_rejection_by_reset_run() {
     let mut base = Base::new();
     let mut event = accepted_event("u");
     let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) = &mut event.attributes
@@ -243,7 +243,7 @@ fn who_waits_for_an_update_hears_that_the_new_run_refused_it() {
 }
 
 #[test]
-fn what_a_worker_says_of_an_admitted_update_counts_after_a_failed_task_too() {
+fn readmitted_update_can_be_accepted_after_failed_workflow_task() {
     let mut base = Base::new();
     base.events.push(accepted_event("u"));
     let (state, _) = base.reset(3, &api::ResetWorkflowExecutionRequest::default());
@@ -273,7 +273,7 @@ fn what_a_worker_says_of_an_admitted_update_counts_after_a_failed_task_too() {
 }
 
 #[test]
-fn an_answer_to_a_later_run_is_not_taken_for_one_to_the_base() {
+fn reset_ignores_signal_responses_recorded_after_continue_as_new() {
     let event = |kind: EventType, attributes| HistoryEvent {
         event_id: 4,
         event_type: kind as i32,
@@ -305,7 +305,7 @@ fn an_answer_to_a_later_run_is_not_taken_for_one_to_the_base() {
 }
 
 #[test]
-fn the_close_policy_of_a_reset_parent_reaches_a_child_that_names_the_base() {
+fn close_policy_of_reset_parent_applies_to_child_of_original_run() {
     let mut child = Base::new();
     let parent = Parent {
         namespace: child.state.info.namespace,

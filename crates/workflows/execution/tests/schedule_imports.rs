@@ -87,14 +87,14 @@ fn closed_at(seconds: u64) -> ClosedWorkflow {
 }
 
 #[test]
-fn a_copy_waits_while_its_original_may_act() {
+fn imported_schedule_cannot_begin_while_original_may_start_workflows() {
     let mut state = copy(&snapshot(Policy::AllowAll, ScheduleStage::Held));
     assert_eq!(change(&mut state, 200, |tx| assert!(tx.begin_import(&[]).is_err())), []);
     assert_eq!(everspan_execution::next_deadline(&state), None);
 }
 
 #[test]
-fn the_time_of_the_move_does_not_count_against_the_catchup_window() {
+fn migration_time_does_not_count_against_catchup_window() {
     let mut state = copy(&snapshot(Policy::BufferAll, ScheduleStage::Ready));
     let sent = change(&mut state, 205, |tx| tx.begin_import(&[]).unwrap());
     let bodies: Vec<Body> = sent.into_iter().map(|message| message.body).collect();
@@ -105,7 +105,7 @@ fn the_time_of_the_move_does_not_count_against_the_catchup_window() {
 }
 
 #[test]
-fn times_before_the_end_of_a_workflow_are_skipped() {
+fn imported_schedule_skips_times_that_overlapped_its_last_workflow() {
     let mut state = copy(&snapshot(Policy::Skip, ScheduleStage::Ready));
     let sent = change(&mut state, 135, |tx| tx.begin_import(&[closed_at(125)]).unwrap());
     let ids: Vec<String> = sent.into_iter().map(|message| message.workflow_id).collect();
@@ -113,7 +113,7 @@ fn times_before_the_end_of_a_workflow_are_skipped() {
 }
 
 #[test]
-fn a_workflow_that_is_not_here_blocks_nothing() {
+fn missing_workflow_does_not_block_imported_schedule() {
     let mut state = copy(&snapshot(Policy::BufferAll, ScheduleStage::Ready));
     let sent = change(&mut state, 115, |tx| tx.begin_import(&[]).unwrap());
     let sent = change(&mut state, 116, |tx| tx.not_started(sent[0].sender.initiated_event_id));

@@ -257,7 +257,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_time_is_lost_or_taken_twice(
+    fn schedule_handles_each_due_time_exactly_once(
         steps in prop::collection::vec(step(), 1..20),
         every in 1..40_u64,
         takes in 0..90_u64,
@@ -320,7 +320,7 @@ proptest! {
 }
 
 #[test]
-fn an_update_right_after_an_outage_loses_no_time() {
+fn schedule_update_after_outage_loses_no_due_actions() {
     let mut world = World::new(1, 1, 0, Policy::AllowAll);
     world.now = START + Duration::from_secs(250);
     let schedule = schedule::describe(&world.state, world.now).unwrap().schedule;
@@ -331,7 +331,7 @@ fn an_update_right_after_an_outage_loses_no_time() {
 }
 
 #[test]
-fn a_pause_right_after_an_outage_counts_every_time() {
+fn schedule_pause_after_outage_starts_or_skips_every_due_action() {
     let mut world = World::new(1, 0, 0, Policy::AllowAll);
     world.now = START + Duration::from_secs(250);
     world.patch(SchedulePatch { pause: "p".into(), ..Default::default() });
@@ -341,7 +341,7 @@ fn a_pause_right_after_an_outage_counts_every_time() {
 }
 
 #[test]
-fn a_long_backfill_takes_every_time_once() {
+fn long_backfill_handles_each_time_exactly_once() {
     for (policy, started, skipped) in
         [(Policy::AllowAll, 2_000, 0), (Policy::BufferAll, 2_000, 0), (Policy::Skip, 1, 1_999)]
     {
@@ -360,7 +360,7 @@ fn a_long_backfill_takes_every_time_once() {
 }
 
 #[test]
-fn a_schedule_without_a_future_ends_after_a_week() {
+fn schedule_without_remaining_actions_expires_after_a_week() {
     let mut world = World::new(60, 1, 0, Policy::Skip);
     let schedule = schedule::describe(&world.state, world.now).unwrap().schedule.unwrap();
     let state = ScheduleState { limited_actions: true, remaining_actions: 2, ..Default::default() };
@@ -377,7 +377,7 @@ fn a_schedule_without_a_future_ends_after_a_week() {
 
 /// Everything that a transaction starts is one log entry, which has a size limit.
 #[test]
-fn a_transaction_starts_no_more_than_a_log_entry_holds() {
+fn schedule_transaction_limits_starts_to_fit_one_log_entry() {
     let mut world = World::new(1, 1_000_000, 0, Policy::BufferAll);
     let mut schedule = schedule::describe(&world.state, world.now).unwrap().schedule.unwrap();
     world.run_until(START + Duration::from_secs(200));
@@ -416,7 +416,7 @@ fn a_transaction_starts_no_more_than_a_log_entry_holds() {
 }
 
 #[test]
-fn an_update_with_a_large_jitter_walks_no_old_times() {
+fn schedule_update_with_large_jitter_catches_up_in_one_transaction() {
     let mut world = World::new(1, 1, 30 * 24 * 3_600, Policy::Skip);
     world.run_until(START + Duration::from_secs(10));
     world.now = START + Duration::from_secs(40 * 24 * 3_600);
@@ -428,7 +428,7 @@ fn an_update_with_a_large_jitter_walks_no_old_times() {
 }
 
 #[test]
-fn triggers_within_a_moment_start_a_workflow_each() {
+fn simultaneous_schedule_triggers_each_start_a_workflow() {
     for policy in [Policy::AllowAll, Policy::BufferAll] {
         let mut world = World::new(1, 10, 0, policy);
         world.now = START + Duration::from_millis(5);
@@ -449,7 +449,7 @@ fn triggers_within_a_moment_start_a_workflow_each() {
 }
 
 #[test]
-fn a_trigger_takes_no_action_of_the_spec() {
+fn manual_trigger_does_not_take_workflow_id_of_scheduled_action() {
     let mut world = World::new(60, 1_000, 50, Policy::AllowAll);
     // The first action is still to come because of its jitter.
     let due = everspan_execution::next_deadline(&world.state).unwrap();
@@ -463,7 +463,7 @@ fn a_trigger_takes_no_action_of_the_spec() {
 }
 
 #[test]
-fn a_pause_that_ends_within_the_jitter_changes_nothing() {
+fn schedule_pause_that_ends_within_jitter_does_not_skip_the_action() {
     let mut world = World::new(60, 1, 50, Policy::Skip);
     let due = everspan_execution::next_deadline(&world.state).unwrap();
     world.now = due - Duration::from_millis(2);
@@ -475,7 +475,7 @@ fn a_pause_that_ends_within_the_jitter_changes_nothing() {
 }
 
 #[test]
-fn an_action_whose_workflow_runs_already_is_left_out_and_counted() {
+fn action_whose_workflow_id_is_in_use_counts_as_skipped() {
     let mut world = World::new(60, 150, 0, Policy::AllowAll);
     let mut schedule = schedule::describe(&world.state, world.now).unwrap().schedule.unwrap();
     schedule.policies.as_mut().unwrap().keep_original_workflow_id = true;
@@ -488,7 +488,7 @@ fn an_action_whose_workflow_runs_already_is_left_out_and_counted() {
 }
 
 #[test]
-fn lists_show_no_times_that_have_passed() {
+fn schedule_list_entry_shows_only_future_action_times() {
     let mut world = World::new(60, 1, 30, Policy::Skip);
     world.patch(SchedulePatch { pause: "p".into(), ..Default::default() });
     let memo = schedule::list_memo(&world.state.info, world.state.schedule.as_deref().unwrap());

@@ -108,7 +108,7 @@ fn unpause() -> api::UnpauseActivityExecutionRequest {
 }
 
 #[test]
-fn a_command_names_the_token_of_a_renumbered_attempt() {
+fn activity_token_keeps_original_attempt_number_after_reset() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     let queue = ControlQueue { name: "control".into(), attempt: 2, stamp: 7 };
     run.state.control_queues.insert(SCHEDULED_EVENT_ID, queue);
@@ -117,7 +117,7 @@ fn a_command_names_the_token_of_a_renumbered_attempt() {
 }
 
 #[test]
-fn a_result_ends_it() {
+fn completion_closes_standalone_activity_with_its_result() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     let token = run.start_attempt();
     let result = Some(Payloads::default());
@@ -133,7 +133,7 @@ fn a_result_ends_it() {
 }
 
 #[test]
-fn attempts_wait_longer_and_longer() {
+fn activity_retries_back_off_exponentially() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     for wait in [1, 2, 4] {
         let token = run.start_attempt();
@@ -148,7 +148,7 @@ fn attempts_wait_longer_and_longer() {
 }
 
 #[test]
-fn a_pause_does_not_put_the_end_off() {
+fn pause_does_not_extend_schedule_to_close_timeout() {
     let mut run = start(api::StartActivityExecutionRequest {
         schedule_to_close_timeout: seconds(60),
         ..Default::default()
@@ -166,7 +166,7 @@ fn a_pause_does_not_put_the_end_off() {
 }
 
 #[test]
-fn a_pause_keeps_the_worker_and_its_time() {
+fn paused_activity_attempt_keeps_running_and_can_time_out() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     run.start_attempt();
     run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
@@ -180,7 +180,7 @@ fn a_pause_keeps_the_worker_and_its_time() {
 }
 
 #[test]
-fn nothing_begins_before_the_start_delay_is_over() {
+fn activity_is_not_offered_before_start_delay_ends() {
     let mut run = start(api::StartActivityExecutionRequest {
         start_delay: seconds(20),
         schedule_to_start_timeout: seconds(5),
@@ -199,7 +199,7 @@ fn nothing_begins_before_the_start_delay_is_over() {
 }
 
 #[test]
-fn a_reset_waits_for_the_attempt_under_way() {
+fn activity_reset_applies_after_running_attempt_fails() {
     let reset = |id: &str| api::ResetActivityExecutionRequest {
         request_id: id.into(),
         ..Default::default()
@@ -225,7 +225,7 @@ fn a_reset_waits_for_the_attempt_under_way() {
 }
 
 #[test]
-fn who_waits_is_cancelled_at_once() {
+fn unstarted_activity_is_canceled_immediately() {
     let cancel = |id: &str| api::RequestCancelActivityExecutionRequest {
         request_id: id.into(),
         reason: "why".into(),
@@ -243,7 +243,7 @@ fn who_waits_is_cancelled_at_once() {
 }
 
 #[test]
-fn a_cancellation_ends_a_pause() {
+fn cancel_request_clears_activity_pause() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
     let mut run = start(api::StartActivityExecutionRequest::default());
     let token = run.start_attempt();
@@ -257,7 +257,7 @@ fn a_cancellation_ends_a_pause() {
 }
 
 #[test]
-fn a_new_policy_leaves_the_wait_that_a_worker_asked_for() {
+fn retry_policy_update_keeps_delay_requested_by_worker() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     let update = |interval| api::UpdateActivityExecutionOptionsRequest {
         activity_options: Some(ActivityOptions {
@@ -285,7 +285,7 @@ fn a_new_policy_leaves_the_wait_that_a_worker_asked_for() {
 }
 
 #[test]
-fn the_sdk_of_the_last_worker_is_known() {
+fn activity_description_shows_sdk_of_last_worker() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     let stamp = run.state.the_activity().unwrap().stamp;
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
@@ -296,7 +296,7 @@ fn the_sdk_of_the_last_worker_is_known() {
 }
 
 #[test]
-fn a_cancelled_worker_may_run_out_of_time() {
+fn activity_with_cancel_request_times_out_without_retry() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
     let mut run = start(api::StartActivityExecutionRequest::default());
     run.start_attempt();

@@ -159,7 +159,7 @@ impl TestRun {
 }
 
 #[test]
-fn a_result_at_once_ends_it() {
+fn synchronous_result_completes_operation() {
     let mut run = start(Start::default());
     assert_eq!((run.info().status(), run.info().state()), (Status::Running, Pending::Scheduled));
     assert_eq!(run.info().attempt, 1);
@@ -182,7 +182,7 @@ fn a_result_at_once_ends_it() {
 }
 
 #[test]
-fn a_callback_ends_what_goes_on() {
+fn callback_completes_asynchronous_operation() {
     let mut run = start(Start::default());
     let token = run.take();
     run.answer(&token, started_reply()).unwrap();
@@ -197,7 +197,7 @@ fn a_callback_ends_what_goes_on() {
 }
 
 #[test]
-fn a_callback_may_come_before_the_answer() {
+fn callback_completes_operation_before_start_response_arrives() {
     let mut run = start(Start::default());
     let token = run.take();
     run.complete("paid").unwrap();
@@ -215,7 +215,7 @@ fn a_callback_may_come_before_the_answer() {
 }
 
 #[test]
-fn requests_that_fail_are_made_again_later_and_later() {
+fn failed_start_requests_are_retried_with_exponential_backoff() {
     let mut run = start(Start::default());
     for wait in [1, 2, 4] {
         let token = run.take();
@@ -238,7 +238,7 @@ fn requests_that_fail_are_made_again_later_and_later() {
 }
 
 #[test]
-fn each_time_limit_ends_it() {
+fn each_timeout_type_closes_operation() {
     let mut run = start(Start { schedule_to_start_timeout: seconds(5), ..Start::default() });
     run.pass(SECOND * 5);
     assert_eq!(run.timeout(), TimeoutType::ScheduleToStart);
@@ -273,7 +273,7 @@ fn each_time_limit_ends_it() {
 }
 
 #[test]
-fn a_worker_that_does_not_answer_is_not_waited_for() {
+fn unanswered_start_request_is_retried_after_ten_seconds() {
     let mut run = start(Start::default());
     let token = run.take();
     run.pass(SECOND * 10);
@@ -284,7 +284,7 @@ fn a_worker_that_does_not_answer_is_not_waited_for() {
 }
 
 #[test]
-fn its_handler_decides_whether_it_is_cancelled() {
+fn operation_keeps_running_after_cancel_request_until_handler_ends_it() {
     let mut run = start(Start::default());
     run.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
     run.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
@@ -313,7 +313,7 @@ fn its_handler_decides_whether_it_is_cancelled() {
 }
 
 #[test]
-fn a_handler_may_end_it_as_cancelled() {
+fn handler_can_close_operation_as_canceled() {
     let mut run = start(Start::default());
     let token = run.take();
     let info = FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default());
@@ -325,7 +325,7 @@ fn a_handler_may_end_it_as_cancelled() {
 }
 
 #[test]
-fn a_termination_tells_nobody() {
+fn termination_closes_operation_without_notifying_handler() {
     for is_taken in [false, true] {
         let mut run = start(Start::default());
         let token = is_taken.then(|| run.take());
@@ -347,7 +347,7 @@ fn a_termination_tells_nobody() {
 }
 
 #[test]
-fn later_starts_attach_their_links() {
+fn conflicting_start_attaches_its_links_once() {
     let mut run = start(Start { links: vec![Link::default()], ..Start::default() });
     let options = OnConflictOptions { attach_links: true, ..OnConflictOptions::default() };
     let links = [Link::default(), Link::default()];
@@ -359,7 +359,7 @@ fn later_starts_attach_their_links() {
 }
 
 #[test]
-fn callbacks_are_told_of_the_end_as_of_a_workflow() {
+fn callbacks_receive_operation_outcome_as_workflow_close_event() {
     let callback = |workflow_id: &str| {
         let token = CallbackToken {
             namespace: NamespaceId(uuid::Uuid::nil()),
@@ -412,7 +412,7 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
 }
 
 #[test]
-fn an_endpoint_that_is_gone_is_looked_for_once_more() {
+fn missing_endpoint_is_retried_once_before_operation_fails() {
     let limits = Limits::default();
     let request = Start { endpoint: "gone".into(), ..prepared_request(Start::default()).unwrap() };
     let ids = (NamespaceId(uuid::Uuid::nil()), RunId(uuid::Uuid::from_u128(1)));
@@ -425,7 +425,7 @@ fn an_endpoint_that_is_gone_is_looked_for_once_more() {
 }
 
 #[test]
-fn bad_starts_are_refused() {
+fn invalid_start_requests_are_rejected() {
     let long = "x".repeat(1_001);
     let header = |name: &str, value: String| [(name.to_owned(), value)].into();
     let with = |change: &dyn Fn(&mut Start)| {

@@ -117,7 +117,7 @@ impl Work {
 }
 
 #[test]
-fn an_attempt_that_outlasts_the_failed_ones_has_recovered() {
+fn failing_activity_is_no_longer_stuck_after_sustained_heartbeats() {
     let mut work = Work { timeout: 3_600, ..Work::begin() };
     work.schedule(&["a"]);
     work.fail("a", "warming up");
@@ -136,7 +136,7 @@ fn an_attempt_that_outlasts_the_failed_ones_has_recovered() {
 }
 
 #[test]
-fn an_activity_that_fails_again_is_a_reason_until_it_succeeds() {
+fn repeatedly_failing_activity_is_stuck_until_it_succeeds() {
     let mut work = Work::begin();
     work.schedule(&["a", "b"]);
     work.fail("a", "refused");
@@ -179,7 +179,7 @@ fn error(kind: &str, message: &str, category: ApplicationErrorCategory) -> Failu
 }
 
 #[test]
-fn quick_failures_count_once_they_cost_ten_seconds() {
+fn quickly_failing_activity_is_stuck_after_ten_seconds() {
     let mut work = Work::begin();
     work.schedule(&["a"]);
     work.wait(3_600);
@@ -192,7 +192,7 @@ fn quick_failures_count_once_they_cost_ten_seconds() {
 }
 
 #[test]
-fn benign_failures_never_count_and_end_a_streak() {
+fn benign_failures_never_mark_activity_stuck_and_reset_failure_count() {
     let mut work = Work::begin();
     work.schedule(&["a"]);
     // Too large for the state, which then loses the category.
@@ -213,7 +213,7 @@ fn benign_failures_never_count_and_end_a_streak() {
 }
 
 #[test]
-fn the_last_failure_of_workflow_code_outlasts_timeouts_and_signals() {
+fn stuck_reason_keeps_last_workflow_failure_across_timeouts_and_signals() {
     let mut work = Work::begin();
     let failure = error("KeyError", "'customer'", ApplicationErrorCategory::Unspecified);
     work.fail_workflow_task(WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, Some(failure));
@@ -240,7 +240,7 @@ fn the_last_failure_of_workflow_code_outlasts_timeouts_and_signals() {
 }
 
 #[test]
-fn one_timeout_and_an_unhandled_command_are_no_fault_of_the_code() {
+fn one_task_timeout_and_one_unhandled_command_do_not_mark_run_stuck() {
     let mut work = Work::begin();
     work.fail_workflow_task(WorkflowTaskFailedCause::UnhandledCommand, None);
     for _ in 0..2 {
@@ -252,7 +252,7 @@ fn one_timeout_and_an_unhandled_command_are_no_fault_of_the_code() {
 }
 
 #[test]
-fn unhandled_commands_count_from_the_fifth() {
+fn fifth_unhandled_command_failure_marks_run_stuck() {
     let mut work = Work::begin();
     let signal = api::SignalWorkflowExecutionRequest::default();
     for failures in 1..=7 {
@@ -264,7 +264,7 @@ fn unhandled_commands_count_from_the_fifth() {
 }
 
 #[test]
-fn failures_count_from_the_last_completed_task_whatever_comes_between() {
+fn workflow_task_failure_count_is_reset_by_completion_but_not_by_signals() {
     let mut work = Work::begin();
     let signal = api::SignalWorkflowExecutionRequest::default();
     let has_attribute = |work: &Work| {

@@ -135,7 +135,7 @@ impl TestRun {
 }
 
 #[test]
-fn time_is_skipped_to_the_next_timer_alone() {
+fn time_is_skipped_only_to_the_next_timer() {
     let mut run = TestRun::with_time_skipping(skipping_config());
     run.work([timer("a", HOUR), timer("b", HOUR * 3)]);
     let reported = run.last_transition_event().unwrap();
@@ -159,7 +159,7 @@ fn time_is_skipped_to_the_next_timer_alone() {
 }
 
 #[test]
-fn what_a_worker_has_takes_real_time_and_what_is_retried_does_not() {
+fn retry_backoff_is_skipped_but_running_activity_takes_real_time() {
     let mut run = TestRun::with_time_skipping(skipping_config());
     run.work([timer("a", HOUR), activity()]);
     assert_eq!(run.skipped_time(), Duration::ZERO);
@@ -184,7 +184,7 @@ fn what_a_worker_has_takes_real_time_and_what_is_retried_does_not() {
 }
 
 #[test]
-fn a_fast_forward_ends_where_it_is_to() {
+fn fast_forward_stops_at_its_target_time() {
     let mut run = TestRun::with_time_skipping(fast_forward(HOUR * 2));
     run.work([timer("a", HOUR), timer("b", HOUR * 3)]);
     run.wake();
@@ -204,7 +204,7 @@ fn a_fast_forward_ends_where_it_is_to() {
 }
 
 #[test]
-fn a_fast_forward_ends_in_real_time_where_none_is_skipped() {
+fn fast_forward_ends_when_real_time_reaches_its_target() {
     let mut run = TestRun::with_time_skipping(fast_forward(HOUR));
     run.work([activity()]);
     assert_eq!(next_deadline(&run.state), Some(NOW + HOUR));
@@ -216,7 +216,7 @@ fn a_fast_forward_ends_in_real_time_where_none_is_skipped() {
 }
 
 #[test]
-fn a_paused_run_skips_nothing() {
+fn paused_run_does_not_skip_time() {
     let mut run = TestRun::with_time_skipping(None);
     run.work([timer("a", HOUR)]);
     run.change(|t| t.pause(&api::PauseWorkflowExecutionRequest::default())).unwrap();
@@ -228,7 +228,7 @@ fn a_paused_run_skips_nothing() {
 }
 
 #[test]
-fn time_is_skipped_as_often_as_allowed() {
+fn time_skipping_stops_at_max_skip_count() {
     let config = skipping_config().map(|c| TimeSkippingConfig { max_session_skip_count: 2, ..c });
     let mut run = TestRun::with_time_skipping(config);
     for n in 1..=2 {
@@ -241,7 +241,7 @@ fn time_is_skipped_as_often_as_allowed() {
 }
 
 #[test]
-fn a_run_that_waits_for_nobody_times_out_at_once() {
+fn idle_run_skips_ahead_to_its_run_timeout() {
     let mut run = TestRun::new(api::StartWorkflowExecutionRequest {
         workflow_run_timeout: Some(proto_duration(HOUR)),
         workflow_start_delay: Some(proto_duration(HOUR)),
@@ -258,7 +258,7 @@ fn a_run_that_waits_for_nobody_times_out_at_once() {
 }
 
 #[test]
-fn the_next_run_goes_on_with_the_clock_and_the_fast_forward() {
+fn next_run_inherits_skipped_time_and_fast_forward() {
     let mut run = TestRun::with_time_skipping(fast_forward(HOUR * 2));
     run.work([timer("a", HOUR)]);
     run.wake();
@@ -275,7 +275,7 @@ fn the_next_run_goes_on_with_the_clock_and_the_fast_forward() {
 }
 
 #[test]
-fn a_child_begins_with_the_clock_of_its_parent() {
+fn child_inherits_skipped_time_of_its_parent() {
     for (disable_propagation, inherits) in [(false, true), (true, false)] {
         let config = fast_forward(HOUR * 9);
         let config = config.map(|c| TimeSkippingConfig { disable_propagation, ..c });

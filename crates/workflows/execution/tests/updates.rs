@@ -104,7 +104,7 @@ fn a_closing_workflow_refuses_only_new_updates() {
 }
 
 #[test]
-fn a_refused_update_leaves_nothing_to_store() {
+fn rejected_update_writes_nothing() {
     let mut run = TestRun::idle(Limits::default());
     let before = run.state.stored();
     let admitted = run.request_update("u").unwrap();
@@ -122,7 +122,7 @@ fn a_refused_update_leaves_nothing_to_store() {
 }
 
 #[test]
-fn a_poll_that_asks_again_for_a_speculative_task_writes_nothing() {
+fn repeated_poll_for_speculative_task_writes_nothing() {
     let mut run = TestRun::idle(Limits::default());
     run.request_update("u").unwrap();
     let stamp = run.state.info.workflow_task.as_ref().unwrap().stamp;
@@ -136,7 +136,7 @@ fn a_poll_that_asks_again_for_a_speculative_task_writes_nothing() {
 }
 
 #[test]
-fn an_accepted_update_writes_the_whole_task() {
+fn accepted_update_writes_all_events_of_its_speculative_task() {
     let mut run = TestRun::idle(Limits::default());
     run.request_update("u").unwrap();
     run.start_task();
@@ -171,7 +171,7 @@ fn a_lost_speculative_task_cannot_be_completed() {
 }
 
 #[test]
-fn a_speculative_task_waits_five_seconds() {
+fn unstarted_speculative_task_times_out_after_five_seconds() {
     let mut run = TestRun::idle(Limits::default());
     run.request_update("u").unwrap();
     assert_eq!(speculative_deadline(&run.state), Some(run.now + Duration::from_secs(5)));
@@ -190,7 +190,7 @@ fn a_speculative_task_waits_five_seconds() {
 }
 
 #[test]
-fn limits_are_kept_and_told_before() {
+fn update_limit_is_enforced_after_suggesting_continue_as_new() {
     let limits = Limits { updates_max: 4, suggest_continue_as_new_updates: 3, ..Limits::default() };
     let mut run = TestRun::idle(limits);
     for id in ["a", "b"] {
@@ -214,7 +214,7 @@ fn limits_are_kept_and_told_before() {
 }
 
 #[test]
-fn refused_updates_do_not_count() {
+fn rejected_updates_do_not_count_toward_update_limit() {
     let mut run = TestRun::idle(Limits { updates_max: 1, ..Limits::default() });
     for id in ["a", "b", "c"] {
         run.request_update(id).unwrap();
@@ -225,7 +225,7 @@ fn refused_updates_do_not_count() {
 }
 
 #[test]
-fn bytes_in_flight_are_bounded() {
+fn update_over_in_flight_byte_limit_is_rejected() {
     let mut run = TestRun::idle(Limits { updates_in_flight_bytes_max: 12, ..Limits::default() });
     run.request_update("u").unwrap();
     let refused = run.request_update("v").unwrap_err();
@@ -233,7 +233,7 @@ fn bytes_in_flight_are_bounded() {
 }
 
 #[test]
-fn an_update_that_nobody_waits_for_is_forgotten() {
+fn admitted_update_without_waiting_caller_is_dropped() {
     let mut run = TestRun::idle(Limits::default());
     run.request_update("wanted").unwrap();
     run.request_update("unwanted").unwrap();

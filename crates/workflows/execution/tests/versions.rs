@@ -39,7 +39,7 @@ use world::{
 };
 
 #[test]
-fn a_new_version_gets_nothing_until_it_is_current() {
+fn worker_version_gets_no_tasks_until_it_is_current() {
     let mut world = World::new();
     let mut state = world.begin("w", None);
     assert!(world.take(&mut state, "1").is_err(), "nobody made it current");
@@ -56,7 +56,7 @@ fn a_new_version_gets_nothing_until_it_is_current() {
 }
 
 #[test]
-fn a_pinned_run_stays_and_hears_of_the_target_once() {
+fn pinned_run_keeps_its_version_and_is_notified_of_new_one_once() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);
@@ -104,7 +104,7 @@ fn a_pinned_run_stays_and_hears_of_the_target_once() {
 }
 
 #[test]
-fn an_activity_without_a_workflow_goes_to_the_current_version_at_once() {
+fn standalone_activity_goes_directly_to_current_version() {
     let mut world = World::new();
     world.set_current("1");
     let mut request = api::StartActivityExecutionRequest {
@@ -152,7 +152,7 @@ fn an_auto_upgrade_run_goes_to_the_current_version_before_its_activities_do() {
 }
 
 #[test]
-fn callers_pin_runs_for_good_or_for_one_task() {
+fn versioning_override_pins_run_permanently_or_for_one_task() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", Some(pinned("2")));
@@ -186,7 +186,7 @@ fn callers_pin_runs_for_good_or_for_one_task() {
 }
 
 #[test]
-fn children_take_over_what_their_queue_has() {
+fn child_inherits_version_only_if_that_version_polls_its_queue() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);
@@ -208,7 +208,7 @@ fn children_take_over_what_their_queue_has() {
 }
 
 #[test]
-fn workers_that_come_late_get_what_waits_for_their_version() {
+fn waiting_activity_moves_to_pinned_version_once_its_workers_poll() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);
@@ -229,7 +229,7 @@ fn workers_that_come_late_get_what_waits_for_their_version() {
 }
 
 #[test]
-fn a_run_looks_for_late_workers_ever_more_rarely() {
+fn pinned_run_checks_for_late_workers_at_growing_intervals() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);
@@ -260,7 +260,7 @@ fn a_run_looks_for_late_workers_ever_more_rarely() {
 }
 
 #[test]
-fn a_child_with_a_version_that_is_missing_does_not_start() {
+fn child_pinned_to_unknown_version_fails_to_start() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);
@@ -289,7 +289,7 @@ fn a_child_with_a_version_that_is_missing_does_not_start() {
 }
 
 #[test]
-fn events_say_which_version_ran() {
+fn completed_task_records_worker_version_in_event_and_search_attributes() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);
@@ -348,7 +348,7 @@ fn move_activities(world: &mut World, state: &mut State, to: &str) {
 /// Random rollouts, rollbacks, ramps and overrides for all types of runs. Workers of every version try to
 /// take every task. [`World::transact`] compares the changes of tasks with all waiting tasks.
 #[test]
-fn no_task_of_a_pinned_run_goes_elsewhere_and_none_is_lost() {
+fn random_rollouts_lose_no_task_and_keep_pinned_runs_on_their_version() {
     for seed in 1..=150 {
         let (mut dice, mut world) = (Dice(seed * 0x9e37_79b9), World::new());
         let mut runs: Vec<State> =

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn builds_are_added_once() {
+    fn build_ids_attribute_lists_each_build_once() {
         assert_eq!(build_ids_after(None, &["", ""]), r#"["unversioned"]"#);
         let two = r#"["unversioned","unversioned:a","unversioned:b"]"#;
         assert_eq!(build_ids_after(None, &["a", "b", "a"]), two);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn build_ids_stay_whole_whatever_their_characters() {
+    fn build_ids_with_special_characters_are_preserved() {
         let odd = ["1.0", "a:b", "say \"unversioned:x\"", "c:\\", "a,b]", "e\u{301}", "\u{1}"];
         let mut state = State::default();
         for build in odd.iter().chain(&odd) {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_stands_there_is_no_trouble() {
+    fn malformed_build_ids_attribute_is_replaced() {
         for odd in [&b""[..], b"[", b"]", "é".as_bytes(), b"\xff\xfe", b"null", b"[]"] {
             assert_eq!(build_ids_after(Some(odd), &[""]), r#"["unversioned"]"#, "{odd:?}");
         }

@@ -108,7 +108,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_request_that_is_not_made_is_no_attempt() {
+    fn blocked_nexus_request_backs_off_without_counting_an_attempt() {
         let now = Time::from_millis(1_000_000);
         let failure = Failure { message: "no".into(), ..Failure::default() };
         let mut request = HandlerRequest::default();

@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_come_back_as_they_were() {
+    fn links_round_trip_through_nexus_urls() {
         let started = EventType::WorkflowExecutionStarted;
         let id = "päck/age 1?%";
         let event = to_event("default", id, "run", 1, started);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_written_as_sdks_do() {
+    fn nexus_link_urls_match_sdk_format() {
         let link = to_event("default", "order/7", "run", 5, EventType::NexusOperationScheduled);
         assert_eq!(
             to_nexus(&link).unwrap().url,
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn other_links_are_left_out() {
+    fn unrecognized_nexus_link_urls_are_ignored() {
         let link = |url: &str| nexus::Link {
             url: url.into(),
             r#type: "temporal.api.common.v1.Link.WorkflowEvent".into(),

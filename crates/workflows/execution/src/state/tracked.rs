@@ -446,7 +446,7 @@ mod tests {
         /// Deadlines and unfinished entries match a scan of all entries, a savepoint restores everything, and the
         /// rows are those of the entries. No row is deleted that is not there.
         #[test]
-        fn deadlines_savepoints_and_rows_are_exact(steps in prop::collection::vec(step(), 1..60)) {
+        fn tracked_map_keeps_deadlines_savepoints_and_rows_consistent(steps in prop::collection::vec(step(), 1..60)) {
             let (mut map, mut saved) = (Map::default(), None);
             let mut stored = BTreeMap::new();
             for step in steps {
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_costs_the_same_however_many_entries_there_are() {
+    fn tracked_map_change_cost_barely_grows_with_map_size() {
         let cost = |count: u64| {
             let mut map = Map::default();
             (1..=count).for_each(|n| map.insert(Key(n), Due(n)));

@@ -202,7 +202,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_life_of_a_run_keeps_permits_and_gates_equal(
+    fn random_inputs_keep_run_permits_and_gates_consistent(
         mut count in 0..=4_usize,
         steps in prop::collection::vec((step(), 0..40_u8), 1..60),
     ) {
