@@ -21,10 +21,10 @@ pub(crate) enum RunObstacle {
     Queue(QueueKey),
 }
 
-/// Runs that count for each of several obstacles.
+/// Runs that count for each of several blockers.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedRuns {
-    obstacles: Vec<RunObstacle>,
+    blockers: Vec<RunObstacle>,
     runs: u64,
 }
 
@@ -33,7 +33,7 @@ impl SharedRuns {
     pub(crate) fn new(facts: &StuckFacts, overlap: &RunOverlap) -> Self {
         let read = TASKS_READ as u64;
         let mut tasks = read;
-        let obstacles = overlap.entries.iter().filter_map(|entry| {
+        let blockers = overlap.entries.iter().filter_map(|entry| {
             Some(match *entry {
                 FactIndex::Failing(n) => RunObstacle::Failing(facts.report.failing.get(n)?.part),
                 FactIndex::Worker(n) => {
@@ -45,8 +45,8 @@ impl SharedRuns {
                 }
             })
         });
-        let obstacles = obstacles.collect();
-        Self { obstacles, runs: overlap.runs.saturating_mul(tasks) / read }
+        let blockers = blockers.collect();
+        Self { blockers, runs: overlap.runs.saturating_mul(tasks) / read }
     }
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct StuckTotals {
 }
 
 impl StuckTotals {
-    /// Counts the executions of `groups`. `cause` is none for an obstacle that makes no run stuck.
+    /// Counts the executions of `groups`. `cause` is none for a blocker that makes no run stuck.
     pub(crate) fn new(
         groups: &[StuckGroup],
         shared: &[SharedRuns],
@@ -66,7 +66,7 @@ impl StuckTotals {
     ) -> Self {
         let shared: Vec<(Vec<StuckCause>, u64)> = shared
             .iter()
-            .map(|one| (one.obstacles.iter().filter_map(&cause).collect(), one.runs))
+            .map(|one| (one.blockers.iter().filter_map(&cause).collect(), one.runs))
             .collect();
         let count = |only: Option<StuckCause>| {
             let is_meant = |cause: &StuckCause| only.is_none_or(|only| only == *cause);

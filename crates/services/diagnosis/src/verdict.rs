@@ -163,7 +163,7 @@ impl Verdicts {
         let all = summed(failing.chain(gone).chain(queues.values().cloned()));
         let (groups, delays): (Vec<_>, _) =
             all.into_iter().partition(|group| group.cause.is_stuck());
-        let cause = |obstacle: &RunObstacle| match obstacle {
+        let cause = |blocker: &RunObstacle| match blocker {
             RunObstacle::Failing(part) => Some(cause_of(*part)),
             RunObstacle::Worker(identity) => {
                 presence.gone_since(identity).map(|_| StuckCause::WorkerGone)

@@ -60,14 +60,14 @@ impl Readiness {
         self.0.store(is_ready, Ordering::Release);
     }
 
-    fn own_obstacle(&self, frontend: &Frontend) -> Option<&'static str> {
+    fn own_blocker(&self, frontend: &Frontend) -> Option<&'static str> {
         if self.0.load(Ordering::Acquire) { frontend.meta().impairment() } else { Some(UNREADY) }
     }
 
     /// Why balancers should send no clients here.
-    async fn obstacle(&self, frontend: &Frontend) -> Option<&'static str> {
-        if let Some(obstacle) = self.own_obstacle(frontend) {
-            return Some(obstacle);
+    async fn blocker(&self, frontend: &Frontend) -> Option<&'static str> {
+        if let Some(blocker) = self.own_blocker(frontend) {
+            return Some(blocker);
         }
         if !frontend.meta().reaches_majority().await {
             return Some("no majority\n");
@@ -86,9 +86,9 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
     page(app, HealthCheck::Quorum.path(), move |frontend: web::Data<Frontend>| {
         let readiness = of_quorum.clone();
         async move {
-            match readiness.obstacle(&frontend).await {
+            match readiness.blocker(&frontend).await {
                 None => HttpResponse::Ok().body("ready\n"),
-                Some(obstacle) => HttpResponse::ServiceUnavailable().body(obstacle),
+                Some(blocker) => HttpResponse::ServiceUnavailable().body(blocker),
             }
         }
     });
@@ -102,10 +102,10 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
             false => format!("{}\n", mode.name()),
         };
         async move {
-            match (readiness.obstacle(&frontend).await, is_primary) {
+            match (readiness.blocker(&frontend).await, is_primary) {
                 (None, true) => HttpResponse::Ok().body(name),
                 (None, false) => HttpResponse::ServiceUnavailable().body(name),
-                (Some(obstacle), _) => HttpResponse::ServiceUnavailable().body(obstacle),
+                (Some(blocker), _) => HttpResponse::ServiceUnavailable().body(blocker),
             }
         }
     });
@@ -113,13 +113,13 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
     page(app, HealthCheck::Readiness.path(), move |frontend: web::Data<Frontend>| {
         // The check passes all the same, since a repeated restore must get through balancers.
         let is_restoring = frontend.mode() == everspan_meta::ClusterMode::Restoring;
-        let obstacle = readiness.own_obstacle(&frontend);
+        let blocker = readiness.own_blocker(&frontend);
         async move {
-            match obstacle {
+            match blocker {
                 None => {
                     HttpResponse::Ok().body(if is_restoring { "restoring\n" } else { "ready\n" })
                 }
-                Some(obstacle) => HttpResponse::ServiceUnavailable().body(obstacle),
+                Some(blocker) => HttpResponse::ServiceUnavailable().body(blocker),
             }
         }
     });

@@ -13,7 +13,7 @@ use crate::{
         RunName,
         permits::{self, HOLDERS_NAMED, PermitWait},
         state::RunState,
-        trouble::{Obstacle, Trouble},
+        trouble::{Blocker, Trouble},
     },
     stuck,
     visit::Visit,
@@ -83,11 +83,11 @@ pub(crate) async fn troubles(
     future::join_all(completions).await;
     let groups = stuck_queue_verdicts(visit, &mut waits).await.into_iter().map(|group| Trouble {
         since: group.since,
-        obstacle: Obstacle::Workers(group),
+        blocker: Blocker::Workers(group),
         is_stuck: true,
     });
     let trouble = |wait| Trouble {
-        obstacle: Obstacle::Permit(Box::new(wait)),
+        blocker: Blocker::Permit(Box::new(wait)),
         since: visit.now,
         is_stuck: false,
     };

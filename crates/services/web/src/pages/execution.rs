@@ -37,7 +37,7 @@ use crate::{
     run::{
         RunName,
         state::{self, RunState, is_open},
-        trouble::{self, Obstacle, Trouble},
+        trouble::{self, Blocker, Trouble},
     },
     timeline::Timeline,
     visit::Visit,
@@ -206,8 +206,8 @@ async fn stuck_children(visit: &Visit, children: Vec<RunName>) -> Vec<Trouble> {
         let verdicts = watch::verdicts(visit, &run, &described).await;
         let found = trouble::troubles(&described, None, &verdicts, visit.now);
         let first = found.into_iter().find(|trouble| trouble.is_stuck)?;
-        let obstacle = Obstacle::Child(run, first.line(visit.now));
-        Some(Trouble { obstacle, since: first.since, is_stuck: false })
+        let blocker = Blocker::Child(run, first.line(visit.now));
+        Some(Trouble { blocker, since: first.since, is_stuck: false })
     };
     let troubles = children.into_iter().map(find_trouble);
     future::join_all(troubles).await.into_iter().flatten().collect()

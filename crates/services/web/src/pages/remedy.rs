@@ -10,7 +10,7 @@ use crate::{
     pieces::{form, line::Sentence, text, time},
     run::{
         RunName,
-        trouble::{Obstacle, Trouble},
+        trouble::{Blocker, Trouble},
     },
     visit::Visit,
 };
@@ -23,9 +23,8 @@ pub(super) fn for_run(
     troubles: &[Trouble],
     may_write: bool,
 ) -> Markup {
-    let code_fails = troubles.iter().any(|trouble| matches!(trouble.obstacle, Obstacle::Code(..)));
-    let is_waiting =
-        |t: &&Trouble| matches!(&t.obstacle, Obstacle::Activity(a) if a.next.is_some());
+    let code_fails = troubles.iter().any(|trouble| matches!(trouble.blocker, Blocker::Code(..)));
+    let is_waiting = |t: &&Trouble| matches!(&t.blocker, Blocker::Activity(a) if a.next.is_some());
     let waiting = troubles.iter().filter(is_waiting).count();
     let is_paused =
         described.workflow_extended_info.as_ref().is_some_and(|info| info.pause_info.is_some());

@@ -44,7 +44,7 @@ pub(crate) struct FailingActivity {
 
 /// What keeps a run from going on.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Obstacle {
+pub(crate) enum Blocker {
     /// Its workers are missing, gone or busy, or complete none of its updates. Or its queue for a permit is stalled.
     Workers(StuckGroup),
     Activity(FailingActivity),
@@ -60,10 +60,10 @@ pub(crate) enum Obstacle {
     Permit(Box<PermitWait>),
 }
 
-/// An obstacle, since when it is there, and whether somebody has to act.
+/// A blocker, since when it is there, and whether somebody has to act.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Trouble {
-    pub(crate) obstacle: Obstacle,
+    pub(crate) blocker: Blocker,
     pub(crate) since: Time,
     pub(crate) is_stuck: bool,
 }
@@ -71,11 +71,11 @@ pub(crate) struct Trouble {
 impl Trouble {
     /// The trouble in a list's row.
     pub(crate) fn line(&self, now: Time) -> Sentence {
-        match &self.obstacle {
-            Obstacle::Workers(group) => stuck::line(group, now),
-            Obstacle::Activity(activity) | Obstacle::Polls(activity) => {
+        match &self.blocker {
+            Blocker::Workers(group) => stuck::line(group, now),
+            Blocker::Activity(activity) | Blocker::Polls(activity) => {
                 let verb =
-                    if matches!(self.obstacle, Obstacle::Polls(_)) { "waits" } else { "fails" };
+                    if matches!(self.blocker, Blocker::Polls(_)) { "waits" } else { "fails" };
                 let line = Sentence::default().strong(&activity.name);
                 let line = line.plain(format!(" {verb}: {}", activity.failure));
                 let coming = activity.next.map(|next| (activity.failed + 1, next));
@@ -87,14 +87,12 @@ impl Trouble {
                     _ => line,
                 }
             }
-            Obstacle::Code(headline, _) => {
-                Sentence::new(format!("Workflow code fails: {headline}"))
-            }
-            Obstacle::Operation(name, why) => {
+            Blocker::Code(headline, _) => Sentence::new(format!("Workflow code fails: {headline}")),
+            Blocker::Operation(name, why) => {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
-            Obstacle::Permit(wait) => wait.line(),
-            Obstacle::Child(RunName { id, .. }, why) => {
+            Blocker::Permit(wait) => wait.line(),
+            Blocker::Child(RunName { id, .. }, why) => {
                 Sentence::new("Child ").strong(id).plain(" is stuck: ").and(why.clone())
             }
         }
@@ -105,8 +103,8 @@ impl Trouble {
 pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
         matches!(
-            trouble.obstacle,
-            Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..) | Obstacle::Permit(_)
+            trouble.blocker,
+            Blocker::Workers(_) | Blocker::Polls(_) | Blocker::Child(..) | Blocker::Permit(_)
         )
     };
     if troubles.iter().all(waits) { "Waiting for" } else { "Recent failures" }
@@ -143,9 +141,9 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
     };
     let scheduled = time::read(info.scheduled_time.as_ref()).unwrap_or(now);
     Some(Trouble {
-        obstacle: match is_benign(failure) && verdict.is_none() && !info.paused {
-            true => Obstacle::Polls(failing),
-            false => Obstacle::Activity(failing),
+        blocker: match is_benign(failure) && verdict.is_none() && !info.paused {
+            true => Blocker::Polls(failing),
+            false => Blocker::Activity(failing),
         },
         since: verdict.map_or(scheduled, |group| group.since),
         is_stuck: verdict.is_some(),
@@ -155,9 +153,9 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
 /// An activity that failed until its run closed. It has no further try.
 fn abandoned(info: &PendingActivityInfo, now: Time) -> Option<Trouble> {
     let trouble = activity(info, &[], now)?;
-    let Obstacle::Activity(failing) = trouble.obstacle else { return None };
+    let Blocker::Activity(failing) = trouble.blocker else { return None };
     let failing = FailingActivity { next: None, is_paused: false, is_running: false, ..failing };
-    Some(Trouble { obstacle: Obstacle::Activity(failing), since: trouble.since, is_stuck: false })
+    Some(Trouble { blocker: Blocker::Activity(failing), since: trouble.since, is_stuck: false })
 }
 
 /// An operation that tries again, unless a verdict tells of it.
@@ -179,7 +177,7 @@ fn operation(
     let is_judged = verdicts.iter().any(is_its);
     let since = time::read(info.scheduled_time.as_ref()).unwrap_or(now);
     (!is_judged).then_some(Trouble {
-        obstacle: Obstacle::Operation(name, why),
+        blocker: Blocker::Operation(name, why),
         since,
         is_stuck: false,
     })
@@ -192,7 +190,7 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
         ("", _) => "the worker reported no error message".to_owned(),
         (detail, _) => detail.to_owned(),
     };
-    let obstacle = match group.cause {
+    let blocker = match group.cause {
         StuckCause::ActivityFails
         | StuckCause::NoLeader
         | StuckCause::Deadlock
@@ -209,16 +207,16 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
             };
             let same = code.filter(is_same);
             let decoded = same.filter(|same| failure::is_encoded(same)).map(failure::headline);
-            Obstacle::Code(decoded.unwrap_or(detail), same.map(failure::whole).unwrap_or_default())
+            Blocker::Code(decoded.unwrap_or(detail), same.map(failure::whole).unwrap_or_default())
         }
-        StuckCause::OperationFails => Obstacle::Operation(group.subject.clone(), detail),
+        StuckCause::OperationFails => Blocker::Operation(group.subject.clone(), detail),
         StuckCause::NoWorker
         | StuckCause::WorkerGone
         | StuckCause::WorkersBusy
         | StuckCause::ServerError
-        | StuckCause::UpdatesBlocked => Obstacle::Workers(group.clone()),
+        | StuckCause::UpdatesBlocked => Blocker::Workers(group.clone()),
     };
-    Some(Trouble { obstacle, since: group.since, is_stuck: group.cause.is_stuck() })
+    Some(Trouble { blocker, since: group.since, is_stuck: group.cause.is_stuck() })
 }
 
 /// Everything that keeps a run from going on, the stuck first. `code` is the last failure of its workflow code.
@@ -237,15 +235,14 @@ pub(crate) fn troubles(
     let has_problems = attributes.is_some_and(|all| all.indexed_fields.contains_key(PROBLEMS));
     // There are no verdicts while nodes of earlier releases are there.
     if let Some(code) = code.filter(|_| has_problems && verdicts.is_empty()) {
-        let obstacle = Obstacle::Code(failure::headline(code), failure::whole(code));
-        found.push(Trouble { obstacle, since: now, is_stuck: false });
+        let blocker = Blocker::Code(failure::headline(code), failure::whole(code));
+        found.push(Trouble { blocker, since: now, is_stuck: false });
     }
     found.extend(run.pending_activities.iter().filter_map(|info| activity(info, verdicts, now)));
     let operations = run.pending_nexus_operations.iter();
     found.extend(operations.filter_map(|info| operation(info, verdicts, now)));
     // Busy workers explain more than the earlier failures of an activity that is not stuck.
-    let is_activity =
-        |t: &Trouble| matches!(t.obstacle, Obstacle::Activity(_) | Obstacle::Polls(_));
+    let is_activity = |t: &Trouble| matches!(t.blocker, Blocker::Activity(_) | Blocker::Polls(_));
     found.sort_by_key(|t| (!t.is_stuck, !t.is_stuck && is_activity(t), t.since));
     found
 }
@@ -340,10 +337,7 @@ pub(crate) mod tests {
         for (message, whole) in [("'vat_id'", "'vat_id'"), ("an earlier one", "")] {
             let failure = Failure { message: message.into(), ..Default::default() };
             let found = troubles(&run(vec![]), Some(&failure), &verdicts, at(0));
-            assert_eq!(
-                found[0].obstacle,
-                Obstacle::Code("KeyError: 'vat_id'".into(), whole.into())
-            );
+            assert_eq!(found[0].blocker, Blocker::Code("KeyError: 'vat_id'".into(), whole.into()));
         }
     }
 }

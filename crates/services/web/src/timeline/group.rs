@@ -14,7 +14,7 @@ use crate::{
     run::{
         step_labels::{is_generated_id, labels, type_or_name},
         stream,
-        trouble::{FailingActivity, Obstacle, Trouble},
+        trouble::{Blocker, FailingActivity, Trouble},
     },
 };
 
@@ -92,21 +92,21 @@ pub(super) struct Row {
 }
 
 fn activity<'t>(troubles: &'t [Trouble], step: &RunStep) -> Option<(&'t FailingActivity, bool)> {
-    troubles.iter().find_map(|trouble| match &trouble.obstacle {
-        Obstacle::Activity(failing) if failing.id == *step.id => Some((failing, trouble.is_stuck)),
+    troubles.iter().find_map(|trouble| match &trouble.blocker {
+        Blocker::Activity(failing) if failing.id == *step.id => Some((failing, trouble.is_stuck)),
         _ => None,
     })
 }
 
 fn waits_for_permit(troubles: &[Trouble], step: &RunStep) -> bool {
-    troubles.iter().any(|trouble| match &trouble.obstacle {
-        Obstacle::Permit(wait) => wait.activities.iter().any(|id| *id == *step.id),
+    troubles.iter().any(|trouble| match &trouble.blocker {
+        Blocker::Permit(wait) => wait.activities.iter().any(|id| *id == *step.id),
         _ => false,
     })
 }
 
 fn is_held(troubles: &[Trouble], step: &RunStep) -> bool {
-    let holds = |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(child, _) if *child.id == *step.id);
+    let holds = |trouble: &Trouble| matches!(&trouble.blocker, Blocker::Child(child, _) if *child.id == *step.id);
     troubles.iter().any(holds)
 }
 

@@ -8,7 +8,7 @@ use crate::{
     pages::change,
     paths,
     pieces::{form, line::Sentence, mark::Mark, pane, time},
-    run::trouble::{FailingActivity, Obstacle, Trouble},
+    run::trouble::{Blocker, FailingActivity, Trouble},
     stuck,
     visit::Visit,
 };
@@ -17,18 +17,18 @@ impl Shown<'_> {
     pub(super) fn trouble(&self, trouble: &Trouble, visit: &Visit, may_write: bool) -> Markup {
         let calm = if self.is_open { Mark::Waits } else { Mark::Failed };
         let mark = if trouble.is_stuck { Mark::Stuck } else { calm };
-        let (line, hint, trace, acts) = match &trouble.obstacle {
-            Obstacle::Workers(group) if group.cause == StuckCause::WorkerGone && may_write => {
+        let (line, hint, trace, acts) = match &trouble.blocker {
+            Blocker::Workers(group) if group.cause == StuckCause::WorkerGone && may_write => {
                 let (remark, acts) = self.lost_attempts(&group.subject, visit);
                 (stuck::line(group, visit.now), stuck::hint(group).plain(remark), "", acts)
             }
-            Obstacle::Workers(group) => (
+            Blocker::Workers(group) => (
                 stuck::linked(&self.run.namespace, group, visit.now),
                 stuck::hint(group),
                 "",
                 Markup::default(),
             ),
-            Obstacle::Code(headline, whole) => (
+            Blocker::Code(headline, whole) => (
                 Sentence::new(format!("Workflow code fails: {headline}")),
                 Sentence::new(
                     "Fix the code, and restart its workers. The task is retried automatically within ten minutes",
@@ -36,14 +36,14 @@ impl Shown<'_> {
                 whole.as_str(),
                 Markup::default(),
             ),
-            Obstacle::Operation(..) | Obstacle::Polls(_) => (
+            Blocker::Operation(..) | Blocker::Polls(_) => (
                 trouble.line(visit.now),
                 Sentence::new("It is retried automatically"),
                 "",
                 Markup::default(),
             ),
-            Obstacle::Permit(wait) => (wait.line(), wait.hint(), "", Markup::default()),
-            Obstacle::Child(child, why) => {
+            Blocker::Permit(wait) => (wait.line(), wait.hint(), "", Markup::default()),
+            Blocker::Child(child, why) => {
                 let to = paths::run(&child.namespace, &child.id, "", "");
                 let pending =
                     self.described.pending_children.iter().find(|p| p.run_id == child.run);
@@ -55,7 +55,7 @@ impl Shown<'_> {
                     .and(why.clone());
                 (line, Sentence::default(), "", Markup::default())
             }
-            Obstacle::Activity(failing) => {
+            Blocker::Activity(failing) => {
                 let line = Sentence::default().strong(&failing.name);
                 let line = line.plain(format!(" fails: {}", failing.failure));
                 let acts = if may_write { self.acts(failing, visit) } else { Markup::default() };
