@@ -200,7 +200,7 @@ struct DesiredArchive {
     name: String,
     archive: Arc<NamespaceArchive>,
     /// True if its writer has this cluster's ID.
-    has_twin: bool,
+    has_duplicate: bool,
 }
 
 impl DesiredArchive {
@@ -208,7 +208,7 @@ impl DesiredArchive {
         Self {
             name: name.to_owned(),
             archive: archive.clone(),
-            has_twin: is_copy(service, &archive.visibility_uri),
+            has_duplicate: is_copy(service, &archive.visibility_uri),
         }
     }
 
@@ -218,8 +218,8 @@ impl DesiredArchive {
         let kept = snapshot.archives.values().filter(|a| !snapshot.is_archive_removed(a.namespace));
         let all = kept
             .filter_map(|a| Some(Self::new(service, &snapshot.by_id.get(&a.namespace)?.name, a)));
-        all.filter(|Self { archive, has_twin, .. }| {
-            *has_twin
+        all.filter(|Self { archive, has_duplicate, .. }| {
+            *has_duplicate
                 || archive.writer != snapshot.cluster_id
                 || archive.problem == WriteError::Foreign.to_string()
                 || (takes_failing && !archive.problem.is_empty())
@@ -284,8 +284,8 @@ impl DesiredArchive {
                 .await?
             }
         };
-        // Only now, since an ordinary turn of the writer would accept the twin's deletions.
-        if self.has_twin {
+        // Only now, since an ordinary turn of the writer would accept the duplicate's deletions.
+        if self.has_duplicate {
             let _alone = RECLAIMING.lock().await;
             let found =
                 service.frontend.archive_stores().claimed_store(&self.archive.visibility_uri);
