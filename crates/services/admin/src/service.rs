@@ -57,7 +57,7 @@ use everspan_backup::{self as backup, PartStream};
 pub struct AdminService {
     /// Name of the cluster.
     pub name: String,
-    /// Founders of the cluster, in the form of the configuration.
+    /// Initial members of the cluster, in the form of the configuration.
     pub founders: Vec<String>,
     /// The settings `cluster.tls` and `cluster.tls_optional`, for new nodes.
     pub peer_tls: String,

@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_queue_keeps_its_series_through_silent_shards_and_its_last_task() {
-        let (mut figures, mail) = (BacklogFigures::default(), queue(1, "mail"));
+        let (mut figures, mail_queue) = (BacklogFigures::default(), queue(1, "mail"));
         let version = Version { deployment: "shop".into(), build_id: "1.0".into() };
         let mut round = |at, one, two| {
             let found = figures.update(at, vec![(ShardId(1), one), (ShardId(2), two)]);
@@ -128,7 +128,7 @@ mod tests {
             (found.series.get(&queue(1, "mail")).copied(), found.silent_shards)
         };
         let pinned = report([(queue(1, &version.queue("mail")), 4)]);
-        assert_eq!(round(T0, report([(mail, 3)]), pinned), (Some(7), 0));
+        assert_eq!(round(T0, report([(mail_queue, 3)]), pinned), (Some(7), 0));
         assert_eq!(round(T0, report([]), None), (Some(4), 1));
         assert_eq!(round(T0 + EMPTY_MAX / 2, report([]), report([])), (Some(0), 0));
         assert_eq!(round(T0 + EMPTY_MAX, report([]), report([])), (None, 0));

@@ -6,13 +6,13 @@ use url::Url;
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The links of one namespace. There are none if nobody knows the page's address.
+/// The links of one namespace. There are none if nobody knows the web UI's address.
 pub(crate) struct PageLinks {
     pub(crate) page_url: Option<Url>,
     pub(crate) namespace: String,
 }
 
-/// The page takes a `~` off each segment, since browsers would resolve `..`.
+/// The web UI takes a `~` off each segment, since browsers would resolve `..`.
 fn segment(id: &str) -> String {
     let sign = if id.starts_with(['.', '~']) { "~" } else { "" };
     format!("{sign}{}", utf8_percent_encode(id, ENCODED))

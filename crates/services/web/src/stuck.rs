@@ -213,13 +213,15 @@ mod tests {
 
     #[test]
     fn the_tab_s_link_stays_short_and_says_what_it_leaves_out() {
-        let link = tab("shop", &listing(vec![mail(); 800])).into_string();
+        let link = tab("shop", &listing(vec![mail_queue_group(); 800])).into_string();
         assert!(link.len() < 8_000 && link.contains("800"), "{link}");
         assert!(link.contains("largest"));
-        assert!(!tab("shop", &listing(vec![mail(); 2])).into_string().contains("largest"));
+        assert!(
+            !tab("shop", &listing(vec![mail_queue_group(); 2])).into_string().contains("largest")
+        );
     }
 
-    fn mail() -> StuckGroup {
+    fn mail_queue_group() -> StuckGroup {
         let (subject, filter) = ("mail".into(), "TaskQueue = 'mail'".into());
         StuckGroup { subject, count: 212, filter, ..StuckGroup::default() }
     }
@@ -228,7 +230,7 @@ mod tests {
     fn reasons_are_absent_if_nothing_is_stuck() {
         assert_eq!(drawn(Vec::new(), false), "<div id=\"why\"></div>");
         assert!(drawn(Vec::new(), true).contains("More may be stuck"));
-        let html = drawn(vec![mail()], false);
+        let html = drawn(vec![mail_queue_group()], false);
         assert!(html.contains("212 are stuck,") && html.contains("for one reason"), "{html}");
         assert!(html.contains("for 1 h 11 min"));
         assert!(html.contains(
@@ -238,7 +240,7 @@ mod tests {
 
     #[test]
     fn many_reasons_are_folded() {
-        assert!(!drawn(vec![mail(); 4], false).contains("<details"));
-        assert!(drawn(vec![mail(); 13], false).contains("<summary>10 more</summary>"));
+        assert!(!drawn(vec![mail_queue_group(); 4], false).contains("<details"));
+        assert!(drawn(vec![mail_queue_group(); 13], false).contains("<summary>10 more</summary>"));
     }
 }

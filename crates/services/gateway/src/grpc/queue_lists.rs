@@ -121,9 +121,12 @@ mod tests {
         let verdict = StuckGroup { subject: "mail".into(), ..StuckGroup::default() };
         let queues = [(queue(TaskKind::Activity, "mail"), verdict.clone())].into();
         let all = listed(&backlogs, &polls, &Verdicts { queues, ..Verdicts::default() });
-        let [mail, orders] = &all[..] else { panic!("{all:?}") };
-        assert_eq!((mail.name.as_str(), mail.tasks, mail.workers), ("mail", 2, 0));
-        assert_eq!(mail.verdicts, [(TaskKind::Activity, verdict)]);
+        let [mail_queue, orders] = &all[..] else { panic!("{all:?}") };
+        assert_eq!(
+            (mail_queue.name.as_str(), mail_queue.tasks, mail_queue.workers),
+            ("mail", 2, 0)
+        );
+        assert_eq!(mail_queue.verdicts, [(TaskKind::Activity, verdict)]);
         assert_eq!((orders.tasks, orders.workers, orders.held_to), (7, 3, Some(50.0)));
         assert_eq!((orders.oldest, orders.verdicts.len()), (Some(Time::from_millis(5)), 0));
         assert_eq!((orders.added, orders.taken), (4.0, 1.0));

@@ -24,7 +24,7 @@ use crate::memory::refusal;
 
 /// Memory of a request in progress, in bytes.
 const REQUEST_BYTES: usize = 32 << 10;
-/// Requests may take one part in this many of the budget even of a full pool, so that operators reach the page.
+/// Requests may take one part in this many of the budget even of a full pool, so that operators reach the web UI.
 const BUDGET_PARTS: usize = 32;
 /// Smallest page that counts as a response, in bytes.
 const LARGE_PAGE_BYTES: u64 = 256 << 10;

@@ -59,7 +59,7 @@ where
             ($on_connect:expr) => {{
                 let stopping = stopping.clone();
                 let app = app().into_factory().map_err(|error| error.error_response());
-                // No other constructor tells the page that its cookies need TLS.
+                // No other constructor tells the web UI that its cookies need TLS.
                 let config =
                     move |()| AppConfig::__priv_test_new(is_secure, addr.to_string(), addr);
                 HttpService::build()
