@@ -34,11 +34,11 @@ pub use self::{calls::allow, stop::stop_ordered};
 
 /// Delay between a node's learning of a drill and the drill's start. It lets every node refuse before anything
 /// fails.
-pub(crate) const BEGIN: Duration = Duration::from_secs(1);
+pub(crate) const START_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait for a node's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// How long the supervising node keeps reporting a drill's outcome.
-const REMEMBERED: Duration = Duration::from_secs(600);
+const OUTCOME_RETENTION: Duration = Duration::from_secs(600);
 /// Silence of a node outside the drill that ends it. A living supervisor acts sooner, and reports the reason.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -121,7 +121,8 @@ impl DrillMember {
     /// The drill that is on, or else the one that this node has just watched over.
     pub(crate) fn known(&self) -> Option<KnownDrill> {
         let (current, watched) = (self.0.current.lock(), self.0.watched.lock());
-        let watched = watched.as_ref().filter(|watched| watched.recorded_at.elapsed() < REMEMBERED);
+        let watched =
+            watched.as_ref().filter(|watched| watched.recorded_at.elapsed() < OUTCOME_RETENTION);
         let (drill, left) = match current.as_ref() {
             Some(current) => (&current.drill, current.until - Instant::now()),
             None => (&watched?.drill, Duration::ZERO),
@@ -185,7 +186,7 @@ impl DrillMember {
             return Err("another drill is in progress");
         }
         let (end, ended) = watch::channel(false);
-        let until = Instant::now() + BEGIN + drill.lasts();
+        let until = Instant::now() + START_DELAY + drill.lasts();
         *current = Some(CurrentDrill { drill: drill.clone(), until, end });
         calls.begin();
         tokio::spawn(self.clone().end_at_real_failure(drill.clone()));
@@ -218,7 +219,7 @@ impl DrillMember {
     async fn take_part(self, drill: Drill, mut ended: watch::Receiver<bool>) {
         let DrillState { placement, log, .. } = &*self.0;
         let part = drill.part(placement.peers.me());
-        if !is_over(&mut ended, BEGIN).await {
+        if !is_over(&mut ended, START_DELAY).await {
             info!(?part, lasts_ms = drill.lasts_ms, "a drill begins");
             match part {
                 DrillPart::Watch => {

@@ -22,7 +22,7 @@ use prometheus::{IntGauge, register_int_gauge};
 use tracing::{info, warn};
 
 /// Longest time of a fault.
-const LASTS_MAX: Duration = Duration::from_secs(600);
+const DURATION_MAX: Duration = Duration::from_secs(600);
 /// Longest delay of a sync. Beyond it, other nodes would take the log's thread for dead.
 const SYNC_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Farthest that the clock can be ahead.
@@ -115,7 +115,7 @@ pub(crate) fn start(request: StartFaultRequest) -> Result<()> {
     let [lasts, delay, ahead] = [request.lasts_ms, request.sync_delay_ms, request.clock_ahead_ms]
         .map(Duration::from_millis);
     for (what, value, max) in [
-        ("lasts_ms", lasts, LASTS_MAX),
+        ("lasts_ms", lasts, DURATION_MAX),
         ("sync_delay_ms", delay, SYNC_DELAY_MAX),
         ("clock_ahead_ms", ahead, CLOCK_AHEAD_MAX),
     ] {

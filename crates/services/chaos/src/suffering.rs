@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 /// A call that takes longer has suffered.
-const TOOK_MAX: Duration = Duration::from_millis(200);
+const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(200);
 /// The resolution of the measure.
 const STEP_MS: u64 = 500;
 /// Later calls do not count. No fault lasts that long.
@@ -19,7 +19,7 @@ pub struct Suffering {
 impl Suffering {
     /// Adds a call that `ended` so long after the fault began.
     pub fn add(&mut self, ended: Duration, took: Duration, has_failed: bool) {
-        if (has_failed || took > TOOK_MAX) && ended < MEASURED_MAX {
+        if (has_failed || took > SLOW_CALL_THRESHOLD) && ended < MEASURED_MAX {
             let step = |at: Duration| at.as_millis() / u128::from(STEP_MS);
             self.steps.extend(step(ended.saturating_sub(took))..=step(ended));
         }

@@ -21,11 +21,11 @@ pub(crate) const POLL_MAX: Duration = Duration::from_secs(90);
 /// Most entries of a namespace: one for each worker, and one for each queue and kind that it polls.
 const ENTRIES_MAX: usize = 20_000;
 /// How long a worker is remembered.
-const MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
+const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 /// The same in a namespace that has reached its bound. Also, how long such a namespace counts as incomplete.
-const MEMORY_MIN: Duration = Duration::from_secs(10 * 60);
+const RETENTION_MIN: Duration = Duration::from_secs(10 * 60);
 /// Pause between two removals of old entries.
-const SWEEP: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The polls of one worker for one kind of task in one queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -148,7 +148,7 @@ impl SeenWorkers {
     }
 
     fn sweep(&mut self, now: Time) {
-        let memory = if self.entries >= ENTRIES_MAX / 2 { MEMORY_MIN } else { MEMORY };
+        let memory = if self.entries >= ENTRIES_MAX / 2 { RETENTION_MIN } else { RETENTION };
         self.by_identity.retain(|_, worker| {
             worker.queues.retain(|_, seen| {
                 let state = *seen.polls.lock();
@@ -185,7 +185,7 @@ impl Sightings {
     }
 
     fn namespace(&mut self, now: Time, namespace: NamespaceId) -> &mut SeenWorkers {
-        if now.since(self.swept) >= SWEEP {
+        if now.since(self.swept) >= SWEEP_INTERVAL {
             self.swept = now;
             self.namespaces.retain(|_, workers| {
                 workers.sweep(now);
@@ -248,7 +248,7 @@ impl Sightings {
         };
         NodeSightings {
             since: self.since,
-            is_cut: all.and_then(|all| all.cut_at).is_some_and(|at| now.since(at) < MEMORY_MIN),
+            is_cut: all.and_then(|all| all.cut_at).is_some_and(|at| now.since(at) < RETENTION_MIN),
             workers: all.into_iter().flat_map(|all| &all.by_identity).map(sighting).collect(),
         }
     }
@@ -345,7 +345,7 @@ mod tests {
         };
         assert_eq!(seen(&all, Time::ZERO, crowded), (ENTRIES_MAX, true));
         assert_eq!(seen(&all, Time::ZERO, next), (1, false));
-        let later = Time::ZERO + MEMORY_MIN;
+        let later = Time::ZERO + RETENTION_MIN;
         all.record_heartbeat(later, crowded, &beat("new"));
         assert_eq!((seen(&all, later, crowded), seen(&all, later, next)), ((1, false), (1, false)));
     }

@@ -16,7 +16,7 @@ use super::{
 
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 const NOW: Time = Time::from_millis(1_700_000_000_000);
-const PATIENCE: Duration = Duration::from_secs(30);
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 fn ago(seconds: u64) -> Time {
     NOW - Duration::from_secs(seconds)
@@ -50,7 +50,7 @@ fn waiting(name: &str, runs: u64) -> WaitingRuns {
 fn judged(shards: &[StuckFacts], nodes: &[Option<NodeSightings>], to: &[&str]) -> StuckListing {
     let facts = by_namespace(shards.iter()).remove(&NAMESPACE).unwrap_or_default();
     let attempts: Vec<_> = facts.workers.iter().map(|runs| &runs.attempt).collect();
-    let presence = WorkerPresence::new(NOW, PATIENCE, nodes, &attempts);
+    let presence = WorkerPresence::new(NOW, GRACE_PERIOD, nodes, &attempts);
     let targets = |queue: &QueueKey| match to {
         [] => vec![queue.name.clone()],
         names => names.iter().map(|name| (*name).to_owned()).collect(),
@@ -77,7 +77,7 @@ fn a_worker_is_gone_only_if_its_silence_has_no_other_reason() {
         ("no node has seen it since its start", None, None, 9_900, true),
     ] {
         let nodes = [Some(node("video", poll, heartbeat))];
-        let presence = WorkerPresence::new(NOW, PATIENCE, &nodes, &[&attempt(sign)]);
+        let presence = WorkerPresence::new(NOW, GRACE_PERIOD, &nodes, &[&attempt(sign)]);
         assert_eq!(presence.gone_since("w").is_some(), is_gone, "{why}");
     }
     let left = || Some(node("video", Some(poll(0, 300, false)), None));
@@ -87,7 +87,7 @@ fn a_worker_is_gone_only_if_its_silence_has_no_other_reason() {
         ("a node does not answer", vec![left(), None]),
         ("the node has just started", vec![Some(new)]),
     ] {
-        let presence = WorkerPresence::new(NOW, PATIENCE, &nodes, &[&attempt(900)]);
+        let presence = WorkerPresence::new(NOW, GRACE_PERIOD, &nodes, &[&attempt(900)]);
         assert_eq!(presence.gone_since("w"), None, "{why}");
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How much time starts may save up for a burst.
-const BURST: Duration = Duration::from_secs(2);
+const BURST_WINDOW: Duration = Duration::from_secs(2);
 
 /// Rate limiters for starts on a node, by namespace.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl StartLimiter {
             return Err(over);
         }
         let Some(limit) = limit(LimitKind::Starts) else { return Ok(()) };
-        let bucket = self.namespaces.entry(namespace).or_insert_with(|| Buckets::new(BURST));
+        let bucket = self.namespaces.entry(namespace).or_insert_with(|| Buckets::new(BURST_WINDOW));
         let is_admitted = bucket.take(now, 0, limit as f64 * share);
         if is_admitted { Ok(()) } else { Err(ExceededLimit { kind: LimitKind::Starts, limit }) }
     }

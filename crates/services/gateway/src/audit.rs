@@ -370,7 +370,7 @@ mod tests {
 
     use super::*;
 
-    const SOON: Duration = Duration::from_millis(10);
+    const SHORT_TIMEOUT: Duration = Duration::from_millis(10);
 
     /// A disk that accepts a line only when the test allows it.
     struct SlowDisk {
@@ -410,7 +410,7 @@ mod tests {
 
     #[tokio::test]
     async fn calls_go_on_while_the_disk_hangs() {
-        let (audit, go, written) = slow(SOON);
+        let (audit, go, written) = slow(SHORT_TIMEOUT);
         let inner = audit.0.clone().unwrap();
         let losses = &inner.losses;
         call(&audit, "in the thread's hands").await;
@@ -457,7 +457,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_that_nobody_waits_for_is_in_it() {
-        let (audit, go, written) = slow(SOON);
+        let (audit, go, written) = slow(SHORT_TIMEOUT);
         (0..2).for_each(|_| go.send(()).unwrap());
         drop(audit.begin(&CallerIdentity::Anyone, "Terminate", CallSubject::default()));
         let small =
@@ -476,7 +476,7 @@ mod tests {
 
     #[tokio::test]
     async fn names_that_are_too_long_are_cut() {
-        let (audit, go, written) = slow(SOON);
+        let (audit, go, written) = slow(SHORT_TIMEOUT);
         go.send(()).unwrap();
         let execution = format!("order-1é{}", "x".repeat(1 << 20));
         let about =

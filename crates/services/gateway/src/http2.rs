@@ -147,13 +147,13 @@ mod tests {
     use super::*;
 
     /// Longer than any test takes.
-    const LONG: Duration = Duration::from_secs(60);
-    const SOON: Duration = Duration::from_millis(1);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+    const SHORT_TIMEOUT: Duration = Duration::from_millis(1);
     const CALM: ConnectionLimits = ConnectionLimits {
         age_max: Duration::ZERO,
-        grace: LONG,
-        keepalive: LONG,
-        keepalive_timeout: LONG,
+        grace: LONG_TIMEOUT,
+        keepalive: LONG_TIMEOUT,
+        keepalive_timeout: LONG_TIMEOUT,
     };
 
     /// A server for one connection. It answers `/slow` once the test allows it, and other calls at once.
@@ -218,7 +218,7 @@ mod tests {
     /// Calls until the server takes no more calls.
     async fn await_refusal(client: &Client) {
         let refused = async { while call(client, "/quick").await.unwrap().is_ok() {} };
-        timeout(LONG, refused).await.unwrap();
+        timeout(LONG_TIMEOUT, refused).await.unwrap();
     }
 
     #[test]
@@ -234,7 +234,7 @@ mod tests {
     #[tokio::test]
     async fn calls_in_progress_end_well() {
         // A connection ends because of its age, or because the server stops.
-        for limits in [ConnectionLimits { age_max: SOON, ..CALM }, CALM] {
+        for limits in [ConnectionLimits { age_max: SHORT_TIMEOUT, ..CALM }, CALM] {
             let (mut server, stream) = serve(limits);
             let client = connect(stream).await;
             let slow = call(&client, "/slow");
@@ -247,24 +247,26 @@ mod tests {
             assert!(!server.ended.is_finished() && !slow.is_finished());
             server.may_answer.send_replace(true);
             assert!(slow.await.unwrap().is_ok());
-            timeout(LONG, server.ended).await.unwrap().unwrap();
+            timeout(LONG_TIMEOUT, server.ended).await.unwrap().unwrap();
         }
     }
 
     #[tokio::test]
     async fn grace_has_an_end() {
-        let limits = ConnectionLimits { age_max: SOON, grace: SOON, ..CALM };
+        let limits = ConnectionLimits { age_max: SHORT_TIMEOUT, grace: SHORT_TIMEOUT, ..CALM };
         let ((mut lasting, one), (mut other, two)) = (serve(limits), serve(limits));
         lasting.info.stay();
         let (one, two) = (connect(one).await, connect(two).await);
         let long = call(&one, "/slow");
         assert_eq!(lasting.slow.recv().await, Some(true));
         let cut = call(&two, "/slow");
-        assert!(timeout(LONG, cut).await.unwrap().unwrap().is_err());
-        timeout(LONG, other.ended).await.unwrap().unwrap();
+        assert!(timeout(LONG_TIMEOUT, cut).await.unwrap().unwrap().is_err());
+        timeout(LONG_TIMEOUT, other.ended).await.unwrap().unwrap();
         // The call may not have arrived before the connection ended.
         assert_ne!(
-            timeout(LONG, async { while other.slow.recv().await == Some(true) {} }).await.ok(),
+            timeout(LONG_TIMEOUT, async { while other.slow.recv().await == Some(true) {} })
+                .await
+                .ok(),
             None
         );
         lasting.may_answer.send_replace(true);
@@ -278,7 +280,7 @@ mod tests {
         let slow = call(&client, "/slow");
         assert_eq!(server.slow.recv().await, Some(true));
         slow.abort();
-        assert_eq!(timeout(LONG, server.slow.recv()).await.unwrap(), Some(false));
+        assert_eq!(timeout(LONG_TIMEOUT, server.slow.recv()).await.unwrap(), Some(false));
         assert!(call(&client, "/quick").await.unwrap().is_ok());
     }
 
@@ -304,19 +306,20 @@ mod tests {
             }
             std::io::Result::Ok(())
         };
-        timeout(LONG, answered).await.unwrap().unwrap();
+        timeout(LONG_TIMEOUT, answered).await.unwrap().unwrap();
     }
 
     #[tokio::test]
     async fn a_client_that_answers_no_pings_is_let_go() {
-        let limits = ConnectionLimits { keepalive: SOON, keepalive_timeout: SOON, ..CALM };
+        let limits =
+            ConnectionLimits { keepalive: SHORT_TIMEOUT, keepalive_timeout: SHORT_TIMEOUT, ..CALM };
         let (server, mut client) = serve(limits);
         const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         client.write_all(&SETTINGS).await.unwrap();
         let mut received = Vec::new();
-        timeout(LONG, client.read_to_end(&mut received)).await.unwrap().unwrap();
+        timeout(LONG_TIMEOUT, client.read_to_end(&mut received)).await.unwrap().unwrap();
         assert!(!received.is_empty());
-        timeout(LONG, server.ended).await.unwrap().unwrap();
+        timeout(LONG_TIMEOUT, server.ended).await.unwrap().unwrap();
     }
 }

@@ -39,7 +39,7 @@ const CALLS: ShardId = ShardId(0);
 /// Most calls that wait on a node.
 const CALLS_MAX: usize = 10_000;
 /// Interval at which an unanswered call is offered again, in case the broker lost the offer.
-const OFFER_AGAIN: Duration = Duration::from_secs(5);
+const OFFER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a request to another node.
 const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a request to a node is retried while its connection is being restored.
@@ -207,7 +207,7 @@ impl Calls {
         let deadline = Instant::now() + time;
         loop {
             to.brokers.offer(vec![offer.clone()]);
-            let again = deadline.min(Instant::now() + OFFER_AGAIN);
+            let again = deadline.min(Instant::now() + OFFER_RETRY_INTERVAL);
             tokio::select! {
                 answered = &mut answered => {
                     return answered.map_err(|_| handler_error("UNAVAILABLE", "the call was lost"));

@@ -26,9 +26,9 @@ use crate::{metrics, namespace_metrics::NamespaceLabel};
 /// Priority classes of calls, most important first, as in the Temporal server.
 const CLASSES: usize = 6;
 /// How much time calls may save up for a burst, as in the Temporal server.
-const BURST: Duration = Duration::from_secs(2);
+const BURST_WINDOW: Duration = Duration::from_secs(2);
 /// Burst of visibility calls, as in the Temporal server.
-const VISIBILITY_BURST: Duration = Duration::from_secs(1);
+const VISIBILITY_BURST_WINDOW: Duration = Duration::from_secs(1);
 /// Lower rates count as this one, which admits a call in eleven days.
 const RATE_MIN: f64 = 1e-6;
 
@@ -163,8 +163,8 @@ impl Quotas {
     ) -> Result<(), ExceededLimit> {
         let mut namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
         let namespace = namespaces.entry(id).or_insert_with(|| NamespaceUsage {
-            calls: Buckets::new(BURST),
-            visibility: Buckets::new(VISIBILITY_BURST),
+            calls: Buckets::new(BURST_WINDOW),
+            visibility: Buckets::new(VISIBILITY_BURST_WINDOW),
             long: HashMap::new(),
         });
         if call.waits

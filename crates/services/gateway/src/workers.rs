@@ -18,7 +18,7 @@ use crate::paging::take_page;
 /// Time without a heartbeat after which a worker is removed, as in the Temporal server.
 const TTL: Duration = Duration::from_secs(5 * 60);
 /// Interval at which such workers are removed, as in the Temporal server.
-const SWEEP: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Most workers in all namespaces. Beyond this bound and the next, the namespace that has most loses workers.
 const WORKERS_MAX: usize = 100_000;
 /// Largest total size of the latest heartbeats, in bytes. They also get a 50th of the node's memory at most.
@@ -118,7 +118,7 @@ impl WorkerRegistry {
     }
 
     fn sweep(&mut self, now: Time) {
-        if now.since(self.swept) < SWEEP {
+        if now.since(self.swept) < SWEEP_INTERVAL {
             return;
         }
         self.swept = now;

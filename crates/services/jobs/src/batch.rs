@@ -48,7 +48,7 @@ use crate::metrics;
 /// Longest time until a job notices that it was stopped, or that another node leads.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before progress is stored again after a failure.
-const AGAIN: Duration = Duration::from_secs(1);
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Most failures of a job whose reasons are stored.
 const FAILURES_MAX: usize = 10;
 
@@ -257,7 +257,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                         Err(Error::FailedPrecondition(_)) => return name,
                         Err(error) => {
                             info!(job_id, %error, "a batch operation's progress cannot be stored now");
-                            tokio::time::sleep(AGAIN).await;
+                            tokio::time::sleep(SAVE_RETRY_DELAY).await;
                         }
                     }
                 }

@@ -32,7 +32,7 @@ const DELETE_MAX: Duration = Duration::from_secs(10);
 /// Interval at which removed namespaces are checked for late runs.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Time for which removed namespaces are checked.
-const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
+const RECHECK_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Deletes the contents of deleted namespaces. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -106,7 +106,7 @@ impl NamespaceCleaner {
             let late = self.delete_runs(*id).await?;
             if late > 0 {
                 info!(namespace = %id, runs = late, "runs that started late in a deleted namespace were deleted");
-            } else if now.since(*since) >= REMEMBERED {
+            } else if now.since(*since) >= RECHECK_PERIOD {
                 old.push(*id);
             }
         }

@@ -35,7 +35,7 @@ const AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Pause after none of the simultaneous requests has found the receiver alive.
 const FAILURE_PAUSE: Duration = Duration::from_secs(2);
 /// How long a Slack message waits for more events.
-const GATHERING: Duration = Duration::from_secs(2);
+const SLACK_BATCH_DELAY: Duration = Duration::from_secs(2);
 /// Least time between two Slack lines with the same cause.
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
 const SLACK_EVENTS_MAX: usize = 5_000;
@@ -104,7 +104,7 @@ impl EventSender {
             }
             let is_slack = self.subscription.format == NotificationFormat::Slack;
             if is_slack {
-                sleep(GATHERING).await;
+                sleep(SLACK_BATCH_DELAY).await;
             }
             // Any node may have recorded a test.
             if let Some(journal) =

@@ -13,7 +13,7 @@ use tokio::{
 /// Time limit for a call.
 const CALL_MAX: Duration = Duration::from_secs(15);
 /// Age after which a status is not shown, even while no newer one is there.
-const STALE: Duration = Duration::from_secs(30);
+const STATUS_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 struct CachedStatus {
@@ -56,6 +56,6 @@ impl BackupCache {
             });
         }
         let _ = timeout(wait, self.0.subscribe().wait_for(|state| !state.is_loading)).await;
-        self.0.borrow().younger_than(STALE)?.clone()
+        self.0.borrow().younger_than(STATUS_AGE_MAX)?.clone()
     }
 }

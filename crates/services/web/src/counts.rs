@@ -9,9 +9,9 @@ use std::{
 use crate::listing::ExecutionKind;
 
 /// How long a count is fresh at least.
-const FRESH_MIN: Duration = Duration::from_secs(2);
+const CACHE_TTL_MIN: Duration = Duration::from_secs(2);
 /// How long it is fresh for each moment that it took, so that counting takes at most so little of the time.
-const FRESH_FACTOR: u32 = 30;
+const CACHE_TTL_FACTOR: u32 = 30;
 /// After this time, a count that has not come is taken for lost.
 const COUNTING_MAX: Duration = Duration::from_secs(120);
 /// Most counts in memory.
@@ -74,7 +74,7 @@ impl CountCache {
         now: Instant,
     ) {
         if let Some(known) = self.all().get_mut(query) {
-            known.until = now + FRESH_MIN.max((now - began) * FRESH_FACTOR);
+            known.until = now + CACHE_TTL_MIN.max((now - began) * CACHE_TTL_FACTOR);
             known.counts = counts.map(Arc::new).or(known.counts.take());
         }
     }

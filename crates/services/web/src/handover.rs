@@ -21,7 +21,7 @@ const LAST_BYTES_MAX: usize = 3_000;
 /// What a header adds to its value.
 const HEADER_BYTES: usize = "set-cookie: \r\n".len();
 /// How long a browser may take for all steps.
-pub(crate) const KEPT: Duration = Duration::from_secs(60);
+pub(crate) const HANDOVER_TTL: Duration = Duration::from_secs(60);
 /// Most handovers under way. One more replaces the oldest.
 const HANDOVERS_MAX: usize = 1_000;
 
@@ -101,7 +101,7 @@ impl Handovers {
     /// Keeps steps, and returns the secret with which a browser gets them.
     pub(crate) fn keep(&self, now: Instant, steps: Vec<HandoverStep>) -> Uuid {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|one| now < one.since + KEPT);
+        all.retain(|one| now < one.since + HANDOVER_TTL);
         if all.len() >= HANDOVERS_MAX {
             all.pop_front();
         }
@@ -113,7 +113,8 @@ impl Handovers {
     /// One step. The last one ends its handover.
     pub(crate) fn step(&self, now: Instant, secret: Uuid, number: u8) -> Option<HandoverStep> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let at = all.iter().position(|one| one.secret == secret && now < one.since + KEPT)?;
+        let at =
+            all.iter().position(|one| one.secret == secret && now < one.since + HANDOVER_TTL)?;
         let step = all.get(at)?.steps.get(usize::from(number))?.clone();
         if step.destination.is_some() {
             all.remove(at);
@@ -157,7 +158,9 @@ mod tests {
         let has = |now, secret, number| handovers.step(now, secret, number).is_some();
         let secret = handovers.keep(now, two());
         assert!(
-            !has(now, Uuid::new_v4(), 0) && !has(now, secret, 2) && !has(now + KEPT, secret, 0)
+            !has(now, Uuid::new_v4(), 0)
+                && !has(now, secret, 2)
+                && !has(now + HANDOVER_TTL, secret, 0)
         );
         assert!(has(now, secret, 0) && has(now, secret, 1) && !has(now, secret, 0));
         let secrets: Vec<Uuid> = (0..=HANDOVERS_MAX).map(|_| handovers.keep(now, two())).collect();

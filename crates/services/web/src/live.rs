@@ -17,15 +17,15 @@ use crate::{
 };
 
 /// Interval between two renders, unless a page says otherwise.
-pub(crate) const EVERY: Duration = Duration::from_secs(2);
+pub(crate) const RENDER_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest silence. A browser that is gone shows only when something is sent to it.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Interval at which a stream counts the nodes that answer, for the side bar.
-const HEALTH_EVERY: Duration = Duration::from_secs(10);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long it waits for that count.
 const HEALTH_WAIT: Duration = Duration::from_secs(1);
 /// Tells the browser to ask for the stream again, because the reader's key or token counts no more.
-const AGAIN: &str = "event: again\ndata: \"\"\n\n";
+const RECONNECT_EVENT: &str = "event: again\ndata: \"\"\n\n";
 
 /// A page that can be rendered repeatedly, to follow changes.
 pub(crate) trait View {
@@ -37,7 +37,7 @@ pub(crate) trait View {
 
     /// Waits until the page may have changed.
     async fn changed(&mut self, _: &Visit) {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(RENDER_INTERVAL).await;
     }
 }
 
@@ -109,7 +109,7 @@ impl<V: View> Following<V> {
         {
             return;
         }
-        self.health_due = Instant::now() + HEALTH_EVERY;
+        self.health_due = Instant::now() + HEALTH_INTERVAL;
         let cluster = tokio::time::timeout(HEALTH_WAIT, frame::cluster(visit)).await;
         if let (Ok(Some(cluster)), Some(namespace)) = (cluster, self.view.namespace()) {
             screen.parts.keep(frame::HEALTH, frame::health_link(namespace, &cluster));
@@ -126,7 +126,7 @@ impl<V: View> Following<V> {
             }
             let Some(visit) = self.visit.later().await else {
                 self.is_over = true;
-                return AGAIN.into();
+                return RECONNECT_EVENT.into();
             };
             match self.view.render(&visit).await {
                 Ok(mut screen) => {
@@ -158,7 +158,7 @@ fn follow(visit: Visit, view: impl View + 'static) -> HttpResponse {
         sent: SentParts::default(),
         is_first: true,
         is_over: false,
-        health_due: Instant::now() + HEALTH_EVERY,
+        health_due: Instant::now() + HEALTH_INTERVAL,
         _permit: permit,
     };
     let events = stream::unfold(following, |mut following| async move {

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Interval at which a page tries again while the server cannot answer.
-const AGAIN: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A reason not to show a page.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Problem {
     /// The page for it.
     pub(crate) fn screen(&self) -> Screen {
         let main = html! { div.first { (self.draw()) } };
-        let refresh = self.passes.then_some(AGAIN);
+        let refresh = self.passes.then_some(RELOAD_INTERVAL);
         Screen {
             status: self.status,
             refresh,
@@ -61,7 +61,7 @@ impl Problem {
                 p.until {
                     (Mark::Waits.silent())
                     span {
-                        "Retrying every " (AGAIN.as_secs()) " seconds"
+                        "Retrying every " (RELOAD_INTERVAL.as_secs()) " seconds"
                         @if let Some(server_message) = &self.server_message { span.soft { " · " (server_message) } }
                     }
                 }

@@ -140,7 +140,7 @@ fn handover_name(id: u32) -> String {
 
 /// Keeps the secret of a handover, or forgets it. The provider's redirect may have led here, hence `SameSite=Lax`.
 pub(crate) fn set_handover(id: u32, secret: Option<Uuid>, is_secure: bool) -> String {
-    let age = if secret.is_some() { handover::KEPT.as_secs() } else { 0 };
+    let age = if secret.is_some() { handover::HANDOVER_TTL.as_secs() } else { 0 };
     let value = secret.map(|secret| secret.simple().to_string()).unwrap_or_default();
     let more = format!("SameSite=Lax; Max-Age={age}");
     cookie(&handover_name(id), &value, SIGN_IN_COOKIES, &more, is_secure)

@@ -3,9 +3,9 @@
 use std::{collections::VecDeque, time::Duration};
 
 /// How long a version counts after its last poll.
-const REMEMBERED: Duration = Duration::from_secs(2);
+const VERSION_TTL: Duration = Duration::from_secs(2);
 /// How long the first version of a queue waits for a second one. The workers of a test start at about the same time.
-const GATHERING: Duration = Duration::from_secs(1);
+const SECOND_VERSION_WAIT: Duration = Duration::from_secs(1);
 /// Most versions of a queue.
 const VERSIONS_MAX: usize = 100;
 /// Most tasks that wait in a queue. Further ones stay with the worker that got them.
@@ -36,7 +36,7 @@ impl<T> QueueVersions<T> {
 
     /// A worker polls. Returns a task that waits for its version.
     pub fn poll(&mut self, now: Duration, build_id: &str) -> Option<T> {
-        self.versions.retain(|(known, polled)| known != build_id && now < *polled + REMEMBERED);
+        self.versions.retain(|(known, polled)| known != build_id && now < *polled + VERSION_TTL);
         if self.versions.len() < VERSIONS_MAX {
             self.versions.push((build_id.to_owned(), now));
             self.versions.sort_by(|a, b| (order(&a.0), &a.0).cmp(&(order(&b.0), &b.0)));
@@ -63,13 +63,13 @@ impl<T> QueueVersions<T> {
     /// True while no worker should get a task, since another version may be about to poll.
     #[must_use]
     pub fn is_gathering(&self, now: Duration) -> bool {
-        !self.has_several() && now < self.first_poll + GATHERING
+        !self.has_several() && now < self.first_poll + SECOND_VERSION_WAIT
     }
 
     /// True if all workers are gone. Tasks that wait for them time out.
     #[must_use]
     pub fn is_deserted(&self, now: Duration) -> bool {
-        self.versions.iter().all(|(_, polled)| now >= *polled + REMEMBERED)
+        self.versions.iter().all(|(_, polled)| now >= *polled + VERSION_TTL)
     }
 
     fn is(&self, desired: DesiredVersion, build_id: &str) -> bool {
@@ -100,11 +100,11 @@ fn order(build_id: &str) -> Vec<(&str, u64)> {
 mod tests {
     use super::*;
 
-    const BEGIN: Duration = Duration::ZERO;
+    const START_TIME: Duration = Duration::ZERO;
 
     fn polled(versions: &[&str]) -> QueueVersions<u8> {
-        let mut queue = QueueVersions::new(BEGIN);
-        assert!(versions.iter().all(|version| queue.poll(BEGIN, version).is_none()));
+        let mut queue = QueueVersions::new(START_TIME);
+        assert!(versions.iter().all(|version| queue.poll(START_TIME, version).is_none()));
         queue
     }
 
@@ -113,7 +113,7 @@ mod tests {
         let mut queue = polled(&["v10", "v2.1", "v9"]);
         assert_eq!(queue.route("v10", DesiredVersion::Newest, 1), Some(1));
         assert_eq!(queue.route("v10", DesiredVersion::Oldest, 2), None);
-        assert_eq!(["v10", "v9", "v2.1", "v2.1"].map(|v| queue.poll(BEGIN, v)), {
+        assert_eq!(["v10", "v9", "v2.1", "v2.1"].map(|v| queue.poll(START_TIME, v)), {
             [None, None, Some(2), None]
         });
     }
@@ -122,16 +122,16 @@ mod tests {
     fn the_task_of_a_version_that_left_goes_to_one_that_stays() {
         let mut queue = polled(&["1", "2"]);
         assert_eq!(queue.route("2", DesiredVersion::Oldest, 7), None);
-        assert!(!queue.is_deserted(REMEMBERED / 2) && queue.is_deserted(REMEMBERED));
-        assert_eq!(queue.poll(REMEMBERED, "2"), Some(7));
+        assert!(!queue.is_deserted(VERSION_TTL / 2) && queue.is_deserted(VERSION_TTL));
+        assert_eq!(queue.poll(VERSION_TTL, "2"), Some(7));
         assert!(!queue.has_several());
     }
 
     #[test]
     fn the_first_version_waits_for_a_second_one() {
-        assert!(polled(&["1", "1"]).is_gathering(BEGIN));
-        assert!(!polled(&["1"]).is_gathering(GATHERING));
-        assert!(!polled(&["1", "2"]).is_gathering(BEGIN));
+        assert!(polled(&["1", "1"]).is_gathering(START_TIME));
+        assert!(!polled(&["1"]).is_gathering(SECOND_VERSION_WAIT));
+        assert!(!polled(&["1", "2"]).is_gathering(START_TIME));
     }
 
     #[test]

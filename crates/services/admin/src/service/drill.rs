@@ -23,16 +23,16 @@ use tonic::Status;
 use uuid::Uuid;
 
 use super::AdminService;
-use crate::drills::BEGIN;
+use crate::drills::START_DELAY;
 
 /// Longest time of a drill.
-const LASTS_MAX: Duration = Duration::from_secs(600);
+const DURATION_MAX: Duration = Duration::from_secs(600);
 /// Interval at which the nodes are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often in a row a node may not answer before it counts as missing.
 const SILENT_MAX: u32 = 3;
 /// How long the cluster may take to be whole again.
-const WHOLE_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Messages that wait for a slow caller.
 const WAITING_MAX: usize = 16;
 
@@ -76,7 +76,7 @@ fn requested(
         zone => cluster.members().filter(|node| node.zone == zone).map(|node| node.id).collect(),
     };
     // Replicas of a node that is away for longer move to other nodes.
-    let lasts_max = LASTS_MAX.min(replace_after / 2);
+    let lasts_max = DURATION_MAX.min(replace_after / 2);
     let lasts = Duration::from_millis(request.lasts_ms);
     if lasts.is_zero() || lasts > lasts_max {
         let most = lasts_max.as_secs_f64();
@@ -102,7 +102,7 @@ pub(super) async fn start(
         requested(request, &cluster, service.placement.replace_after, &service.placement.peers)?;
     drill.check(&cluster, me).map_err(|e| Error::FailedPrecondition(e.to_string()))?;
     // Nodes count from the moment at which they join. So none ends by itself before this time.
-    let until = Instant::now() + BEGIN + drill.lasts();
+    let until = Instant::now() + START_DELAY + drill.lasts();
     let watch = DrillWatch { service: service.clone(), members: members(&cluster), drill };
     for node in &watch.members {
         let request = DrillPeerRequest::Join(watch.drill.clone());
@@ -202,7 +202,7 @@ impl DrillWatch {
             let _ = sender.try_send(progress);
         }
         self.end().await;
-        let until = Instant::now() + WHOLE_MAX;
+        let until = Instant::now() + RECOVERY_TIMEOUT;
         let mut is_whole_again = false;
         while !is_whole_again && Instant::now() < until {
             sleep(POLL_INTERVAL).await;

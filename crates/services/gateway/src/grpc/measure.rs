@@ -26,9 +26,9 @@ use crate::{
 };
 
 /// Pause between two counts of waiting tasks.
-const BACKLOG_EVERY: Duration = Duration::from_secs(5);
+const BACKLOG_COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause between two counts of stuck executions.
-const STUCK_EVERY: Duration = Duration::from_secs(10);
+const STUCK_COUNT_INTERVAL: Duration = Duration::from_secs(10);
 /// Namespaces whose workers are looked up at a time.
 const NAMESPACES_AT_ONCE: usize = 8;
 /// What each queue in a shard's report adds to the pause. So many queues on many shards cost no more than a few
@@ -55,7 +55,7 @@ impl Frontend {
 
     async fn measure_backlog(&self) {
         let mut figures = BacklogFigures::default();
-        let mut rounds = LeaderRounds::new(self.meta(), BACKLOG_EVERY).in_any_mode();
+        let mut rounds = LeaderRounds::new(self.meta(), BACKLOG_COUNT_INTERVAL).in_any_mode();
         rounds.skip_pause();
         loop {
             let (leads, asked) = (rounds.tick().await, unskipped());
@@ -80,7 +80,7 @@ impl Frontend {
     async fn measure_stuck(&self) {
         let mut reports = LatestReports::default();
         // A node that takes the meta group over reports soon.
-        let mut rounds = LeaderRounds::new(self.meta(), BACKLOG_EVERY).in_any_mode();
+        let mut rounds = LeaderRounds::new(self.meta(), BACKLOG_COUNT_INTERVAL).in_any_mode();
         rounds.skip_pause();
         loop {
             let found = match rounds.tick().await {
@@ -90,7 +90,7 @@ impl Frontend {
             let found = found.inspect_err(|error| debug!(%error, "cannot count stuck executions"));
             if let Ok(Some(found)) = found {
                 self.measured().stuck = Some(found);
-                sleep(STUCK_EVERY - BACKLOG_EVERY).await;
+                sleep(STUCK_COUNT_INTERVAL - BACKLOG_COUNT_INTERVAL).await;
             } else {
                 reports = LatestReports::default();
                 self.measured().stuck = None;

@@ -26,7 +26,7 @@ const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// Most calls that wait for a fetch. Others are refused at once, because each may hold a large token.
 const WAITING_MAX: usize = 10_000;
 /// Minimum time between fetches for unknown keys, because any caller can name one.
-const FETCHES_APART: Duration = Duration::from_secs(5);
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 /// A key source with its latest document.
 struct WatchedSource {
@@ -99,7 +99,7 @@ impl KeyRenewal {
     /// Waits for another fetch, unless the latest was just now.
     async fn renew(&self) {
         let mut fetched = self.fetched.subscribe();
-        if fetched.borrow().elapsed() < FETCHES_APART {
+        if fetched.borrow().elapsed() < FETCH_INTERVAL_MIN {
             return;
         }
         self.requested.notify_one();

@@ -12,7 +12,7 @@ pub(super) const ATTEMPTS_MAX: u32 = 50;
 /// Delays between the attempts for one execution.
 const BACKOFF: Backoff = Backoff::from_millis(100, 10_000);
 /// How far a delayed job may exceed its rate to catch up.
-const CATCH_UP: Duration = Duration::from_millis(100);
+const CATCH_UP_WINDOW: Duration = Duration::from_millis(100);
 /// Longest time between two executions, however low the rate.
 const GAP_MAX: Duration = Duration::from_secs(3_600);
 
@@ -167,7 +167,7 @@ impl Job {
             return JobStep::Wait(Some(save_at.map_or(at, |save_at| at.min(save_at))));
         }
         task.is_under_way = true;
-        self.limiter.take(self.rate, CATCH_UP, now);
+        self.limiter.take(self.rate, CATCH_UP_WINDOW, now);
         JobStep::Do(*id, task.target.clone())
     }
 

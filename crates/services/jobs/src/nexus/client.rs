@@ -38,7 +38,7 @@ use super::{
 /// Most bytes to read of a response without a result.
 const ANSWER_MAX: usize = 256 << 10;
 /// A timeout below this says nothing about the target's health.
-const FAIR_TIME: Duration = Duration::from_secs(5);
+const MEANINGFUL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// The `user-agent` of requests.
 const AGENT: &str = concat!("everspan/", env!("CARGO_PKG_VERSION"));
 
@@ -83,7 +83,7 @@ fn outcome(answer: &Result<http::Response<Bytes>, CallError>) -> RequestOutcome 
         },
         Err(CallError::TooLarge) => RequestOutcome::Answered,
         Err(CallError::Refused(_)) => RequestOutcome::Unsent,
-        Err(CallError::TimedOut(time)) if *time < FAIR_TIME => RequestOutcome::Unsent,
+        Err(CallError::TimedOut(time)) if *time < MEANINGFUL_TIMEOUT_MIN => RequestOutcome::Unsent,
         Err(CallError::TimedOut(_) | CallError::Failed(_)) => RequestOutcome::Unanswered,
     }
 }

@@ -37,7 +37,7 @@ const OPERATIONS_MAX: usize = 200;
 /// Longest wait of a poll.
 const POLL_MAX: Duration = Duration::from_secs(60);
 /// Delay after a failed poll.
-const POLL_AGAIN: Duration = Duration::from_secs(1);
+const POLL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for recording the outcome of a request.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Time before the task's timeout at which a request is abandoned.
@@ -127,7 +127,7 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
                     if !self.stopping.is_cancelled() {
                         warn!(%error, queue, "cannot poll for outbound Nexus requests and callbacks");
                     }
-                    tokio::time::sleep(POLL_AGAIN).await;
+                    tokio::time::sleep(POLL_RETRY_DELAY).await;
                 }
             }
         }

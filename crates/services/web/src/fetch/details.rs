@@ -10,12 +10,12 @@ use super::handlers::{self, CodeMetadata};
 use crate::{run::RunName, visit::Visit};
 
 /// How long a render waits for the query that it began. The stream of changes brings what comes later.
-const WAIT: Duration = Duration::from_millis(100);
+const RENDER_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Timeout of a query. It outlasts that of a sticky queue whose worker is gone.
 const QUERY_MAX: Duration = Duration::from_secs(15);
 /// Least time between two queries of one page, and the same after one that failed.
-const QUERIES_APART: Duration = Duration::from_secs(2);
-const AFTER_FAILURE: Duration = Duration::from_secs(30);
+const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const QUERY_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The first event that can complete a workflow task. Before it, no code has run.
 const FIRST_COMPLETION: i64 = 4;
 
@@ -52,7 +52,8 @@ impl CurrentDetails {
         let is_due = length != self.read_at.1 && (is_closed || visit.now >= self.next_query);
         let mut wait = Duration::ZERO;
         if is_due && length >= FIRST_COMPLETION && !code_fails && self.query.is_none() {
-            (self.read_at.1, self.next_query, wait) = (length, visit.now + QUERIES_APART, WAIT);
+            (self.read_at.1, self.next_query, wait) =
+                (length, visit.now + QUERY_INTERVAL_MIN, RENDER_WAIT_MAX);
             let (visit, run) = (visit.clone(), run.clone());
             let query = async move { handlers::metadata(&visit, &run, QUERY_MAX).await };
             self.query = Some(crate::background::spawn(query));
@@ -64,7 +65,7 @@ impl CurrentDetails {
             Some(metadata) => self.metadata = metadata,
             // Its code may be gone for good.
             None if is_closed => {}
-            None => (self.read_at.1, self.next_query) = (0, visit.now + AFTER_FAILURE),
+            None => (self.read_at.1, self.next_query) = (0, visit.now + QUERY_RETRY_DELAY),
         }
     }
 }

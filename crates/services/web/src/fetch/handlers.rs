@@ -19,7 +19,7 @@ use crate::{
 /// The query by which SDKs tell what a workflow answers to.
 use everspan_history::METADATA_QUERY as METADATA;
 /// How long a form waits for these names. They are only suggestions.
-const WAIT: Duration = Duration::from_millis(300);
+const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The lists of handlers in a `WorkflowMetadata`.
 pub(crate) const QUERIES: &str = "queryDefinitions";
@@ -98,7 +98,7 @@ pub(super) async fn metadata(visit: &Visit, run: &RunName, wait: Duration) -> Op
 
 /// What a workflow answers to, if a worker tells it soon.
 pub(crate) async fn handlers(visit: &Visit, run: &RunName) -> CodeMetadata {
-    metadata(visit, run, WAIT).await.unwrap_or_default()
+    metadata(visit, run, METADATA_TIMEOUT).await.unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::{
 /// Events of one request.
 const PAGE: i32 = 500;
 /// How long an answer waits for the steps. The stream of changes brings what comes later.
-const WAIT: Duration = Duration::from_millis(60);
+const RENDER_WAIT_MAX: Duration = Duration::from_millis(60);
 const SHRINK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The next events, or `None` at the end.
@@ -167,7 +167,7 @@ pub(crate) async fn steps(visit: &Visit, run: &RunName, length: i64) -> SharedHi
             let _ = read_on(&visit, &run, &shared, length).await;
         }
     });
-    let _ = tokio::time::timeout(WAIT, reading).await;
+    let _ = tokio::time::timeout(RENDER_WAIT_MAX, reading).await;
     shared
 }
 

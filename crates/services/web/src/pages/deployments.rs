@@ -105,7 +105,7 @@ impl View for DeploymentList {
 
     async fn changed(&mut self, _: &Visit) {
         // A namespace allows few lists a second.
-        tokio::time::sleep(live::EVERY * 2).await;
+        tokio::time::sleep(live::RENDER_INTERVAL * 2).await;
     }
 }
 

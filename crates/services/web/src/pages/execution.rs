@@ -44,9 +44,9 @@ use crate::{
 };
 
 /// Interval between two renders of an open run, beside those at new events: tries of activities make no events.
-const EVERY: Duration = Duration::from_secs(1);
+const RENDER_INTERVAL: Duration = Duration::from_secs(1);
 /// The same of a run that closed: its times become older.
-const EVERY_CLOSED: Duration = Duration::from_secs(60);
+const CLOSED_RENDER_INTERVAL: Duration = Duration::from_secs(60);
 /// Least time between two renders, so that a busy run is not drawn for each event.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
 /// Most children that are asked whether they are stuck.
@@ -184,18 +184,23 @@ impl View for Execution {
 
     async fn changed(&mut self, visit: &Visit) {
         tokio::time::sleep(REFRESH_PAUSE).await;
-        let Some(seen) = self.seen.as_mut() else { return tokio::time::sleep(EVERY).await };
+        let Some(seen) = self.seen.as_mut() else {
+            return tokio::time::sleep(RENDER_INTERVAL).await;
+        };
         if !seen.is_open {
-            let pause =
-                if self.is_loading || self.details.is_pending() { EVERY } else { EVERY_CLOSED };
+            let pause = if self.is_loading || self.details.is_pending() {
+                RENDER_INTERVAL
+            } else {
+                CLOSED_RENDER_INTERVAL
+            };
             return tokio::time::sleep(pause).await;
         }
         let news = async {
             if reader::news(visit, &seen.run, seen.length, &mut seen.token).await.is_err() {
-                tokio::time::sleep(EVERY).await;
+                tokio::time::sleep(RENDER_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(EVERY, news).await;
+        let _ = tokio::time::timeout(RENDER_INTERVAL, news).await;
     }
 }
 

@@ -33,7 +33,7 @@ const ROWS: i32 = 30;
 /// More rows that a stream follows: some may have come since the page was made.
 const ROWS_MORE: i32 = 10;
 /// How long a page waits for what its executions do. The stream of changes brings what comes later.
-const WAIT: Duration = Duration::from_millis(70);
+const RENDER_WAIT_MAX: Duration = Duration::from_millis(70);
 /// A view that every reader has. Their own ones are in their browser.
 const FAILED: &str = "Failed in the last 24 hours";
 /// Latest executions in which a search looks for a part of a name.
@@ -240,7 +240,7 @@ impl Executions {
 
     /// The rows with what their executions do now.
     async fn refresh_rows(&self, visit: &Visit, rows: &[KnownRow]) -> Vec<KnownRow> {
-        let until = visit.details_until(WAIT);
+        let until = visit.details_until(RENDER_WAIT_MAX);
         let refresh = |row: &KnownRow| {
             let row = row.clone();
             async move {

@@ -18,7 +18,7 @@ const SUMMARY_RUNS: usize = 200;
 /// Causes that stand there. The page of retries has more.
 const SUMMARY_CAUSES: usize = 3;
 /// How long the list waits for the causes. The stream of changes brings what comes later.
-const WAIT: Duration = Duration::from_millis(300);
+const RENDER_WAIT_MAX: Duration = Duration::from_millis(300);
 
 /// Address of the causes of a filter's failed runs.
 pub(super) fn address(namespace: &str, filter: &str) -> Address {
@@ -36,7 +36,7 @@ pub(super) struct FailureSummary {
 impl FailureSummary {
     /// Reads the causes, or more of them. Like the rows, they are those of the page's time.
     pub(super) async fn refresh(&mut self, visit: &Visit, namespace: &str, filter: &str) {
-        let until: Instant = visit.details_until(WAIT);
+        let until: Instant = visit.details_until(RENDER_WAIT_MAX);
         if self.scan.is_none() {
             (self.namespace, self.filter) = (namespace.to_owned(), filter.to_owned());
             // The next render tries again.

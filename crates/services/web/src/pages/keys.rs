@@ -37,7 +37,7 @@ const LIST: &str = "keys";
 const COLLECTION: Collection =
     Collection { segment: LIST, title: "API keys", sidebar_entry: SidebarEntry::Keys };
 /// Time before the end of a key in which somebody should replace it.
-const SOON: Duration = Duration::from_secs(7 * 24 * 3600);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a key is valid unless the reader says otherwise.
 const VALID: &str = "90 d";
 const ROLES: [(&str, &str); 4] = [
@@ -73,7 +73,8 @@ fn allows(key: &ApiKey) -> String {
 
 /// True if a key still works, but not for long.
 fn ends_soon(key: &ApiKey, now: Time) -> bool {
-    !key.is_expired && read_time(&key.expires).is_some_and(|ends| ends.since(now) < SOON)
+    !key.is_expired
+        && read_time(&key.expires).is_some_and(|ends| ends.since(now) < EXPIRY_WARNING_PERIOD)
 }
 
 struct KeyList {

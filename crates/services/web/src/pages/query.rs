@@ -27,7 +27,7 @@ use crate::{
 /// The query by which SDKs tell where the code stands.
 const STACK_TRACE: &str = "__stack_trace";
 /// How long the page waits for a worker.
-const WAIT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/query");
@@ -86,7 +86,7 @@ async fn result(visit: &Visit, run: &RunName, params: &FormFields) -> Markup {
         Ok(input) => input,
         Err(reason) => return refused(&reason),
     };
-    match tokio::time::timeout(WAIT, handlers::query(visit, run, name, input)).await {
+    match tokio::time::timeout(QUERY_TIMEOUT, handlers::query(visit, run, name, input)).await {
         Ok(Ok(answer)) => {
             let result = answer.query_result.unwrap_or_default().payloads;
             match &result[..] {

@@ -40,7 +40,7 @@ use crate::{
 /// Waiting executions in view.
 const WAITING: i32 = 10;
 /// How often these are listed again. A namespace allows few lists a second.
-const LIST_EVERY: Duration = Duration::from_secs(10);
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the page waits for that list. A search for one kind may read all open executions if another kind waits.
 const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
@@ -196,7 +196,7 @@ impl QueuePage {
             "EverspanWaitsInQueue = {} AND ExecutionStatus = 'Running'",
             quoted(&self.name)
         );
-        let until = Instant::now() + LIST_EVERY;
+        let until = Instant::now() + LIST_INTERVAL;
         for kind in KINDS {
             let found = lists::page(visit, kind, (&self.namespace, &filter), WAITING, "");
             let found = tokio::time::timeout(SEARCH_WAIT, found).await;

@@ -29,7 +29,7 @@ use crate::{
 /// Rows of a page.
 const ROWS: usize = 100;
 /// Age of the oldest task from which a queue is behind.
-const BEHIND: Duration = Duration::from_secs(10);
+const BACKLOG_AGE_THRESHOLD: Duration = Duration::from_secs(10);
 /// Least difference between tasks that come and go, a second, that means something.
 const LAG_MIN: f64 = 0.1;
 
@@ -119,7 +119,7 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     }
     let busy = verdict(queue, StuckCause::WorkersBusy).map(|verdict| about_it(verdict, now));
     let lag = queue.added - queue.taken;
-    let is_behind = queue.oldest.is_some_and(|oldest| now.since(oldest) >= BEHIND);
+    let is_behind = queue.oldest.is_some_and(|oldest| now.since(oldest) >= BACKLOG_AGE_THRESHOLD);
     let fine = |tone, line| is(QueueNeed::Nothing, Mark::Completed, tone, line);
     let keeps_up = || {
         if queue.has_concurrency_limit {

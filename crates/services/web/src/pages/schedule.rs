@@ -33,7 +33,7 @@ use crate::{
 /// Most running workflows that are asked what they do.
 const RUNNING_MAX: usize = 10;
 /// How long a page waits for that. The stream of changes brings what comes later.
-const WAIT: Duration = Duration::from_millis(70);
+const RENDER_WAIT_MAX: Duration = Duration::from_millis(70);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let one = |Segments([namespace, id]): Segments<2>, visit: Visit| {
@@ -102,7 +102,7 @@ impl View for SchedulePage {
 impl SchedulePage {
     async fn running(&self, visit: &Visit, info: &ScheduleInfo) -> Vec<(Listed, RunState)> {
         use everspan_proto::enums::WorkflowExecutionStatus as S;
-        let until = visit.details_until(WAIT);
+        let until = visit.details_until(RENDER_WAIT_MAX);
         let rows = info.running_workflows.iter().take(RUNNING_MAX).map(|run| {
             let listed = Listed {
                 id: run.workflow_id.clone(),

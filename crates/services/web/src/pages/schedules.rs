@@ -37,9 +37,9 @@ use crate::{
 /// Rows of a page.
 const ROWS: i32 = 30;
 /// Interval between two renders. Each is a list, of which a namespace allows few a second.
-const EVERY: Duration = Duration::from_secs(5);
+const RENDER_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a page waits for the day ahead. The stream of changes brings what comes later.
-const WAIT: Duration = Duration::from_millis(60);
+const RENDER_WAIT_MAX: Duration = Duration::from_millis(60);
 /// Future times in the server's list. A schedule with as many may have more on the same day.
 const LISTED: usize = 5;
 /// Most times in the server's answer for a day.
@@ -152,7 +152,7 @@ impl View for ScheduleList {
     }
 
     async fn changed(&mut self, _: &Visit) {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(RENDER_INTERVAL).await;
     }
 }
 
@@ -189,7 +189,7 @@ impl ScheduleList {
 
     /// Finds the times of the next day for schedules whose entry does not have them all.
     async fn find_days(&mut self, visit: &Visit, entries: &[ScheduleListEntry]) {
-        let (now, until) = (visit.now, visit.details_until(WAIT));
+        let (now, until) = (visit.now, visit.details_until(RENDER_WAIT_MAX));
         let (namespace, days) = (&self.namespace, &self.days);
         let requests = entries.iter().filter_map(|entry| {
             let listed = ahead(&entry.info.as_ref()?.future_action_times, now);

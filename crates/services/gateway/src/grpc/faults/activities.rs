@@ -34,7 +34,7 @@ use crate::{call_tracking, errors};
 /// Most attempts that are remembered. Those that are dropped get no fault.
 const ATTEMPTS_MAX: usize = 10_000;
 /// How long a late heartbeat is on its way after the next attempt was scheduled.
-const LATE: Duration = Duration::from_secs(2);
+const LATE_HEARTBEAT_DELAY: Duration = Duration::from_secs(2);
 
 /// An attempt that will get a fault.
 #[derive(Clone, Debug)]
@@ -338,7 +338,7 @@ impl FaultInjector {
                 if end().await? { Err(attempt.gone()) } else { Ok(answer) }
             }
             InjectedFault::LateHeartbeat if end().await? => {
-                tokio::time::sleep(LATE).await;
+                tokio::time::sleep(LATE_HEARTBEAT_DELAY).await;
                 Err(attempt.gone())
             }
             _ => call.pass(request).await,

@@ -23,8 +23,8 @@ use crate::{
 };
 
 /// Interval between two renders while something moves, and otherwise.
-const MOVING: Duration = Duration::from_secs(1);
-const SETTLED: Duration = Duration::from_secs(5);
+const MOVING_RENDER_INTERVAL: Duration = Duration::from_secs(1);
+const SETTLED_RENDER_INTERVAL: Duration = Duration::from_secs(5);
 /// Age of the backup's status that will do, and how long the page waits for a newer one.
 const BACKUP_AGE: Duration = Duration::from_secs(2);
 const BACKUP_WAIT: Duration = Duration::from_secs(1);
@@ -101,7 +101,12 @@ impl View for ClusterMap {
     }
 
     async fn changed(&mut self, _: &Visit) {
-        tokio::time::sleep(if self.is_moving { MOVING } else { SETTLED }).await;
+        tokio::time::sleep(if self.is_moving {
+            MOVING_RENDER_INTERVAL
+        } else {
+            SETTLED_RENDER_INTERVAL
+        })
+        .await;
     }
 }
 

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// What a new namespace has unless the reader says otherwise.
-const KEPT: &str = "3 d";
+const DEFAULT_RETENTION: &str = "3 d";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     config
@@ -96,7 +96,7 @@ impl NamespaceWords {
                 .value(&self.description).wrong(wrong.of("description")))
             (Field::new("owner", "Owner's email address").value(&self.owner).wrong(wrong.of("owner")))
             (Field::new("kept", "Retention period of closed executions")
-                .value(&self.kept).placeholder(KEPT).wrong(wrong.of("kept")).required())
+                .value(&self.kept).placeholder(DEFAULT_RETENTION).wrong(wrong.of("kept")).required())
             (Field::new("kept_completed", "Shorter retention of completed executions")
                 .value(&self.kept_completed).placeholder("None").wrong(wrong.of("kept_completed")))
         }
@@ -121,7 +121,7 @@ fn changed_entry(old: Retention, new: Retention) -> Option<(String, String)> {
 }
 
 async fn show_create_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
-    let words = NamespaceWords { kept: KEPT.into(), ..NamespaceWords::default() };
+    let words = NamespaceWords { kept: DEFAULT_RETENTION.into(), ..NamespaceWords::default() };
     new_page(&visit, &namespace, &words, &FieldErrors::default(), "").await
 }
 
