@@ -119,7 +119,7 @@ impl DrillMember {
     }
 
     /// The drill that is on, or else the one that this node has just watched over.
-    pub(crate) fn known(&self) -> Option<KnownDrill> {
+    pub(crate) fn current_or_last_drill(&self) -> Option<KnownDrill> {
         let (current, watched) = (self.0.current.lock(), self.0.watched.lock());
         let watched =
             watched.as_ref().filter(|watched| watched.recorded_at.elapsed() < OUTCOME_RETENTION);
@@ -165,7 +165,7 @@ impl DrillMember {
             }
             DrillPeerRequest::Measure(id) => match calls::call_watch() {
                 Some(calls) if self.current() == Some(id) => {
-                    DrillPeerResponse::Measured(calls.totals(), calls.suffered())
+                    DrillPeerResponse::Measured(calls.totals(), calls.disruption_time())
                 }
                 _ => DrillPeerResponse::Over,
             },

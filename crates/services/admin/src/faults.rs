@@ -98,7 +98,7 @@ pub fn observer() -> Option<Arc<dyn CallObserver>> {
     switches()?.observer.clone()
 }
 
-fn allowed() -> Result<&'static FaultSwitches> {
+fn require_fault_switches() -> Result<&'static FaultSwitches> {
     let what =
         "fault injection is disabled on this node: only nodes of `everspan dev --chaos` allow it";
     let switches = switches().filter(|switches| switches.breaker == Breaker::Chaos);
@@ -111,7 +111,7 @@ fn allowed() -> Result<&'static FaultSwitches> {
 /// `FAILED_PRECONDITION` if this process may not be broken, or has a fault; `INVALID_ARGUMENT` if the fault has no
 /// end, or is worse than allowed.
 pub(crate) fn start(request: StartFaultRequest) -> Result<()> {
-    let switches = allowed()?;
+    let switches = require_fault_switches()?;
     let [lasts, delay, ahead] = [request.lasts_ms, request.sync_delay_ms, request.clock_ahead_ms]
         .map(Duration::from_millis);
     for (what, value, max) in [
@@ -151,7 +151,7 @@ pub(crate) fn start(request: StartFaultRequest) -> Result<()> {
 /// # Errors
 /// `FAILED_PRECONDITION` if this process may not be broken.
 pub(crate) fn end() -> Result<()> {
-    allowed()?;
+    require_fault_switches()?;
     heal();
     Ok(())
 }

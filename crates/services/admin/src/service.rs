@@ -77,7 +77,7 @@ pub struct AdminService {
     pub backup: backup::continuous::ContinuousBackup,
 }
 
-fn done(outcome: everspan_types::Result<()>) -> Result<Response<Done>, Status> {
+fn done_response(outcome: everspan_types::Result<()>) -> Result<Response<Done>, Status> {
     outcome.map(|()| Response::new(Done {})).map_err(status)
 }
 
@@ -101,7 +101,7 @@ impl AdminService {
     }
 
     /// Checks that a shard exists.
-    fn known(&self, shard: u32) -> Result<ShardId, Status> {
+    fn existing_shard(&self, shard: u32) -> Result<ShardId, Status> {
         let found = self.placement.routes.shards().find(|id| id.0 == shard);
         found.ok_or_else(|| Status::not_found(format!("there is no shard {shard}")))
     }
@@ -155,7 +155,7 @@ impl Admin for AdminService {
     ) -> Result<Response<Verified>, Status> {
         self.check_is_cluster()?;
         let VerifyRowsRequest { shard, from, skipped } = request.into_inner();
-        let id = self.known(shard)?;
+        let id = self.existing_shard(shard)?;
         let Placement { shards, routes, .. } = &self.placement;
         let (sum, found, damaged) =
             shards.verify(id, from.into(), &skipped).await.map_err(status)?;
@@ -178,7 +178,7 @@ impl Admin for AdminService {
         request: Request<SplitShardsRequest>,
     ) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
-        done(self.placement.split(one(request.into_inner().shard)).await)
+        done_response(self.placement.split(one(request.into_inner().shard)).await)
     }
 
     async fn rebalance(
@@ -195,7 +195,7 @@ impl Admin for AdminService {
         request: Request<MergeShardsRequest>,
     ) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
-        done(self.placement.merge(one(request.into_inner().shard)).await)
+        done_response(self.placement.merge(one(request.into_inner().shard)).await)
     }
 
     async fn drain_node(
@@ -204,14 +204,16 @@ impl Admin for AdminService {
     ) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
         let DrainNodeRequest { node, undo } = request.into_inner();
-        done(self.placement.drain(node, undo).await)
+        done_response(self.placement.drain(node, undo).await)
     }
 
     async fn set_nodes(&self, request: Request<SetNodesRequest>) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
         let SetNodesRequest { wanted: desired, known } = request.into_inner();
         let (desired, known) = (desired.into_iter().collect(), known.into_iter().collect());
-        done(self.placement.meta.set_nodes(desired, known, everspan_clock::unskipped()).await)
+        done_response(
+            self.placement.meta.set_nodes(desired, known, everspan_clock::unskipped()).await,
+        )
     }
 
     async fn remove_node(
@@ -219,7 +221,7 @@ impl Admin for AdminService {
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
-        done(self.placement.remove(request.into_inner().node).await)
+        done_response(self.placement.remove(request.into_inner().node).await)
     }
 
     async fn transfer_leader(
@@ -228,7 +230,7 @@ impl Admin for AdminService {
     ) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
         let TransferLeaderRequest { shard, node } = request.into_inner();
-        done(self.placement.transfer(ShardId(shard), node).await)
+        done_response(self.placement.transfer(ShardId(shard), node).await)
     }
 
     async fn renew_shard(
@@ -237,7 +239,9 @@ impl Admin for AdminService {
     ) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
         let RenewShardRequest { shard, lost } = request.into_inner();
-        done(self.placement.renew(self.known(shard)?, lost.into_iter().collect()).await)
+        done_response(
+            self.placement.renew(self.existing_shard(shard)?, lost.into_iter().collect()).await,
+        )
     }
 
     async fn create_api_key(
@@ -260,7 +264,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RevokeApiKeyRequest>,
     ) -> Result<Response<Done>, Status> {
-        done(self.placement.meta.revoke_api_key(request.into_inner().id).await)
+        done_response(self.placement.meta.revoke_api_key(request.into_inner().id).await)
     }
 
     async fn set_namespace_limits(
@@ -463,11 +467,11 @@ impl Admin for AdminService {
         if has_damaged_rows && started.is_ok() {
             self.placement.shards.distrust_rows().await;
         }
-        done(started)
+        done_response(started)
     }
 
     async fn end_fault(&self, _: Request<EndFaultRequest>) -> Result<Response<Done>, Status> {
-        done(faults::end())
+        done_response(faults::end())
     }
 
     type StartDrillStream = ProgressStream;
@@ -485,7 +489,7 @@ impl Admin for AdminService {
     async fn end_drill(&self, _: Request<EndDrillRequest>) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
         drill::end(self).await;
-        done(Ok(()))
+        done_response(Ok(()))
     }
 
     async fn promote(

@@ -46,7 +46,7 @@ impl CallWatch {
         self.0.lock().totals.clone()
     }
 
-    pub(super) fn suffered(&self) -> Duration {
+    pub(super) fn disruption_time(&self) -> Duration {
         self.0.lock().suffering.total()
     }
 }

@@ -146,7 +146,7 @@ impl AdminService {
             is_single_node: peers.is_alone(),
             faults: self.frontend.described_faults().unwrap_or_default(),
             answering_node: peers.me(),
-            drill: self.drills.known(),
+            drill: self.drills.current_or_last_drill(),
             automatic_splits: splits::message(&self.placement, &sizes, is_settled),
             role: self.frontend.mode().name().to_owned(),
             role_detail: self.frontend.mode_reason().unwrap_or_default(),

@@ -44,7 +44,7 @@ fn members(cluster: &Cluster) -> BTreeSet<u64> {
 }
 
 /// The drill that a request describes.
-fn requested(
+fn drill_from_request(
     request: &StartDrillRequest,
     cluster: &Cluster,
     replace_after: Duration,
@@ -98,8 +98,12 @@ pub(super) async fn start(
     caller: &str,
 ) -> Result<ProgressStream> {
     let (cluster, me) = (service.cluster().await, service.placement.peers.me());
-    let drill =
-        requested(request, &cluster, service.placement.replace_after, &service.placement.peers)?;
+    let drill = drill_from_request(
+        request,
+        &cluster,
+        service.placement.replace_after,
+        &service.placement.peers,
+    )?;
     drill.check(&cluster, me).map_err(|e| Error::FailedPrecondition(e.to_string()))?;
     // Nodes count from the moment at which they join. So none ends by itself before this time.
     let until = Instant::now() + START_DELAY + drill.lasts();
@@ -145,13 +149,13 @@ struct DrillWatch {
 
 impl DrillWatch {
     /// The nodes that have to serve meanwhile.
-    fn serving(&self) -> impl Iterator<Item = u64> {
+    fn serving_nodes(&self) -> impl Iterator<Item = u64> {
         self.members.iter().copied().filter(|node| !self.drill.loses(*node))
     }
 
     async fn end(&self) {
         let starved = self.drill.nodes.iter().filter(|_| self.drill.kind == DrillKind::Starve);
-        for node in starved.copied().chain(self.serving()).collect::<Vec<_>>() {
+        for node in starved.copied().chain(self.serving_nodes()).collect::<Vec<_>>() {
             self.service.drills.request(node, DrillPeerRequest::End(self.drill.id)).await;
         }
     }
@@ -168,7 +172,7 @@ impl DrillWatch {
         loop {
             sleep(POLL_INTERVAL).await;
             let mut is_over = Instant::now() >= until;
-            for node in self.serving() {
+            for node in self.serving_nodes() {
                 match self.service.drills.request(node, request.clone()).await {
                     DrillPeerResponse::On(totals) => {
                         calls.insert(node, totals);

@@ -23,7 +23,7 @@ fn run_id(text: &str) -> Result<RunId> {
 }
 
 /// The step in a request.
-fn requested(step: Option<Requested>) -> Result<ImportStep> {
+fn step_from_request(step: Option<Requested>) -> Result<ImportStep> {
     Ok(match step.ok_or_else(|| Error::invalid("the request has no import step"))? {
         Requested::Events(events) => ImportStep::Events {
             first_event_id: events.first_event_id,
@@ -155,7 +155,7 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         run_id: run_id(&run)?,
         source,
     };
-    let step = match requested(step)? {
+    let step = match step_from_request(step)? {
         ImportStep::Keep
             if is_replaced && placement.peers.protocol() >= wire::COMPLETED_RETENTION =>
         {

@@ -15,7 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 /// Longest description, in bytes.
 const DESCRIPTION_BYTES_MAX: usize = 1_000;
 
-fn described(key: &Stored, snapshot: &Snapshot, now: Time) -> ApiKey {
+fn describe_key(key: &Stored, snapshot: &Snapshot, now: Time) -> ApiKey {
     let text = |time: Time| time.to_proto().to_string();
     let namespace = key.namespace.and_then(|id| snapshot.by_id.get(&id));
     ApiKey {
@@ -68,7 +68,7 @@ pub(super) async fn create(
         expires: (expires_in > 0).then(|| now + Duration::from_secs(expires_in)),
     };
     meta.create_api_key(stored.clone()).await?;
-    let info = Some(described(&stored, &meta.snapshot(), now));
+    let info = Some(describe_key(&stored, &meta.snapshot(), now));
     Ok(CreatedApiKey { info, key: key.reveal().to_owned() })
 }
 
@@ -77,5 +77,5 @@ pub(super) async fn list(meta: &MetaHandle) -> Result<ApiKeys> {
     let (snapshot, now) = (meta.snapshot_if_led().await?, now());
     let mut keys: Vec<_> = snapshot.api_keys.values().collect();
     keys.sort_by_key(|key| key.created);
-    Ok(ApiKeys { keys: keys.into_iter().map(|key| described(key, &snapshot, now)).collect() })
+    Ok(ApiKeys { keys: keys.into_iter().map(|key| describe_key(key, &snapshot, now)).collect() })
 }

@@ -60,7 +60,7 @@ pub(super) async fn promote(service: &AdminService, request: PromoteRequest) -> 
 /// Adds to a refusal that offers `--accept-loss` all else that the flag would override.
 fn with_all_overrides(error: GuardError) -> Error {
     match error {
-        GuardError::Overridable(what) => refused(format!(
+        GuardError::Overridable(what) => precondition_error(format!(
             "{what}. --accept-loss skips all checks: that no other cluster writes the backup or an archive, that \
              this cluster has the newest data, and that the backup and archive storage is complete"
         )),
@@ -134,7 +134,7 @@ async fn take_stores(
             // The archive's writer, which may be another node, stores its failure as a text.
             return Err(match first.contains(ACCEPT_LOSS) {
                 true => GuardError::Overridable(text),
-                false => refused(text).into(),
+                false => precondition_error(text).into(),
             });
         }
         let archives = archives.into_iter().map(|archive| archive.name).collect();
@@ -190,7 +190,7 @@ pub(super) async fn take_over_archive(
     archive.take(service).await
 }
 
-fn refused(reason: impl ToString) -> Error {
+fn precondition_error(reason: impl ToString) -> Error {
     Error::FailedPrecondition(reason.to_string())
 }
 
@@ -231,7 +231,7 @@ impl DesiredArchive {
     async fn check(&self, service: &AdminService, needs_all: bool) -> Result<(), GuardError> {
         let Self { name, archive, .. } = self;
         let text = |problem: &dyn Display| format!("the archive of namespace {name:?}: {problem}");
-        let refuse = |problem: &dyn Display| refused(text(problem));
+        let refuse = |problem: &dyn Display| precondition_error(text(problem));
         let folders = service.frontend.archive_stores().folders(archive).map_err(|e| refuse(&e))?;
         if let Some(request) = self.follow_move(service).await {
             let dry_run = AttachArchiveRequest { is_dry_run: true, ..request };
@@ -289,7 +289,7 @@ impl DesiredArchive {
             let _alone = RECLAIMING.lock().await;
             let found =
                 service.frontend.archive_stores().claimed_store(&self.archive.visibility_uri);
-            let (name, store) = found.map_err(|error| status(refused(error)))?;
+            let (name, store) = found.map_err(|error| status(precondition_error(error)))?;
             reclaim(&service.placement.meta, &name, store).await.map_err(status)?;
         }
         Ok(taken)

@@ -10,7 +10,7 @@ use everspan_types::{Error, NamespaceId, Result};
 
 use super::{AdminService, NAMED_MAX, STORE_MAX, TAKE_OVER_MAX, await_take_over, contents_of};
 
-fn refused(reason: impl std::fmt::Display) -> Error {
+fn precondition_error(reason: impl std::fmt::Display) -> Error {
     Error::FailedPrecondition(reason.to_string())
 }
 
@@ -31,12 +31,12 @@ pub(in crate::service) async fn attach(
         return Err(Error::invalid("the two folders belong to different archives").into());
     }
     let former = former_namespaces(&snapshot, stores, namespace.id, id)?;
-    let folder = |url| stores.folder(url).map_err(refused);
+    let folder = |url| stores.folder(url).map_err(precondition_error);
     let folders =
         ArchiveFolders { tables: folder(&tables_url)?, histories: folder(&histories_url)? };
     let (own, root) = (
         snapshot.archives.get(&namespace.id),
-        newest_root(&folders.tables).await.map_err(refused)?,
+        newest_root(&folders.tables).await.map_err(precondition_error)?,
     );
     if own.is_none() && root.is_none() {
         return Err(Error::not_found(format!("{tables_url} has no archive")).into());
@@ -58,7 +58,7 @@ pub(in crate::service) async fn attach(
                 "{error}. Copy the rest, name the folder of the histories, or discard the runs and histories in \
                  the missing files with --accept-loss"
             )),
-            error => refused(error).into(),
+            error => precondition_error(error).into(),
         })?;
     }
     if r.is_dry_run {
@@ -102,14 +102,16 @@ fn former_namespaces(
     for (id, archive) in &snapshot.archives {
         match (*id == namespace, stores.folder_id(archive) == folder) {
             (true, false) => {
-                return Err(refused(
+                return Err(precondition_error(
                     "the namespace has another archive. Choose a namespace that never had archival on",
                 ));
             }
             (false, true) if snapshot.is_archive_removed(*id) => former.push(*id),
             (false, true) => {
                 let name = snapshot.by_id.get(id).map_or("", |other| &other.name);
-                return Err(refused(format!("the namespace {name} already uses this archive")));
+                return Err(precondition_error(format!(
+                    "the namespace {name} already uses this archive"
+                )));
             }
             _ => {}
         }
@@ -119,16 +121,16 @@ fn former_namespaces(
 
 /// Checks the folder of an archive and its store. For a folder above archives, the error lists them.
 async fn checked_id(stores: &ArchiveStores, url: &str) -> Result<NamespaceId> {
-    let folder = stores.folder(url).map_err(refused)?;
+    let folder = stores.folder(url).map_err(precondition_error)?;
     if let Some((_, id)) = stores.split_folder(url) {
-        return stores.probe(url).await.map(|()| id).map_err(refused);
+        return stores.probe(url).await.map(|()| id).map_err(precondition_error);
     }
-    let mut names = folder.list("").await.map_err(refused)?;
+    let mut names = folder.list("").await.map_err(precondition_error)?;
     names.retain(|name| name.parse::<uuid::Uuid>().is_ok());
     let mut lines = vec![format!("name the folder of one archive. {url} has {}:", names.len())];
     for name in names.iter().take(NAMED_MAX) {
         let url = format!("{url}/{name}");
-        let root = newest_root(&stores.folder(&url).map_err(refused)?).await;
+        let root = newest_root(&stores.folder(&url).map_err(precondition_error)?).await;
         lines.push(match root {
             Ok(root) => {
                 let root = root.unwrap_or_default();

@@ -13,7 +13,7 @@ use crate::service::AdminService;
 /// How long the call waits for the writer, which rewrites the day.
 const WRITER_MAX: Duration = Duration::from_secs(600);
 
-fn failed(error: impl ToString) -> Error {
+fn precondition_error(error: impl ToString) -> Error {
     Error::FailedPrecondition(error.to_string())
 }
 
@@ -24,11 +24,13 @@ pub(in crate::service) async fn give_up(
     let (meta, name) = (&service.placement.meta, &request.namespace);
     let namespace = meta.snapshot().namespace(name)?.id;
     let archive = meta.snapshot().archives.get(&namespace).cloned();
-    let archive = archive.ok_or_else(|| failed(format!("the namespace {name} has no archive")))?;
-    let folders = service.frontend.archive_stores().folders(&archive).map_err(failed)?;
-    let root = newest_root(&folders.tables).await.map_err(failed)?;
+    let archive = archive
+        .ok_or_else(|| precondition_error(format!("the namespace {name} has no archive")))?;
+    let folders =
+        service.frontend.archive_stores().folders(&archive).map_err(precondition_error)?;
+    let root = newest_root(&folders.tables).await.map_err(precondition_error)?;
     let root = root.ok_or_else(|| {
-        failed("the archive storage shows no archive: see `everspan archive status`")
+        precondition_error("the archive storage shows no archive: see `everspan archive status`")
     })?;
     let day = root.days.iter().map(|entry| entry.day).find(|day| day.to_string() == request.day);
     let day = day.ok_or_else(|| {
@@ -39,10 +41,10 @@ pub(in crate::service) async fn give_up(
     })?;
     let mut reader =
         ArchiveSession::new(Arc::new(folders.tables), Arc::new(folders.histories), 0, 0);
-    let damage = reader.survey_damage(day).await.map_err(failed)?;
+    let damage = reader.survey_damage(day).await.map_err(precondition_error)?;
     if request.accepts_loss && !damage.objects.is_empty() {
         if archive.writer != meta.snapshot().cluster_id {
-            return Err(failed(WriteError::Foreign));
+            return Err(precondition_error(WriteError::Foreign));
         }
         let kind = ArchiveOrderKind::GiveUp { day: day.0, losses_max: damage.losses() };
         let id = Uuid::new_v4();
@@ -50,15 +52,15 @@ pub(in crate::service) async fn give_up(
         meta.change_archive(namespace, ArchiveChange::Order(order)).await?;
         let ended = tokio::time::timeout(WRITER_MAX, meta.await_archive_order(namespace, id)).await;
         ended.map_err(|_| {
-            failed("the archiver has not finished, and continues in the background")
+            precondition_error("the archiver has not finished, and continues in the background")
         })?;
         // A day that changes has no damage that holds it up.
         let is_left = match reader.survey_damage(day).await {
             Err(WriteError::Overtaken) => false,
-            left => !left.map_err(failed)?.objects.is_empty(),
+            left => !left.map_err(precondition_error)?.objects.is_empty(),
         };
         if is_left {
-            return Err(failed(
+            return Err(precondition_error(
                 "more damage was found during the operation: check the archive storage, and repeat the command",
             ));
         }
