@@ -99,7 +99,7 @@ pub fn acknowledged(
                 api::UpdateWorkflowExecutionRequest,
                 api::UpdateWorkflowExecutionResponse,
             >(request, answer)?;
-            if let Some((promise, run)) = updated(a) {
+            if let Some((promise, run)) = update_promise(a) {
                 record(&r.namespace, &run.workflow_id, &run.run_id, promise);
             }
         }
@@ -116,7 +116,7 @@ pub fn acknowledged(
                         record(&r.namespace, &start.workflow_id, &a.run_id, Promise::Started);
                     }
                     (_, Some(Response::UpdateWorkflow(a))) => {
-                        if let Some((promise, run)) = updated(a) {
+                        if let Some((promise, run)) = update_promise(a) {
                             record(&r.namespace, &run.workflow_id, &run.run_id, promise);
                         }
                     }
@@ -187,7 +187,9 @@ fn pair<R: Message + Default, A: Message + Default>(
 
 /// What the answer to an update promises, and of which run. An update that a worker refused leaves no event, and looks
 /// like one that failed.
-fn updated(answer: api::UpdateWorkflowExecutionResponse) -> Option<(Promise, WorkflowExecution)> {
+fn update_promise(
+    answer: api::UpdateWorkflowExecutionResponse,
+) -> Option<(Promise, WorkflowExecution)> {
     let stage = answer.stage();
     let update = answer.update_ref?;
     let promise = match answer.outcome.and_then(|outcome| outcome.value) {

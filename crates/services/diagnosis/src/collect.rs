@@ -134,7 +134,8 @@ impl Diagnosis {
         schedules.retain(|one| one.skipped >= SKIPS_MIN || !verdicts.listing.groups.is_empty());
         schedules.sort_by_key(|schedule| (Reverse(schedule.skipped), schedule.since));
         schedules.truncate(SCHEDULES_MAX);
-        let blocked = schedules.into_iter().map(|schedule| self.blocked(id, schedule, &verdicts));
+        let blocked =
+            schedules.into_iter().map(|schedule| self.blocked_schedule(id, schedule, &verdicts));
         let schedules = join_all(blocked).await.into_iter().flatten().collect();
         let warnings = self.size_warnings(namespace, &large_runs);
         let mut listing = StuckListing { schedules, warnings, ..verdicts.listing };
@@ -243,7 +244,7 @@ impl Diagnosis {
     }
 
     /// The warning about a schedule, if its workflow is stuck or has made it skip many starts.
-    async fn blocked(
+    async fn blocked_schedule(
         &self,
         namespace: NamespaceId,
         schedule: SkippingSchedule,

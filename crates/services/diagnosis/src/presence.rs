@@ -144,7 +144,10 @@ impl WorkerPresence {
     }
 
     /// The kinds and versions that workers take under a plain name. None if no worker ever polled it.
-    pub(crate) fn polled(&self, plain: &str) -> Option<impl Iterator<Item = &(TaskKind, String)>> {
+    pub(crate) fn polled_queues(
+        &self,
+        plain: &str,
+    ) -> Option<impl Iterator<Item = &(TaskKind, String)>> {
         Some(self.queues.get(plain)?.keys())
     }
 

@@ -42,12 +42,16 @@ fn attempt(seconds: u64) -> LongAttempt {
     }
 }
 
-fn waiting(name: &str, runs: u64) -> WaitingRuns {
+fn waiting_runs(name: &str, runs: u64) -> WaitingRuns {
     let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Activity, name: name.into() };
     WaitingRuns { queue, runs, since: ago(60) }
 }
 
-fn judged(shards: &[StuckFacts], nodes: &[Option<NodeSightings>], to: &[&str]) -> StuckListing {
+fn stuck_listing(
+    shards: &[StuckFacts],
+    nodes: &[Option<NodeSightings>],
+    to: &[&str],
+) -> StuckListing {
     let facts = by_namespace(shards.iter()).remove(&NAMESPACE).unwrap_or_default();
     let attempts: Vec<_> = facts.workers.iter().map(|runs| &runs.attempt).collect();
     let presence = WorkerPresence::new(NOW, GRACE_PERIOD, nodes, &attempts);
@@ -94,17 +98,17 @@ fn a_worker_is_gone_only_if_its_silence_has_no_other_reason() {
 
 #[test]
 fn a_worker_stays_busy_as_long_as_it_has_an_attempt() {
-    let report = StuckReport { failing: Vec::new(), waiting: vec![waiting("video", 2)] };
+    let report = StuckReport { failing: Vec::new(), waiting: vec![waiting_runs("video", 2)] };
     let workers = vec![WorkerRuns { namespace: NAMESPACE, runs: 1, attempt: attempt(900) }];
     let held = [StuckFacts { workers, ..report.clone().into() }];
     let full = |heartbeat| [Some(node("video", Some(poll(0, 900, true)), heartbeat))];
-    let busy = judged(&held, &full(None), &[]);
+    let busy = stuck_listing(&held, &full(None), &[]);
     assert_eq!(sentences(&busy), ["The only worker of queue video is busy; 2 tasks wait"]);
     assert!(busy.groups.is_empty());
     let alone = "No worker polls queue video";
-    assert_eq!(sentences(&judged(&[report.into()], &full(None), &[])), [alone]);
+    assert_eq!(sentences(&stuck_listing(&[report.into()], &full(None), &[])), [alone]);
     assert_eq!(
-        sentences(&judged(&held, &full(Some(200)), &[])),
+        sentences(&stuck_listing(&held, &full(Some(200)), &[])),
         [alone, "Worker w is gone; the attempt of cut times out in 10 min"]
     );
 }
@@ -113,15 +117,15 @@ fn a_worker_stays_busy_as_long_as_it_has_an_attempt() {
 fn a_ramping_version_without_workers_is_named() {
     let [one, two] =
         ["1", "2"].map(|id| Version { deployment: "shop".into(), build_id: id.into() }.queue("q"));
-    let facts = [StuckReport { failing: Vec::new(), waiting: vec![waiting("q", 1)] }.into()];
+    let facts = [StuckReport { failing: Vec::new(), waiting: vec![waiting_runs("q", 1)] }.into()];
     let idle = [Some(node(&one, Some(poll(1, 20, false)), None))];
     assert_eq!(
-        sentences(&judged(&facts, &idle, &[&one, &two])),
+        sentences(&stuck_listing(&facts, &idle, &[&one, &two])),
         [
             "No worker of version shop:2 polls queue q for activities: its workers have version shop:1"
         ]
     );
-    assert!(sentences(&judged(&facts, &idle, &[&one])).is_empty());
+    assert!(sentences(&stuck_listing(&facts, &idle, &[&one])).is_empty());
 }
 
 #[test]
@@ -141,9 +145,9 @@ fn shards_are_summed_up_by_cause() {
         failing(FailingPart::Operation, "bank.pay", 1, 3),
     ];
     let shards = [(one, 4), (two, 5)].map(|(failing, runs)| {
-        StuckReport { failing, waiting: vec![waiting("mail", runs)] }.into()
+        StuckReport { failing, waiting: vec![waiting_runs("mail", runs)] }.into()
     });
-    let groups = judged(&shards, &[Some(NodeSightings::default())], &[]).groups;
+    let groups = stuck_listing(&shards, &[Some(NodeSightings::default())], &[]).groups;
     let found: Vec<_> = groups.iter().map(|g| (g.subject.as_str(), g.count, g.since)).collect();
     assert_eq!(
         found,

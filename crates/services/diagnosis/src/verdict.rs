@@ -159,8 +159,9 @@ impl Verdicts {
         let presence = workers.presence;
         let failing = facts.failing.into_iter();
         let failing = failing.map(|f| fails((f.part, f.name), f.detail, f.runs, f.since));
-        let gone = facts.workers.iter().filter_map(|w| gone(&presence, &w.attempt, w.runs));
-        let all = summed(failing.chain(gone).chain(queues.values().cloned()));
+        let gone =
+            facts.workers.iter().filter_map(|w| gone_worker_verdict(&presence, &w.attempt, w.runs));
+        let all = merge_by_cause(failing.chain(gone).chain(queues.values().cloned()));
         let (groups, delays): (Vec<_>, _) =
             all.into_iter().partition(|group| group.cause.is_stuck());
         let cause = |blocker: &RunObstacle| match blocker {
@@ -190,11 +191,14 @@ impl Verdicts {
 
     /// The reasons why one run does not go on. Those that make it stuck come first, the oldest of them first.
     pub(crate) fn of_run(&self, run: RunObstacles) -> Vec<RunVerdict> {
-        let gone = run.attempts.iter().filter_map(|attempt| gone(&self.presence, attempt, 1));
+        let gone = run
+            .attempts
+            .iter()
+            .filter_map(|attempt| gone_worker_verdict(&self.presence, attempt, 1));
         let waiting = run.waiting.iter().filter_map(|(queue, since)| {
             Some(StuckGroup { since: *since, ..self.queues.get(queue)?.clone() })
         });
-        let others = summed(gone.chain(waiting)).into_iter().map(|group| RunVerdict {
+        let others = merge_by_cause(gone.chain(waiting)).into_iter().map(|group| RunVerdict {
             group: StuckGroup { count: 1, is_estimate: false, ..group },
             activity_id: String::new(),
         });
@@ -261,7 +265,7 @@ impl WorkerFacts<'_> {
     ) -> StuckGroup {
         let version = |name: &str| Version::of_queue(name).map(|(version, _)| version.to_string());
         group.version = version(missing).unwrap_or_default();
-        let polled = self.presence.polled(&group.subject);
+        let polled = self.presence.polled_queues(&group.subject);
         let is_unknown = polled.is_none();
         let polled: Vec<_> = polled.into_iter().flatten().collect();
         let of_kind = polled.iter().filter(|(taken, _)| *taken == kind);
@@ -320,7 +324,11 @@ fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -
 }
 
 /// The verdict on the attempts of a worker that is gone.
-fn gone(presence: &WorkerPresence, attempt: &LongAttempt, count: u64) -> Option<StuckGroup> {
+fn gone_worker_verdict(
+    presence: &WorkerPresence,
+    attempt: &LongAttempt,
+    count: u64,
+) -> Option<StuckGroup> {
     Some(StuckGroup {
         since: presence.gone_since(&attempt.worker)?,
         cause: StuckCause::WorkerGone,
@@ -334,7 +342,7 @@ fn gone(presence: &WorkerPresence, attempt: &LongAttempt, count: u64) -> Option<
 }
 
 /// Sums up the groups that have the same cause. The largest come first.
-fn summed(groups: impl Iterator<Item = StuckGroup>) -> Vec<StuckGroup> {
+fn merge_by_cause(groups: impl Iterator<Item = StuckGroup>) -> Vec<StuckGroup> {
     let mut all = BTreeMap::new();
     for group in groups {
         match all.entry((group.cause, group.subject.clone(), group.kind, group.version.clone())) {
