@@ -76,9 +76,11 @@ impl CallbackRules<'_> {
     fn check(&self, callback: &mut Callback) -> Result<()> {
         let nexus = match &mut callback.variant {
             Some(Variant::Nexus(nexus)) => nexus,
-            Some(Variant::Internal(_)) => return unsupported("*common.Callback_Internal_"),
-            Some(Variant::NexusHandler(_)) => return unsupported("*common.Callback_NexusHandler_"),
-            None => return unsupported("<nil>"),
+            Some(Variant::Internal(_)) => return reject_variant("*common.Callback_Internal_"),
+            Some(Variant::NexusHandler(_)) => {
+                return reject_variant("*common.Callback_NexusHandler_");
+            }
+            None => return reject_variant("<nil>"),
         };
         if nexus.url != SYSTEM_URL {
             self.check_url(&nexus.url)?;
@@ -115,7 +117,7 @@ impl CallbackRules<'_> {
     }
 }
 
-fn unsupported(variant: &str) -> Result<()> {
+fn reject_variant(variant: &str) -> Result<()> {
     Err(Error::invalid(format!("unsupported callback variant: {variant}")))
 }
 

@@ -65,7 +65,7 @@ impl GrpcConnection {
     /// before the port stops.
     fn new(stream: Transport, permit: Permit, stop: StopSignal) -> Self {
         let late = Box::pin(tokio::time::sleep(HANDSHAKE_MAX));
-        let end = future::select(stop.given().boxed(), late).map(drop).boxed().fuse();
+        let end = future::select(stop.wait_for_stop().boxed(), late).map(drop).boxed().fuse();
         let tracked = skipping::Connection::begin();
         let certificate = stream.certificate().map(|shown| CertificateSubject::of(&shown));
         let seen = ConnectionInfo::new(certificate, tracked.as_ref().map(skipping::Connection::id));
@@ -190,7 +190,7 @@ impl ConnectionInfo {
     }
 
     /// Waits for [`ConnectionInfo::retire`].
-    pub(crate) async fn retired(&self) {
+    pub(crate) async fn wait_for_retirement(&self) {
         self.retirement.notified().await;
     }
 
@@ -323,7 +323,7 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
 ) {
     let handshakes = Handshakes::new(permits.all() / HANDSHAKES_PART);
     let mut connections = JoinSet::new();
-    let mut stopping = stop.clone().given().boxed();
+    let mut stopping = stop.clone().wait_for_stop().boxed();
     loop {
         let accepted = tokio::select! {
             biased;
@@ -354,7 +354,7 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
                 tokio::select! {
                     biased;
                     () = info.intake.in_rounds(serving) => {}
-                    () = info.memory.stalled() => debug!("a stalled client held memory that other requests need"),
+                    () = info.memory.wait_until_stalled() => debug!("a stalled client held memory that other requests need"),
                 }
             }
         });
@@ -372,7 +372,7 @@ async fn secure(
     stop: StopSignal,
 ) -> Option<Transport> {
     let handshake = pin!(handshakes.make(tls.accept(stream)));
-    match future::select(handshake, pin!(stop.given())).await {
+    match future::select(handshake, pin!(stop.wait_for_stop())).await {
         Either::Left((Some(Ok(stream)), _)) => return Some(Transport::secure(stream)),
         Either::Left((Some(Err(error)), _)) => debug!(%error, "a client's TLS handshake failed"),
         Either::Left((None, _)) => {

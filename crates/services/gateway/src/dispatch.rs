@@ -72,7 +72,8 @@ impl Dispatcher {
             None => answer,
             Some(id) => Box::pin(call_tracking::track(id, answer)),
         };
-        Contained(answer).unwrap_or_else(|panic| refused(Status::internal(panic.to_string())))
+        Contained(answer)
+            .unwrap_or_else(|panic| refusal_response(Status::internal(panic.to_string())))
     }
 
     async fn serve(
@@ -130,7 +131,7 @@ impl Dispatcher {
             permit = connection.permit_for_stranger();
             if permit.is_none() {
                 let what = "too many calls without credentials are in progress on this connection";
-                return Err(refused(Status::resource_exhausted(what)));
+                return Err(refusal_response(Status::resource_exhausted(what)));
             }
         }
         check_content_type(headers)?;
@@ -155,7 +156,8 @@ impl Dispatcher {
                 return Body::new(body);
             }
             // Otherwise the server would wait for the client's next request.
-            let frames = body.into_data_stream().take_until(Box::pin(self.stop.clone().given()));
+            let frames =
+                body.into_data_stream().take_until(Box::pin(self.stop.clone().wait_for_stop()));
             Body::new(StreamBody::new(frames.map(|data| data.map(Frame::data))))
         });
         let answer = self.others.call(who, call);
@@ -165,7 +167,7 @@ impl Dispatcher {
     }
 }
 
-fn refused(status: Status) -> Response<ResponseBody> {
+fn refusal_response(status: Status) -> Response<ResponseBody> {
     let refusal = status.into_http::<MessageBody>();
     refusal.map(|body| ResponseBody { body: Either::Left(body), _permit: None })
 }
@@ -179,7 +181,7 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), Response<ResponseBody>>
     }
     let kind = String::from_utf8_lossy(kind.as_bytes());
     let what = format!("this port serves gRPC, whose content type is {GRPC} and not {kind}");
-    let mut refusal = refused(Status::invalid_argument(what));
+    let mut refusal = refusal_response(Status::invalid_argument(what));
     *refusal.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     Err(refusal)
 }

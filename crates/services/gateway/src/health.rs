@@ -80,6 +80,6 @@ impl Health for StoppableHealth {
         let last = HealthCheckResponse { status: ServingStatus::NotServing as i32 };
         let end = Status::unavailable("the server is shutting down");
         let end = stream::iter([Ok(last), Err(end)]);
-        Ok(Response::new(news.take_until(self.stop.clone().given()).chain(end).boxed()))
+        Ok(Response::new(news.take_until(self.stop.clone().wait_for_stop()).chain(end).boxed()))
     }
 }

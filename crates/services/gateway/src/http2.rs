@@ -104,8 +104,8 @@ impl Http2 {
             biased;
             ended = &mut connection => return log_failure(ended),
             () = sleep(age.unwrap_or_default()), if age.is_some() => false,
-            () = self.stop.clone().given() => true,
-            () = info.retired() => false,
+            () = self.stop.clone().wait_for_stop() => true,
+            () = info.wait_for_retirement() => false,
         };
         // The client gets a GOAWAY frame. The connection ends with its last call.
         info.loss().record_goaway();
@@ -187,7 +187,7 @@ mod tests {
                     if call.uri().path() == "/slow" {
                         let _ = slow_sender.send(true);
                         let _call = SlowCall(slow_sender);
-                        allowed.given().await;
+                        allowed.wait_for_stop().await;
                     }
                     Response::new(Empty::new())
                 }

@@ -122,14 +122,14 @@ static FAULTS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
 });
 
 /// Counts injected faults. A server that injects none does not have the metric.
-pub(crate) fn injected(fault: &str, count: u64) {
+pub(crate) fn count_injected_faults(fault: &str, count: u64) {
     if let Some(counter) = FAULTS.as_ref() {
         counter.with_label_values(&[fault]).inc_by(count);
     }
 }
 
 /// Counts a call that was refused because its namespace exceeds a limit.
-pub(crate) fn limited(namespace: &str, kind: LimitKind) {
+pub(crate) fn count_limited_call(namespace: &str, kind: LimitKind) {
     static NAMED: LazyLock<Mutex<HashSet<String>>> = LazyLock::new(Mutex::default);
     let Some(counter) = LIMITED.as_ref() else { return };
     let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);

@@ -350,7 +350,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn waiting(calls: &Calls) -> (RunId, oneshot::Receiver<HandlerResult>) {
+    fn add_waiting_call(calls: &Calls) -> (RunId, oneshot::Receiver<HandlerResult>) {
         let (answer, answered) = oneshot::channel();
         let (id, task) = (RunId(Uuid::from_u128(7)), PollNexusTaskQueueResponse::default());
         calls.lock().insert(id, WaitingCall { task, taken_by: String::new(), answer });
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn one_poll_takes_a_call_and_its_worker_answers() {
         let calls = Calls::default();
-        let (id, mut answered) = waiting(&calls);
+        let (id, mut answered) = add_waiting_call(&calls);
         assert!(!calls.answer(id, Ok(Response::default())), "nobody has it yet");
         assert!(calls.take(id, "one").is_some() && calls.take(id, "one").is_some());
         assert!(calls.take(id, "two").is_none());
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn other_nodes_request_calls() {
         let calls = Calls::default();
-        let (id, mut answered) = waiting(&calls);
+        let (id, mut answered) = add_waiting_call(&calls);
         let taken = calls.handle_peer_request(NexusCallRequest::Take(id, "one".into())).unwrap();
         assert!(wire::from_bytes::<Option<Bytes>>(&taken).unwrap().is_some());
         let failure = handler_error("INTERNAL", "no");

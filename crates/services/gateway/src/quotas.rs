@@ -200,7 +200,7 @@ pub(crate) struct ExceededLimit {
 impl ExceededLimit {
     /// Counts the refusal in the metrics, and returns the error for the caller.
     pub(crate) fn refusal(self, namespace: &str) -> Error {
-        metrics::limited(namespace, self.kind);
+        metrics::count_limited_call(namespace, self.kind);
         let Self { kind, limit } = self;
         // The Temporal server's message, if it has such a limit, followed by the figure.
         let (cause, message) = match kind {
@@ -279,7 +279,7 @@ mod tests {
         MeteredCall::new(R::RPC, request.waits(), T0)
     }
 
-    fn admitted<R: Request>(quotas: &Quotas, now: Time, count: usize) -> usize {
+    fn count_admitted<R: Request>(quotas: &Quotas, now: Time, count: usize) -> usize {
         let call = || MeteredCall::new(R::RPC, R::default().waits(), now);
         (0..count).filter(|_| quotas.charge(NAMESPACE, &limits, &call()).is_ok()).count()
     }
@@ -287,12 +287,16 @@ mod tests {
     #[test]
     fn requests_a_second() {
         let quotas = Quotas::default();
-        assert_eq!(admitted::<api::DescribeTaskQueueRequest>(&quotas, T0, 100), 20);
+        assert_eq!(count_admitted::<api::DescribeTaskQueueRequest>(&quotas, T0, 100), 20);
         assert_eq!(
-            admitted::<api::DescribeTaskQueueRequest>(&quotas, T0 + Duration::from_secs(1), 100),
+            count_admitted::<api::DescribeTaskQueueRequest>(
+                &quotas,
+                T0 + Duration::from_secs(1),
+                100
+            ),
             10
         );
-        assert_eq!(admitted::<api::ListWorkflowExecutionsRequest>(&quotas, T0, 100), 2);
+        assert_eq!(count_admitted::<api::ListWorkflowExecutionsRequest>(&quotas, T0, 100), 2);
     }
 
     #[test]
@@ -312,9 +316,9 @@ mod tests {
     #[test]
     fn lesser_calls_give_way() {
         let quotas = Quotas::default();
-        assert_eq!(admitted::<api::RespondWorkflowTaskFailedRequest>(&quotas, T0, 20), 20);
-        assert_eq!(admitted::<api::ShutdownWorkerRequest>(&quotas, T0, 1), 0);
-        assert_eq!(admitted::<api::StartWorkflowExecutionRequest>(&quotas, T0, 100), 20);
+        assert_eq!(count_admitted::<api::RespondWorkflowTaskFailedRequest>(&quotas, T0, 20), 20);
+        assert_eq!(count_admitted::<api::ShutdownWorkerRequest>(&quotas, T0, 1), 0);
+        assert_eq!(count_admitted::<api::StartWorkflowExecutionRequest>(&quotas, T0, 100), 20);
     }
 
     #[test]

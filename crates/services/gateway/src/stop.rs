@@ -14,7 +14,7 @@ impl StopSignal {
     }
 
     /// Waits until the port stops.
-    pub(crate) async fn given(mut self) {
+    pub(crate) async fn wait_for_stop(mut self) {
         // An error means that the sender was dropped.
         let _ = self.0.wait_for(|stopped| *stopped).await;
     }

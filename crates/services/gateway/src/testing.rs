@@ -37,7 +37,7 @@ pub(crate) struct TimeSkippingService {
     skipped: watch::Sender<()>,
 }
 
-fn refused(refusal: SkippingError) -> Status {
+fn refusal_status(refusal: SkippingError) -> Status {
     let text = refusal.to_string();
     errors::status(&match refusal {
         SkippingError::Unbalanced => Error::FailedPrecondition(text),
@@ -49,7 +49,7 @@ fn refused(refusal: SkippingError) -> Status {
 fn change<T>(
     change: impl FnOnce(&mut Skipping, Time) -> Result<T, SkippingError>,
 ) -> Result<T, Status> {
-    skipping::with_skipping(change).map_err(refused)
+    skipping::with_skipping(change).map_err(refusal_status)
 }
 
 /// A call that sleeps until a given time.

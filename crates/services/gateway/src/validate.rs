@@ -372,7 +372,7 @@ pub(crate) fn search_attributes(
         if !is_unset && !everspan_visibility::is_valid(payload) {
             let value = serde_json::from_slice(&payload.data).map_or_else(
                 |_| String::from_utf8_lossy(&payload.data).into_owned(),
-                |v| shown(&v),
+                |v| format_value(&v),
             );
             return invalid(format!(
                 "invalid value for search attribute {name} of type {kind}: {value}"
@@ -398,11 +398,13 @@ pub(crate) fn search_attributes(
 }
 
 /// Formats a value as in the Temporal server's errors.
-fn shown(value: &serde_json::Value) -> String {
+fn format_value(value: &serde_json::Value) -> String {
     use serde_json::Value;
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(all) => format!("[{}]", all.iter().map(shown).collect::<Vec<_>>().join(" ")),
+        Value::Array(all) => {
+            format!("[{}]", all.iter().map(format_value).collect::<Vec<_>>().join(" "))
+        }
         Value::Null => "<nil>".into(),
         other => other.to_string(),
     }

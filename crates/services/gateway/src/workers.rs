@@ -131,7 +131,7 @@ impl WorkerRegistry {
         self.bytes = self.namespaces.values().map(|workers| workers.bytes).sum();
     }
 
-    fn matching<'a>(
+    fn matching_workers<'a>(
         &'a self,
         now: Time,
         namespace: NamespaceId,
@@ -167,7 +167,7 @@ impl WorkerRegistry {
             Some(serde_json::from_slice::<PageToken>(token).map_err(bad)?.last)
         };
         let rest = self
-            .matching(now, namespace, query, with_system)
+            .matching_workers(now, namespace, query, with_system)
             .filter(|h| after.as_ref().is_none_or(|after| h.worker_instance_key > *after));
         let limit = if size == 0 { usize::MAX } else { size };
         Ok(take_page(rest.cloned(), limit, |last| {
@@ -183,7 +183,7 @@ impl WorkerRegistry {
         query: &WorkerQuery,
         with_system: bool,
     ) -> usize {
-        self.matching(now, namespace, query, with_system).count()
+        self.matching_workers(now, namespace, query, with_system).count()
     }
 
     /// Describes one worker.

@@ -58,7 +58,7 @@ impl RotatingFile {
         Ok(Self { path, file, id: id_of(&found), length: found.len(), bytes_max, files_max })
     }
 
-    fn numbered(&self, number: u32) -> PathBuf {
+    fn rotated_path(&self, number: u32) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(format!(".{number}"));
         name.into()
@@ -96,12 +96,12 @@ impl RotatingFile {
         if self.files_max == 0 {
             return fs::remove_file(&self.path);
         }
-        let is_taken = |number: &u32| self.numbered(*number).exists();
+        let is_taken = |number: &u32| self.rotated_path(*number).exists();
         let in_the_way: Vec<u32> = (1..self.files_max).take_while(is_taken).collect();
         for number in in_the_way.into_iter().rev() {
-            fs::rename(self.numbered(number), self.numbered(number + 1))?;
+            fs::rename(self.rotated_path(number), self.rotated_path(number + 1))?;
         }
-        fs::rename(&self.path, self.numbered(1))
+        fs::rename(&self.path, self.rotated_path(1))
     }
 }
 

@@ -117,7 +117,7 @@ impl Frontend {
             _ => {}
         }
         if let Some(text) =
-            self.oversized(&namespace.name, r.input.as_ref(), "input exceeds length limit")
+            self.oversize_message(&namespace.name, r.input.as_ref(), "input exceeds length limit")
         {
             return Err(Error::invalid(text));
         }

@@ -68,11 +68,11 @@ pub(super) struct LiveRunName {
 }
 
 /// The workflow ID and the run that a request names. The shard has refused an invalid run ID before.
-fn named(execution: Option<&WorkflowExecution>) -> (&str, Option<RunId>) {
+fn execution_ids(execution: Option<&WorkflowExecution>) -> (&str, Option<RunId>) {
     execution.map_or(("", None), |e| (&e.workflow_id, e.run_id.parse().ok().map(RunId)))
 }
 
-fn damaged(error: everspan_archive_format::FormatError) -> Error {
+fn format_error(error: everspan_archive_format::FormatError) -> Error {
     Error::internal(error.to_string())
 }
 
@@ -114,9 +114,9 @@ impl Frontend {
             response => return response,
         };
         let namespace = self.meta().snapshot().namespace(&r.namespace)?;
-        let (workflow_id, run) = named(r.execution.as_ref());
+        let (workflow_id, run) = execution_ids(r.execution.as_ref());
         let found = self.find_archived(&namespace, workflow_id, run).await?.ok_or(missing)?;
-        description_of(namespace.id, &found.row).map_err(damaged)
+        description_of(namespace.id, &found.row).map_err(format_error)
     }
 
     pub(crate) async fn get_workflow_execution_history_reverse(
@@ -176,7 +176,8 @@ impl Frontend {
             let page = read_events(&archive, r.execution.as_ref(), token, range).await?;
             let (run, ArchivedEvents { events, end }) = page.ok_or_else(|| missing.clone())?;
             let (run_id, described) = (run.key.run_id, description_of(namespace.id, &run.row));
-            let extended = described.map_err(damaged)?.workflow_extended_info.unwrap_or_default();
+            let extended =
+                described.map_err(format_error)?.workflow_extended_info.unwrap_or_default();
             let next = events.last().map(|event| event.event_id + 1).filter(|from| *from < end);
             let next = next.map(|from| HistoryToken { run_id, from, to: end, is_running: false });
             Ok(api::GetWorkflowExecutionHistoryResponse {
@@ -244,7 +245,7 @@ impl Frontend {
             page.next = page.rows.last().and_then(|row| table.key(row));
         }
         let listed = |row: &Vec<_>| {
-            Ok(info(record_of(namespace.id, row).map_err(damaged)?, &namespace, with_failure))
+            Ok(info(record_of(namespace.id, row).map_err(format_error)?, &namespace, with_failure))
         };
         let next = page.next.map(|before| ArchiveListToken { query: checksum, now, before });
         Ok(api::ListArchivedWorkflowExecutionsResponse {
@@ -304,7 +305,7 @@ async fn read_events(
     token: Option<HistoryToken>,
     range: EventRange,
 ) -> Result<Option<(ArchivedRun, ArchivedEvents)>> {
-    let (workflow_id, run) = named(execution);
+    let (workflow_id, run) = execution_ids(execution);
     let of_token = token.as_ref().map(|token| token.run_id);
     if run.zip(of_token).is_some_and(|(run, of_token)| run != of_token) {
         return Err(Error::invalid("RunId in the request does not match the NextPageToken."));

@@ -73,7 +73,7 @@ fn kind(job: &BatchJob) -> (BatchOperationType, &str) {
     }
 }
 
-fn named(job_id: &str) -> Result<()> {
+fn require_job_id(job_id: &str) -> Result<()> {
     if job_id.is_empty() {
         return Err(Error::invalid("JobId is not set on request."));
     }
@@ -169,7 +169,7 @@ impl Frontend {
         r: api::StopBatchOperationRequest,
     ) -> Result<api::StopBatchOperationResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        named(&r.job_id)?;
+        require_job_id(&r.job_id)?;
         if r.reason.is_empty() {
             return Err(Error::invalid("Reason is not set on request."));
         }
@@ -191,7 +191,7 @@ impl Frontend {
         r: api::DescribeBatchOperationRequest,
     ) -> Result<api::DescribeBatchOperationResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        named(&r.job_id)?;
+        require_job_id(&r.job_id)?;
         let name = BatchName { namespace: namespace.id, job_id: r.job_id };
         let snapshot = self.meta().snapshot_if_led().await?;
         let Some(job) = snapshot.batches.get(&name) else {

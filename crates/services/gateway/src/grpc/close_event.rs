@@ -16,7 +16,7 @@ use everspan_proto::{
 /// Replaces the closing event if another run follows.
 pub(super) fn lead_on(history: Option<&mut History>) {
     let Some(last) = history.and_then(|history| history.events.last_mut()) else { return };
-    let Some(attributes) = last.attributes.as_ref().and_then(continued) else { return };
+    let Some(attributes) = last.attributes.as_ref().and_then(continuation_of) else { return };
     *last = HistoryEvent {
         event_id: last.event_id,
         event_time: last.event_time,
@@ -33,7 +33,7 @@ pub(super) fn lead_on(history: Option<&mut History>) {
 
 /// The next run that a closing event names, with this run's outcome.
 #[allow(deprecated)] // The Temporal server fills these fields here.
-fn continued(close: &Attributes) -> Option<ContinuedAsNew> {
+fn continuation_of(close: &Attributes) -> Option<ContinuedAsNew> {
     let attributes = match close {
         Attributes::WorkflowExecutionCompletedEventAttributes(a) => ContinuedAsNew {
             new_execution_run_id: a.new_execution_run_id.clone(),
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    fn converted(attributes: Attributes) -> (HistoryEvent, HistoryEvent) {
+    fn before_and_after_conversion(attributes: Attributes) -> (HistoryEvent, HistoryEvent) {
         let event =
             HistoryEvent { event_id: 7, attributes: Some(attributes), ..HistoryEvent::default() };
         let mut history = History { events: vec![event.clone()] };
@@ -105,7 +105,7 @@ mod tests {
     #[allow(deprecated)]
     fn a_close_with_a_next_run_leads_there() {
         for (close, failure) in closes("next").into_iter().zip(["", "first", "workflow timeout"]) {
-            let (before, after) = converted(close);
+            let (before, after) = before_and_after_conversion(close);
             assert_eq!(after.event_type(), EventType::WorkflowExecutionContinuedAsNew);
             assert_eq!(after.event_id, before.event_id);
             let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) =
@@ -125,7 +125,7 @@ mod tests {
             WorkflowExecutionCanceledEventAttributes::default(),
         );
         for close in closes("").into_iter().chain([canceled]) {
-            let (before, after) = converted(close);
+            let (before, after) = before_and_after_conversion(close);
             assert_eq!(after, before);
         }
         lead_on(None);

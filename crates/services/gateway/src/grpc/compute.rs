@@ -6,7 +6,7 @@ use everspan_types::{Error, Result};
 
 use super::{
     CallContext, Frontend,
-    deployments::{named, no_version},
+    deployments::{no_version, requested_version},
     scaling_groups::{check, new},
 };
 use crate::validate;
@@ -19,7 +19,7 @@ impl Frontend {
         r: api::UpdateWorkerDeploymentVersionComputeConfigRequest,
     ) -> Result<api::UpdateWorkerDeploymentVersionComputeConfigResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let version = named(r.deployment_version.as_ref(), "")?;
+        let version = requested_version(r.deployment_version.as_ref(), "")?;
         let name = self.version_name(&namespace, &version)?;
         let mut request_id = r.request_id;
         validate::request_id(&mut request_id, self.limits())?;

@@ -39,7 +39,10 @@ pub(super) fn no_version(version: &Version) -> Error {
 }
 
 /// The version in a request: from the current field, or from the deprecated one.
-pub(super) fn named(version: Option<&WorkerDeploymentVersion>, text: &str) -> Result<Version> {
+pub(super) fn requested_version(
+    version: Option<&WorkerDeploymentVersion>,
+    text: &str,
+) -> Result<Version> {
     match version {
         Some(version) => Ok(Version::from_proto(version)),
         None if text.is_empty() => Err(Error::invalid("deployment version cannot be empty")),
@@ -59,7 +62,7 @@ fn build_id(deployment: &str, build_id: &str, text: &str) -> Result<Option<Strin
     if text.is_empty() || text == UNVERSIONED {
         return Ok(None);
     }
-    let version = named(None, text)?;
+    let version = requested_version(None, text)?;
     if version.deployment != deployment {
         return Err(Error::invalid(format!(
             "invalid version string '{text}' does not match deployment name '{deployment}'"
@@ -228,7 +231,7 @@ impl Frontend {
         r: api::DescribeWorkerDeploymentVersionRequest,
     ) -> Result<api::DescribeWorkerDeploymentVersionResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let version = named(r.deployment_version.as_ref(), &r.version)?;
+        let version = requested_version(r.deployment_version.as_ref(), &r.version)?;
         let name = self.version_name(&namespace, &version)?;
         let missing = || Error::not_found("Worker Deployment Version not found");
         let deployment = self.deployment(&name).map_err(|_| missing())?;
@@ -298,7 +301,7 @@ impl Frontend {
         r: api::CreateWorkerDeploymentVersionRequest,
     ) -> Result<api::CreateWorkerDeploymentVersionResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let version = named(r.deployment_version.as_ref(), "")?;
+        let version = requested_version(r.deployment_version.as_ref(), "")?;
         let name = self.version_name(&namespace, &version)?;
         scaling_groups::check(&r.compute_config.unwrap_or_default().scaling_groups)?;
         let mut request_id = r.request_id;
@@ -314,7 +317,7 @@ impl Frontend {
         r: api::DeleteWorkerDeploymentVersionRequest,
     ) -> Result<api::DeleteWorkerDeploymentVersionResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let version = named(r.deployment_version.as_ref(), &r.version)?;
+        let version = requested_version(r.deployment_version.as_ref(), &r.version)?;
         let name = self.version_name(&namespace, &version)?;
         let order =
             DeploymentOrder::DeleteVersion(version.build_id.clone(), r.identity, r.skip_drainage);
@@ -378,7 +381,7 @@ impl Frontend {
             let what = "At least one of remove_entries or upsert_entries must be provided";
             return Err(Error::invalid(what));
         }
-        let version = named(r.deployment_version.as_ref(), &r.version)?;
+        let version = requested_version(r.deployment_version.as_ref(), &r.version)?;
         let name = self.version_name(&namespace, &version)?;
         let upsert = VersionMetadata { entries: r.upsert_entries };
         self.check_blob(&r.namespace, Some(&upsert))?;

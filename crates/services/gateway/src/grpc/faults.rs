@@ -113,7 +113,7 @@ impl InterceptedCall<'_> {
 impl FaultInjector {
     pub(crate) fn new(plan: FaultPlan) -> Self {
         for fault in InjectedFault::ALL {
-            metrics::injected(fault.name(), 0);
+            metrics::count_injected_faults(fault.name(), 0);
         }
         Self {
             records: FaultRecords::new(plan),
@@ -175,7 +175,7 @@ impl FaultInjector {
 
     /// Records that a fault fires: in the metric, the log and the journal.
     fn fire(&self, frontend: &Frontend, hit: FaultHit<'_>, fault: InjectedFault) {
-        metrics::injected(fault.name(), 1);
+        metrics::count_injected_faults(fault.name(), 1);
         tracing::info!(%fault, workflow_id = hit.key.workflow_id, "a fault was injected");
         if let Some(site) = self.site(frontend, hit.key, hit.run_id) {
             self.records.journal().record_fault(site, fault, hit.target);
@@ -205,7 +205,7 @@ impl FaultInjector {
 fn mark(frontend: &Frontend, faults: &[InjectedFault], identity: &mut String) {
     for fault in faults {
         let length = identity.len();
-        let _ = write!(identity, "{}{}", if length > 0 { " " } else { "" }, named(*fault));
+        let _ = write!(identity, "{}{}", if length > 0 { " " } else { "" }, fault_label(*fault));
         if identity.len() > frontend.limits().id_length_max {
             identity.truncate(length);
         }
@@ -218,11 +218,11 @@ fn timeout(given: Option<prost_types::Duration>) -> Option<Duration> {
 }
 
 /// A fault's name, as in histories.
-fn named(fault: InjectedFault) -> String {
+fn fault_label(fault: InjectedFault) -> String {
     format!("fault:{fault}")
 }
 
 /// The answer to a worker that no longer has its task.
-fn gone(fault: InjectedFault, what: &str) -> Status {
-    errors::status(&Error::not_found(format!("{}: {what}", named(fault))))
+fn task_gone_status(fault: InjectedFault, what: &str) -> Status {
+    errors::status(&Error::not_found(format!("{}: {what}", fault_label(fault))))
 }

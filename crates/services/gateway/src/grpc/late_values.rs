@@ -246,7 +246,10 @@ mod tests {
         assert_eq!(UnreadableValues::to(&ClientInfo::default()), UnreadableValues(0));
     }
 
-    fn replaced<M: Message + Name + Default>(unknown: UnreadableValues, answer: &M) -> M {
+    fn with_values_replaced<M: Message + Name + Default>(
+        unknown: UnreadableValues,
+        answer: &M,
+    ) -> M {
         M::decode(unknown.replace_in(M::full_name, FramedMessage::encode(answer)).as_message())
             .unwrap()
     }
@@ -265,13 +268,13 @@ mod tests {
         };
         let old = UnreadableValues::to_release("temporal-python", "1.35.0");
         let answer = list(Status::Paused, Status::Paused);
-        assert_eq!(replaced(old, &answer), list(Status::Running, Status::Running));
-        assert_eq!(replaced(UnreadableValues(0), &answer), answer);
+        assert_eq!(with_values_replaced(old, &answer), list(Status::Running, Status::Running));
+        assert_eq!(with_values_replaced(UnreadableValues(0), &answer), answer);
         let rejected = |status: Status| api::QueryWorkflowResponse {
             query_rejected: Some(QueryRejected { status: status as i32 }),
             ..Default::default()
         };
-        assert_eq!(replaced(old, &rejected(Status::Paused)), rejected(Status::Running));
+        assert_eq!(with_values_replaced(old, &rejected(Status::Paused)), rejected(Status::Running));
     }
 
     /// True if a message may contain such a value at any depth.
@@ -292,13 +295,13 @@ mod tests {
     }
 
     /// A message with `value` in each field that accepts it, down to `deep` levels.
-    fn filled(kind: &MessageDescriptor, value: i32, deep: usize) -> DynamicMessage {
+    fn filled_message(kind: &MessageDescriptor, value: i32, deep: usize) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
         for field in kind.fields() {
             let one = match field.kind() {
                 Kind::Enum(kind) if kind.full_name() == LATE[0].of => Value::EnumNumber(value),
                 Kind::Message(kind) if deep > 0 && !field.is_map() && leads(&kind) => {
-                    Value::Message(filled(&kind, value, deep - 1))
+                    Value::Message(filled_message(&kind, value, deep - 1))
                 }
                 _ => continue,
             };
@@ -319,14 +322,14 @@ mod tests {
                 assert_eq!(kind.is_some(), leads(&answer), "{name}");
                 let Some(kind) = kind else { continue };
                 seen.push(name.to_owned());
-                let mut raw = filled(&answer, 8, 9).encode_to_vec();
+                let mut raw = filled_message(&answer, 8, 9).encode_to_vec();
                 assert_eq!(
                     LATE_FIELDS.replace(&mut raw, *kind, UnreadableValues(1)),
                     Some(true),
                     "{name}"
                 );
                 let decoded = DynamicMessage::decode(answer.clone(), &raw[..]).unwrap();
-                assert_eq!(decoded, filled(&answer, 1, 9), "{name}");
+                assert_eq!(decoded, filled_message(&answer, 1, 9), "{name}");
             }
         }
         for rpc in ["ListWorkflowExecutions", "DescribeWorkflowExecution", "DescribeSchedule"] {

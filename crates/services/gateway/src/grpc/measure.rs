@@ -43,7 +43,7 @@ pub(crate) struct Measured {
 }
 
 impl Frontend {
-    fn measured(&self) -> MutexGuard<'_, Measured> {
+    fn lock_measurements(&self) -> MutexGuard<'_, Measured> {
         // Each field is replaced whole.
         self.inner.measured.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -68,11 +68,11 @@ impl Frontend {
                 let reports = answers.iter().filter_map(|(_, report)| report.as_ref());
                 let queues: usize = reports.map(|report| report.queues.len()).sum();
                 let found = figures.update(asked, answers);
-                self.measured().backlog = Some(found);
+                self.lock_measurements().backlog = Some(found);
                 sleep(PAUSE_PER_QUEUE * u32::try_from(queues).unwrap_or(u32::MAX)).await;
             } else {
                 figures = BacklogFigures::default();
-                self.measured().backlog = None;
+                self.lock_measurements().backlog = None;
             }
         }
     }
@@ -89,11 +89,11 @@ impl Frontend {
             };
             let found = found.inspect_err(|error| debug!(%error, "cannot count stuck executions"));
             if let Ok(Some(found)) = found {
-                self.measured().stuck = Some(found);
+                self.lock_measurements().stuck = Some(found);
                 sleep(STUCK_COUNT_INTERVAL - BACKLOG_COUNT_INTERVAL).await;
             } else {
                 reports = LatestReports::default();
-                self.measured().stuck = None;
+                self.lock_measurements().stuck = None;
             }
         }
     }
@@ -136,7 +136,7 @@ impl Frontend {
         let names = |ids: &BTreeSet<NamespaceId>| ids.iter().filter_map(name).collect::<Vec<_>>();
         let mut cut = vec![("workers", names(&self.workers().cut(unskipped())))];
         let (mut families, mut rounds) = (Vec::new(), Vec::new());
-        let measured = self.measured();
+        let measured = self.lock_measurements();
         // The next leader may already report.
         let leads = self.meta().leads();
         if let Some(backlog) = measured.backlog.as_ref().filter(|_| leads) {

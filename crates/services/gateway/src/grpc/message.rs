@@ -257,7 +257,7 @@ pub(crate) fn respond(
         )));
     }
     let is_gzip = wants_gzip && length >= COMPRESSED_MIN;
-    let framed = if is_gzip { compressed(message.as_message())? } else { message.0 };
+    let framed = if is_gzip { compress(message.as_message())? } else { message.0 };
     let framed = memory.count_response(framed);
     let mut response = Response::new(MessageBody { framed: Some(framed), has_trailers: true });
     let headers = response.headers_mut();
@@ -286,7 +286,7 @@ fn header(flag: u8, length: usize) -> [u8; HEADER] {
     [flag, a, b, c, d]
 }
 
-fn compressed(message: &[u8]) -> Result<Bytes, Status> {
+fn compress(message: &[u8]) -> Result<Bytes, Status> {
     let failed = |e| Status::internal(format!("cannot compress the response: {e}"));
     let mut encoder = GzEncoder::new(vec![0; HEADER], Compression::fast());
     encoder.write_all(message).map_err(failed)?;
@@ -344,7 +344,7 @@ mod tests {
     }
 
     fn gzip(message: &[u8]) -> Vec<u8> {
-        compressed(message).unwrap().to_vec()
+        compress(message).unwrap().to_vec()
     }
 
     fn headers(name: &'static str, value: &'static str) -> HeaderMap {
@@ -352,7 +352,7 @@ mod tests {
     }
 
     /// Reads a body that arrives in these pieces.
-    fn received(encoding: &'static str, pieces: &[&[u8]]) -> Result<Bytes, Status> {
+    fn read_pieces(encoding: &'static str, pieces: &[&[u8]]) -> Result<Bytes, Status> {
         let frames: Vec<Result<_, Status>> =
             pieces.iter().map(|p| Ok(Frame::data(Bytes::copy_from_slice(p)))).collect();
         let body = StreamBody::new(futures::stream::iter(frames));
@@ -364,17 +364,17 @@ mod tests {
     fn messages_come_whole_and_plain() {
         let long = vec![7; LIMIT];
         for (framed, message) in [(plain(b"short"), &b"short"[..]), (gzip(&long), &long)] {
-            assert_eq!(received("gzip", &[&framed]).unwrap(), message);
+            assert_eq!(read_pieces("gzip", &[&framed]).unwrap(), message);
             let bytes: Vec<&[u8]> = framed.chunks(1).collect();
-            assert_eq!(received("gzip", &bytes).unwrap(), message);
+            assert_eq!(read_pieces("gzip", &bytes).unwrap(), message);
         }
-        assert_eq!(received("identity", &[&plain(b"")]).unwrap(), Bytes::new());
+        assert_eq!(read_pieces("identity", &[&plain(b"")]).unwrap(), Bytes::new());
     }
 
     #[test]
     fn large_messages_are_refused() {
         let refused = |encoding, framed: &[u8]| {
-            let error = received(encoding, &[framed]).unwrap_err();
+            let error = read_pieces(encoding, &[framed]).unwrap_err();
             assert_eq!(error.code(), Code::ResourceExhausted);
             error.message().to_owned()
         };
@@ -425,7 +425,7 @@ mod tests {
             ("zstd", &[&whole], Code::Unimplemented, "Content is compressed with `zstd`"),
         ];
         for (encoding, pieces, code, text) in cases {
-            let error = received(encoding, pieces).unwrap_err();
+            let error = read_pieces(encoding, pieces).unwrap_err();
             assert_eq!(error.code(), code, "{error}");
             assert!(error.message().starts_with(text), "{error}");
         }

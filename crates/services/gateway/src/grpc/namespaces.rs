@@ -43,15 +43,15 @@ impl Frontend {
         let snapshot = self.inner.meta.snapshot_if_led().await?;
         if r.id.is_empty() {
             let namespace = snapshot.namespace(&r.namespace)?;
-            return Ok(self.described(&namespace));
+            return Ok(self.namespace_description(&namespace));
         }
         let missing = || Error::NamespaceNotFound(r.id.clone());
         let id = Uuid::parse_str(&r.id).map_err(|_| missing())?;
-        Ok(self.described(snapshot.by_id.get(&NamespaceId(id)).ok_or_else(missing)?))
+        Ok(self.namespace_description(snapshot.by_id.get(&NamespaceId(id)).ok_or_else(missing)?))
     }
 
     /// Describes a namespace with its effective limits.
-    fn described(&self, namespace: &Namespace) -> api::DescribeNamespaceResponse {
+    fn namespace_description(&self, namespace: &Namespace) -> api::DescribeNamespaceResponse {
         let mut response = namespace.describe();
         self.add_archival(namespace.id, response.config.as_mut());
         self.add_limits(response.namespace_info.as_mut());
@@ -101,7 +101,7 @@ impl Frontend {
         let left = snapshot.by_name.iter().filter(is_listed);
         let (page, next) = take_page(left, size, |(name, _)| name.as_bytes().to_vec());
         Ok(api::ListNamespacesResponse {
-            namespaces: page.into_iter().map(|(_, n)| self.described(n)).collect(),
+            namespaces: page.into_iter().map(|(_, n)| self.namespace_description(n)).collect(),
             next_page_token: next.into(),
         })
     }

@@ -54,7 +54,7 @@ fn endpoint_id(id: &str) -> Result<Uuid, String> {
     Uuid::parse_str(id).map_err(|e| format!("malformed endpoint ID: {:?}", e.to_string()))
 }
 
-fn described(snapshot: &Snapshot, id: Uuid) -> Result<nexus_api::Endpoint> {
+fn endpoint_description(snapshot: &Snapshot, id: Uuid) -> Result<nexus_api::Endpoint> {
     let missing = || Error::not_found(format!("nexus endpoint not found for ID: {id}"));
     let endpoint = snapshot.endpoints.get(&id).ok_or_else(missing)?;
     snapshot.describe_endpoint(endpoint).ok_or_else(missing)
@@ -180,7 +180,7 @@ impl Frontend {
         r: operator::CreateNexusEndpointRequest,
     ) -> Result<operator::CreateNexusEndpointResponse> {
         let id = self.meta().create_endpoint(cx.now, self.endpoint_spec(r.spec)?).await?;
-        let endpoint = Some(described(&self.meta().snapshot(), id)?);
+        let endpoint = Some(endpoint_description(&self.meta().snapshot(), id)?);
         Ok(operator::CreateNexusEndpointResponse { endpoint })
     }
 
@@ -198,7 +198,7 @@ impl Frontend {
         };
         let id = endpoint_id(&r.id).map_err(missing)?;
         self.meta().update_endpoint(cx.now, id, r.version, spec).await?;
-        let endpoint = Some(described(&self.meta().snapshot(), id)?);
+        let endpoint = Some(endpoint_description(&self.meta().snapshot(), id)?);
         Ok(operator::UpdateNexusEndpointResponse { endpoint })
     }
 
@@ -223,7 +223,7 @@ impl Frontend {
         r: operator::GetNexusEndpointRequest,
     ) -> Result<operator::GetNexusEndpointResponse> {
         let id = endpoint_id(&r.id).map_err(Error::invalid)?;
-        let endpoint = Some(described(&*self.meta().snapshot_if_led().await?, id)?);
+        let endpoint = Some(endpoint_description(&*self.meta().snapshot_if_led().await?, id)?);
         Ok(operator::GetNexusEndpointResponse { endpoint })
     }
 

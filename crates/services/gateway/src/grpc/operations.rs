@@ -28,7 +28,7 @@ impl Frontend {
         names_any: bool,
         call: C,
     ) -> Result<C::Response> {
-        let workflow_id = named(execution)?.to_owned();
+        let workflow_id = require_workflow_id(execution)?.to_owned();
         if !names_any {
             return Err(Error::invalid(
                 "Either Activity.Id or Activity.Type should be set on request.",
@@ -71,7 +71,7 @@ impl Frontend {
         cx: CallContext,
         r: api::UpdateActivityOptionsRequest,
     ) -> Result<api::UpdateActivityOptionsResponse> {
-        named(r.execution.as_ref())?;
+        require_workflow_id(r.execution.as_ref())?;
         if r.activity.is_some() {
             validate::priority(r.activity_options.as_ref().and_then(|o| o.priority.as_ref()))?;
         }
@@ -206,7 +206,7 @@ impl Frontend {
         cx: CallContext,
         mut r: api::UpdateWorkflowExecutionOptionsRequest,
     ) -> Result<api::UpdateWorkflowExecutionOptionsResponse> {
-        let workflow_id = named(r.workflow_execution.as_ref())?.to_owned();
+        let workflow_id = require_workflow_id(r.workflow_execution.as_ref())?.to_owned();
         let Some(mask) = &r.update_mask else {
             return Err(Error::invalid("UpdateMask is required"));
         };
@@ -337,7 +337,7 @@ fn check_jitter(jitter: Option<&prost_types::Duration>) -> Result<()> {
 }
 
 /// The workflow ID of an execution. It is checked before everything else.
-fn named(execution: Option<&WorkflowExecution>) -> Result<&str> {
+fn require_workflow_id(execution: Option<&WorkflowExecution>) -> Result<&str> {
     match execution.map_or("", |e| e.workflow_id.as_str()) {
         "" => Err(Error::invalid("WorkflowId is not set on request.")),
         id => Ok(id),

@@ -32,7 +32,7 @@ impl Frontend {
         let backlogs: Vec<QueueBacklog> =
             reports.into_iter().flat_map(|report| report.queues).collect();
         let verdicts = self.diagnosis().judge_with(round.facts, &nodes, Some(&polled));
-        let mut queues = listed(&backlogs, &polled, &verdicts);
+        let mut queues = merge_by_queue_name(&backlogs, &polled, &verdicts);
         let snapshot = self.meta().snapshot();
         let limited: BTreeSet<&str> =
             snapshot.concurrency_limits_of(id).filter_map(|l| l.scope.task_queue()).collect();
@@ -44,7 +44,7 @@ impl Frontend {
 }
 
 /// Sums up by the plain names of the queues.
-fn listed(
+fn merge_by_queue_name(
     backlogs: &[QueueBacklog],
     polled: &[PolledQueue],
     verdicts: &Verdicts,
@@ -120,7 +120,8 @@ mod tests {
         ];
         let verdict = StuckGroup { subject: "mail".into(), ..StuckGroup::default() };
         let queues = [(queue(TaskKind::Activity, "mail"), verdict.clone())].into();
-        let all = listed(&backlogs, &polls, &Verdicts { queues, ..Verdicts::default() });
+        let all =
+            merge_by_queue_name(&backlogs, &polls, &Verdicts { queues, ..Verdicts::default() });
         let [mail_queue, orders] = &all[..] else { panic!("{all:?}") };
         assert_eq!(
             (mail_queue.name.as_str(), mail_queue.tasks, mail_queue.workers),

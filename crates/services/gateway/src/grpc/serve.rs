@@ -48,12 +48,12 @@ pub(crate) async fn serve_own(
     let wait = cx.wait();
     let begun = (method.begin)(frontend, cx, request);
     let begun = begun.map_err(|e| Status::internal(e.to_string()))?;
-    let answer = tokio::time::timeout(wait, contained(begun.answer)).await.unwrap_or_else(late);
+    let answer = tokio::time::timeout(wait, catch_panic(begun.answer)).await.unwrap_or_else(late);
     answer.map_err(|error| errors::status(&error))
 }
 
 /// Turns a handler's panic into an error, which metrics and the audit log record like any other.
-fn contained<T>(
+fn catch_panic<T>(
     answer: impl Future<Output = Result<T>> + Unpin,
 ) -> impl Future<Output = Result<T>> {
     Contained(answer).map(|answer| answer?)
@@ -104,7 +104,7 @@ pub(super) fn run<'f>(
     Ok(async move {
         let in_flight = method.metrics().begin();
         let (answer, namespace) = {
-            let mut metered = std::pin::pin!(quotas::CALL.scope(call, contained(answer)));
+            let mut metered = std::pin::pin!(quotas::CALL.scope(call, catch_panic(answer)));
             let answer = tokio::time::timeout(wait, metered.as_mut()).await.unwrap_or_else(late);
             (answer, metered.take_value().map(|call| call.namespace()).unwrap_or_default())
         };
@@ -126,7 +126,7 @@ pub(super) fn run<'f>(
                 Ok(unreadable.replace_in(method.response, message))
             }
             Err(error) => {
-                let status = failed(method, &error);
+                let status = log_failure(method, &error);
                 method.metrics().record(namespace, waits, arrived.elapsed(), Some(status.code()));
                 Err(status)
             }
@@ -135,7 +135,7 @@ pub(super) fn run<'f>(
 }
 
 /// Logs why a call failed, and returns the status for its client.
-fn failed(method: &Method, error: &Error) -> Status {
+fn log_failure(method: &Method, error: &Error) -> Status {
     let (status, name) = (errors::status(error), method.rpc.name);
     spans::record_status(status.code());
     if status.code() == Code::Internal {

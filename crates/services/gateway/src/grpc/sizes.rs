@@ -27,7 +27,7 @@ impl Frontend {
     }
 
     /// `text` with the figures and the remedy, if a payload is too large for a namespace.
-    pub(crate) fn oversized(
+    pub(crate) fn oversize_message(
         &self,
         namespace: &str,
         payload: Option<&impl Message>,
@@ -39,7 +39,7 @@ impl Frontend {
 
     /// Refuses an oversized payload.
     pub(crate) fn check_blob(&self, namespace: &str, payload: Option<&impl Message>) -> Result<()> {
-        self.oversized(namespace, payload, BLOB_TOO_LARGE)
+        self.oversize_message(namespace, payload, BLOB_TOO_LARGE)
             .map_or(Ok(()), |text| Err(Error::invalid(text)))
     }
 

@@ -276,7 +276,7 @@ impl Frontend {
         cx: CallContext,
         r: api::RecordActivityTaskHeartbeatRequest,
     ) -> Result<api::RecordActivityTaskHeartbeatResponse> {
-        let oversized = self.oversized(
+        let oversized = self.oversize_message(
             &self.task_namespace(&r.namespace, &r.task_token),
             r.details.as_ref(),
             HEARTBEAT_TOO_LARGE,
@@ -300,7 +300,8 @@ impl Frontend {
         cx: CallContext,
         r: api::RecordActivityTaskHeartbeatByIdRequest,
     ) -> Result<api::RecordActivityTaskHeartbeatByIdResponse> {
-        let oversized = self.oversized(&r.namespace, r.details.as_ref(), HEARTBEAT_TOO_LARGE);
+        let oversized =
+            self.oversize_message(&r.namespace, r.details.as_ref(), HEARTBEAT_TOO_LARGE);
         if let Some(reason) = oversized {
             let named =
                 failed_by_id(r.namespace, r.workflow_id, r.run_id, r.activity_id, r.identity);
@@ -322,7 +323,7 @@ impl Frontend {
         r: api::RespondActivityTaskCompletedRequest,
     ) -> Result<api::RespondActivityTaskCompletedResponse> {
         validate::identity(&r.identity, self.limits())?;
-        let oversized = self.oversized(
+        let oversized = self.oversize_message(
             &self.task_namespace(&r.namespace, &r.task_token),
             r.result.as_ref(),
             RESULT_TOO_LARGE,
@@ -341,7 +342,7 @@ impl Frontend {
         cx: CallContext,
         r: api::RespondActivityTaskCompletedByIdRequest,
     ) -> Result<api::RespondActivityTaskCompletedByIdResponse> {
-        let oversized = self.oversized(&r.namespace, r.result.as_ref(), RESULT_TOO_LARGE);
+        let oversized = self.oversize_message(&r.namespace, r.result.as_ref(), RESULT_TOO_LARGE);
         if let Some(reason) = oversized {
             let named =
                 failed_by_id(r.namespace, r.workflow_id, r.run_id, r.activity_id, r.identity);
@@ -403,11 +404,14 @@ impl Frontend {
     ) -> Vec<Failure> {
         let mut reported = Vec::new();
         cut_causes(failure.as_mut());
-        if let Some(reason) = self.oversized(namespace, heartbeat.as_ref(), HEARTBEAT_TOO_LARGE) {
+        if let Some(reason) =
+            self.oversize_message(namespace, heartbeat.as_ref(), HEARTBEAT_TOO_LARGE)
+        {
             *heartbeat = None;
             reported.push(server_failure(&reason, true));
         }
-        if let Some(reason) = self.oversized(namespace, failure.as_ref(), FAILURE_TOO_LARGE) {
+        if let Some(reason) = self.oversize_message(namespace, failure.as_ref(), FAILURE_TOO_LARGE)
+        {
             let too_large = server_failure(&reason, true);
             reported.push(too_large.clone());
             *failure = Some(too_large);
@@ -420,7 +424,7 @@ impl Frontend {
         cx: CallContext,
         r: api::RespondActivityTaskCanceledRequest,
     ) -> Result<api::RespondActivityTaskCanceledResponse> {
-        let oversized = self.oversized(
+        let oversized = self.oversize_message(
             &self.task_namespace(&r.namespace, &r.task_token),
             r.details.as_ref(),
             DETAILS_TOO_LARGE,
@@ -439,7 +443,7 @@ impl Frontend {
         cx: CallContext,
         r: api::RespondActivityTaskCanceledByIdRequest,
     ) -> Result<api::RespondActivityTaskCanceledByIdResponse> {
-        let oversized = self.oversized(&r.namespace, r.details.as_ref(), DETAILS_TOO_LARGE);
+        let oversized = self.oversize_message(&r.namespace, r.details.as_ref(), DETAILS_TOO_LARGE);
         if let Some(reason) = oversized {
             let named =
                 failed_by_id(r.namespace, r.workflow_id, r.run_id, r.activity_id, r.identity);

@@ -70,12 +70,12 @@ impl<R: Rpcs> Api<R> {
         match self.run(call, body).await {
             Ok((kind, message)) => match output::write(kind, &message, answer_form) {
                 Ok(text) => ApiResponse { status: 200, text },
-                Err(e) => self.refused(
+                Err(e) => self.error_response(
                     &Status::internal(format!("cannot write the response as JSON: {e}")).into(),
                     answer_form,
                 ),
             },
-            Err(refusal) => self.refused(&refusal, answer_form),
+            Err(refusal) => self.error_response(&refusal, answer_form),
         }
     }
 
@@ -120,7 +120,7 @@ impl<R: Rpcs> Api<R> {
     }
 
     /// Builds an error response, with `google.rpc.Status` as its body.
-    pub(super) fn refused(&self, refusal: &RequestError, form: Form) -> ApiResponse {
+    pub(super) fn error_response(&self, refusal: &RequestError, form: Form) -> ApiResponse {
         let error = &refusal.error;
         // Damaged details are omitted.
         let details = google::rpc::Status::decode(error.details()).unwrap_or_default().details;

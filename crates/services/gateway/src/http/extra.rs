@@ -110,7 +110,7 @@ async fn serve(
     });
     let answer = match text {
         Ok(text) => ApiResponse { status: 200, text },
-        Err(refusal) => api.refused(&refusal, form),
+        Err(refusal) => api.error_response(&refusal, form),
     };
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     HttpResponseBuilder::new(status).content_type(form.content_type()).body(in_parts(answer.text))

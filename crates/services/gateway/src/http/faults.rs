@@ -61,7 +61,7 @@ pub(super) fn add(app: &mut web::ServiceConfig, frontend: &Frontend) {
     }
 }
 
-fn shown(plan: &FaultPlan) -> HttpResponse {
+fn plan_response(plan: &FaultPlan) -> HttpResponse {
     let rules = plan.rules().iter().cloned().map(|FaultRule { scope, rates }| RuleForm {
         faults: rates.to_string(),
         namespace: scope.namespace,
@@ -92,7 +92,7 @@ async fn change(
     if let Err(mistake) = change(&mut plan) {
         return HttpResponse::BadRequest().body(format!("{mistake}\n"));
     }
-    let answer = shown(&plan);
+    let answer = plan_response(&plan);
     decider.set_plan(plan);
     answer
 }
@@ -102,7 +102,7 @@ async fn read(request: HttpRequest, frontend: web::Data<Frontend>) -> HttpRespon
         return HttpResponse::Forbidden().body(format!("{error}\n"));
     }
     match frontend.faults() {
-        Some(faults) => shown(faults.decider().plan()),
+        Some(faults) => plan_response(faults.decider().plan()),
         None => HttpResponse::NotFound().finish(),
     }
 }

@@ -78,15 +78,19 @@ where
         server = match tls.clone() {
             Some(tls) => server.listen("https", listener, move || {
                 let limits = TlsAcceptorConfig::default().handshake_timeout(HANDSHAKE_MAX);
-                counted(service!(on_secure_connect).rustls_0_23_with_config(tls.clone(), limits))
+                with_connection_tracking(
+                    service!(on_secure_connect).rustls_0_23_with_config(tls.clone(), limits),
+                )
             })?,
-            None => server.listen("http", listener, move || counted(service!(on_connect).tcp()))?,
+            None => server.listen("http", listener, move || {
+                with_connection_tracking(service!(on_connect).tcp())
+            })?,
         };
     }
     Ok(server.run())
 }
 
-fn counted<F>(factory: F) -> impl ServiceFactory<TcpStream, Config = ()>
+fn with_connection_tracking<F>(factory: F) -> impl ServiceFactory<TcpStream, Config = ()>
 where
     F: ServiceFactory<TcpStream, Config = (), Response = ()>,
 {

@@ -87,7 +87,7 @@ async fn serve(
 ) {
     let mut connections = JoinSet::new();
     {
-        let (mut accepted, mut stopping) = (pin!(accepted), pin!(stop.given()));
+        let (mut accepted, mut stopping) = (pin!(accepted), pin!(stop.wait_for_stop()));
         loop {
             tokio::select! {
                 biased;

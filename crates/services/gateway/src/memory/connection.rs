@@ -103,7 +103,7 @@ impl ConnectionMemory {
     }
 
     /// Returns once the connection holds memory that others wait for, and hardly moves its messages.
-    pub(crate) async fn stalled(&self) {
+    pub(crate) async fn wait_until_stalled(&self) {
         let (bytes_min, time) = STALL;
         loop {
             let had_transfers = self.transfers.load(Relaxed) > 0;

@@ -28,7 +28,9 @@ use everspan_worker_faults::{
 use prost::Message;
 use tonic::Status;
 
-use super::{FaultHit, FaultInjector, IDENTITY, InterceptedCall, gone, named, timeout};
+use super::{
+    FaultHit, FaultInjector, IDENTITY, InterceptedCall, fault_label, task_gone_status, timeout,
+};
 use crate::{call_tracking, errors};
 
 /// Most attempts that are remembered. Those that are dropped get no fault.
@@ -65,12 +67,12 @@ impl FaultyAttempt {
 
     /// The failure that ends the attempt. Only an application's failure can replace the backoff of the retry policy.
     fn failure(&self, kind: TimeoutType) -> Failure {
-        let message = format!("{}: {}", named(self.fault), self.description());
+        let message = format!("{}: {}", fault_label(self.fault), self.description());
         if !self.is_brief {
             return timeout_failure(message, kind);
         }
         let info = ApplicationFailureInfo {
-            r#type: named(self.fault),
+            r#type: fault_label(self.fault),
             next_retry_delay: Some(prost_types::Duration { seconds: 0, nanos: 1_000_000 }),
             category: ApplicationErrorCategory::Benign as i32,
             ..Default::default()
@@ -107,10 +109,10 @@ impl FaultyAttempt {
     }
 
     /// The reply to the worker, which no longer has the attempt.
-    fn gone(&self) -> Status {
+    fn attempt_gone_status(&self) -> Status {
         match self.fault {
-            InjectedFault::LateHeartbeat => gone(self.fault, self.description()),
-            fault => gone(fault, "fault injection treats this worker as dead"),
+            InjectedFault::LateHeartbeat => task_gone_status(self.fault, self.description()),
+            fault => task_gone_status(fault, "fault injection treats this worker as dead"),
         }
     }
 
@@ -298,7 +300,7 @@ impl FaultInjector {
         });
         for task_token in tokens {
             self.set_attempt(&task_token, None);
-            let identity = format!("{IDENTITY} {}", named(InjectedFault::DeadWorker));
+            let identity = format!("{IDENTITY} {}", fault_label(InjectedFault::DeadWorker));
             let cancelled = api::RespondActivityTaskCanceledRequest {
                 task_token,
                 identity,
@@ -331,15 +333,15 @@ impl FaultInjector {
         let Some(attempt) = self.attempt(call, &token) else { return call.pass(request).await };
         let end = || self.end_attempt(call, (&token, &attempt), AttemptStage::Running);
         match attempt.fault {
-            _ if attempt.is_dead => Err(attempt.gone()),
+            _ if attempt.is_dead => Err(attempt.attempt_gone_status()),
             InjectedFault::DeadWorker => {
                 // The next attempt gets the details of the last heartbeat.
                 let answer = call.pass(request).await?;
-                if end().await? { Err(attempt.gone()) } else { Ok(answer) }
+                if end().await? { Err(attempt.attempt_gone_status()) } else { Ok(answer) }
             }
             InjectedFault::LateHeartbeat if end().await? => {
                 tokio::time::sleep(LATE_HEARTBEAT_DELAY).await;
-                Err(attempt.gone())
+                Err(attempt.attempt_gone_status())
             }
             _ => call.pass(request).await,
         }
@@ -354,7 +356,7 @@ impl FaultInjector {
         let token = read.map(|r| r.task_token).unwrap_or_default();
         let Some(attempt) = self.attempt(call, &token) else { return call.pass(request).await };
         if attempt.is_dead {
-            return Err(attempt.gone());
+            return Err(attempt.attempt_gone_status());
         }
         let is_lost = attempt.fault != InjectedFault::LateHeartbeat
             && self.end_attempt(call, (&token, &attempt), AttemptStage::Succeeded).await?;
@@ -366,7 +368,7 @@ impl FaultInjector {
         if attempt.fault == InjectedFault::LostAnswer {
             Ok(Bytes::new())
         } else {
-            Err(attempt.gone())
+            Err(attempt.attempt_gone_status())
         }
     }
 
@@ -383,7 +385,7 @@ impl FaultInjector {
         };
         let token = token.unwrap_or_default();
         match self.attempt(call, &token) {
-            Some(attempt) if attempt.is_dead => return Err(attempt.gone()),
+            Some(attempt) if attempt.is_dead => return Err(attempt.attempt_gone_status()),
             Some(_) => self.set_attempt(&token, None),
             None => {}
         }

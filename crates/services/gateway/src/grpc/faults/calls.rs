@@ -13,7 +13,7 @@ use everspan_types::{
 use everspan_worker_faults::{CallFaults, ClientCall, FaultTarget, InjectedFault, WorkflowKey};
 use tonic::Status;
 
-use super::{FaultHit, FaultInjector, InterceptedCall, named};
+use super::{FaultHit, FaultInjector, InterceptedCall, fault_label};
 use crate::{connections::ConnectionEnd, errors, guard};
 
 /// Reads the workflow that a request names.
@@ -87,20 +87,20 @@ impl FaultInjector {
         match refusal {
             Some(fault @ (InjectedFault::Unavailable | InjectedFault::Exhausted)) => {
                 self.fire_unmarked(call.frontend, hit, fault);
-                Err(refused(fault))
+                Err(refusal_status(fault))
             }
             Some(fault) => {
                 self.pass_message(call, &key, request).await?;
                 self.fire_unmarked(call.frontend, hit, fault);
-                Err(ConnectionEnd::status(format!("{}: the connection ended", named(fault))))
+                Err(ConnectionEnd::status(format!("{}: the connection ended", fault_label(fault))))
             }
             None => self.pass_message(call, &key, request).await,
         }
     }
 }
 
-fn refused(fault: InjectedFault) -> Status {
-    let message = format!("{}: the next call gets through", named(fault));
+fn refusal_status(fault: InjectedFault) -> Status {
+    let message = format!("{}: the next call gets through", fault_label(fault));
     errors::status(&match fault {
         InjectedFault::Exhausted => Error::ResourceExhausted {
             cause: ResourceExhaustedCause::RpsLimit,
@@ -139,7 +139,7 @@ mod tests {
             (InjectedFault::Unavailable, Code::Unavailable),
             (InjectedFault::Exhausted, Code::ResourceExhausted),
         ] {
-            let status = refused(fault);
+            let status = refusal_status(fault);
             assert_eq!(status.code(), code);
             assert!(status.message().starts_with(&format!("fault:{fault}")), "{status}");
         }

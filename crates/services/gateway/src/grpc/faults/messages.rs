@@ -80,7 +80,7 @@ impl FaultInjector {
                     return call.pass(request).await;
                 };
                 self.mark_identity(call.frontend, key, &mut start.identity);
-                call.pass(encoded(&start)).await
+                call.pass(encode_request(&start)).await
             }
             "SignalWorkflowExecution" => {
                 let Some(mut signal) = call.read::<api::SignalWorkflowExecutionRequest>(&request)
@@ -97,7 +97,7 @@ impl FaultInjector {
                     )
                     .await;
                 self.mark_identity(call.frontend, key, &mut signal.identity);
-                let answer = self.deliver(call, key, encoded(&signal)).await?;
+                let answer = self.deliver(call, key, encode_request(&signal)).await?;
                 if faults.is_repeated {
                     self.repeat_signal(call, key, again).await;
                 }
@@ -116,7 +116,7 @@ impl FaultInjector {
                     )
                     .await;
                 self.mark_identity(call.frontend, key, &mut start.identity);
-                let answer = self.deliver(call, key, encoded(&start)).await?;
+                let answer = self.deliver(call, key, encode_request(&start)).await?;
                 if faults.is_repeated {
                     self.repeat_signal(call, key, again).await;
                 }
@@ -202,7 +202,7 @@ impl FaultInjector {
         if let Some(meta) = update.request.as_mut().and_then(|request| request.meta.as_mut()) {
             self.mark_identity(call.frontend, key, &mut meta.identity);
         }
-        let answer = self.deliver(call, key, encoded(&update)).await?;
+        let answer = self.deliver(call, key, encode_request(&update)).await?;
         if let Some(mut again) = again.filter(|_| faults.is_repeated) {
             if let Some(meta) = again.request.as_mut().and_then(|request| request.meta.as_mut()) {
                 mark(call.frontend, &[InjectedFault::RepeatedMessage], &mut meta.identity);
@@ -220,7 +220,7 @@ fn hit<'h>(key: &'h WorkflowKey, message: &'h str) -> FaultHit<'h> {
     FaultHit { key, run_id: None, target: FaultTarget::Message(message) }
 }
 
-fn encoded(request: &impl Request) -> Bytes {
+fn encode_request(request: &impl Request) -> Bytes {
     request.encode_to_vec().into()
 }
 

@@ -19,7 +19,7 @@ use prost::Message;
 use tonic::Status;
 use uuid::Uuid;
 
-use super::{FaultHit, FaultInjector, IDENTITY, InterceptedCall, gone, named};
+use super::{FaultHit, FaultInjector, IDENTITY, InterceptedCall, fault_label, task_gone_status};
 use crate::errors;
 
 /// True if a command ends the run.
@@ -104,12 +104,12 @@ impl FaultInjector {
         self.mark_identity(call.frontend, &key, &mut r.identity);
         let answer = self.pass_completion(call, token.run_id, &r).await?;
         if resets && self.reset(call, &key, &token).await {
-            return Err(gone(InjectedFault::Reset, "the run was reset"));
+            return Err(task_gone_status(InjectedFault::Reset, "the run was reset"));
         }
         if evicts {
             // SDKs drop a workflow from their cache if they do not know whether its task was completed.
             let what = "the task was completed, and the worker forgets the workflow";
-            return Err(gone(InjectedFault::NoCache, what));
+            return Err(task_gone_status(InjectedFault::NoCache, what));
         }
         Ok(answer)
     }
@@ -176,7 +176,7 @@ impl FaultInjector {
             InjectedFault::TaskTimeout => "the worker's answer came after the timeout",
             _ => "the history is replayed before the run closes",
         };
-        let message = format!("{}: {what}", named(fault));
+        let message = format!("{}: {what}", fault_label(fault));
         let failed = api::RespondWorkflowTaskFailedRequest {
             task_token: r.task_token.clone(),
             cause: WorkflowTaskFailedCause::Unspecified as i32,
@@ -192,7 +192,7 @@ impl FaultInjector {
                         self.records.journal().record_local_activity(site.clone(), fault, &kind);
                     }
                 }
-                gone(fault, what)
+                task_gone_status(fault, what)
             }
             Err(error) => errors::status(&error),
         }
@@ -217,7 +217,7 @@ impl FaultInjector {
         let reset = api::ResetWorkflowExecutionRequest {
             namespace: key.namespace.clone(),
             workflow_execution: Some(execution),
-            reason: named(InjectedFault::Reset),
+            reason: fault_label(InjectedFault::Reset),
             // The event after the task's start is its completion.
             workflow_task_finish_event_id: token.started_event_id + 1,
             request_id: Uuid::new_v4().to_string(),
@@ -265,7 +265,7 @@ impl FaultInjector {
 /// True if this event ended a run because a fault reset it.
 fn is_of_reset(event: &HistoryEvent) -> bool {
     matches!(&event.attributes, Some(EventAttributes::WorkflowExecutionTerminatedEventAttributes(a))
-        if a.reason == named(InjectedFault::Reset))
+        if a.reason == fault_label(InjectedFault::Reset))
 }
 
 async fn describe(

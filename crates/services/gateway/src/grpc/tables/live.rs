@@ -65,7 +65,7 @@ impl PageReader<'_> {
 
     /// Adds activities, children or timers. Returns how many runs the page covers.
     async fn add_steps(&mut self, records: &[Record]) -> Result<usize> {
-        let archived = self.archived(records).await?;
+        let archived = self.archived_run_ids(records).await?;
         let live = records.iter().enumerate().filter(|(_, r)| !archived.contains(&r.run_id));
         let live: Vec<(usize, &Record)> = live.collect();
         let until = Instant::now() + HISTORIES_TIME;
@@ -85,7 +85,7 @@ impl PageReader<'_> {
     }
 
     /// Runs among these that the archive has. Its rows cost much less than their histories.
-    async fn archived(&self, records: &[Record]) -> Result<HashSet<RunId>> {
+    async fn archived_run_ids(&self, records: &[Record]) -> Result<HashSet<RunId>> {
         let closes = records.iter().filter_map(RunKey::of).map(|key| key.close_micros);
         let closes = closes.map(MicrosRange::at).reduce(MicrosRange::union);
         let (Some(archive), Some(closes)) = (self.archive, closes) else {

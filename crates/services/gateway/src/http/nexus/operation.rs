@@ -88,7 +88,7 @@ pub(crate) async fn operation(
     let path = CallPath::of(&request);
     let mut entry = frontend.audit().begin(&who, path.rpc(), path.about());
     let call = CALL.scope(MeteredCall::new(PollNexusTaskQueueRequest::RPC, true, now()), async {
-        let called = called(&frontend, &path, &who, &mut entry)?;
+        let called = resolve_target(&frontend, &path, &who, &mut entry)?;
         super::check_role(&frontend)?;
         let namespace = frontend.meta().snapshot().by_id.get(&called.queue.namespace).cloned();
         let gone = || handler_error("NOT_FOUND", "namespace not found");
@@ -109,7 +109,7 @@ pub(crate) async fn operation(
         Ok(Ok(response)) => (Code::Ok, answer(response, &header)),
         Ok(Err(failure)) => {
             let refused = NexusError::from(failure);
-            (refused.code(), failed(&refused, &header))
+            (refused.code(), worker_error_response(&refused, &header))
         }
         Err(refused) => (refused.code(), refused.answer(&header)),
     };
@@ -158,7 +158,7 @@ impl CallPath {
 }
 
 /// Resolves the task queue of a call, and checks the caller's permission.
-fn called(
+fn resolve_target(
     frontend: &Frontend,
     path: &CallPath,
     who: &CallerIdentity,
@@ -278,7 +278,7 @@ fn worker_request(
 }
 
 /// Writes a worker's error as HTTP. `request_headers` is the header of the request.
-fn failed(refused: &NexusError, request_headers: &HeaderMap) -> HttpResponse {
+fn worker_error_response(refused: &NexusError, request_headers: &HeaderMap) -> HttpResponse {
     let mut answer = refused.answer(request_headers);
     let source = (HeaderName::from_static(FAILURE_SOURCE), HeaderValue::from_static(OF_WORKER));
     answer.headers_mut().insert(source.0, source.1);
@@ -287,7 +287,9 @@ fn failed(refused: &NexusError, request_headers: &HeaderMap) -> HttpResponse {
 
 /// Writes a worker's response as HTTP. `request_headers` is the header of the request.
 fn answer(response: Response, request_headers: &HeaderMap) -> HttpResponse {
-    let empty = || failed(&handler_error("INTERNAL", "empty outcome").into(), request_headers);
+    let empty = || {
+        worker_error_response(&handler_error("INTERNAL", "empty outcome").into(), request_headers)
+    };
     let mut header = HeaderMap::new();
     let (status, body) = match response.variant {
         Some(response::Variant::CancelOperation(_)) => (202, Bytes::new()),
