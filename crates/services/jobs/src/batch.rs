@@ -215,7 +215,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         }
         loop {
             while let Some(answer) = calls.try_join_next() {
-                answered(&mut job, &order, &mut seen, &mut failures, answer);
+                record_attempt(&mut job, &order, &mut seen, &mut failures, answer);
             }
             let changed = self.meta.changed();
             match self.state_of(&name, &order) {
@@ -233,7 +233,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                         if order.follows_chains() {
                             follow_page(&order, &cursor, &mut page, &mut seen);
                         }
-                        job.found(now(), page.targets, page.next, page.total);
+                        job.add_targets(now(), page.targets, page.next, page.total);
                     }
                     Some(Err(error)) if error.code() == Code::InvalidArgument => {
                         let error = error.message();
@@ -252,7 +252,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                         .record_batch_progress(&name, order.id, progress, &failures)
                         .await
                     {
-                        Ok(()) => job.saved(now()),
+                        Ok(()) => job.record_saved(now()),
                         // Another node runs the job.
                         Err(Error::FailedPrecondition(_)) => return name,
                         Err(error) => {
@@ -289,7 +289,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                         until.map_or(POLL_INTERVAL, |until| until.since(now()).min(POLL_INTERVAL));
                     tokio::select! {
                         Some(answer) = calls.join_next() => {
-                            answered(&mut job, &order, &mut seen, &mut failures, answer);
+                            record_attempt(&mut job, &order, &mut seen, &mut failures, answer);
                         }
                         () = changed => {}
                         () = tokio::time::sleep(wait) => {}
@@ -319,7 +319,7 @@ fn follow_page(
     }
 }
 
-fn answered(
+fn record_attempt(
     job: &mut Job,
     order: &BatchOrder,
     seen: &mut SeenWorkflows,
@@ -328,7 +328,7 @@ fn answered(
 ) {
     // A call only fails when the process ends.
     if let Ok((id, outcome, failure)) = answer
-        && job.answered(now(), id, outcome)
+        && job.record_outcome(now(), id, outcome)
     {
         metrics::batch_execution(outcome == AttemptOutcome::Done);
         if let Some(failure) = failure.filter(|_| outcome != AttemptOutcome::Done) {

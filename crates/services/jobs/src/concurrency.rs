@@ -41,12 +41,14 @@ pub(crate) async fn activate_limits(meta: MetaHandle, shards: Shards) {
     let mut rounds = LeaderRounds::new(&meta, INTERVAL_MIN)
         .slowing_to(INTERVAL_MAX)
         .on_changes()
-        .only_if(|now| now.concurrency.values().any(|limits| counting(limits).next().is_some()));
+        .only_if(|now| {
+            now.concurrency.values().any(|limits| inactive_limit_numbers(limits).next().is_some())
+        });
     rounds.skip_pause();
     loop {
         rounds.wait().await;
         let mut all: Vec<_> = meta.snapshot().concurrency.values().cloned().collect();
-        all.retain(|limits| counting(limits).next().is_some());
+        all.retain(|limits| inactive_limit_numbers(limits).next().is_some());
         let activations = all.iter().map(|limits| activate_counted(&meta, &shards, limits));
         for error in join_all(activations).await.into_iter().filter_map(Result::err) {
             debug!(%error, "a new concurrency limit cannot be activated now");
@@ -86,7 +88,7 @@ pub(crate) async fn expire_holds(meta: MetaHandle) {
 }
 
 /// The numbers of the limits that are not active yet.
-fn counting(limits: &ConcurrencyLimits) -> impl Iterator<Item = u64> {
+fn inactive_limit_numbers(limits: &ConcurrencyLimits) -> impl Iterator<Item = u64> {
     let counting = limits.limits.values().filter(|limit| limit.state == ConcurrencyState::Counting);
     counting.map(|limit| limit.number)
 }
@@ -98,7 +100,9 @@ async fn activate_counted(
 ) -> Result<()> {
     let namespace = limits.namespace;
     let counted = shards.counted_limits(namespace).await?;
-    for number in counting(limits).filter(|number| *number <= counted).collect::<Vec<_>>() {
+    for number in
+        inactive_limit_numbers(limits).filter(|number| *number <= counted).collect::<Vec<_>>()
+    {
         meta.activate_concurrency_limit(namespace, number).await?;
         info!(%namespace, number, "a new concurrency limit is active");
     }

@@ -73,7 +73,7 @@ impl<R: Rpcs> Drainage<R> {
         was_drained: Option<bool>,
     ) -> Result<(), String> {
         let version = Version { deployment: name.name.clone(), build_id: build_id.to_owned() };
-        let pinned = self.pinned(namespace, &version).await;
+        let pinned = self.count_pinned_runs(namespace, &version).await;
         let is_drained = pinned.map_err(|error| error.message().to_owned())? == 0;
         // Skip the write if the version stays drained, or was never used.
         if is_drained && was_drained != Some(false) {
@@ -89,7 +89,7 @@ impl<R: Rpcs> Drainage<R> {
     }
 
     /// Counts the open runs that are pinned to a version.
-    async fn pinned(&self, namespace: &str, version: &Version) -> Result<i64, Status> {
+    async fn count_pinned_runs(&self, namespace: &str, version: &Version) -> Result<i64, Status> {
         let query = format!(
             "TemporalWorkerDeploymentVersion = {} AND TemporalWorkflowVersioningBehavior = 'Pinned' \
              AND ExecutionStatus IN ('Running', 'Paused')",

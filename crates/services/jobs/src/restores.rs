@@ -28,11 +28,11 @@ impl RestoreRunner {
     pub(crate) async fn run(self) {
         let mut rounds = LeaderRounds::new(&self.meta, POLL_INTERVAL)
             .on_changes()
-            .only_if(|snapshot| !Self::running(snapshot).is_empty());
+            .only_if(|snapshot| !Self::running_restores(snapshot).is_empty());
         loop {
             rounds.skip_pause();
             rounds.wait().await;
-            let running = Self::running(&self.meta.snapshot());
+            let running = Self::running_restores(&self.meta.snapshot());
             sleep(RESUME_INTERVAL).await;
             for (namespace, restore) in running {
                 if let Err(error) = self.complete(namespace, restore).await {
@@ -42,7 +42,7 @@ impl RestoreRunner {
         }
     }
 
-    fn running(snapshot: &Snapshot) -> Vec<(NamespaceId, NamespaceRestore)> {
+    fn running_restores(snapshot: &Snapshot) -> Vec<(NamespaceId, NamespaceRestore)> {
         let all =
             snapshot.soft_deletions.iter().filter_map(|(id, known)| Some((*id, known.restore?)));
         all.filter(|(_, restore)| restore.close_time.is_none()).collect()

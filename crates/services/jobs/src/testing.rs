@@ -22,7 +22,7 @@ impl ScriptedRpcs {
     }
 
     /// Number of answers that no call has taken.
-    pub(crate) fn left(&self) -> usize {
+    pub(crate) fn unused_answers(&self) -> usize {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 }

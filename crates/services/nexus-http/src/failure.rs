@@ -223,21 +223,21 @@ fn unreadable(what: impl std::fmt::Display) -> Error {
     Error::invalid(format!("failure details must be JSON serializable: {what}"))
 }
 
-fn damaged(what: impl std::fmt::Display) -> Error {
+fn conversion_error(what: impl std::fmt::Display) -> Error {
     Error::internal(format!("a failure: {what}"))
 }
 
 fn message_to_json<M: Message + Name>(message: &M) -> Result<Value> {
     let raw = message.encode_to_vec();
-    let kind = descriptors::of::<M>().map_err(damaged)?;
-    let message = DynamicMessage::decode(kind, &raw[..]).map_err(damaged)?;
-    serde_json::to_value(message).map_err(damaged)
+    let kind = descriptors::of::<M>().map_err(conversion_error)?;
+    let message = DynamicMessage::decode(kind, &raw[..]).map_err(conversion_error)?;
+    serde_json::to_value(message).map_err(conversion_error)
 }
 
 fn message_from_json<M: Message + Name + Default>(json: &[u8]) -> Result<M> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut json = serde_json::Deserializer::from_slice(json);
-    let kind = descriptors::of::<M>().map_err(damaged)?;
+    let kind = descriptors::of::<M>().map_err(conversion_error)?;
     let message = DynamicMessage::deserialize_with_options(kind, &mut json, &options);
     message.map_err(unreadable)?.transcode_to().map_err(unreadable)
 }

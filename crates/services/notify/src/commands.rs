@@ -70,7 +70,7 @@ fn check_filter(subscription: &Subscription) -> Result<()> {
             on.name()
         )));
     }
-    filter::parse(subscription, &filter::narrowed(subscription, "WorkflowId != ''"))
+    filter::parse(subscription, &filter::narrow_to_subscription(subscription, "WorkflowId != ''"))
         .map(drop)
         .map_err(|_| Error::invalid("the filter must be a condition, without GROUP BY or ORDER BY"))
 }

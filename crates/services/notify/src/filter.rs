@@ -26,7 +26,7 @@ pub(crate) fn status_of(kind: NotifyOn) -> Status {
 }
 
 /// A filter for those runs of `wider` that a subscription is about.
-pub(crate) fn narrowed(subscription: &Subscription, wider: &str) -> String {
+pub(crate) fn narrow_to_subscription(subscription: &Subscription, wider: &str) -> String {
     match subscription.filter.as_str() {
         "" => wider.to_owned(),
         own => format!("({wider}) AND ({own})"),

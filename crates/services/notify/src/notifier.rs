@@ -35,7 +35,7 @@ pub(crate) struct PostOutcome {
     pub(crate) record: DeliveryRecord,
     /// The pause that the receiver asked for, or zero.
     pub(crate) retry_after: Duration,
-    /// See [`shows_life`].
+    /// See [`is_receiver_alive`].
     pub(crate) is_alive: bool,
     /// True if the receiver found the body invalid or too large.
     pub(crate) is_rejected: bool,
@@ -51,7 +51,7 @@ pub(crate) fn is_disabled(journal: &[DeliveryRecord]) -> bool {
 }
 
 /// True if the receiver has accepted the event, or objects only to its content. It may well accept the next one.
-fn shows_life(status: StatusCode) -> bool {
+fn is_receiver_alive(status: StatusCode) -> bool {
     status.is_success() || matches!(status.as_u16(), 400 | 409 | 413 | 422)
 }
 
@@ -120,7 +120,7 @@ impl Notifier {
                 metrics::count("dropped", gap.count);
             }
         }
-        let is_alive = response.as_ref().is_ok_and(|response| shows_life(response.status()));
+        let is_alive = response.as_ref().is_ok_and(|response| is_receiver_alive(response.status()));
         let is_rejected =
             response.as_ref().is_ok_and(|r| matches!(r.status().as_u16(), 400 | 413 | 422));
         let retry_after = response.map(|r| retry_after(r.headers())).unwrap_or_default();
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_receiver_that_objects_to_an_event_is_alive() {
-        let is_alive = |code| StatusCode::from_u16(code).is_ok_and(shows_life);
+        let is_alive = |code| StatusCode::from_u16(code).is_ok_and(is_receiver_alive);
         assert!([200, 204, 400, 409, 413, 422].into_iter().all(is_alive));
         assert!(![302, 401, 404, 429, 500, 503].into_iter().any(is_alive));
     }

@@ -186,7 +186,7 @@ impl EventSender {
         if events.is_empty() {
             return Duration::ZERO;
         }
-        let lines = slack::grouped(&events, |fetched| &fetched.event);
+        let lines = slack::group_by_line(&events, |fetched| &fetched.event);
         match self.send_message(&lines.concat()).await {
             MessageOutcome::Accepted => return Duration::ZERO,
             MessageOutcome::Failed { pause } => return pause,

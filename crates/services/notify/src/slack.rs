@@ -14,7 +14,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use crate::{
-    filter::{narrowed, status_of},
+    filter::{narrow_to_subscription, status_of},
     links::PageLinks,
     webhook::rfc3339,
 };
@@ -55,7 +55,7 @@ impl LineKey {
 }
 
 /// A user's text on one line, without mentions and without links that hide their target.
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     let mut out = String::new();
     for c in text.chars() {
         match c {
@@ -84,12 +84,12 @@ fn was_terminated(run: &WorkflowClose) -> bool {
 fn closed_text(run: &WorkflowClose, count: u64) -> String {
     let verb = if was_terminated(run) { "terminated by the server" } else { run.kind.name() };
     let (runs, verb) = (many(count, "run"), verb.replace('-', " "));
-    let mut text = format!("{runs} of {} {verb}", escaped(&run.workflow_type));
+    let mut text = format!("{runs} of {} {verb}", escape(&run.workflow_type));
     if let Some(failure) = run.failure.as_ref().filter(|failure| !failure.is_workflow_timeout()) {
         if !failure.step.is_empty() {
-            text += &format!(" in {}", escaped(&failure.step));
+            text += &format!(" in {}", escape(&failure.step));
         }
-        text += &format!(": `{}`", escaped(&failure.headline()));
+        text += &format!(": `{}`", escape(&failure.headline()));
     }
     text
 }
@@ -137,13 +137,13 @@ fn line(
     let text = match &first.subject {
         NotificationSubject::Closed(run) => {
             if events.len() > 1 {
-                link = links.list(&narrowed(subscription, &closed_filter(run)));
+                link = links.list(&narrow_to_subscription(subscription, &closed_filter(run)));
             }
             closed_text(run, events.len() as u64)
         }
         NotificationSubject::Stuck { message, count, .. } => {
             let are = if *count == 1 { "is" } else { "are" };
-            format!("{} {are} stuck: `{}`", many(*count, "execution"), escaped(message))
+            format!("{} {are} stuck: `{}`", many(*count, "execution"), escape(message))
         }
         NotificationSubject::Gap(_) => gap_text(events),
         NotificationSubject::Test => {
@@ -155,7 +155,7 @@ fn line(
 
 /// Falls back to the list of all workflows if the link is too long, and then to no link.
 fn with_link(text: &str, link: Option<String>, links: &PageLinks, length_max: usize) -> String {
-    let namespace = escaped(&links.namespace);
+    let namespace = escape(&links.namespace);
     link.into_iter()
         .chain(links.list(""))
         .map(|link| format!("{text} (<{link}|open in {namespace}>)"))
@@ -164,7 +164,7 @@ fn with_link(text: &str, link: Option<String>, links: &PageLinks, length_max: us
 }
 
 /// Groups items by the line of their event, most important line first.
-pub(crate) fn grouped<'a, T: 'a>(
+pub(crate) fn group_by_line<'a, T: 'a>(
     items: impl IntoIterator<Item = &'a T>,
     event: fn(&T) -> &Notification,
 ) -> Vec<Vec<&'a T>> {
@@ -190,7 +190,7 @@ pub(crate) fn body(
     // The first line always fits beside the one that counts the rest.
     let rest_max = length_max / 4;
     let line_max = length_max - rest_max - 1;
-    let groups = grouped(events.iter().copied(), |event: &Notification| event);
+    let groups = group_by_line(events.iter().copied(), |event: &Notification| event);
     let mut lines: Vec<String> = groups
         .iter()
         .take(LINES_MAX)

@@ -158,8 +158,10 @@ impl StuckWatch {
             return Ok(matching);
         }
         // One event too many is better than a group that blocks all others.
-        let Ok(query) = filter::parse(subscription, &filter::narrowed(subscription, &group.filter))
-        else {
+        let Ok(query) = filter::parse(
+            subscription,
+            &filter::narrow_to_subscription(subscription, &group.filter),
+        ) else {
             return Ok(group.count);
         };
         let counts = self.notifier.shards.count(subscription.namespace, Arc::new(query)).await?;
@@ -172,7 +174,7 @@ impl StuckWatch {
         let subject = NotificationSubject::Stuck {
             cause: group.cause.name().to_owned(),
             message: group.sentence(now()),
-            filter: filter::narrowed(&self.subscription, &group.filter),
+            filter: filter::narrow_to_subscription(&self.subscription, &group.filter),
             subject: group.subject,
             count,
             since: group.since,

@@ -37,7 +37,7 @@ pub fn execution_type(request: &StartBatchOperationRequest) -> ExecutionType {
 
 /// The executions that a request names, as the API shows them.
 #[must_use]
-pub fn named(request: &StartBatchOperationRequest) -> Vec<Execution> {
+pub fn named_executions(request: &StartBatchOperationRequest) -> Vec<Execution> {
     if !request.target_executions.is_empty() {
         return request.target_executions.clone();
     }

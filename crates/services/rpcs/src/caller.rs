@@ -21,7 +21,7 @@ pub enum CallerIdentity {
     Known(Arc<Caller>),
 }
 
-fn denied(why: impl fmt::Display) -> Error {
+fn permission_error(why: impl fmt::Display) -> Error {
     // The Temporal server only says the first two words.
     Error::PermissionDenied(format!("Request unauthorized: {why}"))
 }
@@ -35,7 +35,7 @@ impl CallerIdentity {
         match self {
             Self::Anyone => Ok(()),
             Self::Stranger(AccessError::Nothing) if needs == Needs::Nothing => Ok(()),
-            Self::Stranger(refusal) => Err(denied(refusal)),
+            Self::Stranger(refusal) => Err(permission_error(refusal)),
             Self::Known(caller) if caller.may(needs, namespace) => Ok(()),
             Self::Known(caller) => {
                 let name = &caller.name;
@@ -45,7 +45,7 @@ impl CallerIdentity {
                 };
                 let why = caller.why_none.as_ref().map(|why| format!("; {why}"));
                 let why = why.unwrap_or_default();
-                Err(denied(format!("{name} needs the role {needs} {scope}{why}")))
+                Err(permission_error(format!("{name} needs the role {needs} {scope}{why}")))
             }
         }
     }

@@ -102,7 +102,7 @@ pub struct FaultJournal {
     is_full: bool,
 }
 
-fn shortened(text: &str) -> String {
+fn truncate(text: &str) -> String {
     match text.char_indices().nth(TEXT_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -118,7 +118,7 @@ impl ReplayFailure {
         fault: Option<InjectedFault>,
         message: &str,
     ) -> Self {
-        Self { site, workflow_type: shortened(workflow_type), fault, message: shortened(message) }
+        Self { site, workflow_type: truncate(workflow_type), fault, message: truncate(message) }
     }
 }
 
@@ -135,7 +135,7 @@ impl FaultJournal {
     pub fn record_fault(&mut self, site: FaultSite, fault: InjectedFault, hit: FaultTarget<'_>) {
         let Some(totals) = self.totals(site.namespace_id) else { return };
         totals.fired[fault as usize] += 1;
-        let target = shortened(&match hit {
+        let target = truncate(&match hit {
             FaultTarget::WorkflowTask => "a workflow task".to_owned(),
             FaultTarget::Call(name) | FaultTarget::Message(name) => name.to_owned(),
             FaultTarget::Activity { activity_type, .. } => format!("activity {activity_type}"),
@@ -182,7 +182,7 @@ impl FaultJournal {
         }
         self.push_repetition(RepeatedWork {
             site,
-            target: shortened(&format!("local activity {activity_type}")),
+            target: truncate(&format!("local activity {activity_type}")),
             activity_id: Some(String::new()),
             faults: vec![fault],
             times: 2,

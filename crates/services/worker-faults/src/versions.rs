@@ -102,7 +102,7 @@ mod tests {
 
     const START_TIME: Duration = Duration::ZERO;
 
-    fn polled(versions: &[&str]) -> QueueVersions<u8> {
+    fn queue_polled_by(versions: &[&str]) -> QueueVersions<u8> {
         let mut queue = QueueVersions::new(START_TIME);
         assert!(versions.iter().all(|version| queue.poll(START_TIME, version).is_none()));
         queue
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_task_waits_for_its_version() {
-        let mut queue = polled(&["v10", "v2.1", "v9"]);
+        let mut queue = queue_polled_by(&["v10", "v2.1", "v9"]);
         assert_eq!(queue.route("v10", DesiredVersion::Newest, 1), Some(1));
         assert_eq!(queue.route("v10", DesiredVersion::Oldest, 2), None);
         assert_eq!(["v10", "v9", "v2.1", "v2.1"].map(|v| queue.poll(START_TIME, v)), {
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_task_of_a_version_that_left_goes_to_one_that_stays() {
-        let mut queue = polled(&["1", "2"]);
+        let mut queue = queue_polled_by(&["1", "2"]);
         assert_eq!(queue.route("2", DesiredVersion::Oldest, 7), None);
         assert!(!queue.is_deserted(VERSION_TTL / 2) && queue.is_deserted(VERSION_TTL));
         assert_eq!(queue.poll(VERSION_TTL, "2"), Some(7));
@@ -129,9 +129,9 @@ mod tests {
 
     #[test]
     fn the_first_version_waits_for_a_second_one() {
-        assert!(polled(&["1", "1"]).is_gathering(START_TIME));
-        assert!(!polled(&["1"]).is_gathering(SECOND_VERSION_WAIT));
-        assert!(!polled(&["1", "2"]).is_gathering(START_TIME));
+        assert!(queue_polled_by(&["1", "1"]).is_gathering(START_TIME));
+        assert!(!queue_polled_by(&["1"]).is_gathering(SECOND_VERSION_WAIT));
+        assert!(!queue_polled_by(&["1", "2"]).is_gathering(START_TIME));
     }
 
     #[test]

@@ -211,7 +211,7 @@ impl Frontend {
             identity: identity.to_owned(),
             reason: job.order.request.reason.clone(),
             query: job.order.request.visibility_query.clone(),
-            executions: batch::named(&job.order.request),
+            executions: batch::named_executions(&job.order.request),
         })
     }
 

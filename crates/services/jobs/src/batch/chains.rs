@@ -121,7 +121,7 @@ async fn delete<R: Rpcs>(
 
 /// True if the caller chose this very run.
 pub(super) fn is_named_run(order: &BatchOrder, target: &BatchTarget) -> bool {
-    batch::named(&order.request).iter().any(|given| given.run_id == target.run_id)
+    batch::named_executions(&order.request).iter().any(|given| given.run_id == target.run_id)
 }
 
 /// A run, and the latest one of its workflow ID if that is of the same chain.

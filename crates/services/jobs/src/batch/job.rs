@@ -41,11 +41,11 @@ pub(super) enum AttemptOutcome {
 /// The next step of a job, for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum JobStep {
-    /// List executions from this position on, then call [`Job::found`].
+    /// List executions from this position on, then call [`Job::add_targets`].
     Find(BatchCursor),
-    /// Store the progress, then call [`Job::saved`].
+    /// Store the progress, then call [`Job::record_saved`].
     Save(BatchProgress),
-    /// Apply the operation to this execution, then call [`Job::answered`].
+    /// Apply the operation to this execution, then call [`Job::record_outcome`].
     Do(u64, BatchTarget),
     /// Wait for outcomes, until this time at the latest.
     Wait(Option<Time>),
@@ -177,14 +177,14 @@ impl Job {
     }
 
     /// Confirms that the progress of a [`JobStep::Save`] is stored.
-    pub(super) fn saved(&mut self, now: Time) {
+    pub(super) fn record_saved(&mut self, now: Time) {
         self.progress.version += 1;
         self.saved_at = now;
         (self.must_save, self.is_changed) = (false, false);
     }
 
     /// Adds the next executions. `total` is an estimate of the job's size, if one was made.
-    pub(super) fn found(
+    pub(super) fn add_targets(
         &mut self,
         now: Time,
         targets: Vec<BatchTarget>,
@@ -215,7 +215,7 @@ impl Job {
     }
 
     /// Records the outcome of an attempt. Returns true if there will be no retry.
-    pub(super) fn answered(&mut self, now: Time, id: u64, outcome: AttemptOutcome) -> bool {
+    pub(super) fn record_outcome(&mut self, now: Time, id: u64, outcome: AttemptOutcome) -> bool {
         let Some(task) = self.tasks.get_mut(&id) else { return false };
         if outcome == AttemptOutcome::Later && task.attempt < self.attempts_max && !self.is_stopped
         {
@@ -283,14 +283,14 @@ mod tests {
                         } else {
                             BatchCursor::Given(at)
                         };
-                        job.found(self.now, targets(from, count), next, Some(self.total));
+                        job.add_targets(self.now, targets(from, count), next, Some(self.total));
                     }
                     JobStep::Save(progress) => {
                         assert_eq!(progress.version, self.stored.version);
                         self.stored = progress;
                         self.stored.version += 1;
                         self.saves += 1;
-                        job.saved(self.now);
+                        job.record_saved(self.now);
                     }
                     JobStep::Do(id, target) => {
                         if self.begun.len() == begun_max {
@@ -306,7 +306,7 @@ mod tests {
                         self.now = answer.into_iter().chain(until).min().expect("a wait for ever");
                         if answer == Some(self.now) {
                             let (_, id) = under_way.remove(0);
-                            job.answered(self.now, id, AttemptOutcome::Done);
+                            job.record_outcome(self.now, id, AttemptOutcome::Done);
                         }
                     }
                     JobStep::End => return,
@@ -360,29 +360,32 @@ mod tests {
     fn a_stop_begins_nothing_more_and_counts_what_was_begun() {
         let mut job = Job::new(T0, PACE, BatchProgress::default());
         assert_eq!(job.next(T0), JobStep::Find(BatchCursor::Start));
-        job.found(T0, targets(0, 5), BatchCursor::End, Some(5));
+        job.add_targets(T0, targets(0, 5), BatchCursor::End, Some(5));
         assert!(matches!(job.next(T0), JobStep::Save(p) if p.pending.len() == 5));
-        job.saved(T0);
+        job.record_saved(T0);
         let JobStep::Do(id, _) = job.next(T0) else { panic!("nothing to do") };
         job.stop();
         assert_eq!(job.next(T0 + Duration::from_secs(9)), JobStep::Wait(None));
-        job.answered(T0, id, AttemptOutcome::Done);
+        job.record_outcome(T0, id, AttemptOutcome::Done);
         assert!(matches!(job.next(T0), JobStep::Save(p) if p.done == 1 && p.pending.is_empty()));
-        job.saved(T0);
+        job.record_saved(T0);
         assert_eq!(job.next(T0), JobStep::End);
     }
 
     #[test]
     fn what_may_work_later_is_tried_again() {
         let mut job = Job::new(T0, PACE, BatchProgress::default());
-        job.found(T0, targets(0, 1), BatchCursor::End, Some(1));
-        job.saved(T0);
+        job.add_targets(T0, targets(0, 1), BatchCursor::End, Some(1));
+        job.record_saved(T0);
         let (mut now, mut tries) = (T0, 0);
         while tries < ATTEMPTS_MAX {
             match job.next(now) {
                 JobStep::Do(id, _) => {
                     tries += 1;
-                    assert_eq!(job.answered(now, id, AttemptOutcome::Later), tries == ATTEMPTS_MAX);
+                    assert_eq!(
+                        job.record_outcome(now, id, AttemptOutcome::Later),
+                        tries == ATTEMPTS_MAX
+                    );
                 }
                 JobStep::Wait(Some(until)) => now = until,
                 other => panic!("{other:?}"),
@@ -398,8 +401,8 @@ mod tests {
         for per_second in [f64::MIN_POSITIVE, 1e-30, 0.5, 1e300] {
             let mut job =
                 Job::new(T0, Pace { per_second, at_once: 1, ..PACE }, BatchProgress::default());
-            job.found(T0, targets(0, 1), BatchCursor::End, None);
-            job.saved(T0);
+            job.add_targets(T0, targets(0, 1), BatchCursor::End, None);
+            job.record_saved(T0);
             assert!(matches!(job.next(T0), JobStep::Do(..)), "{per_second}");
         }
     }

@@ -194,7 +194,7 @@ mod tests {
         let second = page(&[(4, WorkflowTaskCompleted), (9, WorkflowTaskCompleted)], "and more");
         let rpcs = ScriptedRpcs::new([(FORWARDS, answer(&first)), (FORWARDS, answer(&second))]);
         assert_eq!(first_task(&rpcs).unwrap(), 4);
-        assert_eq!(rpcs.left(), 0);
+        assert_eq!(rpcs.unused_answers(), 0);
         let open = page(&[(2, WorkflowTaskScheduled), (3, EventType::WorkflowTaskStarted)], "");
         assert_eq!(first_task(&ScriptedRpcs::new([(FORWARDS, answer(&open))])).unwrap(), 3);
     }

@@ -49,7 +49,7 @@ pub(super) async fn find<R: Rpcs>(
     let server = Sender::server(LOOKUP_MAX);
     let request = &order.request;
     if request.visibility_query.is_empty() {
-        return named(rpcs, request, cursor).await;
+        return next_named_targets(rpcs, request, cursor).await;
     }
     let (namespace, query) = (request.namespace.clone(), batch::filter(request));
     let kind = batch::execution_type(request);
@@ -124,12 +124,12 @@ fn was_reset(order: &BatchOrder, info: &WorkflowExecutionInfo) -> bool {
 }
 
 /// The next of the executions that the request names.
-async fn named<R: Rpcs>(
+async fn next_named_targets<R: Rpcs>(
     rpcs: &R,
     request: &StartBatchOperationRequest,
     cursor: &BatchCursor,
 ) -> Result<TargetPage, Status> {
-    let all = batch::named(request);
+    let all = batch::named_executions(request);
     let from = match cursor {
         BatchCursor::Given(from) => usize::try_from(*from).unwrap_or(usize::MAX),
         _ => 0,

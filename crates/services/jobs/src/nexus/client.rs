@@ -52,12 +52,12 @@ struct StartedOperation {
 }
 
 /// A retryable failure.
-fn passing(message: String) -> Failure {
+fn retryable_failure(message: String) -> Failure {
     Failure { message, ..Failure::default() }
 }
 
 /// A handler error that is not retried.
-fn lasting(kind: &str, message: &str) -> Failure {
+fn permanent_failure(kind: &str, message: &str) -> Failure {
     let mut failure = handler_error(kind, message);
     if let Some(FailureInfo::NexusHandlerFailureInfo(info)) = &mut failure.failure_info {
         info.retry_behavior = RetryBehavior::NonRetryable as i32;
@@ -65,11 +65,11 @@ fn lasting(kind: &str, message: &str) -> Failure {
     failure
 }
 
-fn unanswered(error: &CallError) -> Failure {
+fn call_failure(error: &CallError) -> Failure {
     match error {
-        CallError::TooLarge => lasting("INTERNAL", &error.to_string()),
+        CallError::TooLarge => permanent_failure("INTERNAL", &error.to_string()),
         // Retry, because an operator may still allow the address.
-        _ => passing(error.to_string()),
+        _ => retryable_failure(error.to_string()),
     }
 }
 
@@ -106,7 +106,7 @@ fn error_of(answer: &http::Response<Bytes>) -> Failure {
         if status.is_redirection() {
             text += ", and redirects are not followed";
         }
-        return passing(text);
+        return retryable_failure(text);
     };
     let mut failure = handler_error(kind, message);
     if let Some(FailureInfo::NexusHandlerFailureInfo(info)) = &mut failure.failure_info {
@@ -121,14 +121,14 @@ fn error_of(answer: &http::Response<Bytes>) -> Failure {
 }
 
 fn parse(url: &str) -> Result<Url, Failure> {
-    Url::parse(url).map_err(|e| lasting("BAD_REQUEST", &format!("invalid url: {e}")))
+    Url::parse(url).map_err(|e| permanent_failure("BAD_REQUEST", &format!("invalid url: {e}")))
 }
 
 /// Builds the URL for an operation.
 fn operation_url(base: &str, parts: &[&str]) -> Result<Url, Failure> {
     let mut url = parse(base)?;
     if parts.iter().any(|part| ["", ".", ".."].contains(part)) {
-        return Err(lasting(
+        return Err(permanent_failure(
             "BAD_REQUEST",
             "the service or operation name cannot be used in a URL",
         ));
@@ -171,7 +171,7 @@ impl Outbound {
         let mut permit = permit.map_err(|(why, wait)| why.failure(wait))?;
         let answer = self.client.post(url, header, body, bytes_max, time).await;
         permit.outcome = outcome(&answer);
-        answer.map_err(|error| unanswered(&error))
+        answer.map_err(|error| call_failure(&error))
     }
 
     /// Sends an operation's completion to a callback URL.
@@ -241,19 +241,19 @@ impl Outbound {
         let variant = match answer.status().as_u16() {
             200 => {
                 let payload = content::read(answer.headers(), answer.body().clone());
-                let payload = payload.map_err(|e| lasting("INTERNAL", &e.to_string()))?;
+                let payload = payload.map_err(|e| permanent_failure("INTERNAL", &e.to_string()))?;
                 Variant::SyncSuccess(Sync { payload: Some(payload), links })
             }
             201 => {
                 let begun: StartedOperation = serde_json::from_slice(answer.body())
-                    .map_err(|e| passing(format!("invalid operation info: {e}")))?;
+                    .map_err(|e| retryable_failure(format!("invalid operation info: {e}")))?;
                 if begun.token.is_empty() || begun.state != "running" {
                     let what = format!("invalid operation info: state {:?}", begun.state);
-                    return Err(passing(what));
+                    return Err(retryable_failure(what));
                 }
                 let length = begun.token.len();
                 if length > OPERATION_TOKEN_MAX {
-                    return Err(lasting(
+                    return Err(permanent_failure(
                         "INTERNAL",
                         &format!(
                             "operation token length exceeds allowed limit ({length}/{OPERATION_TOKEN_MAX})"
@@ -272,12 +272,13 @@ impl Outbound {
             }
             UNSUCCESSFUL => {
                 let failure = nexus_failure::from_json(answer.body())
-                    .map_err(|e| passing(format!("invalid failure: {e}")))?;
+                    .map_err(|e| retryable_failure(format!("invalid failure: {e}")))?;
                 let state = get(answer.headers(), STATE).to_owned();
                 let error =
                     UnsuccessfulOperationError { operation_state: state, failure: Some(failure) };
                 let failure = nexus_failure::of_operation(error);
-                let failure = failure.map_err(|e| passing(format!("invalid failure: {e}")))?;
+                let failure =
+                    failure.map_err(|e| retryable_failure(format!("invalid failure: {e}")))?;
                 Variant::Failure(failure)
             }
             _ => return Err(error_of(&answer)),
@@ -302,7 +303,7 @@ impl Outbound {
         };
         // Ignore the outcome, because there is nothing left to do.
         let _ = self.cancel(to, &cancel).await;
-        lasting(
+        permanent_failure(
             "NOT_IMPLEMENTED",
             "the operation is asynchronous, and its result cannot come back: the server has no \
              nexus.public_url",
@@ -358,7 +359,7 @@ fn completion_of(completion: &Completion, header: &mut HeaderMap) -> Result<Byte
             set(header, STATE, if is_canceled { "canceled" } else { "failed" });
             set(header, "content-type", "application/json");
             let json = nexus_failure::to_json(&failure);
-            Ok(json.map_err(|e| lasting("INTERNAL", &e.to_string()))?.to_string().into())
+            Ok(json.map_err(|e| permanent_failure("INTERNAL", &e.to_string()))?.to_string().into())
         }
     }
 }
