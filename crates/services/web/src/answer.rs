@@ -38,7 +38,7 @@ fn codec_origin(site: &Site) -> String {
         .unwrap_or_default()
 }
 
-fn begun(visit: &Visit, status: StatusCode) -> HttpResponseBuilder {
+fn response_builder(visit: &Visit, status: StatusCode) -> HttpResponseBuilder {
     let mut answer = HttpResponse::build(status);
     answer
         .insert_header((header::CONTENT_SECURITY_POLICY, policy(&codec_origin(&visit.site))))
@@ -59,8 +59,8 @@ pub(crate) fn with_cookies(
     answer
 }
 
-fn sent(visit: &Visit, screen: &Screen, document: Markup) -> HttpResponse {
-    let mut answer = begun(visit, screen.status);
+fn html_response(visit: &Visit, screen: &Screen, document: Markup) -> HttpResponse {
+    let mut answer = response_builder(visit, screen.status);
     if let Some(wait) = screen.refresh {
         answer.insert_header((header::REFRESH, wait.as_secs().to_string()));
     }
@@ -73,12 +73,12 @@ fn sent(visit: &Visit, screen: &Screen, document: Markup) -> HttpResponse {
 
 /// A page within the frame.
 pub(crate) fn page(visit: &Visit, frame: &Frame, screen: &Screen) -> HttpResponse {
-    sent(visit, screen, frame::document(visit, frame, screen))
+    html_response(visit, screen, frame::document(visit, frame, screen))
 }
 
 /// A page without the frame, for readers who may not see it.
 pub(crate) fn plain(visit: &Visit, screen: &Screen) -> HttpResponse {
-    sent(visit, screen, frame::plain_document(visit, screen))
+    html_response(visit, screen, frame::plain_document(visit, screen))
 }
 
 /// Says within the frame why the reader does not get what they wanted.
@@ -95,7 +95,7 @@ pub(crate) async fn problem(
 pub(crate) const GROWS_HERE: PreEscaped<&str> = PreEscaped("<!--here-->");
 
 /// A page that grows at [`GROWS_HERE`], piece by piece, until there are no more.
-pub(crate) fn growing(
+pub(crate) fn streamed_page(
     visit: &Visit,
     frame: &Frame,
     screen: &Screen,
@@ -107,7 +107,7 @@ pub(crate) fn growing(
     let reader = visit.clone();
     let pieces = pieces.map(move |piece| Bytes::from(reader.html(piece)));
     let body = one(head).chain(pieces).chain(one(foot)).map(Ok::<_, actix_web::Error>);
-    begun(visit, screen.status)
+    response_builder(visit, screen.status)
         .content_type("text/html; charset=utf-8")
         // Proxies such as nginx would collect the pieces otherwise.
         .insert_header(("x-accel-buffering", "no"))
@@ -153,23 +153,23 @@ pub(crate) fn lead(visit: &Visit, to: &str) -> HttpResponse {
             body.plain {}
         }
     };
-    begun(visit, StatusCode::OK)
+    response_builder(visit, StatusCode::OK)
         .content_type("text/html; charset=utf-8")
         .body(document.into_string())
 }
 
 /// A file for the reader to keep, or a text to read as a whole. It runs nothing, whatever is in it.
 pub(crate) fn file(visit: &Visit, kind: &str, name: Option<&str>, text: String) -> HttpResponse {
-    let mut answer = begun(visit, StatusCode::OK);
+    let mut answer = response_builder(visit, StatusCode::OK);
     answer.insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"));
     if let Some(name) = name {
-        answer.insert_header(attached(name));
+        answer.insert_header(attachment_header(name));
     }
     answer.content_type(kind).body(encoded::fallback(&text))
 }
 
 /// Makes browsers save an answer under a name.
-fn attached(name: &str) -> (header::HeaderName, String) {
+fn attachment_header(name: &str) -> (header::HeaderName, String) {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '_' };
     let name: String = name.chars().map(plain).collect();
     (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))
@@ -177,8 +177,8 @@ fn attached(name: &str) -> (header::HeaderName, String) {
 
 /// The beginning of a large file for the reader to keep.
 pub(crate) fn download(visit: &Visit, name: &str) -> HttpResponseBuilder {
-    let mut answer = begun(visit, StatusCode::OK);
-    answer.content_type("application/octet-stream").insert_header(attached(name));
+    let mut answer = response_builder(visit, StatusCode::OK);
+    answer.content_type("application/octet-stream").insert_header(attachment_header(name));
     answer
 }
 

@@ -145,12 +145,12 @@ impl Search {
         let statuses: Vec<String> = self.state.statuses().iter().map(|s| quoted(s)).collect();
         let state =
             (!statuses.is_empty()).then(|| format!("ExecutionStatus IN ({})", statuses.join(", ")));
-        joined(typed, state.into_iter().chain(self.scope(now)))
+        join_conditions(typed, state.into_iter().chain(self.scope(now)))
     }
 
     /// The filter of the counts by status, which leaves the status out.
     pub(crate) fn of_all_states(&self, typed: &str, now: Time) -> String {
-        joined(typed, self.scope(now))
+        join_conditions(typed, self.scope(now))
     }
 
     /// The conditions that apply to all statuses.
@@ -171,7 +171,7 @@ impl Search {
     }
 }
 
-fn joined(typed: &str, more: impl IntoIterator<Item = String>) -> String {
+fn join_conditions(typed: &str, more: impl IntoIterator<Item = String>) -> String {
     let more: Vec<String> = more.into_iter().collect();
     let typed = match (typed, more.is_empty()) {
         ("", _) => None,

@@ -277,7 +277,7 @@ impl Frame {
                 @if let Some(cluster) = &self.cluster { (health_link(&self.namespace, cluster)) }
                 span { "Everspan " (RELEASE) }
                 @if let Some(reader) = visit.reader() {
-                    form method="post" action=(paths::seen(paths::SIGN_OUT)) {
+                    form method="post" action=(paths::with_prefix(paths::SIGN_OUT)) {
                         (form::token(&visit.form_token))
                         span { (text::id(reader)) }
                         button.link { "Sign out" }
@@ -291,7 +291,7 @@ impl Frame {
         let segment = SIDEBAR.iter().find(|entry| entry.0 == current).map_or("workflows", |p| p.3);
         html! {
             header.side {
-                a.brand href=(paths::seen("/")) { svg aria-hidden="true" { use href="#span" {} } "Everspan" }
+                a.brand href=(paths::with_prefix("/")) { svg aria-hidden="true" { use href="#span" {} } "Everspan" }
                 form action=(Address::server("namespace").get()) data-auto {
                     label {
                         span.hide { "Namespace" }

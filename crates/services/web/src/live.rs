@@ -36,7 +36,7 @@ pub(crate) trait View {
     async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem>;
 
     /// Waits until the page may have changed.
-    async fn changed(&mut self, _: &Visit) {
+    async fn wait_for_change(&mut self, _: &Visit) {
         tokio::time::sleep(RENDER_INTERVAL).await;
     }
 }
@@ -120,7 +120,9 @@ impl<V: View> Following<V> {
         let silence = Instant::now() + SILENCE_MAX;
         loop {
             if !std::mem::take(&mut self.is_first)
-                && tokio::time::timeout_at(silence, self.view.changed(&self.visit)).await.is_err()
+                && tokio::time::timeout_at(silence, self.view.wait_for_change(&self.visit))
+                    .await
+                    .is_err()
             {
                 return ": still here\n\n".into();
             }

@@ -1,6 +1,6 @@
 //! The web UI's URLs.
 //!
-//! Routes begin with [`ROOT`]. Links and cookies begin with a proxy's path prefix, too; see [`seen`].
+//! Routes begin with [`ROOT`]. Links and cookies begin with a proxy's path prefix, too; see [`with_prefix`].
 //!
 //! An address with one segment after [`ROOT`] is about the whole server, such as `/ui/sign-in`. Those with more
 //! begin with a namespace. So no name of a namespace can hide a page.
@@ -34,7 +34,7 @@ pub(crate) fn set_prefix(path: &str) {
 }
 
 /// A path of this server, as browsers see it.
-pub(crate) fn seen(path: &str) -> String {
+pub(crate) fn with_prefix(path: &str) -> String {
     format!("{}{path}", PREFIX.get().map_or("", String::as_str))
 }
 
@@ -44,15 +44,15 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 const SIGN: char = '~';
 
 /// Encodes a text for a part of a URL.
-pub(crate) fn encoded(text: &str) -> String {
+pub(crate) fn url_encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }
 
 fn segment(id: &str) -> String {
     match id {
         "" | "." | ".." => format!("{SIGN}{id}"),
-        _ if id.starts_with(SIGN) => format!("{SIGN}{}", encoded(id)),
-        _ => encoded(id),
+        _ if id.starts_with(SIGN) => format!("{SIGN}{}", url_encode(id)),
+        _ => url_encode(id),
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Address(String);
 impl Address {
     /// An address about a namespace. `parts` are the segments after it.
     pub(crate) fn within(namespace: &str, parts: &[&str]) -> Self {
-        let mut path = seen(&format!("{ROOT}/{}", segment(namespace)));
+        let mut path = with_prefix(&format!("{ROOT}/{}", segment(namespace)));
         for part in parts {
             path.push('/');
             path.push_str(&segment(part));
@@ -83,7 +83,7 @@ impl Address {
 
     /// The address of a route.
     pub(crate) fn at(path: &str) -> Self {
-        Self(seen(path))
+        Self(with_prefix(path))
     }
 
     /// Adds a parameter, unless it is empty.
@@ -92,7 +92,7 @@ impl Address {
             self.0.push(if self.0.contains('?') { '&' } else { '?' });
             self.0.push_str(name);
             self.0.push('=');
-            self.0.push_str(&encoded(value));
+            self.0.push_str(&url_encode(value));
         }
         self
     }
@@ -118,9 +118,9 @@ pub(crate) fn workflow_type(namespace: &str, name: &str) -> Address {
 /// A place to return to after the sign-in: a path of this page, or its first page. Anything else could lead to
 /// another server.
 pub(crate) fn own(text: &str) -> String {
-    let is_own = text.strip_prefix(&seen(ROOT)).is_some_and(|rest| rest.starts_with('/'));
+    let is_own = text.strip_prefix(&with_prefix(ROOT)).is_some_and(|rest| rest.starts_with('/'));
     let is_plain = text.bytes().all(|b| b.is_ascii_graphic() && b != b'\\');
-    if is_own && is_plain { text.to_owned() } else { seen("/") }
+    if is_own && is_plain { text.to_owned() } else { with_prefix("/") }
 }
 
 #[cfg(test)]

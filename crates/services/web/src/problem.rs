@@ -55,7 +55,7 @@ impl Problem {
             h1 { (self.title) }
             p.soft { (self.text) }
             @if self.is_refusal {
-                p { a.button href=(paths::seen(paths::SIGN_IN)) { "Sign in as somebody else" } }
+                p { a.button href=(paths::with_prefix(paths::SIGN_IN)) { "Sign in as somebody else" } }
             }
             @if self.passes {
                 p.until {
@@ -78,7 +78,7 @@ pub(crate) fn no_page() -> Screen {
     let main = html! {
         div.first {
             h1 { (title) }
-            p { a.button href=(paths::seen(paths::ROOT)) { "View executions" } }
+            p { a.button href=(paths::with_prefix(paths::ROOT)) { "View executions" } }
         }
     };
     Screen { status: StatusCode::NOT_FOUND, ..Screen::new(title, SidebarEntry::None, main) }

@@ -9,7 +9,7 @@ use url::Url;
 
 use crate::{
     answer,
-    paths::{Address, SIGN_IN, SIGN_IN_RENEW, seen},
+    paths::{Address, SIGN_IN, SIGN_IN_RENEW, with_prefix},
     session::SessionCookie,
     visit::Visit,
 };
@@ -21,7 +21,7 @@ pub(crate) fn turn_away(visit: &Visit, request: &HttpRequest) -> HttpResponse {
     if visit.site.options.provider.is_none() {
         return sign_in_again(request, &visit.address);
     }
-    answer::same_request(&Address::at(SIGN_IN_RENEW).with("to", &seen(target)).get())
+    answer::same_request(&Address::at(SIGN_IN_RENEW).with("to", &with_prefix(target)).get())
 }
 
 /// True if a page asks for its changes.
@@ -63,7 +63,7 @@ pub(crate) fn outer(visit: &Visit, request: &HttpRequest, page: &str) -> String 
             format!("{scheme}://{}", request.connection_info().host())
         }
     };
-    format!("{origin}{}", seen(page))
+    format!("{origin}{}", with_prefix(page))
 }
 
 /// Chooses the token with which the reader calls RPCs from now on. The server judges it as it does those of workers and

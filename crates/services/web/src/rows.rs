@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::{frame::Parts, paths::encoded};
+use crate::{frame::Parts, paths::url_encode};
 
 /// The order of a list's rows, by their keys.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ impl RowOrder {
 
 /// The ID of a row's element. `key` may be any text of a user's.
 pub(crate) fn row_id(kind: &str, key: &str) -> String {
-    format!("{kind}-{}", encoded(key))
+    format!("{kind}-{}", url_encode(key))
 }
 
 /// A table that follows changes. Each row changes in its position. The table as a whole is sent only if `is_other`: it has

@@ -11,7 +11,9 @@ use uuid::Uuid;
 
 use crate::{
     handover,
-    paths::{ROOT, SIGN_IN_CALLBACK, SIGN_IN_COOKIES, SIGN_IN_RENEW, SIGN_OUT, encoded, seen},
+    paths::{
+        ROOT, SIGN_IN_CALLBACK, SIGN_IN_COOKIES, SIGN_IN_RENEW, SIGN_OUT, url_encode, with_prefix,
+    },
 };
 
 /// Usual length of a long value's cookies. One of them fits into a step of a handover.
@@ -63,12 +65,12 @@ impl SessionCookie {
 
     /// The value in a request.
     pub(crate) fn of(self, request: &HttpRequest) -> Option<String> {
-        sent(request, self.name())
+        request_cookie(request, self.name())
     }
 
     /// Keeps a value, or forgets the former one.
     pub(crate) fn set(self, value: Option<&str>, is_secure: bool) -> Vec<String> {
-        let value = encoded(value.unwrap_or_default());
+        let value = url_encode(value.unwrap_or_default());
         let mut parts = value.as_bytes().chunks(value.len().div_ceil(PARTS_MAX).max(PART_BYTES));
         let count = if self == Self::Form { 1 } else { PARTS_MAX };
         let header = |n| {
@@ -83,7 +85,7 @@ impl SessionCookie {
 
     /// True if browsers can keep a value.
     pub(crate) fn fits(value: &str) -> bool {
-        encoded(value).len() <= PART_BYTES_MAX * PARTS_MAX
+        url_encode(value).len() <= PART_BYTES_MAX * PARTS_MAX
     }
 }
 
@@ -93,10 +95,10 @@ fn part_name(name: &str, n: usize) -> String {
 
 fn cookie(name: &str, value: &str, path: &str, more: &str, is_secure: bool) -> String {
     let secure = if is_secure { "; Secure" } else { "" };
-    format!("{name}={value}; Path={}; HttpOnly; {more}{secure}", seen(path))
+    format!("{name}={value}; Path={}; HttpOnly; {more}{secure}", with_prefix(path))
 }
 
-fn sent(request: &HttpRequest, name: &str) -> Option<String> {
+fn request_cookie(request: &HttpRequest, name: &str) -> Option<String> {
     let headers = request.headers().get_all(header::COOKIE);
     let headers: Vec<&str> = headers.filter_map(|value| value.to_str().ok()).collect();
     find(&headers, name)
@@ -116,22 +118,22 @@ fn find(headers: &[&str], name: &str) -> Option<String> {
 }
 
 /// Name of the cookie of a sign-in that has begun. Each tab may have its own.
-fn begun_name(state: &str) -> String {
+fn pending_sign_in_name(state: &str) -> String {
     format!("everspan-begun-{}", state.get(..8).unwrap_or_default())
 }
 
 /// Keeps what a sign-in needs when the provider sends the browser back, or forgets it. Browsers send only cookies with
 /// `SameSite=Lax` when another site leads here.
-pub(crate) fn set_begun(state: &str, text: Option<&str>, is_secure: bool) -> String {
+pub(crate) fn set_pending_sign_in(state: &str, text: Option<&str>, is_secure: bool) -> String {
     let age = if text.is_some() { SIGN_IN_MAX } else { 0 };
-    let value = encoded(text.unwrap_or_default());
+    let value = url_encode(text.unwrap_or_default());
     let more = format!("SameSite=Lax; Max-Age={age}");
-    cookie(&begun_name(state), &value, SIGN_IN_CALLBACK, &more, is_secure)
+    cookie(&pending_sign_in_name(state), &value, SIGN_IN_CALLBACK, &more, is_secure)
 }
 
 /// What the browser kept of the sign-in with this state.
-pub(crate) fn begun(request: &HttpRequest, state: &str) -> Option<String> {
-    sent(request, &begun_name(state))
+pub(crate) fn pending_sign_in(request: &HttpRequest, state: &str) -> Option<String> {
+    request_cookie(request, &pending_sign_in_name(state))
 }
 
 fn handover_name(id: u32) -> String {
@@ -148,7 +150,7 @@ pub(crate) fn set_handover(id: u32, secret: Option<Uuid>, is_secure: bool) -> St
 
 /// The secret of a handover, if it began in this browser.
 pub(crate) fn handover(request: &HttpRequest, id: u32) -> Option<Uuid> {
-    sent(request, &handover_name(id))?.parse().ok()
+    request_cookie(request, &handover_name(id))?.parse().ok()
 }
 
 /// For a reader who signed in with the provider: the ID token, if the browser could keep it.
@@ -188,7 +190,7 @@ impl ReaderSession<'_> {
     }
 
     /// Without the ID token, if a proxy would refuse the sign-out for it. [`identity`] reads what stands for it.
-    pub(crate) fn shortened(self) -> Self {
+    pub(crate) fn without_oversized_identity(self) -> Self {
         let identity = self.identity.map(|identity| match self.key.unwrap_or_default() {
             key if key.len() + identity.len() <= SIGN_OUT_BYTES_MAX => identity,
             key if key == identity => SAME_AS_KEY,
@@ -236,7 +238,7 @@ mod tests {
         assert!(
             signed_in.renew(false).concat().iter().all(|value| value.starts_with("everspan-key"))
         );
-        let begun = set_begun("0123456789", Some("a b"), false);
+        let begun = set_pending_sign_in("0123456789", Some("a b"), false);
         assert_eq!(
             begun,
             "everspan-begun-01234567=a%20b; Path=/ui/sign-in-callback; HttpOnly; SameSite=Lax; Max-Age=3600"

@@ -24,7 +24,7 @@ pub(crate) fn line(group: &StuckGroup, now: Time) -> Sentence {
 }
 
 /// The same with a link to the queue, if it is about one.
-pub(crate) fn linked(namespace: &str, group: &StuckGroup, now: Time) -> Sentence {
+pub(crate) fn line_with_link(namespace: &str, group: &StuckGroup, now: Time) -> Sentence {
     if !matches!(group.cause, StuckCause::NoWorker | StuckCause::WorkersBusy) {
         return line(group, now);
     }
@@ -89,7 +89,7 @@ fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
     let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
     let count = about(group.count, group.is_estimate);
     let (to, label) = (to.with("title", &title).get(), format!("Show these {count}"));
-    item(mark, &linked(namespace, group, now), (&count, group.since, now), (&to, &label))
+    item(mark, &line_with_link(namespace, group, now), (&count, group.since, now), (&to, &label))
 }
 
 /// The warning about a schedule, as a line of a list of reasons. It leads to its workflow.
@@ -104,7 +104,7 @@ pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Tim
 }
 
 /// A list of reasons, of which only the first are in view.
-pub(crate) fn folded(items: &[Markup]) -> Markup {
+pub(crate) fn collapsible_list(items: &[Markup]) -> Markup {
     // The fold takes a line, too.
     let open = if items.len() > LINES_OPEN + 1 { LINES_OPEN } else { items.len() };
     let (first, rest) = items.split_at(open);
@@ -143,7 +143,7 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
                     " " (for_reasons)
                 }
             }
-            (folded(&items))
+            (collapsible_list(&items))
             @if counted.len() > LINES_MAX {
                 p.soft { "And " (text::many(counted.len() - LINES_MAX, "smaller cause")) }
             }
@@ -206,7 +206,7 @@ mod tests {
         StuckListing { groups, total, ..StuckListing::default() }
     }
 
-    fn drawn(groups: Vec<StuckGroup>, is_cut: bool) -> String {
+    fn reasons_html(groups: Vec<StuckGroup>, is_cut: bool) -> String {
         let listing = StuckListing { is_cut, ..listing(groups) };
         reasons("shop", &listing, Time::from_millis(4_270_000)).into_string()
     }
@@ -228,9 +228,9 @@ mod tests {
 
     #[test]
     fn reasons_are_absent_if_nothing_is_stuck() {
-        assert_eq!(drawn(Vec::new(), false), "<div id=\"why\"></div>");
-        assert!(drawn(Vec::new(), true).contains("More may be stuck"));
-        let html = drawn(vec![mail_queue_group()], false);
+        assert_eq!(reasons_html(Vec::new(), false), "<div id=\"why\"></div>");
+        assert!(reasons_html(Vec::new(), true).contains("More may be stuck"));
+        let html = reasons_html(vec![mail_queue_group()], false);
         assert!(html.contains("212 are stuck,") && html.contains("for one reason"), "{html}");
         assert!(html.contains("for 1 h 11 min"));
         assert!(html.contains(
@@ -240,7 +240,10 @@ mod tests {
 
     #[test]
     fn many_reasons_are_folded() {
-        assert!(!drawn(vec![mail_queue_group(); 4], false).contains("<details"));
-        assert!(drawn(vec![mail_queue_group(); 13], false).contains("<summary>10 more</summary>"));
+        assert!(!reasons_html(vec![mail_queue_group(); 4], false).contains("<details"));
+        assert!(
+            reasons_html(vec![mail_queue_group(); 13], false)
+                .contains("<summary>10 more</summary>")
+        );
     }
 }

@@ -177,7 +177,7 @@ impl Visit {
         let sender = backend.authenticate(&credentials).await;
         let known = SessionCookie::Form.of(request);
         let (query, live) = without_live(request.query_string());
-        let path = paths::seen(request.uri().path());
+        let path = paths::with_prefix(request.uri().path());
         let address = if query.is_empty() { path } else { format!("{path}?{query}") };
         Some(Self {
             backend,
@@ -207,8 +207,8 @@ impl Visit {
     }
 
     /// The same visit, for showing a form again whose change may have happened. Sending it once more repeats nothing.
-    pub(crate) fn repeating(&self, sent: &FormFields) -> Self {
-        Self { form_token: self.form_token.repeating(sent), ..self.clone() }
+    pub(crate) fn for_resubmission(&self, sent: &FormFields) -> Self {
+        Self { form_token: self.form_token.for_resubmission(sent), ..self.clone() }
     }
 
     /// Guards a change whose RPC has no request ID.

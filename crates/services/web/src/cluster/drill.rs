@@ -73,7 +73,7 @@ mod tests {
     use super::*;
     use crate::cluster::{reasons, samples, urgent};
 
-    fn drilled(progress: DrillProgress) -> Cluster {
+    fn cluster_in_drill(progress: DrillProgress) -> Cluster {
         let action = DrillAction::CutOff.into();
         let progress = Some(DrillProgress { nodes: vec![3], ..progress });
         let drill = KnownDrill { action, nodes: vec![3], seconds_left: 43, progress };
@@ -91,7 +91,7 @@ mod tests {
             longest_us: 1_640_000,
             ..DrillProgress::default()
         };
-        let cluster = drilled(progress);
+        let cluster = cluster_in_drill(progress);
         let first = &reasons(&cluster, None)[0];
         assert_eq!(
             first.line.text(),
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_come_back_needs_somebody() {
-        let cluster = drilled(DrillProgress { is_over: true, ..DrillProgress::default() });
+        let cluster = cluster_in_drill(DrillProgress { is_over: true, ..DrillProgress::default() });
         let (line, is_well) = outcome(&cluster).unwrap_or_default();
         assert!(line.ends_with("Replicas were missing a minute later") && !is_well, "{line}");
         assert_eq!(urgent(&cluster, None), 1);

@@ -166,11 +166,14 @@ pub(crate) fn headline(
         Some(_) => ", and a drill is running",
         None => ", and a change is in progress",
     };
-    Some(ClusterHeadline { calm: format!("{calm}{more}"), waits: listed(&waits, !calm.is_empty()) })
+    Some(ClusterHeadline {
+        calm: format!("{calm}{more}"),
+        waits: join_clauses(&waits, !calm.is_empty()),
+    })
 }
 
 /// Clauses of a sentence: "a, b, and c". `goes_on` if others stand before them.
-fn listed(clauses: &[String], goes_on: bool) -> String {
+fn join_clauses(clauses: &[String], goes_on: bool) -> String {
     match clauses {
         [first @ .., last] if goes_on || !first.is_empty() => {
             let first: String = first.iter().map(|clause| format!("{clause}, ")).collect();
@@ -434,7 +437,7 @@ mod tests {
         reasons(cluster, None).into_iter().map(|reason| (reason.mark, reason.line.text())).collect()
     }
 
-    fn headlined(cluster: &Cluster) -> (String, String) {
+    fn headline_texts(cluster: &Cluster) -> (String, String) {
         let ClusterHeadline { calm, waits } = headline(cluster, None).unwrap_or_default();
         (calm, waits)
     }
@@ -453,7 +456,7 @@ mod tests {
         assert_eq!(reason.line.text(), "Node 3 is not responding. It has replicas of 4 shards");
         assert_eq!((reason.time.as_str(), reason.next), ("for 2 min", Some(NextStep::Replace(3))));
         let headline = ("Every shard has a leader".into(), "and one node is not responding".into());
-        assert_eq!(headlined(&one), headline);
+        assert_eq!(headline_texts(&one), headline);
         one.nodes[2].state = "draining".into();
         one.shards.clear();
         assert_eq!(headings(&one), [(Mark::Waits, "Node 3 is gone, and nothing needs it".into())]);
@@ -467,10 +470,10 @@ mod tests {
         let expected = "Shard 2 has one of three replicas, and no leader. Its executions wait";
         assert_eq!(headings(&one)[0], (Mark::Stuck, expected.into()));
         let waits = "1 of 2 shards has no leader, and two nodes are not responding";
-        assert_eq!(headlined(&one), (String::new(), waits.into()));
+        assert_eq!(headline_texts(&one), (String::new(), waits.into()));
         assert_eq!(urgent(&one, None), 3);
         one.shards[1].slots = 0;
-        assert!(!headlined(&one).1.contains("leader"), "a new shard has nothing to serve");
+        assert!(!headline_texts(&one).1.contains("leader"), "a new shard has nothing to serve");
         let mut many = cluster(9);
         many.shards.iter_mut().for_each(|shard| shard.leader = 0);
         let expected = "9 shards have no leader. Their executions wait";
@@ -496,9 +499,12 @@ mod tests {
         assert_eq!(headings(&one), []);
         one.nodes[2] = disk(40);
         assert_eq!(reasons(&one, None)[0].much, "92 %");
-        assert_eq!(headlined(&one).1, "and one disk is filling up");
+        assert_eq!(headline_texts(&one).1, "and one disk is filling up");
         one.nodes[1].is_there = false;
-        assert_eq!(headlined(&one).1, "one node is not responding, and one disk is filling up");
+        assert_eq!(
+            headline_texts(&one).1,
+            "one node is not responding, and one disk is filling up"
+        );
     }
 
     #[test]
@@ -508,7 +514,7 @@ mod tests {
         let expected =
             "Node 1 cannot be drained: the 3 replicas of each shard need three other nodes";
         assert_eq!(headings(&one), [(Mark::Stuck, expected.into())]);
-        assert_eq!(headlined(&one).1, "and one drain needs more nodes");
+        assert_eq!(headline_texts(&one).1, "and one drain needs more nodes");
         one.nodes.push(node(4));
         assert_eq!(headings(&one), [(Mark::Works, "Node 1 is being drained".into())]);
         one.shards.iter_mut().for_each(|shard| {
@@ -527,7 +533,7 @@ mod tests {
         let reason = reasons(&one, None).remove(0);
         assert_eq!(reason.line.text(), "Shard 5 is moving 512 slots to shard 14");
         assert_eq!((reason.much.as_str(), reason.mark), ("62 %", Mark::Works));
-        assert_eq!(headlined(&one).0, "Every shard has a leader, and a change is in progress");
+        assert_eq!(headline_texts(&one).0, "Every shard has a leader, and a change is in progress");
         one.moves = (1..=5).map(slots).collect();
         assert_eq!(
             headings(&one),

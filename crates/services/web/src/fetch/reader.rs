@@ -51,7 +51,7 @@ pub(crate) async fn latest(
 
 /// The first event, with the run's input.
 pub(crate) async fn first(visit: &Visit, run: &RunName) -> Result<Option<HistoryEvent>, Status> {
-    Ok(beginning(visit, run).await?.0)
+    Ok(first_with_source(visit, run).await?.0)
 }
 
 /// Where a run's history is.
@@ -64,7 +64,7 @@ pub(crate) enum HistorySource {
 }
 
 /// The first event, and where it came from.
-pub(crate) async fn beginning(
+pub(crate) async fn first_with_source(
     visit: &Visit,
     run: &RunName,
 ) -> Result<(Option<HistoryEvent>, HistorySource), Status> {

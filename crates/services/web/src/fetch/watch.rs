@@ -44,7 +44,7 @@ pub(crate) async fn verdicts(
 }
 
 /// The state of an execution without a workflow, with the server's verdict on it.
-pub(crate) async fn judged(
+pub(crate) async fn state_with_verdict(
     visit: &Visit,
     subject: RpcSubject,
     run: &RunName,
@@ -115,7 +115,7 @@ async fn workflow(
     }
     let state = match (listed.status, &listed.info) {
         (S::Failed | S::TimedOut | S::Canceled | S::Terminated, Some(info)) => {
-            state::closed(info, &reader::latest(visit, run, LAST).await?)
+            state::closed_state(info, &reader::latest(visit, run, LAST).await?)
         }
         (status, _) => state::bare(status),
     };
@@ -128,7 +128,7 @@ async fn open_workflow(
     described: &api::DescribeWorkflowExecutionResponse,
 ) -> Result<RunState, Status> {
     if let Some(mode) = Standstill::described(described) {
-        return Ok(state::standing(mode));
+        return Ok(state::inactive_state(mode));
     }
     // Only these need the history: others say in their description what they wait for.
     let is_quiet = described.pending_activities.is_empty()
@@ -139,7 +139,7 @@ async fn open_workflow(
         if is_quiet || fails { reader::latest(visit, run, RECENT).await? } else { Vec::new() };
     let verdicts = verdicts(visit, run, described).await;
     let mut troubles = trouble::troubles(described, code_failure(&recent), &verdicts, visit.now);
-    if troubles.is_empty() && state::working(described).is_none() {
+    if troubles.is_empty() && state::working_state(described).is_none() {
         troubles = permits::troubles(visit, run, described, WaitDetail::Row).await;
     }
     let mut steps = RunSteps::default();
@@ -157,7 +157,7 @@ async fn activity(
     let info = found.info.unwrap_or_default();
     let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
     let state = permits::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
-    let state = judged(visit, RpcSubject::Activity, &run, state).await;
+    let state = state_with_verdict(visit, RpcSubject::Activity, &run, state).await;
     let status = listing::activity_status(info.status());
     let took = listing::took(info.schedule_time.as_ref(), info.close_time.as_ref());
     Ok((Listed { status, took, ..listed.clone() }, state))
@@ -175,7 +175,7 @@ async fn operation(
         _ => None,
     };
     let state = standalone::operation(&info, failure, visit.now);
-    let state = judged(visit, RpcSubject::Operation, &run, state).await;
+    let state = state_with_verdict(visit, RpcSubject::Operation, &run, state).await;
     let status = listing::operation_status(info.status());
     let took = listing::took(info.schedule_time.as_ref(), info.close_time.as_ref());
     Ok((Listed { status, took, ..listed.clone() }, state))

@@ -56,7 +56,7 @@ impl View for Activity {
         let info = found.info.clone().unwrap_or_default();
         let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
         let state = permits::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
-        let state = watch::judged(visit, RpcSubject::Activity, &run, state).await;
+        let state = watch::state_with_verdict(visit, RpcSubject::Activity, &run, state).await;
         let is_lost = state.mark == Mark::Stuck && is_worker_gone(visit, &run).await;
         let lost_start = time::read(info.last_started_time.as_ref()).filter(|_| is_lost);
         let page = parts.keep("page", draw(visit, &run, &found, &state, lost_start));

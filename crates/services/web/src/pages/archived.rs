@@ -102,7 +102,7 @@ impl View for ArchivedList {
         Ok(Screen::new("Archive", SidebarEntry::Executions, main))
     }
 
-    async fn changed(&mut self, _: &Visit) {
+    async fn wait_for_change(&mut self, _: &Visit) {
         // The page is not live: each render costs requests to the store.
         std::future::pending().await
     }

@@ -23,7 +23,7 @@ pub(super) async fn custom(visit: &Visit, namespace: &str) -> BTreeMap<String, K
 }
 
 /// The texts that a form sent, by the names of their attributes.
-pub(super) fn typed(sent: &FormFields) -> BTreeMap<String, String> {
+pub(super) fn submitted_values(sent: &FormFields) -> BTreeMap<String, String> {
     let fields = sent.0.iter().filter(|(_, text)| !text.trim().is_empty());
     fields
         .filter_map(|(name, text)| {

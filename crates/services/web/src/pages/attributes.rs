@@ -59,7 +59,7 @@ struct AttributeList {
 }
 
 /// Attributes in order of their names.
-fn sorted(attributes: HashMap<String, i32>) -> Vec<(String, &'static str)> {
+fn sort_by_name(attributes: HashMap<String, i32>) -> Vec<(String, &'static str)> {
     let name =
         |kind: i32| KINDS.iter().find(|(known, ..)| *known as i32 == kind).map_or("", |k| k.1);
     let mut all: Vec<_> = attributes.into_iter().map(|(key, kind)| (key, name(kind))).collect();
@@ -75,7 +75,8 @@ impl View for AttributeList {
     async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = operator::ListSearchAttributesRequest { namespace: self.namespace.clone() };
         let found = visit.call(&request).await?;
-        let (own, system) = (sorted(found.custom_attributes), sorted(found.system_attributes));
+        let (own, system) =
+            (sort_by_name(found.custom_attributes), sort_by_name(found.system_attributes));
         let may_change = visit.may(Needs::Admin, Some(&self.namespace));
         let new = Address::within(&self.namespace, &[LIST, "new"]).get();
         let mut parts = Parts::default();
@@ -230,7 +231,7 @@ mod tests {
         let list = AttributeList { namespace: "shop".into() };
         let own =
             [("Price".to_owned(), Kind::Double as i32), ("Color".to_owned(), Kind::Keyword as i32)];
-        let own = sorted(own.into());
+        let own = sort_by_name(own.into());
         assert_eq!(own, [("Color".to_owned(), "Keyword"), ("Price".to_owned(), "Double")]);
         let html = list.own(&own, true).into_string();
         assert!(html.contains("/ui/shop/attributes/Color/remove"), "{html}");

@@ -340,7 +340,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         query: sent.get("query").to_owned(),
     };
     let again = async |refused: &str| {
-        confirmation_page(&visit.repeating(&sent), &namespace, &params, &sent, refused).await
+        confirmation_page(&visit.for_resubmission(&sent), &namespace, &params, &sent, refused).await
     };
     let Some(what) = params.read() else { return again("").await };
     if what.0.is_destructive() && sent.word("sure").replace(',', "") != sent.get("count") {

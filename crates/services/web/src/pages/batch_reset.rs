@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::{
     reset::{effects, sentences},
-    retry::summed,
+    retry::total_effects,
 };
 use crate::{
     fetch::{self, failed::AT_ONCE, reader, reset::run_id, watch},
@@ -80,7 +80,7 @@ pub(super) async fn preview(visit: &Visit, namespace: &str, filter: &str, count:
     let mut warnings: Vec<_> = warnings.into_values().collect();
     warnings.sort_by_key(|(runs, ..)| Reverse(*runs));
     html! {
-        (effects(&summed(checked.iter().map(|(_, preview)| preview))))
+        (effects(&total_effects(checked.iter().map(|(_, preview)| preview))))
         @for (runs, run, warning) in warnings.iter().take(WARNINGS_MAX) {
             p.strip {
                 (Mark::Stuck.silent())

@@ -31,7 +31,7 @@ struct HandoverPosition {
 }
 
 impl HandoverPosition {
-    fn following(&self) -> String {
+    fn next_step_address(&self) -> String {
         Address::at(SIGN_IN_COOKIES)
             .with("id", &self.id.to_string())
             .with("node", &self.node.to_string())
@@ -48,7 +48,7 @@ pub(super) fn hand_over(
 ) -> HttpResponse {
     let (nodes, is_secure) = (&visit.site.options.nodes, visit.is_secure);
     let is_renewal = matches!(destination, HandoverTarget::Repeat(_));
-    let session = if nodes.are_current() { session.shortened() } else { session };
+    let session = if nodes.are_current() { session.without_oversized_identity() } else { session };
     let values = if is_renewal { session.renew(is_secure) } else { session.begin(is_secure) };
     let steps = handover::steps(values.clone(), destination.clone());
     let first = match steps.as_slice() {
@@ -58,7 +58,7 @@ pub(super) fn hand_over(
     let (node, secret) = nodes.keep(steps);
     let position = HandoverPosition { id: Uuid::new_v4().as_fields().0, node, step: 0 };
     let mut cookies = vec![session::set_handover(position.id, Some(secret), is_secure)];
-    let to = position.following();
+    let to = position.next_step_address();
     let answer = if is_renewal {
         answer::same_request(&to)
     } else {
@@ -89,7 +89,7 @@ async fn next(
             cookies.push(session::set_handover(position.id, None, visit.is_secure));
             arrive(&visit, destination)
         }
-        None => answer::same_request(&position.following()),
+        None => answer::same_request(&position.next_step_address()),
     };
     answer::with_cookies(answer, cookies)
 }

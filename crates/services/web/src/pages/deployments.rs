@@ -103,7 +103,7 @@ impl View for DeploymentList {
         Ok(self.draw(found.worker_deployments, &next, visit.now))
     }
 
-    async fn changed(&mut self, _: &Visit) {
+    async fn wait_for_change(&mut self, _: &Visit) {
         // A namespace allows few lists a second.
         tokio::time::sleep(live::RENDER_INTERVAL * 2).await;
     }

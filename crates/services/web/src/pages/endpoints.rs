@@ -173,7 +173,7 @@ impl From<Endpoint> for EndpointWords {
 }
 
 impl EndpointWords {
-    fn sent(sent: &FormFields) -> Self {
+    fn from_form(sent: &FormFields) -> Self {
         let field = |name| sent.word(name).to_owned();
         Self {
             version: sent.word("version").parse().unwrap_or(0),
@@ -235,7 +235,7 @@ impl EntryForm for SaveEndpoint {
     async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
         let FormRequest { visit, namespace, id, sent, .. } = request;
         let words = if request.is_submitted {
-            EndpointWords::sent(sent)
+            EndpointWords::from_form(sent)
         } else if id == NEW {
             EndpointWords { namespace: namespace.clone(), ..EndpointWords::default() }
         } else {
@@ -281,7 +281,7 @@ impl EntryForm for SaveEndpoint {
 
     async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
         let FormRequest { visit, id, sent, .. } = request;
-        let words = EndpointWords::sent(sent);
+        let words = EndpointWords::from_form(sent);
         let wrong = words.check();
         if !wrong.is_empty() {
             return Ok(FormOutcome::Invalid(wrong));

@@ -120,7 +120,7 @@ impl View for Execution {
                     Some(Seen { first, source, token, selected, .. }) => {
                         ((first, source), token, selected)
                     }
-                    None => (reader::beginning(visit, &run).await?, Bytes::new(), None),
+                    None => (reader::first_with_source(visit, &run).await?, Bytes::new(), None),
                 };
                 let table = match source {
                     reader::HistorySource::Missing => EventTable::default(),
@@ -160,11 +160,11 @@ impl View for Execution {
         let standstill = Standstill::of(&info);
         let state = if let Some(mode) = standstill {
             troubles.clear();
-            state::standing(mode)
+            state::inactive_state(mode)
         } else if is_open {
             state::open(&described, (&read.steps, is_whole), &troubles, visit.now)
         } else {
-            state::closed(&info, &seen.table.latest)
+            state::closed_state(&info, &seen.table.latest)
         };
         let shown = Shown {
             run: &run,
@@ -182,7 +182,7 @@ impl View for Execution {
         Ok(screen)
     }
 
-    async fn changed(&mut self, visit: &Visit) {
+    async fn wait_for_change(&mut self, visit: &Visit) {
         tokio::time::sleep(REFRESH_PAUSE).await;
         let Some(seen) = self.seen.as_mut() else {
             return tokio::time::sleep(RENDER_INTERVAL).await;
@@ -233,7 +233,7 @@ impl Execution {
         let timeline = parts.keep("timeline", self.timeline(visit, shown, seen, steps));
         let facts = parts.keep("facts", shown.facts(visit, seen, steps));
         let table = parts.keep("events", seen.table.draw(&self.params, shown.run, steps));
-        let archived = shown.archived(seen.source);
+        let archived = shown.archive_notice(seen.source);
         if seen.source == reader::HistorySource::Missing {
             return Screen::new(
                 id,
@@ -365,7 +365,7 @@ impl Shown<'_> {
     }
 
     /// Says so if the run comes from the archive.
-    fn archived(&self, source: reader::HistorySource) -> Markup {
+    fn archive_notice(&self, source: reader::HistorySource) -> Markup {
         let consequence = match source {
             reader::HistorySource::Shard => return html! {},
             reader::HistorySource::Archive => "It can no longer be queried or reset",

@@ -154,7 +154,7 @@ impl View for Executions {
                 Err(status)
                     if status.code() == Code::InvalidArgument && !self.search.text.is_empty() =>
                 {
-                    return Ok(self.refused(problem::words(&status)));
+                    return Ok(self.invalid_filter_screen(problem::words(&status)));
                 }
                 Err(status) => return Err(status.into()),
             },
@@ -318,7 +318,7 @@ mod tests {
         }
     }
 
-    fn found(next: &str) -> Found {
+    fn one_row_result(next: &str) -> Found {
         let listed = Listed {
             id: "a/b".into(),
             run: "r1".into(),
@@ -349,13 +349,14 @@ mod tests {
             skipped: 60,
             ..ListParameters::default()
         };
-        let html = page("", params).pages(&found("t3"), None, Time::ZERO).into_string();
+        let html = page("", params).pages(&one_row_result("t3"), None, Time::ZERO).into_string();
         assert!(html.contains("?after=t1&amp;skipped=30\""), "{html}");
         assert!(html.contains("?after=t3&amp;back=%2Ct1%2Ct2&amp;skipped=61\""), "{html}");
-        let first =
-            page("", ListParameters::default()).pages(&found(""), None, Time::ZERO).into_string();
+        let first = page("", ListParameters::default())
+            .pages(&one_row_result(""), None, Time::ZERO)
+            .into_string();
         assert!(first.contains("1–1") && first.matches("aria-disabled").count() == 2, "{first}");
-        let unfinished = Found { rows: Vec::new(), ..found("t3") };
+        let unfinished = Found { rows: Vec::new(), ..one_row_result("t3") };
         let html = page("", ListParameters::default()).pages(&unfinished, None, Time::ZERO);
         assert!(html.0.contains("after=t3") && !html.0.contains('–'), "{}", html.0);
     }
@@ -363,8 +364,11 @@ mod tests {
     #[test]
     fn a_row_leads_to_its_execution() {
         let mut parts = Parts::default();
-        let html =
-            page("", ListParameters::default()).row(&found("").rows[0], Time::ZERO, &mut parts);
+        let html = page("", ListParameters::default()).row(
+            &one_row_result("").rows[0],
+            Time::ZERO,
+            &mut parts,
+        );
         assert!(html.0.contains("href=\"/ui/shop/workflows/a%2Fb/r1\""), "{}", html.0);
         assert!(html.0.contains("&lt;b&gt;") && !html.0.contains("<b>&lt;"));
         assert_eq!(parts.0[0].0, "r-r1");

@@ -208,13 +208,13 @@ mod tests {
             };
             assert_eq!(
                 text("shop").matches("shop").count(),
-                text("default").matches("shop").count() + named(sdk)
+                text("default").matches("shop").count() + namespace_mentions(sdk)
             );
         }
     }
 
     /// How often a program has to name its namespace.
-    fn named(sdk: &Sdk) -> usize {
+    fn namespace_mentions(sdk: &Sdk) -> usize {
         if sdk.key == "typescript" { 2 } else { 1 }
     }
 }

@@ -350,7 +350,7 @@ fn json(history: &History) -> Result<String, String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::run::step_labels::tests::{folded, scheduled, task_done};
+    use crate::run::step_labels::tests::{scheduled, steps_from_events, task_done};
 
     fn parameters(latest: &str, event: &str) -> HistoryParameters {
         HistoryParameters {
@@ -379,8 +379,10 @@ mod tests {
     #[test]
     fn an_open_event_has_its_data() {
         let events = vec![scheduled(5, 0, "<i>Pay"), task_done(4, 0)];
-        let (steps, run) =
-            (folded(&events), RunName { namespace: "n".into(), id: "w".into(), run: "r".into() });
+        let (steps, run) = (
+            steps_from_events(&events),
+            RunName { namespace: "n".into(), id: "w".into(), run: "r".into() },
+        );
         let table = EventTable { events, length: 5, latest: vec![] };
         let html = table.draw(&parameters("", "5"), &run, &steps).into_string();
         assert!(

@@ -10,7 +10,7 @@ use crate::{
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     // Browsers send the reader's cookies only to paths below `ROOT`, so nobody is known at the first address.
-    let lead = || async { answer::redirect(&paths::seen(&format!("{ROOT}/"))) };
+    let lead = || async { answer::redirect(&paths::with_prefix(&format!("{ROOT}/"))) };
     let first = web::get().guard(WantsHtml).to(lead);
     config
         .service(web::resource("/").guard(WantsHtml).route(first))

@@ -242,7 +242,7 @@ async fn confirmation(
     })
 }
 
-fn named(request: &FormRequest) -> SubscriptionRequest {
+fn subscription_request(request: &FormRequest) -> SubscriptionRequest {
     SubscriptionRequest { namespace: request.namespace.clone(), name: request.id.clone() }
 }
 
@@ -261,7 +261,9 @@ impl EntryForm for TestSubscription {
     }
 
     async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
-        Ok(FormOutcome::of_save(request.visit.admin().test_subscription(named(request)).await))
+        Ok(FormOutcome::of_save(
+            request.visit.admin().test_subscription(subscription_request(request)).await,
+        ))
     }
 }
 
@@ -276,6 +278,8 @@ impl EntryForm for RemoveSubscription {
     }
 
     async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
-        Ok(FormOutcome::of_delete(request.visit.admin().remove_subscription(named(request)).await))
+        Ok(FormOutcome::of_delete(
+            request.visit.admin().remove_subscription(subscription_request(request)).await,
+        ))
     }
 }

@@ -39,7 +39,7 @@ struct ReturnAddress {
 }
 
 /// A refusal, as a part of the sign-in page.
-fn refused(visit: &Visit, to: &str, error: &SignInError) -> HttpResponse {
+fn sign_in_error_page(visit: &Visit, to: &str, error: &SignInError) -> HttpResponse {
     let status = match error {
         SignInError::Unavailable(_) | SignInError::Busy => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::FORBIDDEN,
@@ -54,18 +54,22 @@ async fn start(
     Public(visit): Public<Visit>,
 ) -> HttpResponse {
     let Some(identities) = &visit.site.options.provider else {
-        return answer::redirect(&paths::seen(SIGN_IN));
+        return answer::redirect(&paths::with_prefix(SIGN_IN));
     };
     let mut to = paths::own(&params.to);
-    if paths::encoded(&to).len() > RETURN_BYTES_MAX {
-        to = paths::seen("/");
+    if paths::url_encode(&to).len() > RETURN_BYTES_MAX {
+        to = paths::with_prefix("/");
     }
     match identities.begin(&provider::outer(&visit, &request, SIGN_IN_CALLBACK), &to).await {
         Ok((begun, address)) => {
-            let cookie = session::set_begun(&begun.state(), Some(&begun.cookie()), visit.is_secure);
+            let cookie = session::set_pending_sign_in(
+                &begun.state(),
+                Some(&begun.cookie()),
+                visit.is_secure,
+            );
             answer::with_cookies(answer::redirect(address.as_str()), [cookie])
         }
-        Err(error) => refused(&visit, &to, &error),
+        Err(error) => sign_in_error_page(&visit, &to, &error),
     }
 }
 
@@ -75,21 +79,21 @@ async fn finish(
     Public(visit): Public<Visit>,
 ) -> HttpResponse {
     let Some(identities) = &visit.site.options.provider else {
-        return answer::redirect(&paths::seen(SIGN_IN));
+        return answer::redirect(&paths::with_prefix(SIGN_IN));
     };
     // Without its cookie, another site may have sent the reader here. So nothing of the answer is shown.
-    let begun = session::begun(&request, &answer.state);
+    let begun = session::pending_sign_in(&request, &answer.state);
     let Some(begun) = begun.and_then(|cookie| SignIn::of_cookie(&cookie, &answer.state)) else {
         let error = SignInError::Over(
             "it took more than an hour, or did not begin in this browser".to_owned(),
         );
-        return refused(&visit, "", &error);
+        return sign_in_error_page(&visit, "", &error);
     };
-    let ended = [session::set_begun(&begun.state(), None, visit.is_secure)];
+    let ended = [session::set_pending_sign_in(&begun.state(), None, visit.is_secure)];
     let callback = provider::outer(&visit, &request, SIGN_IN_CALLBACK);
     let response = match enter(&visit, identities, &begun, &answer, &callback).await {
         Ok(response) => response,
-        Err(error) => refused(&visit, begun.to(), &error),
+        Err(error) => sign_in_error_page(&visit, begun.to(), &error),
     };
     answer::with_cookies(response, ended)
 }

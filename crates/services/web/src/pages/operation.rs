@@ -48,7 +48,7 @@ impl View for Operation {
             _ => None,
         };
         let state = standalone::operation(&info, failure, visit.now);
-        let state = watch::judged(visit, RpcSubject::Operation, &run, state).await;
+        let state = watch::state_with_verdict(visit, RpcSubject::Operation, &run, state).await;
         let page = parts.keep("page", draw(visit, &run, &found, &state));
         Ok(Screen::new(&run.id, SidebarEntry::Executions, page).live(parts))
     }

@@ -148,7 +148,7 @@ fn progress(activity: &RunningActivity<'_>) -> Markup {
             span.soft { "None reported" }
         } @else {
             @if let Some((first, rest)) = activity.details.split_first().filter(|(first, _)| payload::needs_codec(first)) {
-                (payload::shown(first, PayloadFormat::Progress))
+                (payload::display_text(first, PayloadFormat::Progress))
                 @if !rest.is_empty() { p { (payload::inline(rest)) } }
             } @else if !activity.is_only_percent() {
                 p.soft[activity.percent().is_some()] { (payload::inline(activity.details)) }

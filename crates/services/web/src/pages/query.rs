@@ -31,7 +31,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/query");
-    config.route(&path, web::get().to(page)).route(&path, web::post().to(posted));
+    config.route(&path, web::get().to(page)).route(&path, web::post().to(post_query));
 }
 
 async fn page(
@@ -43,7 +43,7 @@ async fn page(
 }
 
 /// The browser posts a form whose input is too long for an address.
-async fn posted(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
+async fn post_query(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     screen(run, sent, visit).await
 }
 
@@ -92,7 +92,7 @@ async fn result(visit: &Visit, run: &RunName, params: &FormFields) -> Markup {
             match &result[..] {
                 // A stack trace is a text of many lines.
                 [one] if name == STACK_TRACE => {
-                    html! { pre.data { (payload::shown(one, PayloadFormat::Plain)) } }
+                    html! { pre.data { (payload::display_text(one, PayloadFormat::Plain)) } }
                 }
                 [] => html! { pre."data soft" { "The query returned no result" } },
                 all => payload::block(all, None),

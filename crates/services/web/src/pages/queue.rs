@@ -232,7 +232,7 @@ impl QueuePage {
         let (namespace, queue) = (self.namespace.as_str(), self.name.as_str());
         let section = WorkerSection { namespace, queue, shows_all: self.params.workers == "all" };
         let workers = parts.keep("workers", section.draw(workers, versions, visit.now));
-        let waiting = parts.keep("waiting", self.waiting(whole, visit.now));
+        let waiting = parts.keep("waiting", self.waiting_section(whole, visit.now));
         let limits = parts.keep("limits", self.limits(visit, kinds, concurrency));
         let main = html! { (head) (why) (tasks) (workers) (waiting) (limits) };
         Screen::new(&self.name, SidebarEntry::Queues, main).live(parts)
@@ -279,7 +279,7 @@ impl QueuePage {
         }
     }
 
-    fn waiting(&self, whole: &ListedQueue, now: Time) -> Markup {
+    fn waiting_section(&self, whole: &ListedQueue, now: Time) -> Markup {
         let is_bare = state(whole, now).need == QueueNeed::Worker;
         let mark = if is_bare { Mark::Stuck } else { Mark::Waits };
         html! {

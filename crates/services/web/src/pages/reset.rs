@@ -31,7 +31,7 @@ use crate::{
         RunName,
         reset::{ResetPreview, step_name, step_names},
         state,
-        step_labels::{labelled, labels},
+        step_labels::{labels, with_display_names},
     },
     visit::Visit,
 };
@@ -118,7 +118,7 @@ async fn screen(
         return Err(Problem::new(StatusCode::OK, "There is nothing to reset", text));
     };
     let failed = plan.and_then(|plan| plan.failed.step());
-    let steps = labelled(base.steps);
+    let steps = with_display_names(base.steps);
     let shown = ResetBase { steps: &steps, ..base };
     let warnings = sentences(run, shown.warnings(point, failed));
     let mut preview = ResetPreview { effects: shown.effects(point, failed), warnings };
@@ -129,7 +129,7 @@ async fn screen(
     preview.warnings.extend(later_run_warning(run, &latest));
     let of_children = base.later_children_warning(point, &later_children);
     preview.warnings.extend(sentences(run, of_children.into_iter().collect()));
-    let cause = (!is_open).then(|| state::closed(&info, &last).line);
+    let cause = (!is_open).then(|| state::closed_state(&info, &last).line);
     // A form without a run ID would also terminate a run that begins meanwhile.
     let seen = if later.run.is_empty() { run.run.as_str() } else { run_id(&latest) };
     let form = ResetForm { run, base, plan, event, point, latest: seen, cause, preview };

@@ -166,7 +166,7 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
 }
 
 /// The effects of several resets together.
-pub(super) fn summed<'p>(
+pub(super) fn total_effects<'p>(
     previews: impl Iterator<Item = &'p ResetPreview>,
 ) -> BTreeMap<ResetEffect, StepCounts> {
     let mut all: BTreeMap<ResetEffect, Vec<_>> = BTreeMap::new();
@@ -178,7 +178,7 @@ pub(super) fn summed<'p>(
 }
 
 /// A hidden field with a value as JSON, which keeps any ID as it is.
-fn hidden(name: &str, value: &serde_json::Value) -> Markup {
+fn hidden_json_field(name: &str, value: &serde_json::Value) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
@@ -241,7 +241,7 @@ async fn confirmation_page(
                 }
             }
             @if !ready.is_empty() {
-                (effects(&summed(ready.iter().map(|(_, plan)| &plan.preview))))
+                (effects(&total_effects(ready.iter().map(|(_, plan)| &plan.preview))))
                 details {
                     summary { "Show " (text::many(ready.len(), "workflow")) }
                     ul.members { @for (run, _) in &ready { (member(&preview(run), &run.id, &Sentence::default())) } }
@@ -252,7 +252,7 @@ async fn confirmation_page(
                 ul.members #warned {
                     @for (run, plan) in &warned { (member(&preview(run), &run.id, &plan.warnings())) }
                 }
-                (effects(&summed(warned.iter().map(|(_, plan)| &plan.preview))))
+                (effects(&total_effects(warned.iter().map(|(_, plan)| &plan.preview))))
                 (form::tick("include", &format!("Include {} with a warning", text::number(warned.len())), false))
             }
             @if !unfit.is_empty() {
@@ -268,7 +268,9 @@ async fn confirmation_page(
         refused: "",
         to: &Address::within(namespace, &["retry"]).get(),
         fields: html! {
-            (hidden("runs", &targets(&ready))) (hidden("warned", &targets(&warned))) (hidden("unfit", &unfit_field))
+            (hidden_json_field("runs", &targets(&ready)))
+            (hidden_json_field("warned", &targets(&warned)))
+            (hidden_json_field("unfit", &unfit_field))
             input type="hidden" name="query" value=(filter);
             input type="hidden" name="remaining" value=(remaining);
             (Field::new("reason", "Reason"))
@@ -330,7 +332,7 @@ fn outcome_of(status: &Status) -> RetryOutcome {
 }
 
 /// The runs in a field of the form.
-fn listed<T: serde::de::DeserializeOwned>(
+fn runs_in_field<T: serde::de::DeserializeOwned>(
     sent: &FormFields,
     name: &str,
 ) -> Result<Vec<T>, Problem> {
@@ -344,9 +346,9 @@ fn listed<T: serde::de::DeserializeOwned>(
 
 async fn retry_all(visit: &Visit, namespace: &str, sent: &FormFields) -> Result<Screen, Problem> {
     visit.check(Needs::Write, Some(namespace))?;
-    let mut targets: Vec<RetryTarget> = listed(sent, "runs")?;
-    let mut warned: Vec<RetryTarget> = listed(sent, "warned")?;
-    let unfit: Vec<(String, String, String)> = listed(sent, "unfit")?;
+    let mut targets: Vec<RetryTarget> = runs_in_field(sent, "runs")?;
+    let mut warned: Vec<RetryTarget> = runs_in_field(sent, "warned")?;
+    let unfit: Vec<(String, String, String)> = runs_in_field(sent, "unfit")?;
     if sent.is_on("include") {
         targets.append(&mut warned);
     }

@@ -14,7 +14,7 @@ use futures::future;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::schedules::{ahead, drawn, has_failed, mark, next_day, state_icon};
+use super::schedules::{ahead, draw_day, has_failed, mark, next_day, state_icon};
 use crate::{
     extract::Segments,
     fetch::watch,
@@ -86,7 +86,7 @@ impl View for SchedulePage {
         let schedule = described.schedule.unwrap_or_default();
         let info = described.info.unwrap_or_default();
         let is_paused = schedule.state.as_ref().is_some_and(|state| state.paused);
-        let (running, day) = futures::join!(self.running(visit, &info), async {
+        let (running, day) = futures::join!(self.running_workflows(visit, &info), async {
             if is_paused { Vec::new() } else { next_day(visit, &self.namespace, &self.id).await }
         });
         let may_be_blocked = info.overlap_skipped > 0 && !info.running_workflows.is_empty();
@@ -100,7 +100,11 @@ impl View for SchedulePage {
 }
 
 impl SchedulePage {
-    async fn running(&self, visit: &Visit, info: &ScheduleInfo) -> Vec<(Listed, RunState)> {
+    async fn running_workflows(
+        &self,
+        visit: &Visit,
+        info: &ScheduleInfo,
+    ) -> Vec<(Listed, RunState)> {
         use everspan_proto::enums::WorkflowExecutionStatus as S;
         let until = visit.details_until(RENDER_WAIT_MAX);
         let rows = info.running_workflows.iter().take(RUNNING_MAX).map(|run| {
@@ -261,7 +265,7 @@ impl SchedulePage {
                         } @else {
                             @if !shown.day.is_empty() {
                                 div.next-day {
-                                    (drawn(&shown.day, now))
+                                    (draw_day(&shown.day, now))
                                     p."small soft" { span { "Now" } span { "In 24 h" } }
                                 }
                             }
@@ -269,7 +273,7 @@ impl SchedulePage {
                                 thead { tr { th { "Time" } th."when n" { "From now" } } }
                                 tbody {
                                     @for at in &next {
-                                        tr { td.lead { (time::full(*at)) } td."n up soft" { (time::seen(*at, now)) } }
+                                        tr { td.lead { (time::full(*at)) } td."n up soft" { (time::relative(*at, now)) } }
                                     }
                                 }
                             }

@@ -133,7 +133,7 @@ impl TypedSchedule {
     }
 
     /// The schedule with what the reader changed. All else stays, also what the form does not show.
-    fn changed(
+    fn apply_to(
         &self,
         present: &Schedule,
         input: Result<Option<Payloads>, String>,
@@ -326,7 +326,7 @@ async fn create(
     Change { visit, sent }: Change,
 ) -> HttpResponse {
     let typed = TypedSchedule::read(&sent);
-    let schedule = match typed.changed(&Schedule::default(), sent.payloads("input")) {
+    let schedule = match typed.apply_to(&Schedule::default(), sent.payloads("input")) {
         Ok(schedule) => schedule,
         Err(errors) => return new_form(&visit, &namespace, &typed, &errors, "").await,
     };
@@ -392,7 +392,7 @@ async fn update(
         return again(&FieldErrors::default(), CHANGED).await;
     }
     let present = described.schedule.unwrap_or_default();
-    let schedule = match typed.changed(&present, sent.payloads("input")) {
+    let schedule = match typed.apply_to(&present, sent.payloads("input")) {
         Ok(schedule) => schedule,
         Err(errors) => return again(&errors, "").await,
     };
@@ -453,10 +453,10 @@ mod tests {
     fn what_nobody_changed_stays() {
         let present = schedule();
         let typed = TypedSchedule::of("s", &present);
-        let changed = typed.changed(&present, Err("no JSON".into())).unwrap_or_default();
+        let changed = typed.apply_to(&present, Err("no JSON".into())).unwrap_or_default();
         assert_eq!((changed.spec, changed.action), (present.spec.clone(), present.action.clone()));
         let typed = TypedSchedule { queue: "q".into(), catch_up: "1h".into(), ..typed };
-        let changed = typed.changed(&present, Ok(None)).unwrap_or_default();
+        let changed = typed.apply_to(&present, Ok(None)).unwrap_or_default();
         let (new, old) = (action(&changed).cloned(), action(&present).cloned());
         let task_queue = Some(TaskQueue { name: "q".into(), ..TaskQueue::default() });
         assert_eq!(new, old.map(|old| NewWorkflowExecutionInfo { task_queue, ..old }));
@@ -474,7 +474,7 @@ mod tests {
             ..TypedSchedule::default()
         };
         let errors =
-            typed.changed(&Schedule::default(), Err("no JSON".into())).err().unwrap_or_default();
+            typed.apply_to(&Schedule::default(), Err("no JSON".into())).err().unwrap_or_default();
         for field in ["input", "catch-up", "until", "left"] {
             assert!(!errors.of(field).is_empty(), "{field}");
         }

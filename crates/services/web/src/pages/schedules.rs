@@ -119,7 +119,7 @@ pub(super) async fn next_day(visit: &Visit, namespace: &str, id: &str) -> Vec<Ti
 }
 
 /// The drawing of a day. It goes on to its end if the server did not tell all times.
-pub(super) fn drawn(times: &[Time], now: Time) -> Markup {
+pub(super) fn draw_day(times: &[Time], now: Time) -> Markup {
     day::draw(times, times.len() >= TIMES_MAX, now)
 }
 
@@ -151,7 +151,7 @@ impl View for ScheduleList {
         Ok(self.draw(visit, entries, &next, (sum(all), sum(paused))))
     }
 
-    async fn changed(&mut self, _: &Visit) {
+    async fn wait_for_change(&mut self, _: &Visit) {
         tokio::time::sleep(RENDER_INTERVAL).await;
     }
 }
@@ -231,7 +231,7 @@ impl ScheduleList {
         let is_empty = entries.is_empty();
         let warn = |blocked| stuck::schedule_item(&self.namespace, blocked, visit.now);
         let warnings: Vec<Markup> = self.blocked.iter().map(warn).collect();
-        let why = parts.keep("why", html! { div #why { (stuck::folded(&warnings)) } });
+        let why = parts.keep("why", html! { div #why { (stuck::collapsible_list(&warnings)) } });
         let tabs = parts.keep("states", self.tabs(all, paused));
         let (entries, is_other) = self.order.keep(entries, |entry| &entry.schedule_id);
         let rows = entries.iter().map(|entry| self.row(entry, visit.now)).collect();
@@ -332,7 +332,7 @@ impl ScheduleList {
                 td.soft title=(kind) { (kind) }
                 td.sub title=(when) { (when) }
                 td."n up" { @match next { Some(next) => (time::timestamp(*next, now)), None => span.soft { "–" } } }
-                td.ahead { (drawn(if info.paused { &[] } else { times }, now)) }
+                td.ahead { (draw_day(if info.paused { &[] } else { times }, now)) }
                 td."end last" { span { @for action in &info.recent_actions { (mark(action)) } } }
             }
         };

@@ -75,7 +75,7 @@ async fn leave(request: HttpRequest, Public(Change { visit, .. }): Public<Change
     };
     let answer = match there {
         Some(there) => answer::lead(&visit, there.as_str()),
-        None => answer::redirect(&paths::seen(SIGN_IN)),
+        None => answer::redirect(&paths::with_prefix(SIGN_IN)),
     };
     answer::with_cookies(answer, ReaderSession::default().begin(visit.is_secure).concat())
 }

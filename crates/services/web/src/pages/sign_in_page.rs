@@ -42,14 +42,14 @@ impl SignInPage<'_> {
                 @if has_provider {
                     a."button main" href=(start) { "Continue with your organisation" }
                     @if self.is_known {
-                        form.sign method="post" action=(paths::seen(SIGN_OUT)) {
+                        form.sign method="post" action=(paths::with_prefix(SIGN_OUT)) {
                             (form::token(form_token))
                             button.button { "Use another account" }
                         }
                     }
                     p.or { "or" }
                 }
-                form.sign method="post" action=(paths::seen(SIGN_IN)) {
+                form.sign method="post" action=(paths::with_prefix(SIGN_IN)) {
                     (form::token(form_token))
                     input type="hidden" name="to" value=(self.to);
                     label for="key" { "API key or token" }

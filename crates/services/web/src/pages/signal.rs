@@ -112,7 +112,7 @@ async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     if message.is_update {
         return match update(&visit, &run, &message.name, input).await {
             Ok(result) => page(&visit, &run, &message, Ok(result)).await,
-            Err(reason) => page(&visit.repeating(&sent), &run, &message, Err(&reason)).await,
+            Err(reason) => page(&visit.for_resubmission(&sent), &run, &message, Err(&reason)).await,
         };
     }
     let signal = api::SignalWorkflowExecutionRequest {
@@ -127,7 +127,7 @@ async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     match visit.call(&signal).await {
         Ok(_) => answer::redirect(&paths::run(&run.namespace, &run.id, &run.run, "")),
         Err(status) => {
-            page(&visit.repeating(&sent), &run, &message, Err(problem::words(&status))).await
+            page(&visit.for_resubmission(&sent), &run, &message, Err(problem::words(&status))).await
         }
     }
 }

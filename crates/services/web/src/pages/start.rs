@@ -190,7 +190,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         queue: sent.word("queue").to_owned(),
         id: sent.word("id").to_owned(),
         input: sent.json("input"),
-        attributes: attribute_fields::typed(&sent),
+        attributes: attribute_fields::submitted_values(&sent),
         original: None,
         is_bare: sent.is_on("bare"),
     };
@@ -236,7 +236,8 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
     match visit.call(&start).await {
         Ok(started) => answer::redirect(&paths::run(&namespace, &id, &started.run_id, "")),
         Err(status) => {
-            page(&visit.repeating(&sent), &namespace, &workflow, problem::words(&status)).await
+            page(&visit.for_resubmission(&sent), &namespace, &workflow, problem::words(&status))
+                .await
         }
     }
 }

@@ -109,7 +109,7 @@ async fn from_history(visit: &Visit, run: &RunName, after: i64) -> Result<Value,
 }
 
 async fn from_worker(visit: &Visit, run: &RunName, poll: &str) -> Result<Value, Status> {
-    let input = payload::encoded(poll).map_err(Status::invalid_argument)?;
+    let input = payload::parse_codec_json(poll).map_err(Status::invalid_argument)?;
     let query = handlers::query(visit, run, stream::POLL, Some(input));
     let response = tokio::time::timeout(QUERY_MAX, query).await;
     let response = response.map_err(|_| Status::deadline_exceeded("no worker responded"))??;

@@ -30,7 +30,7 @@ impl FormToken {
     }
 
     /// The token with the ID of a form that was sent.
-    pub(crate) fn repeating(&self, sent: &FormFields) -> Self {
+    pub(crate) fn for_resubmission(&self, sent: &FormFields) -> Self {
         Self { cookie: self.cookie.clone(), id: sent.get(FORM_ID).to_owned() }
     }
 }
@@ -248,14 +248,14 @@ impl FormFields {
     /// If the text is no JSON.
     pub(crate) fn payloads(&self, name: &str) -> Result<Option<Payloads>, String> {
         match self.get(&format!("{name}{ENCODED}")) {
-            "" => payload::typed(self.get(name)),
-            encoded => payload::encoded(encoded).map(Some),
+            "" => payload::parse_json_values(self.get(name)),
+            encoded => payload::parse_codec_json(encoded).map(Some),
         }
     }
 
     /// The value with which to show a field of [`json`] again. With a codec, browsers send only its payloads.
     pub(crate) fn json(&self, name: &str) -> String {
-        match payload::encoded(self.get(&format!("{name}{ENCODED}"))) {
+        match payload::parse_codec_json(self.get(&format!("{name}{ENCODED}"))) {
             Ok(made) => {
                 // Also those that the codec left plain, so that the browser sends the same form again.
                 let embed = |one| {
@@ -279,7 +279,7 @@ impl FormFields {
         Some(content.fold(hash(Uuid::NAMESPACE_URL, address), |id, (name, value)| {
             let id = hash(id, name);
             // The JSON of the same payloads varies with who wrote it.
-            match name.ends_with(ENCODED).then(|| payload::encoded(value)) {
+            match name.ends_with(ENCODED).then(|| payload::parse_codec_json(value)) {
                 Some(Ok(made)) => made
                     .payloads
                     .iter()

@@ -65,7 +65,7 @@ impl Sentence {
     pub(crate) fn text(&self) -> String {
         let text = |word: &Word| match word {
             Word::Plain(text) | Word::Strong(text) | Word::Link(text, _) => text.clone(),
-            Word::Timestamp(time, now) => time::seen(*time, *now),
+            Word::Timestamp(time, now) => time::relative(*time, *now),
         };
         self.0.iter().map(text).collect()
     }

@@ -18,7 +18,7 @@ enum Inline<'t> {
 }
 
 /// The markup with which a text begins, and the text after it.
-fn marked(text: &str) -> Option<(Inline<'_>, &str)> {
+fn parse_leading_markup(text: &str) -> Option<(Inline<'_>, &str)> {
     let between = |sign: &str| {
         let (inner, rest) = text.strip_prefix(sign)?.split_once(sign)?;
         (!inner.is_empty() && inner.trim() == inner && !inner.contains('\n'))
@@ -48,7 +48,8 @@ fn inlines(mut text: &str) -> Vec<Inline<'_>> {
     loop {
         let mut signs =
             text.match_indices(['*', '`', '[']).filter(|(at, _)| !is_in_word(text, *at));
-        let Some((at, (inline, rest))) = signs.find_map(|(at, _)| Some((at, marked(&text[at..])?)))
+        let Some((at, (inline, rest))) =
+            signs.find_map(|(at, _)| Some((at, parse_leading_markup(&text[at..])?)))
         else {
             found.push(Inline::Text(text));
             return found;

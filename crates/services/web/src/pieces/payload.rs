@@ -103,7 +103,7 @@ pub(crate) fn value(payload: &Payload) -> String {
 }
 
 /// Like [`plain`], for a text that is only shown.
-pub(crate) fn shown(payload: &Payload, format: PayloadFormat<'_>) -> String {
+pub(crate) fn display_text(payload: &Payload, format: PayloadFormat<'_>) -> String {
     decoded_or(payload, format, plain(payload))
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn inline(payloads: &[Payload]) -> Markup {
 
 /// A summary or details, which SDKs write in Markdown. `None` if there is no text.
 pub(crate) fn prose(payload: Option<&Payload>) -> Option<Markup> {
-    let text = shown(payload?, PayloadFormat::Markdown);
+    let text = display_text(payload?, PayloadFormat::Markdown);
     (!text.trim().is_empty()).then(|| markdown::draw(&text))
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn of_text(text: &str) -> Payload {
 ///
 /// # Errors
 /// If the text is no JSON; names the place.
-pub(crate) fn typed(text: &str) -> Result<Option<Payloads>, String> {
+pub(crate) fn parse_json_values(text: &str) -> Result<Option<Payloads>, String> {
     let values =
         serde_json::Deserializer::from_str(text).into_iter::<Box<serde_json::value::RawValue>>();
     let payload = |value: Result<Box<serde_json::value::RawValue>, serde_json::Error>| {
@@ -191,7 +191,7 @@ pub(crate) fn typed(text: &str) -> Result<Option<Payloads>, String> {
 ///
 /// # Errors
 /// If the codec answered something else.
-pub(crate) fn encoded(text: &str) -> Result<Payloads, String> {
+pub(crate) fn parse_codec_json(text: &str) -> Result<Payloads, String> {
     const BAD: &str = "The codec server's response is invalid";
     let value: serde_json::Value = serde_json::from_str(text).map_err(|e| format!("{BAD}: {e}"))?;
     let bytes = |value: &serde_json::Value| BASE64_STANDARD.decode(value.as_str()?).ok();
@@ -248,9 +248,9 @@ mod tests {
     fn a_codec_s_answer_is_read() {
         let secret = of("binary/encrypted", b"xyz");
         let text = format!("{{\"payloads\":[{}]}}", to_json(&secret));
-        assert_eq!(encoded(&text).unwrap().payloads, [secret]);
+        assert_eq!(parse_codec_json(&text).unwrap().payloads, [secret]);
         for bad in ["", "{}", r#"{"payloads":[{"data":"x"}]}"#] {
-            assert!(encoded(bad).is_err(), "{bad}");
+            assert!(parse_codec_json(bad).is_err(), "{bad}");
         }
     }
 
@@ -265,10 +265,12 @@ mod tests {
 
     #[test]
     fn readers_type_values() {
-        let payloads = typed("{\"a\": 1.10}\n 2").unwrap().unwrap().payloads;
+        let payloads = parse_json_values("{\"a\": 1.10}\n 2").unwrap().unwrap().payloads;
         assert_eq!(payloads.len(), 2);
         assert_eq!(payloads[0].data, "{\"a\": 1.10}");
-        assert_eq!(typed("  ").unwrap(), None);
-        assert!(typed("hello").unwrap_err().starts_with("Invalid JSON: expected value"));
+        assert_eq!(parse_json_values("  ").unwrap(), None);
+        assert!(
+            parse_json_values("hello").unwrap_err().starts_with("Invalid JSON: expected value")
+        );
     }
 }

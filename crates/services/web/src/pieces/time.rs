@@ -57,7 +57,7 @@ fn age(duration: Duration) -> String {
 }
 
 /// A time as seen from now: "3 s ago", "in 4 min".
-pub(crate) fn seen(time: Time, now: Time) -> String {
+pub(crate) fn relative(time: Time, now: Time) -> String {
     if time > now {
         return format!("in {}", about(time.since(now)));
     }
@@ -67,7 +67,7 @@ pub(crate) fn seen(time: Time, now: Time) -> String {
     }
 }
 
-fn written(time: Time, format: &str) -> String {
+fn format_utc(time: Time, format: &str) -> String {
     let time = Timestamp::from_nanosecond(i128::from(time.as_nanos())).unwrap_or_default();
     time.strftime(format).to_string()
 }
@@ -81,7 +81,7 @@ pub(crate) struct LocalTime {
 
 impl LocalTime {
     pub(crate) fn in_utc(self) -> String {
-        written(self.time, self.format)
+        format_utc(self.time, self.format)
     }
 
     pub(crate) fn epoch_ms(self) -> u64 {
@@ -135,12 +135,12 @@ pub(crate) fn full(time: Time) -> LocalTime {
 
 /// As filters and machines read it.
 pub(crate) fn iso(time: Time) -> String {
-    written(time, "%Y-%m-%dT%H:%M:%SZ")
+    format_utc(time, "%Y-%m-%dT%H:%M:%SZ")
 }
 
 /// A time as a field of the kind `datetime-local` has it, in UTC.
 pub(crate) fn for_field(time: Time) -> String {
-    written(time, "%Y-%m-%dT%H:%M")
+    format_utc(time, "%Y-%m-%dT%H:%M")
 }
 
 /// The time in such a field. None if it is empty.
@@ -160,8 +160,8 @@ pub(crate) fn from_field(text: &str) -> Result<Option<Time>, String> {
 
 /// The shortest text that names a time of another day, too.
 fn shortest(time: Time, now: Time) -> LocalTime {
-    let year = |time| written(time, "%Y");
-    if written(time, "%F") == written(now, "%F") {
+    let year = |time| format_utc(time, "%Y");
+    if format_utc(time, "%F") == format_utc(now, "%F") {
         clock(time)
     } else if year(time) == year(now) {
         day_and_minute(time)
@@ -181,7 +181,7 @@ pub(crate) fn timestamp(time: Time, now: Time) -> Markup {
     let exact = shortest(time, now);
     html! {
         time datetime=(iso(time)) title=(full(time).in_utc()) {
-            span { (seen(time, now)) } span data-time=(exact.epoch_ms()) { (exact.in_utc()) }
+            span { (relative(time, now)) } span data-time=(exact.epoch_ms()) { (exact.in_utc()) }
         }
     }
 }
@@ -225,12 +225,12 @@ mod tests {
 
     #[test]
     fn times_are_seen_from_now() {
-        let ago = |s| seen(NOW - Duration::from_secs(s), NOW);
+        let ago = |s| relative(NOW - Duration::from_secs(s), NOW);
         assert_eq!(ago(0), "just now");
         assert_eq!(ago(3), "3 s ago");
         assert_eq!(ago(7_900), "2 h ago");
-        assert_eq!(seen(NOW + Duration::from_secs(250), NOW), "in 4 min");
-        assert_eq!(seen(NOW + Duration::from_secs(7_190), NOW), "in 1 h 59 min");
+        assert_eq!(relative(NOW + Duration::from_secs(250), NOW), "in 4 min");
+        assert_eq!(relative(NOW + Duration::from_secs(7_190), NOW), "in 1 h 59 min");
     }
 
     #[test]

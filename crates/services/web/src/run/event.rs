@@ -498,14 +498,16 @@ mod tests {
     use everspan_proto::history as h;
 
     use super::{
-        super::step_labels::tests::{completed, event, folded, scheduled, started, timer},
+        super::step_labels::tests::{
+            completed, event, scheduled, started, steps_from_events, timer,
+        },
         *,
     };
 
     #[test]
     fn an_end_names_what_ended() {
         let events = [scheduled(5, 0, "AuthorizeCard"), started(6, 1, 5, 2), completed(7, 2, 5)];
-        let steps = folded(&events);
+        let steps = steps_from_events(&events);
         let text = event_text(&events[2], &steps);
         assert_eq!((text.what, text.name.as_str()), ("Activity completed", "AuthorizeCard"));
         assert_eq!(text.extra, "at attempt 2");
@@ -533,7 +535,7 @@ mod tests {
             "30 s start-to-close timeout · first retry after 1 min, backoff ×2, maximum interval 15 min"
         );
         let set = timer(5, 0, "cooling-off", 3_600);
-        assert_eq!(event_text(&set, &folded(std::slice::from_ref(&set))).extra, "1 h");
+        assert_eq!(event_text(&set, &steps_from_events(std::slice::from_ref(&set))).extra, "1 h");
     }
 
     #[test]

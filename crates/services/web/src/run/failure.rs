@@ -46,7 +46,7 @@ pub(crate) fn is_encoded(failure: &Failure) -> bool {
 }
 
 /// Words a failure's message and stack trace. If they need a codec, the browser does that in `format`.
-fn worded(
+fn format_message(
     failure: &Failure,
     format: PayloadFormat<'_>,
     words: impl Fn(&str, &str) -> String,
@@ -77,7 +77,7 @@ pub(crate) fn headline(failure: &Failure) -> String {
         }
         _ => "",
     };
-    worded(failure, PayloadFormat::Headline(kind), |message, _| {
+    format_message(failure, PayloadFormat::Headline(kind), |message, _| {
         match text::short(text::first_line(message), MESSAGE_MAX).as_str() {
             "" if kind.is_empty() => "no reason given".to_owned(),
             "" => kind.to_owned(),
@@ -100,11 +100,12 @@ pub(crate) fn whole(failure: &Failure) -> String {
             _ => "",
         };
         let between = if kind.is_empty() { "" } else { ": " };
-        let text =
-            worded(failure, PayloadFormat::Failure, |message, trace| match trace.trim_end() {
+        let text = format_message(failure, PayloadFormat::Failure, |message, trace| {
+            match trace.trim_end() {
                 "" => message.to_owned(),
                 trace => format!("{message}\n{trace}"),
-            });
+            }
+        });
         format!("{kind}{between}{text}")
     };
     chain(failure).map(one).collect::<Vec<_>>().join("\n\nCaused by ")

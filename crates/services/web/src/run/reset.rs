@@ -55,14 +55,14 @@ mod tests {
 
     use super::{
         super::step_labels::tests::{
-            at, completed, fired, folded, scheduled, signal, task_done, timer,
+            at, completed, fired, scheduled, signal, steps_from_events, task_done, timer,
         },
         *,
     };
 
     #[test]
     fn a_reset_keeps_what_ended_before() {
-        let steps = folded(&[
+        let steps = steps_from_events(&[
             task_done(4, 0),
             scheduled(5, 0, "AuthorizeCard"),
             completed(7, 10, 5),
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_warning_names_the_steps_after_the_failure() {
-        let steps = folded(&[
+        let steps = steps_from_events(&[
             task_done(4, 0),
             scheduled(5, 0, "Ship"),
             completed(7, 10, 5),

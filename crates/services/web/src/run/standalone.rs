@@ -20,19 +20,19 @@ use crate::{
 };
 
 /// What fails, and when it is tried again.
-fn failing(failure: &Failure, attempt: i32, next: Option<Time>, now: Time) -> RunState {
+fn failing_state(failure: &Failure, attempt: i32, next: Option<Time>, now: Time) -> RunState {
     let next = next.filter(|next| *next > now);
     let verb = if is_benign(failure) { "Waiting" } else { "Failing" };
     let line = Sentence::new(format!("{verb}: {}", failure::headline(failure)));
     let line = match next {
-        Some(next) => line.plain(format!(". Attempt {attempt} {}", time::seen(next, now))),
+        Some(next) => line.plain(format!(". Attempt {attempt} {}", time::relative(next, now))),
         None => line,
     };
     RunState::new(Mark::Waits, line)
 }
 
 /// A closed execution, with what it failed with.
-fn ended(status: Status, failure: Option<&Failure>, reason: &str) -> RunState {
+fn closed_state(status: Status, failure: Option<&Failure>, reason: &str) -> RunState {
     let state = bare(status);
     let line = match (status, failure) {
         (Status::Failed, Some(failure)) => {
@@ -60,7 +60,7 @@ pub(crate) fn activity(
 ) -> RunState {
     let status = activity_status(info.status());
     if !is_open(status) {
-        return ended(status, failure_in(outcome), &info.canceled_reason);
+        return closed_state(status, failure_in(outcome), &info.canceled_reason);
     }
     let next = time::read(info.next_attempt_schedule_time.as_ref());
     match info.run_state() {
@@ -78,7 +78,7 @@ pub(crate) fn activity(
         }
         PendingActivityState::Scheduled | PendingActivityState::Unspecified => {
             match &info.last_failure {
-                Some(failure) => failing(failure, info.attempt, next, now),
+                Some(failure) => failing_state(failure, info.attempt, next, now),
                 None => {
                     let line =
                         Sentence::new("Waiting for a worker of queue ").strong(&info.task_queue);
@@ -98,7 +98,7 @@ pub(crate) fn operation(
     let status = operation_status(info.status());
     if !is_open(status) {
         let reason = info.cancellation_info.as_ref().map_or("", |c| c.reason.as_str());
-        return ended(status, failure, reason);
+        return closed_state(status, failure, reason);
     }
     let next = time::read(info.next_attempt_schedule_time.as_ref());
     match (info.state(), &info.last_attempt_failure) {
@@ -108,7 +108,7 @@ pub(crate) fn operation(
         (PendingNexusOperationState::Blocked, _) => {
             RunState::new(Mark::Waits, Sentence::new(format!("Waiting: {}", info.blocked_reason)))
         }
-        (_, Some(failure)) => failing(failure, info.attempt, next, now),
+        (_, Some(failure)) => failing_state(failure, info.attempt, next, now),
         _ => {
             let line = Sentence::new("Waiting for endpoint ").strong(&info.endpoint);
             RunState::new(Mark::Waits, line)
@@ -122,7 +122,7 @@ mod tests {
 
     use super::{super::step_labels::tests::at, *};
 
-    fn refused() -> Failure {
+    fn connection_failure() -> Failure {
         Failure { message: "connection refused".into(), ..Failure::default() }
     }
 
@@ -139,7 +139,7 @@ mod tests {
             (state.mark, state.line.text())
         };
         assert_eq!(text(&info), (Mark::Waits, "Waiting for a worker of queue stock".into()));
-        info.last_failure = Some(refused());
+        info.last_failure = Some(connection_failure());
         info.attempt = 3;
         info.next_attempt_schedule_time = Some(at(60_000).to_proto());
         assert_eq!(
@@ -155,7 +155,7 @@ mod tests {
         let info =
             ActivityExecutionInfo { status: ActivityStatus::Failed as i32, ..Default::default() };
         let outcome = ActivityExecutionOutcome {
-            value: Some(Value::Failure(refused())),
+            value: Some(Value::Failure(connection_failure())),
             ..Default::default()
         };
         assert_eq!(

@@ -57,13 +57,13 @@ pub(crate) fn bare(status: Status) -> RunState {
 }
 
 /// An imported run that has not begun.
-pub(crate) fn standing(mode: Standstill) -> RunState {
+pub(crate) fn inactive_state(mode: Standstill) -> RunState {
     let text = format!("{}: it does not run {}", mode.name(), mode.until());
     RunState::new(Mark::Paused, Sentence::new(text))
 }
 
 /// A closed run, by its last events, the latest first.
-pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> RunState {
+pub(crate) fn closed_state(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> RunState {
     let state = bare(info.status());
     let with = |why: &str| match why {
         "" => state.line.clone(),
@@ -129,7 +129,7 @@ pub(crate) fn open(
     if let Some(paused) = paused {
         let line = Sentence::new("Paused ");
         let line = match time::read(paused.paused_time.as_ref()) {
-            Some(since) => line.plain(time::seen(since, now)),
+            Some(since) => line.plain(time::relative(since, now)),
             None => line,
         };
         let by = Some(&paused.identity).filter(|by| !by.is_empty());
@@ -142,11 +142,12 @@ pub(crate) fn open(
         let mark = if trouble.is_stuck { Mark::Stuck } else { Mark::Waits };
         return RunState::new(mark, trouble.line(now));
     }
-    working(run).unwrap_or_else(|| RunState::new(Mark::Waits, waiting(run, steps, is_whole, now)))
+    working_state(run)
+        .unwrap_or_else(|| RunState::new(Mark::Waits, waiting_sentence(run, steps, is_whole, now)))
 }
 
 /// What happens at this moment, if anything does.
-pub(crate) fn working(run: &DescribeWorkflowExecutionResponse) -> Option<RunState> {
+pub(crate) fn working_state(run: &DescribeWorkflowExecutionResponse) -> Option<RunState> {
     let running = run.pending_activities.iter().filter(|activity| {
         matches!(
             activity.state(),
@@ -163,7 +164,7 @@ pub(crate) fn working(run: &DescribeWorkflowExecutionResponse) -> Option<RunStat
     is_started.then(|| RunState::new(Mark::Works, Sentence::new("Running its workflow code")))
 }
 
-fn waiting(
+fn waiting_sentence(
     run: &DescribeWorkflowExecutionResponse,
     steps: &RunSteps,
     is_whole: bool,
@@ -200,7 +201,7 @@ fn waiting(
     // A signal-with-start, an update or a cancel request may have begun the run early.
     let begins = info.and_then(|info| time::read(info.execution_time.as_ref()));
     if let Some(begins) = begins.filter(|begins| *begins > now && steps.task_events == 0) {
-        return Sentence::new(format!("Starts {}", time::seen(begins, now)));
+        return Sentence::new(format!("Starts {}", time::relative(begins, now)));
     }
     match steps.next_timer() {
         Some(step) => {
@@ -218,8 +219,8 @@ mod tests {
 
     use super::{
         super::{
-            step_labels::tests::{at, event, folded, timer},
-            trouble::tests::failing,
+            step_labels::tests::{at, event, steps_from_events, timer},
+            trouble::tests::failing_activity,
         },
         *,
     };
@@ -235,7 +236,8 @@ mod tests {
         let none = RunSteps::default();
         let idle = "Waiting for a signal or update";
         assert_eq!(text(&run, &none), (Mark::Waits, idle.into()));
-        let timers = folded(&[timer(5, 0, "cooling-off", 3_600), timer(6, 0, "7", 7_200)]);
+        let timers =
+            steps_from_events(&[timer(5, 0, "cooling-off", 3_600), timer(6, 0, "7", 7_200)]);
         assert_eq!(text(&run, &timers), (Mark::Waits, "Timer cooling-off, 59 min left".into()));
         let child = workflow::PendingChildExecutionInfo {
             workflow_id: "import-page-412".into(),
@@ -247,7 +249,7 @@ mod tests {
             text(&run, &timers),
             (Mark::Waits, "Waiting for child Import (import-page-412)".into())
         );
-        let mut activity = failing("CheckFraud", 1, 0);
+        let mut activity = failing_activity("CheckFraud", 1, 0);
         activity.set_state(PendingActivityState::Started);
         run.pending_activities.push(activity);
         assert_eq!(text(&run, &timers), (Mark::Works, "Running CheckFraud".into()));
@@ -264,7 +266,7 @@ mod tests {
         assert!(text(&run, &RunSteps::default()).1.starts_with("Starts "));
         let task = Attributes::WorkflowTaskCompletedEventAttributes(Default::default());
         assert!(
-            text(&run, &folded(&[event(5, 0, task)]))
+            text(&run, &steps_from_events(&[event(5, 0, task)]))
                 .1
                 .starts_with("Waiting for a signal or update")
         );
@@ -273,7 +275,7 @@ mod tests {
     #[test]
     fn numbers_are_no_names_of_timers() {
         let run = DescribeWorkflowExecutionResponse::default();
-        assert_eq!(text(&run, &folded(&[timer(5, 0, "7", 11)])).1, "Timer, 10 s left");
+        assert_eq!(text(&run, &steps_from_events(&[timer(5, 0, "7", 11)])).1, "Timer, 10 s left");
     }
 
     #[test]
@@ -288,7 +290,7 @@ mod tests {
             ..Default::default()
         };
         let end = event(9, 0, Attributes::WorkflowExecutionTerminatedEventAttributes(a));
-        let state = closed(&info(Status::Terminated), &[end]);
+        let state = closed_state(&info(Status::Terminated), &[end]);
         assert_eq!((state.mark, state.line.text()), (Mark::Ended, "Terminated: superseded".into()));
 
         let end = Attributes::WorkflowExecutionCanceledEventAttributes(Default::default());
@@ -297,12 +299,12 @@ mod tests {
             ..Default::default()
         };
         let requested = event(5, 0, Attributes::WorkflowExecutionCancelRequestedEventAttributes(a));
-        let state = closed(&info(Status::Canceled), &[event(9, 0, end), requested]);
+        let state = closed_state(&info(Status::Canceled), &[event(9, 0, end), requested]);
         assert_eq!(state.line.text(), "Canceled: customer withdrew the order");
 
         let end = Attributes::WorkflowExecutionTimedOutEventAttributes(Default::default());
-        let state = closed(&info(Status::TimedOut), &[event(9, 0, end)]);
+        let state = closed_state(&info(Status::TimedOut), &[event(9, 0, end)]);
         assert_eq!(state.line.text(), "Timed out after 30 min");
-        assert_eq!(closed(&info(Status::Completed), &[]).line.text(), "Completed");
+        assert_eq!(closed_state(&info(Status::Completed), &[]).line.text(), "Completed");
     }
 }

@@ -70,7 +70,7 @@ pub(crate) fn labels(step: &RunStep) -> (&str, Option<&str>) {
 }
 
 /// The steps under the names that [`labels`] gives them. Use them only for display: equal types get unequal names.
-pub(crate) fn labelled(steps: &RunSteps) -> Cow<'_, RunSteps> {
+pub(crate) fn with_display_names(steps: &RunSteps) -> Cow<'_, RunSteps> {
     let mut labelled = Cow::Borrowed(steps);
     for (at, step) in steps.all.iter().enumerate() {
         let (name, _) = labels(step);
@@ -85,7 +85,7 @@ pub(crate) fn labelled(steps: &RunSteps) -> Cow<'_, RunSteps> {
 pub(crate) fn summary(event: &HistoryEvent) -> Option<String> {
     let summary = event.user_metadata.as_ref()?.summary.as_ref()?;
     let summary = markdown::plain(&text::short(
-        &payload::shown(summary, PayloadFormat::Summary),
+        &payload::display_text(summary, PayloadFormat::Summary),
         SUMMARY_MAX,
     ));
     Some(summary).filter(|text| !text.is_empty())
@@ -180,7 +180,7 @@ pub(crate) mod tests {
         event(id, ms, Attributes::WorkflowExecutionSignaledEventAttributes(a))
     }
 
-    pub(crate) fn folded(events: &[HistoryEvent]) -> RunSteps {
+    pub(crate) fn steps_from_events(events: &[HistoryEvent]) -> RunSteps {
         let mut steps = RunSteps::default();
         events.iter().for_each(|event| steps.fold_with(event, &WORDING));
         steps
@@ -188,7 +188,7 @@ pub(crate) mod tests {
 
     #[test]
     fn an_activity_has_its_last_try_and_its_end() {
-        let steps = folded(&[
+        let steps = steps_from_events(&[
             scheduled(5, 0, "AuthorizeCard"),
             started(6, 3_000, 5, 2),
             completed(7, 3_600, 5),
@@ -203,7 +203,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_next_timer_is_the_first_that_fires() {
-        let steps = folded(&[
+        let steps = steps_from_events(&[
             timer(5, 0, "long", 60),
             timer(6, 0, "short", 5),
             timer(7, 0, "fired", 1),
@@ -216,7 +216,7 @@ pub(crate) mod tests {
     #[test]
     fn events_are_folded_once() {
         let events = [task_done(4, 0), signal(5, 10, "go")];
-        let mut steps = folded(&events);
+        let mut steps = steps_from_events(&events);
         steps.fold(&events[1]);
         assert_eq!((steps.all.len(), steps.next, steps.task_events), (1, 6, 1));
         assert_eq!(steps.points, [4]);

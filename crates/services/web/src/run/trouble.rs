@@ -82,7 +82,7 @@ impl Trouble {
                 match coming {
                     _ if activity.is_paused => line.plain(". Its retries are paused"),
                     Some((n, next)) if next > now => {
-                        line.plain(format!(". Attempt {n} {}", time::seen(next, now)))
+                        line.plain(format!(". Attempt {n} {}", time::relative(next, now)))
                     }
                     _ => line,
                 }
@@ -151,7 +151,7 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
 }
 
 /// An activity that failed until its run closed. It has no further try.
-fn abandoned(info: &PendingActivityInfo, now: Time) -> Option<Trouble> {
+fn abandoned_activity(info: &PendingActivityInfo, now: Time) -> Option<Trouble> {
     let trouble = activity(info, &[], now)?;
     let Blocker::Activity(failing) = trouble.blocker else { return None };
     let failing = FailingActivity { next: None, is_paused: false, is_running: false, ..failing };
@@ -184,7 +184,7 @@ fn operation(
 }
 
 /// The trouble for a verdict on anything but an activity.
-fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
+fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
     let detail = match (group.detail.as_str(), code) {
         ("", Some(failure)) if group.cause == StuckCause::CodeFails => failure::headline(failure),
         ("", _) => "the worker reported no error message".to_owned(),
@@ -227,9 +227,14 @@ pub(crate) fn troubles(
     now: Time,
 ) -> Vec<Trouble> {
     if run.workflow_execution_info.as_ref().is_some_and(|info| info.close_time.is_some()) {
-        return run.pending_activities.iter().filter_map(|info| abandoned(info, now)).collect();
+        return run
+            .pending_activities
+            .iter()
+            .filter_map(|info| abandoned_activity(info, now))
+            .collect();
     }
-    let mut found: Vec<Trouble> = verdicts.iter().filter_map(|v| judged(&v.group, code)).collect();
+    let mut found: Vec<Trouble> =
+        verdicts.iter().filter_map(|v| verdict_trouble(&v.group, code)).collect();
     let attributes =
         run.workflow_execution_info.as_ref().and_then(|i| i.search_attributes.as_ref());
     let has_problems = attributes.is_some_and(|all| all.indexed_fields.contains_key(PROBLEMS));
@@ -253,7 +258,7 @@ pub(crate) mod tests {
 
     use super::{super::step_labels::tests::at, *};
 
-    pub(crate) fn failing(name: &str, attempt: i32, next_ms: u64) -> PendingActivityInfo {
+    pub(crate) fn failing_activity(name: &str, attempt: i32, next_ms: u64) -> PendingActivityInfo {
         PendingActivityInfo {
             activity_id: "5".into(),
             activity_type: Some(common::ActivityType { name: name.into() }),
@@ -294,8 +299,11 @@ pub(crate) mod tests {
 
     #[test]
     fn only_a_verdict_makes_an_activity_stuck() {
-        let other = PendingActivityInfo { activity_id: "6".into(), ..failing("Stock", 2, 300_000) };
-        let run = run(vec![failing("Pay", 9, 61_000), other]);
+        let other = PendingActivityInfo {
+            activity_id: "6".into(),
+            ..failing_activity("Stock", 2, 300_000)
+        };
+        let run = run(vec![failing_activity("Pay", 9, 61_000), other]);
         assert_eq!(
             lines(&run, &[verdict(StuckCause::ActivityFails, "its attempts time out", "6")]),
             [
@@ -317,14 +325,14 @@ pub(crate) mod tests {
 
     #[test]
     fn a_closed_run_announces_no_try() {
-        let mut run = run(vec![failing("Pay", 9, 300_000)]);
+        let mut run = run(vec![failing_activity("Pay", 9, 300_000)]);
         run.workflow_execution_info.as_mut().unwrap().close_time = Some(at(1).to_proto());
         assert_eq!(lines(&run, &[]), ["false Pay fails: connection refused"]);
     }
 
     #[test]
     fn paused_tries_say_so() {
-        let paused = PendingActivityInfo { paused: true, ..failing("Pay", 9, 300_000) };
+        let paused = PendingActivityInfo { paused: true, ..failing_activity("Pay", 9, 300_000) };
         assert_eq!(
             lines(&run(vec![paused]), &[]),
             ["false Pay fails: connection refused. Its retries are paused"]

@@ -148,7 +148,7 @@ impl Shape {
 mod tests {
     use super::*;
     use crate::{
-        run::step_labels::tests::{at, completed, folded, scheduled, started},
+        run::step_labels::tests::{at, completed, scheduled, started, steps_from_events},
         timeline::{Timeline, group::tests::timeline},
     };
 
@@ -166,7 +166,7 @@ mod tests {
             events.push(started(6 + 3 * n, ms + 1, 5 + 3 * n, 1));
             events.push(completed(7 + 3 * n, ms + 9, 5 + 3 * n));
         }
-        let steps = folded(&events);
+        let steps = steps_from_events(&events);
         let drawn = timeline(&steps, at(50_000))
             .draw(|_| "/ui/x".into(), |_| Markup::default())
             .into_string();
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn names_stay_text() {
-        let steps = folded(&[scheduled(5, 0, "<script>alert(1)</script>")]);
+        let steps = steps_from_events(&[scheduled(5, 0, "<script>alert(1)</script>")]);
         let closed = Timeline { closed: Some(at(1)), ..timeline(&steps, at(1)) };
         let drawn = closed.draw(|_| "/ui/x".into(), |_| Markup::default()).into_string();
         assert!(drawn.contains("&lt;script&gt;") && !drawn.contains("<script"), "{drawn}");

@@ -133,13 +133,13 @@ fn pieces(step: &RunStep, of: &Timeline<'_>) -> Vec<Piece> {
         StepKind::Child | StepKind::Operation => vec![Piece::Child(begun, end)],
         StepKind::Activity => match activity(of.troubles, step).filter(|_| step.is_open()) {
             Some((failing, _)) => tries(step, failing, of.now),
-            None => worked(step, end, of),
+            None => activity_pieces(step, end, of),
         },
     }
 }
 
 /// An activity of which the history tells when its last try began.
-fn worked(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
+fn activity_pieces(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     let Some(started) = step.started.map(|started| started.min(end)) else {
         // The start of an open activity is written with its end.
         let is_over = step.closed.is_some() || of.closed.is_some();
@@ -206,7 +206,7 @@ fn row(step: &RunStep, of: &Timeline<'_>) -> Row {
 }
 
 /// All steps of one name.
-fn grouped(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
+fn group_row(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     let first = steps.first()?;
     let single: Vec<Row> = steps.iter().map(|step| row(step, of)).collect();
     if let ([_], Some(row)) = (steps, single.into_iter().next()) {
@@ -303,7 +303,7 @@ fn rows_of(steps: Vec<&RunStep>, of: &Timeline<'_>) -> (Vec<Row>, usize) {
     let rows = groups
         .iter()
         .take(ROWS_MAX)
-        .filter_map(|steps| Some(shortened(grouped(steps, of)?, steps.first()?)));
+        .filter_map(|steps| Some(shortened(group_row(steps, of)?, steps.first()?)));
     (rows.collect(), left_out)
 }
 
@@ -313,7 +313,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::run::step_labels::tests::{
-        at, completed, folded, scheduled, signal, started, timer,
+        at, completed, scheduled, signal, started, steps_from_events, timer,
     };
 
     pub(in super::super) fn timeline(steps: &RunSteps, now: Time) -> Timeline<'_> {
@@ -323,8 +323,11 @@ pub(super) mod tests {
 
     #[test]
     fn a_lane_shows_its_earlier_tries() {
-        let steps =
-            folded(&[scheduled(5, 0, "Pay"), started(6, 3_000, 5, 2), completed(7, 3_600, 5)]);
+        let steps = steps_from_events(&[
+            scheduled(5, 0, "Pay"),
+            started(6, 3_000, 5, 2),
+            completed(7, 3_600, 5),
+        ]);
         let (rows, _) = rows(&timeline(&steps, at(9_000)));
         assert_eq!(rows[0].what, "activity, 2 attempts");
         assert_eq!(rows[0].took.0, "3.6 s");
@@ -334,7 +337,7 @@ pub(super) mod tests {
 
     #[test]
     fn an_open_timer_says_what_is_left() {
-        let steps = folded(&[timer(5, 0, "remind", 60), signal(6, 10, "go")]);
+        let steps = steps_from_events(&[timer(5, 0, "remind", 60), signal(6, 10, "go")]);
         let (rows, _) = rows(&timeline(&steps, at(20_000)));
         assert_eq!((rows[0].mark, rows[0].took.0.as_str()), (Mark::Waits, "40 s left"));
         assert_eq!(rows[0].pieces, [Piece::Timer(at(0), at(60_000), true)]);
@@ -351,7 +354,7 @@ pub(super) mod tests {
             events.push(completed(7 + 3 * n, ms + 50, 5 + 3 * n));
         }
         events.push(timer(200, 6_000, "1", 5));
-        let steps = folded(&events);
+        let steps = steps_from_events(&events);
         let (rows, left_out) = rows(&timeline(&steps, at(7_000)));
         assert_eq!((rows.len(), left_out), (2, 0));
         assert_eq!((&*rows[0].name, rows[0].what.as_str()), ("ProcessPage", "activity, 50 times"));

@@ -59,7 +59,9 @@ impl Scale {
         instants.dedup();
 
         let whole = end.since(begin);
-        let busy = merged(pieces().filter(|piece| piece.is_busy()).map(super::group::Piece::times));
+        let busy = merge_overlaps(
+            pieces().filter(|piece| piece.is_busy()).map(super::group::Piece::times),
+        );
         let may_fold = |&(from, to): &(Time, Time)| {
             let is_busy = || busy.iter().any(|(a, b)| *a < to && *b > from);
             let is_nearly_all = part(to.since(from), whole) > BUSY && instants.len() > MANY;
@@ -123,7 +125,7 @@ fn folded_gaps(mut gaps: Vec<(Time, Time)>, whole: Duration) -> Vec<(Time, Time)
 }
 
 /// Times in which somebody works, without overlaps.
-fn merged(times: impl Iterator<Item = (Time, Time)>) -> Vec<(Time, Time)> {
+fn merge_overlaps(times: impl Iterator<Item = (Time, Time)>) -> Vec<(Time, Time)> {
     let mut times: Vec<_> = times.collect();
     times.sort_unstable();
     let mut found: Vec<(Time, Time)> = Vec::new();
@@ -158,13 +160,15 @@ pub(super) mod tests {
         super::group::{rows, tests::timeline},
         *,
     };
-    use crate::run::step_labels::tests::{at, completed, fired, folded, scheduled, started, timer};
+    use crate::run::step_labels::tests::{
+        at, completed, fired, scheduled, started, steps_from_events, timer,
+    };
 
     pub(in super::super) fn scale(
         events: &[everspan_proto::history::HistoryEvent],
         now: u64,
     ) -> Scale {
-        let steps = folded(events);
+        let steps = steps_from_events(events);
         let timeline = timeline(&steps, at(now));
         Scale::new(&rows(&timeline).0, &timeline)
     }

@@ -8,7 +8,7 @@ use everspan_proto::{
 use everspan_types::retry_now;
 use maud::{Markup, html};
 
-use super::labels::{done, mark};
+use super::labels::{mark, operation_label};
 use crate::{
     answer,
     extract::{Change, Segments},
@@ -38,13 +38,13 @@ impl View for BatchJob {
         };
         let job = visit.call(&request).await?;
         self.is_over = job.state() != State::Running;
-        let title = done(job.operation_type(), &self.job);
+        let title = operation_label(job.operation_type(), &self.job);
         let mut parts = Parts::default();
         let state = parts.keep("job", self.draw(visit, &job, title));
         Ok(Screen::new(title, SidebarEntry::Batches, state).live(parts))
     }
 
-    async fn changed(&mut self, _: &Visit) {
+    async fn wait_for_change(&mut self, _: &Visit) {
         let seconds = if self.is_over { 60 } else { 1 };
         tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
     }

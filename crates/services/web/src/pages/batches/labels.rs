@@ -8,7 +8,7 @@ use crate::pieces::mark::Mark;
 pub(crate) const RETRY_JOB_PREFIX: &str = "retry-now-";
 
 /// What a batch job does, in words.
-pub(super) fn done(kind: Kind, job_id: &str) -> &'static str {
+pub(super) fn operation_label(kind: Kind, job_id: &str) -> &'static str {
     #[allow(deprecated, reason = "jobs of earlier releases")]
     match kind {
         Kind::Terminate | Kind::TerminateWorkflow => "Terminates workflows",

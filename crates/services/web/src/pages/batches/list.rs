@@ -4,7 +4,7 @@ use everspan_proto::workflowservice as api;
 use everspan_types::Time;
 use maud::{Markup, html};
 
-use super::labels::{done, mark};
+use super::labels::{mark, operation_label};
 use crate::{
     frame::{Parts, Screen, SidebarEntry},
     live::View,
@@ -72,7 +72,7 @@ impl BatchList {
                             td.icon { (mark(job.state())) }
                             td.lead {
                                 a href=(Address::within(&self.namespace, &["batches", &job.job_id]).get()) {
-                                    (done(job.operation_type(), &job.job_id))
+                                    (operation_label(job.operation_type(), &job.job_id))
                                 }
                             }
                             td."sub soft" { (text::id(&job.job_id)) }

@@ -173,7 +173,12 @@ async fn compare(Segments([namespace]): Segments<1>, Change { visit, .. }: Chang
     let frame = Frame::read(&visit, Some(&namespace)).await;
     let shards: Vec<u32> = cluster.shards.iter().map(|shard| shard.id).collect();
     let rows = stream::unfold((visit.clone(), shards.into_iter(), Some(0)), next_row);
-    answer::growing(&visit, &frame, &Screen::new("Compare", SidebarEntry::Cluster, main), rows)
+    answer::streamed_page(
+        &visit,
+        &frame,
+        &Screen::new("Compare", SidebarEntry::Cluster, main),
+        rows,
+    )
 }
 
 /// Compares the next shard. After the last one comes the summary.

@@ -310,14 +310,14 @@ mod tests {
     use super::*;
     use crate::cluster::samples::cluster;
 
-    fn drawn(cluster: &Cluster) -> String {
+    fn map_html(cluster: &Cluster) -> String {
         map(&MapPage { namespace: "shop", cluster, may_change: true }).into_string()
     }
 
     #[test]
     fn each_shard_is_a_column_through_all_nodes() {
         let one = cluster(17);
-        let html = drawn(&one);
+        let html = map_html(&one);
         assert_eq!(html.matches("<i class=\"leads\" title").count(), 17);
         assert_eq!(html.matches("has a replica of shard 5\"").count(), 2);
         assert!(
@@ -334,7 +334,7 @@ mod tests {
     fn few_shards_leave_room_and_many_are_chosen() {
         let (few, many) = (cluster(4), cluster(99));
         assert_eq!((Columns::of(&few).spare, Columns::of(&many).shards.len()), (13, 32));
-        assert!(drawn(&many).contains("32 of 99 shards: those that move, and the busiest"));
+        assert!(map_html(&many).contains("32 of 99 shards: those that move, and the busiest"));
         assert!(table(&few).into_string().contains("All 4 shards as a table"));
     }
 
@@ -342,7 +342,7 @@ mod tests {
     fn moves_are_arcs() {
         let mut one = cluster(17);
         one.moves = vec![SlotMove { from: 5, to: 17, first: 0, count: 512, left: 194 }];
-        let html = drawn(&one);
+        let html = map_html(&one);
         assert!(html.contains("318 of 512 slots moved"), "{html}");
         assert!(html.contains("stroke-dasharray=\"62 100\" d=\"M142.0 44Q334.0"), "{html}");
     }
@@ -351,13 +351,14 @@ mod tests {
     fn nodes_of_earlier_releases_tell_less() {
         let mut one = cluster(1);
         assert!(
-            !drawn(&one).contains("Requests per shard") && drawn(&one).contains("Disk unknown")
+            !map_html(&one).contains("Requests per shard")
+                && map_html(&one).contains("Disk unknown")
         );
         assert!(table(&one).into_string().contains("<td class=\"n\">–</td>"));
         one.shards[0].calls_per_second = Some(0.44);
-        assert!(drawn(&one).contains("0.4 requests per second"));
+        assert!(map_html(&one).contains("0.4 requests per second"));
         one.nodes[0].is_there = false;
         one.nodes[0].silent_seconds = Some(48);
-        assert!(drawn(&one).contains("No response for 48 s"));
+        assert!(map_html(&one).contains("No response for 48 s"));
     }
 }

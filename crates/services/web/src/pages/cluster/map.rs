@@ -100,7 +100,7 @@ impl View for ClusterMap {
         Ok(Screen::new("Cluster", SidebarEntry::Cluster, main).live(parts))
     }
 
-    async fn changed(&mut self, _: &Visit) {
+    async fn wait_for_change(&mut self, _: &Visit) {
         tokio::time::sleep(if self.is_moving {
             MOVING_RENDER_INTERVAL
         } else {

@@ -200,7 +200,10 @@ async fn save(request: &FormRequest, change: SetConcurrencyLimitRequest) -> Form
 }
 
 /// The limit that a form is about, if the reader may change it.
-async fn named(request: &FormRequest, include_usage: bool) -> Result<ConcurrencyLimit, Status> {
+async fn requested_limit(
+    request: &FormRequest,
+    include_usage: bool,
+) -> Result<ConcurrencyLimit, Status> {
     let FormRequest { visit, namespace, id, .. } = request;
     visit.check(Needs::Write, Some(namespace))?;
     let number = number_in(id)?;
@@ -309,7 +312,7 @@ impl EntryForm for ChangeLimit {
 
     async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
         let FormRequest { namespace, id, sent, is_submitted, .. } = request;
-        let limit = named(request, false).await?;
+        let limit = requested_limit(request, false).await?;
         let own_permits: Vec<_> = limit
             .overrides
             .iter()
@@ -368,7 +371,7 @@ impl EntryForm for ChangeLimit {
             return Ok(FormOutcome::Invalid(wrong));
         }
         // Only the reader's edits are sent, so that concurrent changes of other settings stay.
-        let (limit, keep) = (named(request, false).await?, sent.get("keep"));
+        let (limit, keep) = (requested_limit(request, false).await?, sent.get("keep"));
         let keep_newest = (keep != sent.get("keep_before")).then_some(keep == NEWEST);
         if keep_newest == Some(true)
             && let Some(confirmation) = ask_to_terminate(request, limit.scope).await
@@ -404,7 +407,7 @@ impl EntryForm for RemoveLimit {
 
     async fn content(request: &FormRequest, _: &FieldErrors) -> Result<FormContent, Status> {
         let FormRequest { namespace, id, .. } = request;
-        let limit = named(request, true).await?;
+        let limit = requested_limit(request, true).await?;
         Ok(FormContent {
             title: "Remove the limit?".into(),
             text: html! {

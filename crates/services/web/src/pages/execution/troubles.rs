@@ -23,7 +23,7 @@ impl Shown<'_> {
                 (stuck::line(group, visit.now), stuck::hint(group).plain(remark), "", acts)
             }
             Blocker::Workers(group) => (
-                stuck::linked(&self.run.namespace, group, visit.now),
+                stuck::line_with_link(&self.run.namespace, group, visit.now),
                 stuck::hint(group),
                 "",
                 Markup::default(),

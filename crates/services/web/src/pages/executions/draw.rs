@@ -347,7 +347,7 @@ impl Executions {
     }
 
     /// The page for a filter that the server does not understand.
-    pub(super) fn refused(&self, why: &str) -> Screen {
+    pub(super) fn invalid_filter_screen(&self, why: &str) -> Screen {
         let main = html! {
             div.head {
                 div { p { a.link href=(self.address().get()) { "Executions" } } h1 { "Search results" } }

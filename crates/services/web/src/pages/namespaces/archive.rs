@@ -100,7 +100,7 @@ impl ArchiveWords {
         }
     }
 
-    fn sent(sent: &FormFields) -> Self {
+    fn from_form(sent: &FormFields) -> Self {
         Self {
             is_on: sent.is_on("on"),
             keeps_histories: sent.is_on("histories"),
@@ -194,7 +194,7 @@ async fn save(
 }
 
 async fn set(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
-    let (words, mut wrong) = (ArchiveWords::sent(&sent), FieldErrors::default());
+    let (words, mut wrong) = (ArchiveWords::from_form(&sent), FieldErrors::default());
     let Some(days) = wrong.read("days", words.days()) else {
         return page(&visit, &namespace, Some(words), &wrong, "").await;
     };

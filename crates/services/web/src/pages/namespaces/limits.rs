@@ -46,7 +46,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 /// A limit in words.
-fn shown(name: &str, limit: Option<u64>) -> String {
+fn limit_text(name: &str, limit: Option<u64>) -> String {
     match limit.unwrap_or(0) {
         0 => NONE.into(),
         bytes if name == BYTES => text::size(bytes),
@@ -84,7 +84,7 @@ pub(super) fn table(limits: &NamespaceLimits) -> Markup {
                     tr {
                         td.lead title=(label) { (label) }
                         td."n end" .wait[is_full] { @if let Some((used, _)) = &used { (used) } }
-                        td."n up" { (shown(name, limit)) }
+                        td."n up" { (limit_text(name, limit)) }
                         td."sub soft" {
                             @if field(&mut own).is_some() { "This namespace" } @else { "The configuration" }
                         }
@@ -138,7 +138,7 @@ async fn page(
         };
         let value = sent.map_or(now, |sent| sent.word(name).to_owned());
         let placeholder = match field(&mut own) {
-            None => format!("As configured: {}", shown(name, *field(&mut in_force))),
+            None => format!("As configured: {}", limit_text(name, *field(&mut in_force))),
             Some(_) => "As configured".into(),
         };
         html! {

@@ -125,7 +125,7 @@ impl KnownNamespace {
     }
 
     /// The limit that keeps clients from starting executions, if one does.
-    fn reached(&self) -> Option<&'static str> {
+    fn reached_limit(&self) -> Option<&'static str> {
         let limits = self.limits.as_ref()?;
         let in_force = limits.in_force?;
         let is_over = |limit: Option<u64>, used: u64| limit.is_some_and(|n| n > 0 && used >= n);
@@ -140,7 +140,7 @@ impl KnownNamespace {
 
     /// How the namespace is, in one sentence.
     pub(super) fn state(&self) -> (Mark, Tone, &str) {
-        match self.reached() {
+        match self.reached_limit() {
             _ if self.is_soft_deleted => {
                 (Mark::Paused, Tone::Wait, "Soft-deleted: nothing runs until it is restored")
             }
@@ -165,7 +165,7 @@ pub(super) fn retention_text(kept: Retention) -> String {
 }
 
 fn headline(known: &[KnownNamespace]) -> Markup {
-    let full = known.iter().filter(|namespace| namespace.reached().is_some()).count();
+    let full = known.iter().filter(|namespace| namespace.reached_limit().is_some()).count();
     html! {
         div #why {
             @if full > 0 {

@@ -60,7 +60,7 @@ struct NamespaceWords {
 }
 
 impl NamespaceWords {
-    fn sent(sent: &FormFields) -> Self {
+    fn from_form(sent: &FormFields) -> Self {
         let field = |name| sent.word(name).to_owned();
         Self {
             name: field("name"),
@@ -72,7 +72,7 @@ impl NamespaceWords {
     }
 
     /// The retention in the form. It is valid only if `wrong` stays empty.
-    fn kept(&self, wrong: &mut FieldErrors) -> Retention {
+    fn parse_retention(&self, wrong: &mut FieldErrors) -> Retention {
         let closed = wrong.read("kept", typed_retention(&self.kept));
         let completed = match self.kept_completed.as_str() {
             text if text.is_empty() || everspan_types::amount::is_unlimited(text) => None,
@@ -154,8 +154,8 @@ async fn register(
     Segments([namespace]): Segments<1>,
     Change { visit, sent }: Change,
 ) -> HttpResponse {
-    let (words, mut wrong) = (NamespaceWords::sent(&sent), FieldErrors::default());
-    let kept = words.kept(&mut wrong);
+    let (words, mut wrong) = (NamespaceWords::from_form(&sent), FieldErrors::default());
+    let kept = words.parse_retention(&mut wrong);
     if words.name.is_empty() {
         wrong.read::<()>("name", Err("A name is required".into()));
     }
@@ -177,7 +177,10 @@ async fn register(
 }
 
 /// What is written about a namespace now.
-async fn written(visit: &Visit, namespace: &str) -> Result<(NamespaceWords, Retention), Status> {
+async fn current_settings(
+    visit: &Visit,
+    namespace: &str,
+) -> Result<(NamespaceWords, Retention), Status> {
     let namespace = namespace.to_owned();
     let found =
         visit.call(&api::DescribeNamespaceRequest { namespace, ..Default::default() }).await?;
@@ -194,7 +197,7 @@ async fn written(visit: &Visit, namespace: &str) -> Result<(NamespaceWords, Rete
 }
 
 async fn show_edit_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
-    match written(&visit, &namespace).await {
+    match current_settings(&visit, &namespace).await {
         Ok((words, _)) => change_page(&visit, &words, &FieldErrors::default(), "").await,
         Err(status) => answer::problem(&visit, &namespace, status).await,
     }
@@ -275,13 +278,13 @@ async fn change(
     Segments([namespace]): Segments<1>,
     Change { visit, sent }: Change,
 ) -> HttpResponse {
-    let (before, kept_before) = match written(&visit, &namespace).await {
+    let (before, kept_before) = match current_settings(&visit, &namespace).await {
         Ok(before) => before,
         Err(status) => return answer::problem(&visit, &namespace, status).await,
     };
-    let words = NamespaceWords { name: namespace.clone(), ..NamespaceWords::sent(&sent) };
+    let words = NamespaceWords { name: namespace.clone(), ..NamespaceWords::from_form(&sent) };
     let mut wrong = FieldErrors::default();
-    let kept = words.kept(&mut wrong);
+    let kept = words.parse_retention(&mut wrong);
     // The API takes an empty text as "leave it as it is".
     let cannot_clear = || Err("It can be changed, but not cleared".to_owned());
     for (field, old, new) in [

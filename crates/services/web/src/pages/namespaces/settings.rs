@@ -82,7 +82,7 @@ impl View for NamespaceSettings {
         let mut parts = Parts::default();
         let main = html! {
             (parts.keep("head", self.head(visit, &known)))
-            (parts.keep("about", about(&info, &known, restore.ok().map(|r| restored(&r, visit)))))
+            (parts.keep("about", about(&info, &known, restore.ok().map(|r| restore_summary(&r, visit)))))
             @if let Some(archive) = &archive { (parts.keep("archive", super::archive::section(visit, archive))) }
             @if let Some(limits) = &known.limits {
                 section {
@@ -135,7 +135,7 @@ impl NamespaceSettings {
 }
 
 /// The most recent restore in words.
-fn restored(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit) -> Markup {
+fn restore_summary(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit) -> Markup {
     let executions = usize::try_from(restore.total_execution_count).unwrap_or(0);
     html! {
         @if let Some(at) = time::read(restore.start_time.as_ref()) { (time::timestamp(at, visit.now)) " " }
