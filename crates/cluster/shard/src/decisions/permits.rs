@@ -161,9 +161,9 @@ impl Run {
                 if self.state.is_child_of(&message.sender, first_run_id) =>
             {
                 // A closed run stores nothing, but its children may go on.
-                let (questions, mut out) =
+                let (requests, mut out) =
                     (self.state.requests_for_children(ancestors), Outcome::default());
-                for answer in questions.iter().filter_map(Message::not_found) {
+                for answer in requests.iter().filter_map(Message::not_found) {
                     shard.mail.post(&shard.store, &answer, &mut out);
                 }
                 Ok(out)
@@ -271,16 +271,16 @@ impl Run {
 
     /// Has a child find the ancestors that may lend it a place.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
-        for question in shard.gates.lineage_requests(&shard.store, &self.state) {
-            shard.mail.post(&shard.store, &question, out);
+        for request in shard.gates.lineage_requests(&shard.store, &self.state) {
+            shard.mail.post(&shard.store, &request, out);
         }
     }
 
     /// Tells the children their ancestors before this run is deleted, also in a namespace without limits.
     pub(crate) fn hand_down_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         if shard.store.view.protocol() >= ANCESTRIES {
-            for question in self.state.requests_for_children(&[]) {
-                shard.mail.post(&shard.store, &question, out);
+            for request in self.state.requests_for_children(&[]) {
+                shard.mail.post(&shard.store, &request, out);
             }
         }
     }

@@ -25,7 +25,7 @@ use crate::{
     store::ShardStore,
 };
 
-/// A question about the rate of one gate.
+/// A request about the rate of one gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateQuery {
     pub gate: GateName,
@@ -150,7 +150,8 @@ impl<'a> GateChange<'a> {
         Ok(())
     }
 
-    /// Sets the timer for the next grant, or else for deleting the starts. A gate whose limit is unknown is swept later.
+    /// Sets the timer for the next grant, or else for deleting the starts. A gate whose limit is unknown is swept
+    /// later.
     pub(super) fn set_timer(&mut self) -> Result<()> {
         let (old, period) = (self.head.window, self.period.unwrap_or_default());
         if self.period.is_none() && old.starts > 0 {

@@ -23,7 +23,7 @@ const COMPARED_MAX: usize = 4_096;
 /// Waiters read at a time.
 const PAGE: usize = 256;
 
-/// A question about one gate.
+/// A request about one gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateQuery {
     pub gate: GateName,
@@ -53,7 +53,7 @@ pub struct GateReport {
     pub position: Option<u64>,
 }
 
-/// A question about the gates of a limit.
+/// A request about the gates of a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BusiestQuery {
     pub namespace: NamespaceId,

@@ -67,7 +67,7 @@ impl Shards {
         let shards: Vec<ShardId> = routes.shards().collect();
         let mut nodes: BTreeSet<u64> = shards.iter().flat_map(|id| routes.replicas(*id)).collect();
         nodes.insert(routes.peers().me());
-        // As tasks, the questions reach slow nodes after the survey has ended.
+        // As tasks, the requests reach slow nodes after the survey has ended.
         let request = |node| tokio::spawn(self.clone().survey_node(node, kept.to_vec()));
         let mut pending: FuturesUnordered<_> = nodes.into_iter().map(request).collect();
         let mut reports = BTreeMap::new();

@@ -46,7 +46,7 @@ impl Shards {
         self.ask_gate(&gate.clone(), requests::recent_starts(gate)).await
     }
 
-    /// Sends a question to the shard that owns a gate. Other shards answer with none.
+    /// Sends a request to the shard that owns a gate. Other shards answer with none.
     async fn ask_gate<T>(&self, gate: &GateName, request: TypedRequest<Option<T>>) -> Result<T> {
         let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
         let address = GateId { limit: gate.limit, key: gate.key.clone() }.address();

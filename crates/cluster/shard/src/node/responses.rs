@@ -37,8 +37,8 @@ impl Shards {
     ///
     /// # Errors
     /// If the bytes are not a valid request.
-    pub async fn answer(&self, question: Bytes) -> RawResponse {
-        let (request, encoding) = decode_request(&question, now())?;
+    pub async fn answer(&self, raw_request: Bytes) -> RawResponse {
+        let (request, encoding) = decode_request(&raw_request, now())?;
         Ok(match request {
             Ok(ReceivedRequest::Shard(shard, request)) => {
                 encoding.encode(self.serve_shard(shard, request).await)

@@ -62,8 +62,8 @@ impl Shards {
         self.request_leader(shard, &requests::dependency(call), UNLED_MAX).await
     }
 
-    /// The waiting tasks of a namespace, or of all, by shard: see [`crate::Summaries::backlogs`]. None stands for a shard whose
-    /// leader does not answer.
+    /// The waiting tasks of a namespace, or of all, by shard: see [`crate::Summaries::backlogs`]. None stands for a
+    /// shard whose leader does not answer.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `INTERNAL` if a shard cannot read its rows.
@@ -78,7 +78,7 @@ impl Shards {
         self.request_from_leaders(requests::backlogs(namespace), namespace.is_none()).await
     }
 
-    /// Asks all shards. A question about all namespaces is for metrics: a shard that fails
+    /// Asks all shards. A request about all namespaces is for metrics: a shard that fails
     /// or is slow only counts as silent there, so that the figures of the others stay current.
     async fn request_from_leaders<T>(
         &self,

@@ -26,7 +26,7 @@ impl<D: Driver> Replica<D> {
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };
         if matches!(call, ArchiveCall::Survey(_)) {
-            // Without the log, so that the question does not wake a sleeping shard.
+            // Without the log, so that the request does not wake a sleeping shard.
             return self.act(Action::Answer(caller, Ok(ShardResponse::Archive(answer))));
         }
         if !batch.is_empty() {

@@ -204,7 +204,7 @@ impl<D: Driver> Replica<D> {
         self.scan_for(at, caller, step, |caller| SelfMessage::Stuck(of, requested_at, caller));
     }
 
-    /// Does one step for a caller. It answers without the log, so the question does not wake a sleeping shard.
+    /// Does one step for a caller. It answers without the log, so the request does not wake a sleeping shard.
     fn scan_for(
         &mut self,
         at: &ReplicaContext<'_, D>,

@@ -57,7 +57,7 @@ impl TaskBacklog {
         count.has(&place).then(|| count.slot(place.lane.priority))
     }
 
-    /// Drops the half of the counts that is cheapest to make again. So questions about many short queues do not undo the
+    /// Drops the half of the counts that is cheapest to make again. So requests about many short queues do not undo the
     /// count of a long one.
     fn make_room(&mut self) {
         let mut all: Vec<(Vec<u8>, Count)> = self.queues.drain().collect();

@@ -76,7 +76,7 @@ pub struct WaitingRuns {
 struct Reading {
     /// The queue's `changes` then; 0 if they were never read.
     changes: u64,
-    /// The time of the question that they were read for.
+    /// The time of the request that they were read for.
     requested_at: Time,
 }
 
@@ -110,7 +110,7 @@ impl QueueSum {
         }
     }
 
-    /// True if the rows must be read again. A question reads each queue once at most, so it ends on a busy shard, too.
+    /// True if the rows must be read again. A request reads each queue once at most, so it ends on a busy shard, too.
     fn is_outdated(&self, read: Reading, requested_at: Time) -> bool {
         read.changes != self.changes && read.requested_at < requested_at
     }

@@ -1,4 +1,5 @@
-//! What holds up the runs of a shard: failures, attempts that have run for long, and tasks that wait in a queue for long.
+//! What holds up the runs of a shard: failures, attempts that have run for long, and tasks that wait in a queue for
+//! long.
 //!
 //! The leader keeps the runs with failures and long attempts in memory, and follows their changes. A new leader finds
 //! them in the list index when it is first asked, without a look at the others. [`super::queue_sums`] knows the tasks
@@ -211,7 +212,7 @@ impl StuckRuns {
         kept.collect()
     }
 
-    /// Drops everything, since runs changed without notice. The next question begins a new search.
+    /// Drops everything, since runs changed without notice. The next request begins a new search.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
