@@ -157,7 +157,7 @@ fn golden_letters() {
         ShardMessage::Rows { rows: vec![1, 2, 3].into(), open_runs: 4 },
         ShardMessage::Slots(Slots { start: 5, end: 90 }),
     ];
-    let rows: Rows = sample.iter().map(|letter| (Vec::new(), letter.to_bytes())).collect();
+    let rows: Rows = sample.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
     kind("letter", rows[0].1[0]).check(&sample, &rows, |rows| {
         rows.iter().map(|(_, raw)| ShardMessage::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
     });
@@ -370,7 +370,7 @@ fn golden_shard_questions() {
     let text = "Color IN ('red', 'blue') AND (RunId = 'a' OR StartTime > '2026-01-01T00:00:00Z') \
                 AND WorkflowId STARTS_WITH 'o' AND CloseTime IS NULL";
     let query = || visibility::Query::parse(text, &kinds).expect("a query");
-    let letters = vec![(4, ShardMessage::Slots(Slots { start: 5, end: 90 }))];
+    let messages = vec![(4, ShardMessage::Slots(Slots { start: 5, end: 90 }))];
     let fills = [
         Fill::Check { backup: id },
         Fill::Begin { backup: id, attempt: id },
@@ -387,7 +387,7 @@ fn golden_shard_questions() {
         limit: 9,
         lane_limit: 3,
     };
-    let delivery = Delivery { from: SHARD, messages: letters, cut: 3 };
+    let delivery = Delivery { from: SHARD, messages, cut: 3 };
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
     MessageSamples::default()
         .and([

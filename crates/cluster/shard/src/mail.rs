@@ -59,15 +59,15 @@ impl Mail {
         self.send_shard_message(to, &ShardMessage::Message(message.clone()), out);
     }
 
-    /// Posts a letter to a shard and returns its sequence.
+    /// Posts a message to a shard and returns its sequence.
     pub(crate) fn send_shard_message(
         &mut self,
         to: ShardId,
-        letter: &ShardMessage,
+        message: &ShardMessage,
         out: &mut Outcome,
     ) -> u64 {
         self.sent += 1;
-        out.batch.put(keys::outbox_message(to, self.sent), Bytes::from(letter.to_bytes()));
+        out.batch.put(keys::outbox_message(to, self.sent), Bytes::from(message.to_bytes()));
         out.batch.put(keys::SENT.to_vec(), Bytes::from(self.sent.to_be_bytes().to_vec()));
         out.effects.push(Effect::Deliver(to, self.sent));
         self.sent

@@ -106,7 +106,7 @@ pub struct SlotTransfer {
     pub to: ShardId,
     /// Runs of these slots that still have rows here.
     pub(crate) runs: Vec<RunId>,
-    /// Sequence of the letter that completes the transfer, once sent.
+    /// Sequence of the message that completes the transfer, once sent.
     pub(crate) last: Option<u64>,
 }
 

@@ -75,14 +75,14 @@ impl WaitChecks {
         mail: &mut Mail,
         gates: &mut Gates,
         from: ShardId,
-        letter: &ShardMessage,
+        message: &ShardMessage,
     ) -> Outcome {
         let mut out = Outcome::default();
         // A lost relay leaves places taken at the gates of any shard.
-        let concerns_all = *letter == ShardMessage::Unreadable && gates.knows_limits();
+        let concerns_all = *message == ShardMessage::Unreadable && gates.knows_limits();
         let cause = if concerns_all { SweepCause::OwnLoss } else { SweepCause::Loss };
         self.begin(gates, cause, &mut out.batch);
-        if *letter == ShardMessage::Unreadable {
+        if *message == ShardMessage::Unreadable {
             // It may have been a request, whose sender waits.
             mail.send_shard_message(from, &ShardMessage::CheckWaits, &mut out);
         } else {

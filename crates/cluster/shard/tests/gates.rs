@@ -127,14 +127,14 @@ impl Gated {
     /// Commits a change, and takes its grants out of it.
     fn commit(&mut self, mut outcome: Outcome) {
         outcome.batch.ops.retain(|(key, raw)| {
-            let letter = raw
+            let message = raw
                 .as_ref()
                 .filter(|_| key.starts_with(b"o"))
                 .map(|raw| ShardMessage::from_bytes(raw));
             let Some(Ok(ShardMessage::Message(Message {
                 body: Body::Grant { number, .. } | Body::RatedGrant { number, .. },
                 ..
-            }))) = letter
+            }))) = message
             else {
                 return true;
             };
@@ -344,9 +344,9 @@ fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
         }
         gated.rows(b'o').len()
     }
-    fn deliver(gated: &mut Gated, letters: Rows) {
+    fn deliver(gated: &mut Gated, messages: Rows) {
         let mut delivered = Outcome::default();
-        letters.into_iter().for_each(|(key, _)| delivered.batch.delete(key));
+        messages.into_iter().for_each(|(key, _)| delivered.batch.delete(key));
         gated.commit(delivered);
     }
 
@@ -357,19 +357,19 @@ fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
 
     // A run reacts with a message to shard 2, which is slow.
     let grants = gated.rows(b'o');
-    let (mut key, letter) = grants.last().unwrap().clone();
+    let (mut key, message) = grants.last().unwrap().clone();
     let shard_byte = key.len() - size_of::<u64>() - 1;
     key[shard_byte] = 2;
     let mut reaction = Batch::default();
-    reaction.put(key, letter);
+    reaction.put(key, message);
     commit(&mut gated.shard, reaction);
     deliver(&mut gated, grants);
     assert_eq!(sweep(&mut gated), 1);
     gated.now = NOW + std::time::Duration::from_secs(1);
     assert_eq!(sweep(&mut gated), 1 + 16, "one shard cannot stop the sweep");
 
-    let letters = gated.rows(b'o');
-    deliver(&mut gated, letters);
+    let messages = gated.rows(b'o');
+    deliver(&mut gated, messages);
     while gated.step() {}
     assert_eq!((gated.grants.len(), gated.rows(b'g')), (2_000 - 32, vec![]));
 }

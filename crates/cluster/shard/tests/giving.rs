@@ -60,7 +60,7 @@ impl One {
     }
 }
 
-/// Gives slots, and lets the other shard take all letters.
+/// Gives slots, and lets the other shard take all messages.
 fn give(from: &mut One, to: &mut One, slots: Slots) {
     for _ in 0..10_000 {
         match from.shard.give(slots, to.shard.id).unwrap() {
@@ -76,8 +76,8 @@ fn give(from: &mut One, to: &mut One, slots: Slots) {
         let lane = [b"o".as_slice(), &to.shard.id.0.to_be_bytes()].concat();
         let end = [b"o".as_slice(), &(to.shard.id.0 + 1).to_be_bytes()].concat();
         for (key, raw) in from.shard.store.table.scan(&lane, &end, usize::MAX, false).unwrap() {
-            let letter = ShardMessage::from_bytes(&raw).unwrap();
-            let taken = to.shard.take_shard_message(from.shard.id, &letter).unwrap();
+            let message = ShardMessage::from_bytes(&raw).unwrap();
+            let taken = to.shard.take_shard_message(from.shard.id, &message).unwrap();
             to.commit(taken.unwrap());
             let mut gone = Outcome::default();
             gone.batch.delete(key);
@@ -145,7 +145,7 @@ fn a_run_that_cannot_be_read_leaves_the_sums_as_they_are() {
 fn no_message_overtakes_one_that_was_sent_on_before_the_slot_came_back() {
     let map = ShardMap::founded(1);
     let (mut one, mut two) = (One::new(1, &map), One::new(2, &map));
-    let letter = |workflow_id: &str| {
+    let message = |workflow_id: &str| {
         let sender = Parent {
             namespace: NAMESPACE,
             namespace_name: "n".into(),
@@ -164,23 +164,26 @@ fn no_message_overtakes_one_that_was_sent_on_before_the_slot_came_back() {
     };
     let from = ShardId(3);
     give(&mut one, &mut two, Slots::ALL);
-    let sent_on = one.shard.take_shard_message(from, &letter("w")).unwrap().unwrap();
+    let sent_on = one.shard.take_shard_message(from, &message("w")).unwrap().unwrap();
     let (key, _) = sent_on.batch.ops.first().cloned().unwrap();
     one.commit(sent_on);
     give(&mut two, &mut one, Slots::ALL);
-    assert!(matches!(one.shard.take_shard_message(from, &letter("w")), Err(Error::Unavailable(_))));
-    assert!(one.shard.take_shard_message(from, &letter("another")).unwrap().is_none());
+    assert!(matches!(
+        one.shard.take_shard_message(from, &message("w")),
+        Err(Error::Unavailable(_))
+    ));
+    assert!(one.shard.take_shard_message(from, &message("another")).unwrap().is_none());
     assert!(
-        one.shard.take_shard_message(ShardId(2), &letter("w")).unwrap().is_none(),
+        one.shard.take_shard_message(ShardId(2), &message("w")).unwrap().is_none(),
         "it is that one"
     );
     // The next leader remembers it, too.
     one.shard.load_to_lead(NOW, drop).unwrap();
-    assert!(one.shard.take_shard_message(from, &letter("w")).is_err());
+    assert!(one.shard.take_shard_message(from, &message("w")).is_err());
     let mut arrived = Outcome::default();
     arrived.batch.delete(key);
     one.commit(arrived);
-    assert!(one.shard.take_shard_message(from, &letter("w")).unwrap().is_none());
+    assert!(one.shard.take_shard_message(from, &message("w")).unwrap().is_none());
 }
 
 #[test]

@@ -124,8 +124,8 @@ fn rows_that_move_to_a_shard_replace_no_run_with_the_same_id() {
         {
             rows.put(key, value);
         }
-        let letter = ShardMessage::Rows { rows: rows.encode(), open_runs: 0 };
-        let error = receiver.replica.shard.take_shard_message(ShardId(2), &letter).unwrap_err();
+        let message = ShardMessage::Rows { rows: rows.encode(), open_runs: 0 };
+        let error = receiver.replica.shard.take_shard_message(ShardId(2), &message).unwrap_err();
         assert!(error.to_string().contains(&run.to_string()), "{error}");
     }
 }

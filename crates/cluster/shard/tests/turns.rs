@@ -257,11 +257,11 @@ proptest! {
         let mut leader = Leader::with_messages(NAMESPACE_TURNS, &namespaces);
         let (mut faults, mut late) = (faults.into_iter(), Vec::new());
         while let Some(mut delivery) = leader.delivery.take() {
-            let (fault, letters) = faults.next().unwrap_or((9, 0));
+            let (fault, message_count) = faults.next().unwrap_or((9, 0));
             late.push(delivery.clone());
             if fault < 3 {
                 // With fault 2, the sender takes the receipt of a shorter delivery for that of this one.
-                delivery.messages.truncate(letters);
+                delivery.messages.truncate(message_count);
             }
             let taken = leader.receive(delivery);
             match fault {
@@ -270,7 +270,7 @@ proptest! {
                 _ => leader.end_delivery(taken),
             }
             if fault == 3 {
-                drop(leader.receive(late[letters % late.len()].clone()));
+                drop(leader.receive(late[message_count % late.len()].clone()));
             }
         }
         let mut wanted: Vec<_> = (1..=namespaces.len() as u64).collect();

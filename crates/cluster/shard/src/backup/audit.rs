@@ -21,8 +21,8 @@ struct AuditedShard {
     has_rewound: bool,
     /// True if it has lost messages, and has not told the others yet.
     has_untold_loss: bool,
-    /// Its undelivered letters about a loss.
-    loss_letters: BTreeSet<(ShardId, u64)>,
+    /// Its undelivered messages about a loss.
+    loss_messages: BTreeSet<(ShardId, u64)>,
 }
 
 impl AuditedShard {
@@ -57,7 +57,7 @@ impl BackupAudit {
     pub fn record(&mut self, shard: ShardId, batch: &Batch) {
         let own = self.shards.entry(shard).or_default();
         let own_loss = SweepCause::OwnLoss.to_bytes();
-        let loss_letters =
+        let loss_messages =
             [ShardMessage::CheckWaits.to_bytes(), ShardMessage::LossNoted.to_bytes()];
         for (key, value) in &batch.ops {
             let number = || value.as_deref()?.try_into().ok().map(u64::from_be_bytes);
@@ -73,13 +73,13 @@ impl BackupAudit {
                 [b'o', ..] => match (keys::parse_outbox(key), value) {
                     (Some(message), Some(raw)) => {
                         own.messages.waiting.insert(message);
-                        if loss_letters.iter().any(|letter| letter[..] == raw[..]) {
-                            own.loss_letters.insert(message);
+                        if loss_messages.iter().any(|encoded| encoded[..] == raw[..]) {
+                            own.loss_messages.insert(message);
                         }
                     }
                     (Some((to, sequence)), None) => {
                         own.messages.waiting.remove(&(to, sequence));
-                        own.loss_letters.remove(&(to, sequence));
+                        own.loss_messages.remove(&(to, sequence));
                         let last = own.acknowledged.entry(to).or_default();
                         *last = sequence.max(*last);
                     }
@@ -105,12 +105,12 @@ impl BackupAudit {
 
     fn check_messages(&self, findings: &mut AuditFindings) {
         findings.is_after_loss =
-            self.shards.values().any(|own| own.has_untold_loss || !own.loss_letters.is_empty());
+            self.shards.values().any(|own| own.has_untold_loss || !own.loss_messages.is_empty());
         let has_rewound = self.shards.values().any(|own| own.has_rewound);
         for (id, own) in &self.shards {
             let MessageProgress { sent, waiting, taken } = &own.messages;
             findings.undelivered += waiting.len() as u64;
-            // Nobody tells a retired shard of a loss. The check of the slots covers its last letters.
+            // Nobody tells a retired shard of a loss. The check of the slots covers its last messages.
             if findings.is_after_loss || (has_rewound && own.is_retired()) {
                 continue;
             }

@@ -170,7 +170,7 @@ mod tests {
         fn no_message_crosses_a_cut_backwards(steps in steps()) {
             let mut nodes: BTreeMap<u32, CutNode> =
                 (1..=SHARDS).map(|n| (n, CutNode::new(n))).collect();
-            let mut letters: Vec<(u32, Delivery)> = Vec::new();
+            let mut deliveries: Vec<(u32, Delivery)> = Vec::new();
             let mut answers: Vec<(u32, u32, Receipt)> = Vec::new();
             let mut sent: BTreeMap<(u32, u32), Vec<u64>> = BTreeMap::new();
             // In the end, cut all shards that have no cut yet.
@@ -180,18 +180,18 @@ mod tests {
                     CutStep::Send(from, to) => {
                         let node = nodes.get_mut(&from).unwrap();
                         let mut out = Outcome::default();
-                        let letter = ShardMessage::Slots(everspan_types::Slots::default());
-                        let n = node.shard.mail.send_shard_message(ShardId(to), &letter, &mut out);
+                        let message = ShardMessage::Slots(everspan_types::Slots::default());
+                        let n = node.shard.mail.send_shard_message(ShardId(to), &message, &mut out);
                         node.submit(Some(out));
                         sent.entry((from, to)).or_default().push(n);
                     }
                     CutStep::Deliver(from, to) => {
                         let CutNode { shard, outbox, .. } = nodes.get_mut(&from).unwrap();
                         let delivery = outbox.next(&shard.store, &shard.mail, ShardId(to)).unwrap();
-                        letters.extend(delivery.map(|delivery| (to, delivery)));
+                        deliveries.extend(delivery.map(|delivery| (to, delivery)));
                     }
-                    CutStep::Take(which) if !letters.is_empty() => {
-                        let (to, delivery) = letters.swap_remove(which % letters.len());
+                    CutStep::Take(which) if !deliveries.is_empty() => {
+                        let (to, delivery) = deliveries.swap_remove(which % deliveries.len());
                         let node = nodes.get_mut(&to).unwrap();
                         let cut = node.shard.mail.cut_at(delivery.cut);
                         node.submit(cut);

@@ -110,7 +110,7 @@ impl TransitScan {
         Ok(InTransit { buffered, messages, inactive_copies, has_moving_runs })
     }
 
-    /// Sequence of the last letter that a shard has taken from another.
+    /// Sequence of the last message that a shard has taken from another.
     fn taken(&self, by: ShardId, from: ShardId) -> Result<u64> {
         let Some(raw) = self.rows.get(&(by, keys::taken(from))) else { return Ok(0) };
         raw[..].try_into().map(u64::from_be_bytes).map_err(damaged)

@@ -27,7 +27,7 @@ const ORDER: [GateRow; 8] = [
     GateRow::Head,
 ];
 
-/// What a letter's rows say about gates.
+/// What a message's rows say about gates.
 #[derive(Debug, Default)]
 pub(crate) struct MovingGates {
     heads: BTreeMap<LimitId, Vec<GateHead>>,
@@ -92,7 +92,7 @@ impl Gates {
         moving.heads.iter().try_for_each(|(limit, heads)| self.check_sums(*limit, heads))
     }
 
-    /// Counts gates as gone, and adds the shard's marks to the rows of their letter.
+    /// Counts gates as gone, and adds the shard's marks to the rows of their message.
     pub(crate) fn record_given(
         &mut self,
         moving: &MovingGates,
@@ -108,7 +108,7 @@ impl Gates {
         }
     }
 
-    /// Counts the gates in a letter's rows, and replaces the sender's marks in them with what holds for the runs of
+    /// Counts the gates in a message's rows, and replaces the sender's marks in them with what holds for the runs of
     /// both shards.
     pub(crate) fn record_taken(&mut self, moving: &MovingGates, rows: &mut Batch) {
         rows.ops.retain(|(key, _)| !key.starts_with(gate::MARKS));

@@ -45,7 +45,7 @@ fn golden_wait_rows() {
         Body::Missing { has_started: true },
     ]
     .map(|body| ShardMessage::Message(Message { body, ..check.clone() }));
-    let letters = [
+    let shard_messages = [
         &messages[..],
         &[ShardMessage::CheckWaits, ShardMessage::Unreadable, ShardMessage::LossNoted][..],
     ]
@@ -54,13 +54,13 @@ fn golden_wait_rows() {
         (keys::WAIT_SWEEP.to_vec(), SweepCause::OwnLoss.to_bytes()),
         (keys::parked(3), check.to_bytes()),
     ];
-    rows.extend(letters.iter().map(|letter| (Vec::new(), letter.to_bytes())));
-    kind("wait-rows", 1).check(&(SweepCause::OwnLoss, check, letters), &rows, |rows| {
-        let letters = rows[2..].iter().map(|(_, raw)| ShardMessage::from_bytes(raw));
+    rows.extend(shard_messages.iter().map(|message| (Vec::new(), message.to_bytes())));
+    kind("wait-rows", 1).check(&(SweepCause::OwnLoss, check, shard_messages), &rows, |rows| {
+        let shard_messages = rows[2..].iter().map(|(_, raw)| ShardMessage::from_bytes(raw));
         Ok::<_, EnvelopeError>((
             SweepCause::from_bytes(&rows[0].1)?,
             Message::from_bytes(&rows[1].1)?,
-            letters.collect::<Result<Vec<_>, _>>()?,
+            shard_messages.collect::<Result<Vec<_>, _>>()?,
         ))
     });
 }

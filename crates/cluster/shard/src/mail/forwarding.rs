@@ -14,8 +14,8 @@ impl Mail {
     /// Forwards a message from shard `from` to the shard that now owns its slot.
     pub(crate) fn forward(&mut self, from: ShardId, to: ShardId, message: &Message) -> Outcome {
         let mut out = Outcome::default();
-        let letter = ShardMessage::Forwarded(from, message.clone());
-        let sequence = self.send_shard_message(to, &letter, &mut out);
+        let forwarded = ShardMessage::Forwarded(from, message.clone());
+        let sequence = self.send_shard_message(to, &forwarded, &mut out);
         self.record_forwarded(from, to, sequence, message);
         out
     }

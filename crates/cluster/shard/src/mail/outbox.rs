@@ -33,7 +33,7 @@ const PAGE: usize = 16;
 pub struct Delivery {
     /// The sending shard.
     pub from: ShardId,
-    /// Sequences and letters, in order. Early copies follow the others.
+    /// Sequences and messages, in order. Early copies follow the others.
     pub messages: Vec<(u64, ShardMessage)>,
     /// The last cut of the sending shard; see [`crate::Mail::cut_at`].
     pub cut: u64,
@@ -146,7 +146,7 @@ impl Outbox {
         Ok(Some(Delivery { from: store.id, messages, cut: mail.cut }))
     }
 
-    /// Like [`Outbox::next`] after that met a row that stays unreadable. It takes one letter, or reports its loss.
+    /// Like [`Outbox::next`] after that met a row that stays unreadable. It takes one message, or reports its loss.
     pub(crate) fn next_past_damage(
         &mut self,
         store: &ShardStore,
@@ -159,21 +159,22 @@ impl Outbox {
         let Some(key) = store.table.next_key(&start, &end)? else { return Ok(None) };
         let (_, sequence) = keys::parse_outbox(&key)
             .ok_or_else(|| Error::internal("a message's key is damaged"))?;
-        let letter = match store.get(&key) {
+        let message = match store.get(&key) {
             Ok(raw) => raw.and_then(|raw| ShardMessage::from_bytes(&raw).ok()),
             Err(Error::Damaged(_)) => None,
             Err(error) => return Err(error),
         };
-        if letter.is_none() && store.slots.slot_record.giving.as_ref().is_some_and(|g| g.to == to) {
+        if message.is_none() && store.slots.slot_record.giving.as_ref().is_some_and(|g| g.to == to)
+        {
             return Err(Error::internal(format!(
                 "message {sequence} is unreadable, and may contain runs that are moving to another shard"
             )));
         }
-        if letter.is_none() {
+        if message.is_none() {
             error!(shard = %store.id, %to, sequence, "a message between shards is lost: no copy of it is readable");
         }
         lane.is_busy = true;
-        let messages = vec![(sequence, letter.unwrap_or(ShardMessage::Unreadable))];
+        let messages = vec![(sequence, message.unwrap_or(ShardMessage::Unreadable))];
         Ok(Some(Delivery { from: store.id, messages, cut: mail.cut }))
     }
 

@@ -86,7 +86,7 @@ impl<C> Inbox<C> {
     /// True if the current message is an early copy.
     fn is_early(&self) -> bool {
         let current = self.waiting.front().and_then(|first| first.messages.front());
-        current.is_some_and(|(_, letter)| letter.is_early())
+        current.is_some_and(|(_, shard_message)| shard_message.is_early())
     }
 
     /// Records the outcome of the current message.
@@ -97,8 +97,11 @@ impl<C> Inbox<C> {
 
     /// True if one of the messages right after the current one is for this workflow ID.
     pub(super) fn has_more_for(&self, workflow_id: &str) -> bool {
-        let letters = self.waiting.iter().flat_map(|incoming| &incoming.messages);
-        let mut next = letters.skip(1).take(LOOKAHEAD).filter_map(|(_, letter)| letter.message());
+        let messages = self.waiting.iter().flat_map(|incoming| &incoming.messages);
+        let mut next = messages
+            .skip(1)
+            .take(LOOKAHEAD)
+            .filter_map(|(_, shard_message)| shard_message.message());
         next.any(|message| message.workflow_id == workflow_id)
     }
 }
@@ -167,8 +170,9 @@ impl<D: Driver> Replica<D> {
     fn park(&mut self, at: &ReplicaContext<'_, D>, from: ShardId) -> bool {
         let first =
             self.inbox.waiting.front().filter(|first| first.from == from && from != PARKING);
-        let Some((sequence, Some(message))) =
-            first.and_then(|first| first.messages.front()).map(|(n, letter)| (n, letter.message()))
+        let Some((sequence, Some(message))) = first
+            .and_then(|first| first.messages.front())
+            .map(|(n, shard_message)| (n, shard_message.message()))
         else {
             return false;
         };
@@ -214,7 +218,7 @@ impl<D: Driver> Replica<D> {
             Ok(taken) => taken,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };
-        let last = messages.iter().rfind(|(_, letter)| !letter.is_early());
+        let last = messages.iter().rfind(|(_, shard_message)| !shard_message.is_early());
         let last = last.map_or(taken, |(n, _)| (*n).max(taken));
         let messages = messages.into_iter().filter(|(n, _)| *n > taken).collect();
         self.inbox.waiting.push_back(Incoming { from, messages, last, caller: Some(caller) });
@@ -266,18 +270,22 @@ impl<D: Driver> Replica<D> {
 
     fn take_up(&mut self, at: &ReplicaContext<'_, D>) {
         let Some(first) = self.inbox.waiting.front() else { return };
-        let Some((sequence, letter)) = first.messages.front() else { return };
-        let (from, sequence, letter) = (first.from, *sequence, letter.clone());
-        let letter =
-            if at.driver.has(ReplicaBug::ForgetGates) { without_gates(letter) } else { letter };
+        let Some((sequence, shard_message)) = first.messages.front() else { return };
+        let (from, sequence, shard_message) = (first.from, *sequence, shard_message.clone());
+        let shard_message = if at.driver.has(ReplicaBug::ForgetGates) {
+            without_gates(shard_message)
+        } else {
+            shard_message
+        };
         // The same delivery may arrive twice, and both copies wait.
         let is_taken = self.shard.mail.is_taken(&self.shard.store, from, sequence);
         if let Ok(true) = is_taken {
-            let ends_mark = !letter.is_early() && self.shard.mail.early.contains(&(from, sequence));
+            let ends_mark =
+                !shard_message.is_early() && self.shard.mail.early.contains(&(from, sequence));
             return self.taken(at, from, sequence, ends_mark.then(Outcome::default));
         }
-        let taken = is_taken.and_then(|_| self.shard.take_shard_message(from, &letter));
-        match (taken, letter) {
+        let taken = is_taken.and_then(|_| self.shard.take_shard_message(from, &shard_message));
+        match (taken, shard_message) {
             (Ok(Some(outcome)), _) => self.taken(at, from, sequence, Some(outcome)),
             (Err(error), _) => {
                 at.driver.suspect(&error);
@@ -397,8 +405,10 @@ impl<D: Driver> Replica<D> {
             && first.messages.front().is_some_and(|(n, _)| *n == sequence)
         {
             // Calls wait for the rows of moving slots, so those never pause.
-            let is_message =
-                first.messages.pop_front().is_some_and(|(_, letter)| letter.message().is_some());
+            let is_message = first
+                .messages
+                .pop_front()
+                .is_some_and(|(_, shard_message)| shard_message.message().is_some());
             self.inbox.is_busy = false;
             if is_message && !self.spend_ration(bytes) {
                 // Also after the last message: the sender waits for the receipt.
@@ -428,10 +438,10 @@ impl<D: Driver> Replica<D> {
                 return self.inbox.waiting.push_back(done);
             };
             // A closing run or a full disk is temporary, and needs no line in the log.
-            if let (Error::Internal(_) | Error::Damaged(_), Some((_, letter))) =
+            if let (Error::Internal(_) | Error::Damaged(_), Some((_, shard_message))) =
                 (&error, messages.front())
             {
-                error!(shard = %self.shard.id, %from, %error, letter = letter.name(),
+                error!(shard = %self.shard.id, %from, %error, letter = shard_message.name(),
                     "a message from another shard cannot be accepted; it stays queued");
             }
             self.act(Action::Answer(caller, Err(error)));

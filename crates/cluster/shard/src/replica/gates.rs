@@ -19,9 +19,9 @@ use crate::{
 };
 
 /// See [`ReplicaBug::ForgetGates`].
-pub(super) fn without_gates(letter: ShardMessage) -> ShardMessage {
-    let ShardMessage::Rows { rows, open_runs } = &letter else { return letter };
-    let Ok(mut batch) = Batch::decode(rows) else { return letter };
+pub(super) fn without_gates(message: ShardMessage) -> ShardMessage {
+    let ShardMessage::Rows { rows, open_runs } = &message else { return message };
+    let Ok(mut batch) = Batch::decode(rows) else { return message };
     batch.ops.retain(|(key, _)| !gate::is_of_gate(key));
     ShardMessage::Rows { rows: batch.encode(), open_runs: *open_runs }
 }

@@ -18,7 +18,7 @@ use crate::{
 
 /// Delay before the next step, so that other inputs can run.
 const SOON: Duration = Duration::from_millis(1);
-/// Delay before the next step while letters are in flight.
+/// Delay before the next step while messages are in flight.
 const LATER: Duration = Duration::from_millis(3);
 /// Delay before the eviction of runs is retried.
 const EVICT_INTERVAL: Duration = Duration::from_millis(20);

@@ -25,7 +25,7 @@ pub enum ShardMessage {
     Slots(Slots),
     /// Runs or messages were lost: the receiver's runs must check their waits. Since protocol 14, like the next.
     CheckWaits,
-    /// Stands for a letter whose row is unreadable. It is never stored.
+    /// Stands for a message whose row is unreadable. It is never stored.
     Unreadable,
     /// A copy of a message that overtakes those of other namespaces. It is never stored. Since protocol 14.
     Early {
@@ -33,19 +33,19 @@ pub enum ShardMessage {
         after: u64,
         message: Message,
     },
-    /// Answers [`ShardMessage::CheckWaits`]. Its sequence brings the receiver's count past the letters that were lost, which
-    /// the audit of a backup would report. Since protocol 14.
+    /// Answers [`ShardMessage::CheckWaits`]. Its sequence brings the receiver's count past the messages that were lost,
+    /// which the audit of a backup would report. Since protocol 14.
     LossNoted,
 }
 
 impl ShardMessage {
-    /// Encodes the letter for storage.
+    /// Encodes the message for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
 
-    /// Decodes a stored letter.
+    /// Decodes a stored message.
     ///
     /// # Errors
     /// If the bytes are damaged or of a newer version.
@@ -53,7 +53,7 @@ impl ShardMessage {
         decode(VERSION, raw)
     }
 
-    /// The message between executions that the letter carries.
+    /// The message between executions that the message carries.
     pub(crate) fn message(&self) -> Option<&Message> {
         match self {
             ShardMessage::Message(message)

@@ -24,13 +24,13 @@ use crate::{
     slots::{Ownership, SlotTransfer},
     store::{
         derived::records_in,
-        transfer::{LETTER_BYTES, TransferStep},
+        transfer::{ROW_MESSAGE_BYTES, TransferStep},
     },
     wait_checks::unchecked_runs::check_arriving_runs,
 };
 
-/// Letters with rows that may be in flight at a time.
-const LETTERS_MAX: usize = 4;
+/// Messages with rows that may be in flight at a time.
+const ROW_MESSAGES_MAX: usize = 4;
 
 impl Shard {
     /// Does the next step of transferring `slots` to another shard. Ignores slots that this shard does not
@@ -89,17 +89,17 @@ impl Shard {
             self.store.put_slot_record(&mut out);
             return Ok(TransferStep::Given(Box::new(out)));
         }
-        if self.store.slots.letters.len() >= LETTERS_MAX
-            && let Some(first) = self.store.slots.letters.front()
+        if self.store.slots.row_messages.len() >= ROW_MESSAGES_MAX
+            && let Some(first) = self.store.slots.row_messages.front()
         {
             if self.store.get(&keys::outbox_message(to, *first))?.is_some() {
                 return Ok(TransferStep::Wait);
             }
-            self.store.slots.letters.pop_front();
+            self.store.slots.row_messages.pop_front();
         }
         let (mut rows, mut size, mut given) = (Batch::default(), 0, Vec::new());
         while let Some(run) = giving.runs.last().copied() {
-            if size >= LETTER_BYTES {
+            if size >= ROW_MESSAGE_BYTES {
                 break;
             }
             if self.store.take_history(run, &mut rows, &mut size)? {
@@ -113,7 +113,7 @@ impl Shard {
             &self.store.table,
             giving.slots,
             &mut rows,
-            (size, LETTER_BYTES),
+            (size, ROW_MESSAGE_BYTES),
         )?;
         let (records, gates) = (records_in(&rows)?, MovingGates::of(&rows)?);
         self.gates.check_given(&gates).map_err(|e| {
@@ -128,9 +128,9 @@ impl Shard {
         self.gates.record_given(&gates, &mut rows, &mut out.batch);
         if !rows.is_empty() {
             self.wait_checks.attach_rewind(&self.store, &mut rows);
-            let letter = ShardMessage::Rows { rows: rows.encode(), open_runs };
-            let sequence = self.mail.send_shard_message(to, &letter, &mut out);
-            self.store.slots.letters.push_back(sequence);
+            let shard_message = ShardMessage::Rows { rows: rows.encode(), open_runs };
+            let sequence = self.mail.send_shard_message(to, &shard_message, &mut out);
+            self.store.slots.row_messages.push_back(sequence);
         }
         if !has_erasures && !has_gates && giving.runs.is_empty() {
             giving.last = Some(self.mail.send_shard_message(
@@ -145,7 +145,7 @@ impl Shard {
         Ok(TransferStep::Write(Box::new(out)))
     }
 
-    /// Applies a letter from another shard. Returns none for a message to a run on this shard,
+    /// Applies a message from another shard. Returns none for a message to a run on this shard,
     /// since the run itself takes it.
     ///
     /// # Errors
@@ -154,9 +154,9 @@ impl Shard {
     pub fn take_shard_message(
         &mut self,
         from: ShardId,
-        letter: &ShardMessage,
+        shard_message: &ShardMessage,
     ) -> Result<Option<Outcome>> {
-        if let ShardMessage::Early { after, .. } = letter
+        if let ShardMessage::Early { after, .. } = shard_message
             && (!self.mail.has_room_for_early()
                 || !self.mail.is_taken(&self.store, from, *after)?)
         {
@@ -164,13 +164,18 @@ impl Shard {
                 "this message between shards cannot be applied until earlier ones have arrived",
             ));
         }
-        match letter {
+        match shard_message {
             ShardMessage::Rows { rows, open_runs } => self.take_rows_of(rows, *open_runs).map(Some),
             ShardMessage::Slots(slots) => self.take_slots(*slots).map(Some),
             ShardMessage::LossNoted => Ok(Some(Outcome::default())),
-            ShardMessage::CheckWaits | ShardMessage::Unreadable => Ok(Some(
-                self.wait_checks.take_report_of_loss(&mut self.mail, &mut self.gates, from, letter),
-            )),
+            ShardMessage::CheckWaits | ShardMessage::Unreadable => {
+                Ok(Some(self.wait_checks.take_report_of_loss(
+                    &mut self.mail,
+                    &mut self.gates,
+                    from,
+                    shard_message,
+                )))
+            }
             ShardMessage::Message(message)
             | ShardMessage::Forwarded(_, message)
             | ShardMessage::Early { message, .. } => {

@@ -25,8 +25,8 @@ use crate::{
 
 /// Closed runs that one call checks for missing marks.
 const MARKS_AT_ONCE: usize = 64;
-/// Most erasures in one letter to another shard.
-const ERASURES_PER_LETTER: usize = 256;
+/// Most erasures in one message to another shard.
+const ERASURES_PER_MESSAGE: usize = 256;
 
 /// The key that marks a run as pending. None for what no archive takes: open runs, copies that stand still, schedules,
 /// and executions without a workflow.
@@ -115,7 +115,7 @@ impl ShardStore {
 
     /// Adds erasures of slots that move to another shard. Returns true if none is left.
     pub(crate) fn take_erasures(&self, slots: Slots, rows: &mut Batch) -> Result<bool> {
-        let (mut left, mut last) = (ERASURES_PER_LETTER, None);
+        let (mut left, mut last) = (ERASURES_PER_MESSAGE, None);
         while let Some(namespace) = self.next_namespace_with(archive::ERASURES, last)? {
             let start = archive::erasures_from(namespace, slots.start);
             let end = keys::past(&archive::erasures_from(namespace, slots.end.saturating_sub(1)));

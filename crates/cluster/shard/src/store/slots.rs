@@ -24,8 +24,8 @@ pub(crate) struct OwnSlots {
     pub(crate) pace: TransferPace,
     /// Runs of the slots to be given away.
     pub(crate) index: Option<RunIndex>,
-    /// Sequences of letters with rows of the current transfer, latest last.
-    pub(crate) letters: VecDeque<u64>,
+    /// Sequences of messages with rows of the current transfer, latest last.
+    pub(crate) row_messages: VecDeque<u64>,
 }
 
 impl OwnSlots {

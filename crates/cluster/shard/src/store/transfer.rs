@@ -34,8 +34,8 @@ const RUNS: (usize, usize) = (32, 256);
 /// Target for how long calls for leaving slots wait.
 const QUIET_WANTED: Duration = Duration::from_millis(100);
 
-/// Bytes of rows in one letter, unless a single row is larger.
-pub(crate) const LETTER_BYTES: usize = 256 << 10;
+/// Bytes of rows in one message, unless a single row is larger.
+pub(crate) const ROW_MESSAGE_BYTES: usize = 256 << 10;
 
 /// Rows read at a time.
 const PAGE: usize = 64;
@@ -108,7 +108,7 @@ pub enum TransferStep {
     Done,
     /// Call again at once.
     Again,
-    /// Call again when letters were acknowledged, or after a while.
+    /// Call again when messages were acknowledged, or after a while.
     Wait,
     /// The slots are quiet now. Unload their runs, which [`crate::ShardStore::quiet_runs`] lists, then call
     /// [`crate::ShardStore::begin_giving`].
@@ -214,7 +214,7 @@ impl ShardStore {
         let runs = self.quiet_runs();
         self.slots.quiet = Slots::default();
         self.slots.slot_record.giving = Some(SlotTransfer { slots, to, runs, last: None });
-        self.slots.letters.clear();
+        self.slots.row_messages.clear();
         if let Some(index) = &mut self.slots.index {
             // Runs that come back later are not in the index.
             index.slots = index.slots.without(slots).unwrap_or_default();
@@ -237,7 +237,7 @@ impl ShardStore {
             let part = self.scan_part(&start, &end, PAGE)?;
             let is_last = part.next.is_none();
             for (key, value) in part.rows {
-                if *size >= LETTER_BYTES {
+                if *size >= ROW_MESSAGE_BYTES {
                     return Ok(false);
                 }
                 *size += key.len() + value.len();
@@ -301,7 +301,7 @@ impl ShardStore {
         let of_runs = rows.ops.iter().filter(|(key, _)| matches!(key.first(), Some(b'r' | b'h')));
         let runs: BTreeSet<RunId> = of_runs.filter_map(|(key, _)| keys::parse_run(key)).collect();
         for run in runs {
-            // The head row of an arriving run is in its last letter.
+            // The head row of an arriving run is in its last message.
             if let Some(own) = self.any_head(run)? {
                 return Err(Error::internal(format!(
                     "a run that moves to this shard has the same run ID as another, {run}: delete that run of \

@@ -184,8 +184,8 @@ fn golden_an_orphan_moves_with_its_slot_and_expires() {
         .batch
         .ops;
     assert!(ops.contains(&(two.rows(b'g').remove(0).0.into(), None)));
-    let (_, letter) = ops.into_iter().find(|(key, _)| key.starts_with(b"o")).unwrap();
-    let Ok(ShardMessage::Message(sent)) = ShardMessage::from_bytes(&letter.unwrap()) else {
+    let (_, message) = ops.into_iter().find(|(key, _)| key.starts_with(b"o")).unwrap();
+    let Ok(ShardMessage::Message(sent)) = ShardMessage::from_bytes(&message.unwrap()) else {
         panic!("no message")
     };
     assert_eq!(sent.body, Body::ToGate { gate: gate("a"), call: GateCall::Release(permit(1)) });

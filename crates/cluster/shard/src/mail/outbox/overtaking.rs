@@ -19,7 +19,7 @@ use crate::{
 const SHARE: usize = DELIVERY_MAX / 2;
 /// Bytes after which a delivery takes no more copies.
 const EARLY_BYTES: usize = 1 << 20;
-/// Pages of the backlog that are indexed for each delivery. Each has as many letters as a delivery at most.
+/// Pages of the backlog that are indexed for each delivery. Each has as many messages as a delivery at most.
 const INDEX_PAGES: usize = 8;
 /// Messages in the index, at 8 bytes each, from which it waits for deliveries.
 const INDEX_MAX: usize = 250_000;
@@ -35,7 +35,7 @@ struct WaitingMessages {
     confirmed: usize,
 }
 
-/// An index of the letters behind the present delivery.
+/// An index of the messages behind the present delivery.
 #[derive(Debug, Default)]
 pub(super) struct Overtaking {
     waiting: BTreeMap<NamespaceId, WaitingMessages>,
@@ -48,15 +48,15 @@ pub(super) struct Overtaking {
 }
 
 impl Overtaking {
-    /// Adds early copies of messages up to sequence `committed` to a delivery's letters. It stops at an unreadable
+    /// Adds early copies of messages up to sequence `committed` to a delivery's messages. It stops at an unreadable
     /// row, which its own delivery reports.
     pub(super) fn add_copies(
         &mut self,
         table: &Table,
         (to, committed): (ShardId, u64),
-        letters: &mut Vec<(u64, ShardMessage)>,
+        messages: &mut Vec<(u64, ShardMessage)>,
     ) {
-        let Some(last) = letters.last().map(|(n, _)| *n).filter(|n| *n >= self.passed) else {
+        let Some(last) = messages.last().map(|(n, _)| *n).filter(|n| *n >= self.passed) else {
             return;
         };
         self.pass(last);
@@ -65,13 +65,13 @@ impl Overtaking {
             return;
         }
         let mut counts = BTreeMap::<NamespaceId, usize>::new();
-        for message in letters.iter().filter_map(|(_, letter)| letter.message()) {
+        for message in messages.iter().filter_map(|(_, shard_message)| shard_message.message()) {
             *counts.entry(message.namespace).or_default() += 1;
         }
         let mut turns: VecDeque<_> = self.waiting.iter_mut().collect();
         turns.rotate_left(turns.partition_point(|(namespace, _)| Some(**namespace) <= self.last));
-        let (letters_max, mut bytes) = (letters.len() + DELIVERY_MAX, 0);
-        while letters.len() < letters_max
+        let (messages_max, mut bytes) = (messages.len() + DELIVERY_MAX, 0);
+        while messages.len() < messages_max
             && bytes < EARLY_BYTES
             && let Some((namespace, waiting)) = turns.pop_front()
         {
@@ -82,7 +82,7 @@ impl Overtaking {
                 && let Ok(ShardMessage::Message(message)) = ShardMessage::from_bytes(&raw)
             {
                 let after = waiting.sent.checked_sub(1).map_or(0, |at| waiting.sequences[at]);
-                letters.push((sequence, ShardMessage::Early { after, message }));
+                messages.push((sequence, ShardMessage::Early { after, message }));
                 *count += 1;
                 bytes += raw.len();
                 waiting.sent += 1;
