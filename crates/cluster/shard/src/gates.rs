@@ -41,7 +41,7 @@ use self::{
 };
 use crate::{
     alarm::InvariantAlarm,
-    mail::Mail,
+    messages::MessageState,
     metrics::{self, PermitCounts},
     outcome::{Effect, Outcome},
     rows::{
@@ -55,8 +55,8 @@ use crate::{
 
 /// Most places that one change grants. A sweep grants the rest.
 const GRANTS_MAX: usize = 64;
-/// Messages after which sweeps and reviews wait for the outbox. A shard handles incoming messages one at a time, and most
-/// of these load a run, so another namespace's message waits for the bursts of all shards at each hop.
+/// Messages after which sweeps and reviews wait for the outbox. A shard handles incoming messages one at a time, and
+/// most of these load a run, so another namespace's message waits for the bursts of all shards at each hop.
 const BURST: usize = 16;
 /// Longest wait between two bursts. A shard without a leader must not stop the grants for the others.
 const BURST_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -213,7 +213,7 @@ impl Gates {
     pub fn receive(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         alarm: &mut InvariantAlarm,
         now: Time,
         namespace: NamespaceId,
@@ -262,16 +262,16 @@ impl Gates {
             decide().map_err(|error| refuse(alarm, &format!("gate {}", gate.address()), error))?;
 
         let mut out = Outcome::default();
-        self.record_gate_result(store, mail, now, result, swept, &mut out);
+        self.record_gate_result(store, messages, now, result, swept, &mut out);
         if let Some(owner) = queued {
             let grant = Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit);
             let body = Body::Queued { gate: gate.clone(), number: owner.permit.number };
-            mail.post(store, &Message { body, ..grant }, &mut out);
+            messages.post(store, &Message { body, ..grant }, &mut out);
         }
         if let Some((owner, cohort)) = searcher {
             let grant = Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit);
             let body = Body::LenderSearch(LenderSearch::Due { gate: gate.clone(), cohort });
-            mail.post(store, &Message { body, ..grant }, &mut out);
+            messages.post(store, &Message { body, ..grant }, &mut out);
         }
         if has_more || limit.revision().is_none() {
             self.sweep_again(id, &mut out.batch);
@@ -283,7 +283,7 @@ impl Gates {
     fn record_gate_result(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         now: Time,
         result: GateResult,
         swept: Option<u64>,
@@ -297,7 +297,7 @@ impl Gates {
             sums.swept = swept;
         });
         // These precede the grants, so that a replaced run does not begin.
-        replacements.iter().for_each(|message| mail.post(store, message, out));
+        replacements.iter().for_each(|message| messages.post(store, message, out));
         if let Some(at) = new.window.wake_at {
             self.timers.add(keys.limit(), at);
         }
@@ -309,17 +309,17 @@ impl Gates {
                 grant.body =
                     Body::RatedGrant { gate: keys.gate.clone(), number: owner.permit.number };
             }
-            mail.post(store, &grant, out);
+            messages.post(store, &grant, out);
         }
         for PermitOwner { workflow_id, permit, .. } in hurried {
             let grant = Message::grant(keys.namespace, &workflow_id, keys.gate.clone(), permit);
             let body = Body::Hurry { gate: keys.gate.clone(), number: permit.number };
-            mail.post(store, &Message { body, ..grant }, out);
+            messages.post(store, &Message { body, ..grant }, out);
         }
         if let Some(next) =
             relay.and_then(|relay| Message::relay(keys.namespace, &keys.gate, relay))
         {
-            mail.post(store, &next, out);
+            messages.post(store, &next, out);
         }
     }
 
@@ -330,7 +330,7 @@ impl Gates {
     pub fn step(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         alarm: &mut InvariantAlarm,
         now: Time,
         is_alone: bool,
@@ -356,15 +356,15 @@ impl Gates {
         self.steps = self.steps.wrapping_add(1);
         let turn = self.steps % count;
         let mut step = match (sweeps.get(turn), reviews.get(turn.wrapping_sub(sweeps.len()))) {
-            (Some(limit), _) => self.continue_sweep(store, mail, alarm, now, *limit)?,
-            (None, Some(limits)) => review::step(self, store, mail, now, limits, is_alone)?,
+            (Some(limit), _) => self.continue_sweep(store, messages, alarm, now, *limit)?,
+            (None, Some(limits)) => review::step(self, store, messages, now, limits, is_alone)?,
             (None, None) => return Err(Error::internal("no concurrency limit has pending work")),
         };
         let effects = step.outcome.iter().flat_map(|outcome| &outcome.effects);
         self.posted += effects.filter(|effect| matches!(effect, Effect::Deliver(..))).count();
         self.burst_end = None;
         if self.posted >= BURST {
-            (self.posted, self.burst_end) = (0, Some((mail.sent(), now + BURST_WAIT_MAX)));
+            (self.posted, self.burst_end) = (0, Some((messages.sent(), now + BURST_WAIT_MAX)));
         }
         // One that waits must not slow the others.
         self.idle_steps = if step.has_advanced { 0 } else { self.idle_steps + 1 };
@@ -376,7 +376,7 @@ impl Gates {
     fn continue_sweep(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         alarm: &mut InvariantAlarm,
         now: Time,
         id: LimitId,
@@ -385,7 +385,7 @@ impl Gates {
         let mut plan = plan.map_err(|error| refuse(alarm, &format!("limit {}", id.1), error))?;
         let (mut outcome, has_more) = (Outcome::default(), plan.next.is_some());
         for result in plan.results.drain(..) {
-            self.record_gate_result(store, mail, now, result, None, &mut outcome);
+            self.record_gate_result(store, messages, now, result, None, &mut outcome);
         }
         self.advance_sweep(id, plan, &mut outcome.batch);
         Ok(ScanStep { has_advanced: has_more || !outcome.batch.is_empty(), outcome: Some(outcome) })

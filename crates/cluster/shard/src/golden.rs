@@ -29,7 +29,7 @@ use crate::{
         Call, Request,
         import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall},
     },
-    mail::outbox::{Delivery, Receipt},
+    messages::outbox::{Delivery, Receipt},
     mode::{filling::FillProgress, freezing::Freezing},
     node::wire::{
         forms::SentCall,

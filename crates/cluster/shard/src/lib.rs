@@ -24,7 +24,7 @@
 //! shard       the pure shard: owns the parts below, and does the work that spans them
 //! wait_checks checks of waits after a loss or a rewind
 //! gates       the gates of concurrency limits                │ summaries  sums over runs
-//! mail        messages between shards                        │ wakes   when runs wake
+//! messages    messages between shards                        │ wakes   when runs wake
 //! mode        frozen, or being filled
 //! store       reads of runs, events and lists                │ cluster_view  the cluster's state
 //! scans       the steps and paces of long scans              │ alarm   broken invariants
@@ -50,7 +50,7 @@ mod decisions;
 mod gates;
 #[cfg(test)]
 mod golden;
-mod mail;
+mod messages;
 mod metrics;
 mod mode;
 mod node;
@@ -102,8 +102,8 @@ pub use gates::{
     rates::{RateQuery, RateReport},
     reports::{BusiestGates, BusiestQuery, GateLoad, GateQuery, GateReport},
 };
-pub use mail::{
-    Mail, mark_taken,
+pub use messages::{
+    MessageState, mark_taken,
     outbox::{Delivery, Outbox, Receipt},
 };
 pub use metrics::{PermitCounts, count_restored_rows, permit_counts};

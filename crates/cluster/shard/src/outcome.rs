@@ -68,7 +68,7 @@ impl Outcome {
     }
 
     /// Appends the rows and effects of a decision that was made before this one. Both may have posted messages, so
-    /// this one's rows about the shard's mail are the newer.
+    /// this one's rows about the shard's messages are the newer.
     pub(crate) fn append_earlier(&mut self, mut earlier: Outcome) {
         for key in [keys::SENT, keys::POSTING] {
             if self.batch.ops.iter().any(|(own, _)| own.as_ref() == key) {

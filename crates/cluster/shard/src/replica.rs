@@ -54,7 +54,7 @@ use tracing::info;
 use crate::{
     backup::change_feed::Feeds,
     call::import::{ImportCall, ImportStep},
-    mail::outbox::Outbox,
+    messages::outbox::Outbox,
     replica::{
         calls::Callers,
         changes::{LeaseWaiter, PendingRead},

@@ -15,7 +15,7 @@ use tracing::error;
 use self::rewinds::Rewinds;
 use crate::{
     gates::Gates,
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{ReadRows, keys, rewind::SweepCause, shard_message::ShardMessage},
     scans::ScanStep,
@@ -72,7 +72,7 @@ impl WaitChecks {
     /// Handles [`ShardMessage::CheckWaits`] and [`ShardMessage::Unreadable`].
     pub(crate) fn take_report_of_loss(
         &mut self,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         gates: &mut Gates,
         from: ShardId,
         message: &ShardMessage,
@@ -84,17 +84,22 @@ impl WaitChecks {
         self.begin(gates, cause, &mut out.batch);
         if *message == ShardMessage::Unreadable {
             // It may have been a request, whose sender waits.
-            mail.send_shard_message(from, &ShardMessage::CheckWaits, &mut out);
+            messages.send_shard_message(from, &ShardMessage::CheckWaits, &mut out);
         } else {
-            mail.send_shard_message(from, &ShardMessage::LossNoted, &mut out);
+            messages.send_shard_message(from, &ShardMessage::LossNoted, &mut out);
         }
         out
     }
 
     /// Has the receiver of slots sweep them, if this shard may not have reached them.
-    pub(crate) fn pass_on_sweep(&mut self, mail: &mut Mail, to: ShardId, out: &mut Outcome) {
+    pub(crate) fn pass_on_sweep(
+        &mut self,
+        messages: &mut MessageState,
+        to: ShardId,
+        out: &mut Outcome,
+    ) {
         if self.sweep.is_some_and(|sweep| sweep.cause >= SweepCause::Loss) {
-            mail.send_shard_message(to, &ShardMessage::CheckWaits, out);
+            messages.send_shard_message(to, &ShardMessage::CheckWaits, out);
         }
     }
 
@@ -102,7 +107,7 @@ impl WaitChecks {
     pub(crate) fn step(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         gates: &mut Gates,
     ) -> Result<Option<ScanStep>> {
         if let Some(sweep) = &mut self.sweep
@@ -111,7 +116,7 @@ impl WaitChecks {
         {
             gates.request_audit_after_loss();
         }
-        if let Some(step) = gates.continue_audit(store, mail)? {
+        if let Some(step) = gates.continue_audit(store, messages)? {
             return Ok(Some(step));
         }
         let Some(mut sweep) = self.sweep else { return Ok(None) };
@@ -122,7 +127,7 @@ impl WaitChecks {
         if sweep.cause == SweepCause::OwnLoss {
             let own = store.id;
             for to in store.map.latest().by_shard().into_keys().filter(|to| *to != own) {
-                mail.send_shard_message(to, &ShardMessage::CheckWaits, &mut out);
+                messages.send_shard_message(to, &ShardMessage::CheckWaits, &mut out);
             }
             self.sweep = None;
             self.begin(gates, SweepCause::Loss, &mut out.batch);
@@ -131,14 +136,14 @@ impl WaitChecks {
             return Ok(Some(ScanStep::WAIT));
         } else if let Some(namespace) = store.table.next_namespace(sweep.done)? {
             let after = sweep.after.filter(|(of, _)| *of == namespace).map(|(_, cursor)| cursor);
-            let next = sweep_page(store, mail, namespace, after, sweep.cause, &mut out)?;
+            let next = sweep_page(store, messages, namespace, after, sweep.cause, &mut out)?;
             sweep.after = next.map(|cursor| (namespace, cursor));
             if next.is_none() {
                 sweep.done = Some(namespace);
             }
             self.sweep = Some(sweep);
         } else {
-            mail.close_outbox_gap(store)?;
+            messages.close_outbox_gap(store)?;
             self.sweep = None;
             out.batch.delete(keys::WAIT_SWEEP);
         }
@@ -149,7 +154,7 @@ impl WaitChecks {
 /// Posts a message to those of the next open runs that wait. Returns the position after them, if there are more.
 fn sweep_page(
     store: &ShardStore,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     namespace: NamespaceId,
     after: Option<Cursor>,
     cause: SweepCause,
@@ -180,6 +185,6 @@ fn sweep_page(
             Err(error) => return Err(error),
         }
     }
-    due.iter().for_each(|message| mail.post(store, message, out));
+    due.iter().for_each(|message| messages.post(store, message, out));
     Ok(page.next.filter(|_| open.count() == page.records.len()))
 }

@@ -19,7 +19,7 @@ use crate::{
     actors::{
         Caller, Server, execution::ExecutionActor, scans, shard::ShardActor, skipping::RunActivity,
     },
-    mail::outbox::{Delivery, Receipt},
+    messages::outbox::{Delivery, Receipt},
     replica::{
         Replica, ReplicaOptions,
         loaded_run::Execution,

@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        mail::{
+        messages::{
             mark_taken,
             outbox::{Delivery, Outbox, Receipt},
         },

@@ -1,7 +1,8 @@
 //! Asks runs to verify the permits that block a limit's queue, because the run itself may never get another event.
 //!
 //! Each new leader and each change of a ramp begin an audit. It finds the holders of the previous protocol, which never
-//! yield, and the permits that have yielded, whose cohorts may be outdated. After a loss of messages it checks all holders.
+//! yield, and the permits that have yielded, whose cohorts may be outdated. After a loss of messages it checks all
+//! holders.
 
 use everspan_execution::{
     gate::PermitId,
@@ -13,7 +14,7 @@ use tracing::error;
 
 use super::{GateLimit, Gates};
 use crate::{
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{
         ReadRows,
@@ -121,7 +122,7 @@ impl Gates {
     pub fn continue_audit(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
     ) -> Result<Option<ScanStep>> {
         let Some(mut audit) = self.audit.clone().filter(|_| self.needs_audit()) else {
             return Ok(None);
@@ -151,7 +152,7 @@ impl Gates {
             _ => audit.repeats.then(|| GateAudit::new(false)),
         };
         let mut out = Outcome::default();
-        due.iter().for_each(|message| mail.post(store, message, &mut out));
+        due.iter().for_each(|message| messages.post(store, message, &mut out));
         Ok(Some(if due.is_empty() { ScanStep::READ } else { ScanStep::write(out) }))
     }
 }

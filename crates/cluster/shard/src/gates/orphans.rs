@@ -13,7 +13,7 @@ use everspan_types::{Result, TaskRef, TaskToken, Time, slot};
 use super::{GateLimit, Gates};
 use crate::{
     call::{Request, activity_report::ActivityReport},
-    mail::Mail,
+    messages::MessageState,
     mode::ShardMode,
     outcome::Outcome,
     rows::{
@@ -66,12 +66,13 @@ impl Gates {
         permits.any(|permit| permit.number == *number && permit.gate == *gate)
     }
 
-    /// Records a worker's report on an orphan. None for other calls. If rows cannot be read, the timeout frees the places.
+    /// Records a worker's report on an orphan. None for other calls. If rows cannot be read, the timeout frees the
+    /// places.
     pub(crate) fn take_orphan_report(
         &mut self,
         store: &ShardStore,
         mode: &ShardMode,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         now: Time,
         request: &Request,
     ) -> Option<Outcome> {
@@ -101,19 +102,20 @@ impl Gates {
             orphan.take_heartbeat(now);
             self.put_orphan(&orphan, &mut out.batch);
         } else {
-            release_orphan(store, mail, &orphan, &mut out);
+            release_orphan(store, messages, &orphan, &mut out);
         }
         Some(out)
     }
 
-    /// Ends those of the next orphans that have timed out, or whose limits are gone. Returns none if there are no orphans.
+    /// Ends those of the next orphans that have timed out, or whose limits are gone. Returns none if there are no
+    /// orphans.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn expire_orphans(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         now: Time,
     ) -> Result<Option<ScanStep>> {
         let Some(start) = self.next_orphan.clone() else { return Ok(None) };
@@ -134,7 +136,7 @@ impl Gates {
             if (orphan.until <= now || is_unlimited)
                 && store.ownership(orphan.namespace, &orphan.workflow_id) == Ownership::Owned
             {
-                release_orphan(store, mail, &orphan, &mut out);
+                release_orphan(store, messages, &orphan, &mut out);
             }
         }
         Ok(Some(ScanStep { outcome: (!out.batch.is_empty()).then_some(out), has_advanced }))
@@ -143,10 +145,10 @@ impl Gates {
 
 fn release_orphan(
     store: &ShardStore,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     orphan: &OrphanedAttempt,
     out: &mut Outcome,
 ) {
     out.batch.delete(key_of(orphan));
-    orphan.releases().for_each(|message| mail.post(store, &message, out));
+    orphan.releases().for_each(|message| messages.post(store, &message, out));
 }

@@ -16,7 +16,7 @@ use tracing::error;
 
 use super::Gates;
 use crate::{
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{gate::LimitMarks, is_lasting},
     scans::ScanStep,
@@ -86,7 +86,7 @@ impl Gates {
 pub(super) fn step(
     gates: &mut Gates,
     store: &ShardStore,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     now: Time,
     limits: &ConcurrencyLimits,
     is_alone: bool,
@@ -96,14 +96,14 @@ pub(super) fn step(
     let review = gates.reviews.get(&namespace).copied().unwrap_or(begin);
     let stage = match review.stage {
         ReviewStage::Reading(after) => {
-            review_runs(gates, store, mail, now, namespace, after, is_alone, &mut outcome)?
+            review_runs(gates, store, messages, now, namespace, after, is_alone, &mut outcome)?
         }
         ReviewStage::ReachingRuns(sent) | ReviewStage::ReachingGates(sent)
             if store.has_shard_messages_up_to(sent)? =>
         {
             return Ok(ScanStep { outcome: Some(outcome), has_advanced: false });
         }
-        ReviewStage::ReachingRuns(_) => ReviewStage::ReachingGates(mail.sent()),
+        ReviewStage::ReachingRuns(_) => ReviewStage::ReachingGates(messages.sent()),
         ReviewStage::ReachingGates(_) => {
             gates.reviews.remove(&namespace);
             let marks = LimitMarks { counted: review.number, ..gates.marks_of(namespace) };
@@ -120,7 +120,7 @@ pub(super) fn step(
 fn review_runs(
     gates: &Gates,
     store: &ShardStore,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     now: Time,
     namespace: NamespaceId,
     after: Option<Cursor>,
@@ -155,9 +155,9 @@ fn review_runs(
             Err(error) => return Err(error),
         }
     }
-    due.iter().for_each(|message| mail.post(store, message, out));
+    due.iter().for_each(|message| messages.post(store, message, out));
     Ok(match page.next.filter(|_| open.count() == page.records.len()) {
         Some(next) => ReviewStage::Reading(Some(next)),
-        None => ReviewStage::ReachingRuns(mail.sent()),
+        None => ReviewStage::ReachingRuns(messages.sent()),
     })
 }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     alarm::InvariantAlarm,
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{
         ReadRows,
@@ -94,7 +94,7 @@ impl Gates {
     pub fn fire_timers(
         &mut self,
         store: &ShardStore,
-        mail: &mut Mail,
+        messages: &mut MessageState,
         alarm: &mut InvariantAlarm,
         now: Time,
     ) -> Result<Option<ScanStep>> {
@@ -111,7 +111,7 @@ impl Gates {
         let mut outcome = Outcome { batch: plan.stale, ..Outcome::default() };
         let swept = self.sums.get(&id).and_then(|sums| sums.swept);
         for result in plan.results {
-            self.record_gate_result(store, mail, now, result, swept, &mut outcome);
+            self.record_gate_result(store, messages, now, result, swept, &mut outcome);
         }
         if limit.revision().is_none() {
             self.sweep_again(id, &mut outcome.batch);

@@ -16,7 +16,7 @@ use futures::future::{LocalBoxFuture, join, join_all};
 
 use crate::{
     actors::{Caller, ClusterAccess, ShardActor},
-    mail::outbox::{Delivery, Receipt},
+    messages::outbox::{Delivery, Receipt},
     node::{client::Shards, sending::ANSWER_MAX, wire::node_requests},
     replica::message::{FromResponse, Input, ShardRequest, TypedRequest, requests},
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},

@@ -1,5 +1,5 @@
 //! Delivers messages between executions: outgoing deliveries, and one incoming message at a time.
-//! Their effects are in [`crate::mail::outbox`] and [`crate::decisions::receive`].
+//! Their effects are in [`crate::messages::outbox`] and [`crate::decisions::receive`].
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,7 +13,7 @@ use tracing::{error, warn};
 
 use crate::{
     decisions::receive::{receive_without_run, start_child},
-    mail::{
+    messages::{
         outbox::{Delivery, Receipt},
         parked::PARKING,
     },
@@ -485,9 +485,9 @@ impl<D: Driver> Replica<D> {
 
     /// True if some work learns from the outbox's rows whether its messages have arrived.
     fn awaits_deletions(&self) -> bool {
-        let mail = &self.shard.mail;
-        !mail.forwarded.is_empty()
-            || mail.posting.as_ref().is_some_and(|posting| !posting.draining.is_empty())
+        let messages = &self.shard.mail;
+        !messages.forwarded.is_empty()
+            || messages.posting.as_ref().is_some_and(|posting| !posting.draining.is_empty())
             || self.shard.gates.has_work()
             || !self.giver.is_idle()
     }

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::{
     call::{CallId, Request, import::ImportCall},
-    mail::outbox::{Delivery, Receipt},
+    messages::outbox::{Delivery, Receipt},
     replica::{
         loaded_run::Execution,
         request_types::{CountCall, ListCall},

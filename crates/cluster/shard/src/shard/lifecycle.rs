@@ -5,7 +5,7 @@ use everspan_types::{EnvelopeError, Error, Result, Slots, Time};
 use tracing::error;
 
 use crate::{
-    mail::outbox::Outbox,
+    messages::outbox::Outbox,
     rows::{keys, rewind::SweepCause, unreadable},
     shard::Shard,
     slots::{PostingMap, SlotRecord},

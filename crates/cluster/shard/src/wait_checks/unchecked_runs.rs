@@ -12,7 +12,7 @@ use everspan_types::Result;
 use everspan_visibility::Record;
 
 use crate::{
-    mail::Mail,
+    messages::MessageState,
     mode::ShardMode,
     outcome::Outcome,
     rows::{is_lasting, keys, rewind::SweepCause},
@@ -37,12 +37,12 @@ fn unchecked_runs(store: &ShardStore, records: &[Record]) -> Result<Vec<Parent>>
 fn check_runs(
     store: &mut ShardStore,
     mode: &ShardMode,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     runs: Vec<Parent>,
     out: &mut Outcome,
 ) -> Result<()> {
     if !mode.is_halted() {
-        runs.into_iter().for_each(|run| request_check(store, mail, run, out));
+        runs.into_iter().for_each(|run| request_check(store, messages, run, out));
     } else if !runs.is_empty() && store.get(keys::WAIT_SWEEP)?.is_none() {
         out.batch.put(keys::WAIT_SWEEP, SweepCause::Restore.to_bytes());
     }
@@ -52,7 +52,7 @@ fn check_runs(
 /// Checks the runs whose rows arrive in `out`. The scan of their former shard may not have reached them.
 pub(crate) fn check_arriving_runs(
     store: &mut ShardStore,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     records: &[Record],
     out: &mut Outcome,
 ) {
@@ -63,7 +63,7 @@ pub(crate) fn check_arriving_runs(
         });
         let info = head.and_then(|head| Info::from_rows(&head, details.as_deref()).ok());
         if let Some(run) = info.and_then(unchecked_run) {
-            request_check(store, mail, run, out);
+            request_check(store, messages, run, out);
         }
     }
 }
@@ -71,12 +71,12 @@ pub(crate) fn check_arriving_runs(
 /// Has a workflow check the wait of an event, or all waits for event 0.
 pub(crate) fn request_check(
     store: &mut ShardStore,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     of: Parent,
     out: &mut Outcome,
 ) {
     if store.checks_waits() {
-        mail.post(store, &check_message(of, false), out);
+        messages.post(store, &check_message(of, false), out);
     } else {
         store.lists.defer_wait_check();
     }
@@ -87,7 +87,7 @@ pub(crate) fn request_check(
 fn index_modes(
     store: &ShardStore,
     mode: &ShardMode,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     records: &[Record],
     out: &mut Outcome,
 ) {
@@ -102,7 +102,7 @@ fn index_modes(
             && let Ok(Some(run)) = store.load_any(record.run_id)
             && run.state.lacks_mode_index()
         {
-            mail.post(store, &index_message(&run.state), out);
+            messages.post(store, &index_message(&run.state), out);
         }
     }
 }
@@ -125,7 +125,7 @@ fn unchecked_run(info: Info) -> Option<Parent> {
 pub(crate) fn check_records(
     store: &mut ShardStore,
     mode: &ShardMode,
-    mail: &mut Mail,
+    messages: &mut MessageState,
     records: &[Record],
     out: &mut Outcome,
 ) -> Result<bool> {
@@ -136,8 +136,8 @@ pub(crate) fn check_records(
         return Ok(false);
     }
     let runs = unchecked_runs(store, records)?;
-    check_runs(store, mode, mail, runs, out)?;
-    due.iter().for_each(|message| mail.post(store, message, out));
-    index_modes(store, mode, mail, records, out);
+    check_runs(store, mode, messages, runs, out)?;
+    due.iter().for_each(|message| messages.post(store, message, out));
+    index_modes(store, mode, messages, records, out);
     Ok(true)
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{
     call::{Call, Request},
-    mail::outbox::Delivery,
+    messages::outbox::Delivery,
     replica::request_types::{CountCall, ListCall},
     rows::shard_message::ShardMessage,
 };

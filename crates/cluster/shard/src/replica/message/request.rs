@@ -1,6 +1,7 @@
 //! The table of requests to a shard. Each row declares a request with its response.
 //!
-//! A row's position is its number between nodes, so **only append** to each section. `macros.rs` says what is generated.
+//! A row's position is its number between nodes, so **only append** to each section. `macros.rs` says what is
+//! generated.
 
 mod macros;
 
@@ -32,7 +33,7 @@ use crate::{
         rates::{RateQuery, RateReport},
         reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
     },
-    mail::outbox::{Delivery, Receipt},
+    messages::outbox::{Delivery, Receipt},
     replica::request_types::{CountCall, HeldAt, HoldStep, ListCall, RowSum},
     shard::{
         follow::{FollowStep, ShardProgress},

@@ -22,7 +22,7 @@ use crate::{
         rates::RateQuery,
         reports::{BusiestQuery, GateQuery},
     },
-    mail::outbox::Delivery,
+    messages::outbox::Delivery,
     node::wire::forms::{SentCall, SentList},
     replica::request_types::HoldStep,
     shard::{follow::FollowStep, restore::Fill},

@@ -17,7 +17,7 @@ use tracing::error;
 
 use self::overtaking::Overtaking;
 use crate::{
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{ReadRows, keys, shard_message::ShardMessage},
     store::{ShardStore, shard_messages::DELIVERY_MAX},
@@ -35,7 +35,7 @@ pub struct Delivery {
     pub from: ShardId,
     /// Sequences and messages, in order. Early copies follow the others.
     pub messages: Vec<(u64, ShardMessage)>,
-    /// The last cut of the sending shard; see [`crate::Mail::cut_at`].
+    /// The last cut of the sending shard; see [`crate::MessageState::cut_at`].
     pub cut: u64,
 }
 
@@ -110,7 +110,7 @@ impl Outbox {
     pub fn next(
         &mut self,
         store: &ShardStore,
-        mail: &Mail,
+        message_state: &MessageState,
         to: ShardId,
     ) -> Result<Option<Delivery>> {
         let start = self.undelivered(to);
@@ -143,14 +143,14 @@ impl Outbox {
             lane.overtaking.add_copies(&store.table, (to, lane.committed), &mut messages);
         }
         lane.is_busy = true;
-        Ok(Some(Delivery { from: store.id, messages, cut: mail.cut }))
+        Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
     }
 
     /// Like [`Outbox::next`] after that met a row that stays unreadable. It takes one message, or reports its loss.
     pub(crate) fn next_past_damage(
         &mut self,
         store: &ShardStore,
-        mail: &Mail,
+        message_state: &MessageState,
         to: ShardId,
     ) -> Result<Option<Delivery>> {
         let start = self.undelivered(to);
@@ -175,7 +175,7 @@ impl Outbox {
         }
         lane.is_busy = true;
         let messages = vec![(sequence, message.unwrap_or(ShardMessage::Unreadable))];
-        Ok(Some(Delivery { from: store.id, messages, cut: mail.cut }))
+        Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
     }
 
     /// Records why a delivery failed. Call [`Outbox::delivered`] next.

@@ -9,7 +9,7 @@ use everspan_types::{NamespaceId, Result, ShardId, Slots, slot};
 use uuid::Uuid;
 
 use crate::{
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{ReadRows, is_lasting, keys},
     store::ShardStore,
@@ -34,7 +34,7 @@ fn sequence_in(key: &[u8]) -> u64 {
     key.last_chunk().map_or(0, |raw| u64::from_be_bytes(*raw))
 }
 
-impl Mail {
+impl MessageState {
     /// Loads the receivers of parked messages.
     pub(crate) fn load_parked(&mut self, store: &ShardStore, is_alone: bool) -> Result<()> {
         self.parked.clear();

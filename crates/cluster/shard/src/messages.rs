@@ -29,7 +29,7 @@ const CLOCKS_APART: Duration = Duration::from_secs(60);
 
 /// State of a shard's messages to other shards.
 #[derive(Debug, Default)]
-pub struct Mail {
+pub struct MessageState {
     /// Number of the last cut.
     cut: u64,
     /// Sequence of the last message sent.
@@ -50,7 +50,7 @@ pub struct Mail {
     pub(crate) early: BTreeSet<(ShardId, u64)>,
 }
 
-impl Mail {
+impl MessageState {
     /// Posts a message. It is a row of this change, and is sent once that is committed.
     pub(crate) fn post(&mut self, store: &ShardStore, message: &Message, out: &mut Outcome) {
         let _fatal = FatalSection::changing();

@@ -4,14 +4,14 @@ use everspan_storage::Table;
 use everspan_types::{NamespaceId, ShardId, Slots, slot};
 
 use crate::{
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{ReadRows, keys},
     slots::{PostingMap, ShardMap},
     store::transfer::TransferStep,
 };
 
-impl Mail {
+impl MessageState {
     /// The shard to which `out` posts a message for a workflow ID.
     pub(crate) fn lane_for(
         &mut self,

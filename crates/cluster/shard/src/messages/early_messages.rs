@@ -5,14 +5,14 @@ use everspan_storage::{Batch, Table};
 use everspan_types::{Result, ShardId};
 
 use crate::{
-    mail::{Mail, mark_taken},
+    messages::{MessageState, mark_taken},
     rows::{ReadRows, is_lasting, keys},
 };
 
 /// Most marks of a shard. Further messages wait for their sequence.
 const MARKS_MAX: usize = 50_000;
 
-impl Mail {
+impl MessageState {
     /// Loads the marks.
     pub(crate) fn load_early(&mut self, table: &Table, is_alone: bool) -> Result<()> {
         self.early.clear();

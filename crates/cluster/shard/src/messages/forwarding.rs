@@ -4,13 +4,13 @@ use everspan_execution::message::Message;
 use everspan_types::{Result, ShardId, slot};
 
 use crate::{
-    mail::Mail,
+    messages::MessageState,
     outcome::Outcome,
     rows::{keys, shard_message::ShardMessage},
     store::ShardStore,
 };
 
-impl Mail {
+impl MessageState {
     /// Forwards a message from shard `from` to the shard that now owns its slot.
     pub(crate) fn forward(&mut self, from: ShardId, to: ShardId, message: &Message) -> Outcome {
         let mut out = Outcome::default();
