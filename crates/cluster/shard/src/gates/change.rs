@@ -123,7 +123,7 @@ impl<'a> GateChange<'a> {
         if self.holds(permit)? || self.position(permit)?.is_some() {
             return Ok(());
         }
-        if self.head.lines.is_empty() && self.head.has_room(self.places) && self.rate_admits()? {
+        if self.head.queues.is_empty() && self.head.has_room(self.places) && self.rate_admits()? {
             return self.grant(member_of(request), None);
         }
         self.enqueue_waiter(request).map(drop)
@@ -132,16 +132,16 @@ impl<'a> GateChange<'a> {
     /// Adds a waiter behind those of its fairness key.
     pub(super) fn enqueue_waiter(&mut self, request: &PermitRequest) -> Result<QueuePosition> {
         let (PermitRequest { priority, takes_turns, .. }, member) = (request, member_of(request));
-        let at = self.head.lines.binary_search_by_key(&priority.key, |line| line.front.priority);
+        let at = self.head.queues.binary_search_by_key(&priority.key, |queue| queue.front.priority);
         let mut waiter = GateWaiter { member, turn: 0, fairness_key: None };
         if *takes_turns {
             let key = self.keys.turns(priority.key, &priority.fairness_key);
             let turns: KeyTurns = self.read(&key)?.unwrap_or_default();
-            let served = at.map_or(0, |at| self.head.lines[at].turn);
+            let served = at.map_or(0, |at| self.head.queues[at].turn);
             let distance = TURN_MAX / u64::from(priority.fairness_weight.max(1));
             let shares_turn = !self.places.admits(0)
                 && priority.fairness_key.is_empty()
-                && at.is_ok_and(|at| self.head.lines[at].waiters == turns.waiters);
+                && at.is_ok_and(|at| self.head.queues[at].waiters == turns.waiters);
             let next = turns.last.max(served).saturating_add(distance);
             waiter.turn = if shares_turn { turns.last } else { next };
             waiter.fairness_key = Some(priority.fairness_key.clone());
@@ -152,13 +152,17 @@ impl<'a> GateChange<'a> {
 
     pub(super) fn add_waiter(&mut self, waiter: &GateWaiter) -> QueuePosition {
         let position = waiter.position();
-        match self.head.lines.binary_search_by_key(&position.priority, |line| line.front.priority) {
+        match self
+            .head
+            .queues
+            .binary_search_by_key(&position.priority, |queue| queue.front.priority)
+        {
             Ok(at) => {
-                let line = &mut self.head.lines[at];
-                (line.waiters, line.front) = (line.waiters + 1, line.front.min(position));
+                let queue = &mut self.head.queues[at];
+                (queue.waiters, queue.front) = (queue.waiters + 1, queue.front.min(position));
             }
             Err(at) => {
-                self.head.lines.insert(at, WaiterQueue { waiters: 1, front: position, turn: 0 })
+                self.head.queues.insert(at, WaiterQueue { waiters: 1, front: position, turn: 0 })
             }
         }
         self.write(self.keys.waiter(&position), waiter);
@@ -247,10 +251,10 @@ impl<'a> GateChange<'a> {
                 self.has_more_grants = true;
                 return Ok(true);
             }
-            let line =
-                self.head.lines.iter_mut().find(|line| line.front.priority == position.priority);
-            if let Some(line) = line.filter(|_| lender.is_none()) {
-                line.turn = line.turn.max(position.turn);
+            let queue =
+                self.head.queues.iter_mut().find(|queue| queue.front.priority == position.priority);
+            if let Some(queue) = queue.filter(|_| lender.is_none()) {
+                queue.turn = queue.turn.max(position.turn);
             }
             let earliest = self.pass_turn_to_earliest(position)?;
             let waiter = self.waiter_at(&earliest)?;
@@ -277,16 +281,16 @@ impl<'a> GateChange<'a> {
 
     /// The waiter whose turn it is, if there is room.
     fn next_waiter(&mut self) -> Result<Option<QueuePosition>> {
-        let line = self.head.lines.first().filter(|_| self.head.has_room(self.places));
-        let Some(front) = line.map(|line| line.front) else { return Ok(None) };
+        let queue = self.head.queues.first().filter(|_| self.head.has_room(self.places));
+        let Some(front) = queue.map(|queue| queue.front) else { return Ok(None) };
         // Waiters of the previous protocol have no cohort. Nobody is passed over until they are served.
         if self.head.roster.blocked_cohorts > 0 && self.head.roster.waiters == self.head.waiters() {
             return self.first_unblocked();
         }
-        let end = keys::past(&self.keys.line(front.priority));
+        let end = keys::past(&self.keys.queue(front.priority));
         let (_, raw) = self.first(self.keys.waiter(&front), &end)?.ok_or_else(lost_waiter)?;
-        self.head.lines[0].front = gate::decode::<GateWaiter>(&raw)?.position();
-        Ok(Some(self.head.lines[0].front))
+        self.head.queues[0].front = gate::decode::<GateWaiter>(&raw)?.position();
+        Ok(Some(self.head.queues[0].front))
     }
 
     /// Removes at most `most` permits of a limit that is gone and has no waiters. Returns true if more are left.
@@ -386,9 +390,9 @@ impl<'a> GateChange<'a> {
     }
 
     fn shorten_queue(&mut self, priority: u8) -> Result<()> {
-        let line = self.head.lines.iter_mut().find(|line| line.front.priority == priority);
-        count_down(&mut line.ok_or_else(lost_waiter)?.waiters)?;
-        self.head.lines.retain(|line| line.waiters > 0);
+        let queue = self.head.queues.iter_mut().find(|queue| queue.front.priority == priority);
+        count_down(&mut queue.ok_or_else(lost_waiter)?.waiters)?;
+        self.head.queues.retain(|queue| queue.waiters > 0);
         Ok(())
     }
 
@@ -407,7 +411,7 @@ impl<'a> GateChange<'a> {
 
     /// The position of a permit that waits.
     pub(super) fn position(&self, permit: PermitId) -> Result<Option<QueuePosition>> {
-        if self.head.lines.is_empty() {
+        if self.head.queues.is_empty() {
             return Ok(None);
         }
         self.read(&self.keys.of_permit(GateRow::Position, permit))

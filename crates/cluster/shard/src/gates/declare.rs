@@ -83,7 +83,7 @@ impl GateChange<'_> {
             self.set_entry(permit, Some(holder))?;
             return self.link(Some(permit), Some(heir));
         }
-        if self.head.lines.is_empty()
+        if self.head.queues.is_empty()
             && self.head.has_room(self.places)
             && self.rate_admits()?
             && self.head.roster.entries <= self.head.holders

@@ -34,7 +34,7 @@ pub(super) fn recount(count: &mut u64, [before, after]: [bool; 2]) -> Result<()>
 }
 
 pub(super) fn check_head(head: &GateHead) -> Result<()> {
-    let (roster, lines) = (head.roster, &head.lines);
+    let (roster, queues) = (head.roster, &head.queues);
     let invariants = [
         ("each idle holder has a place", roster.idle <= head.holders),
         ("each declared waiter is in line", roster.waiters <= head.waiters()),
@@ -48,10 +48,10 @@ pub(super) fn check_head(head: &GateHead) -> Result<()> {
             "a reserved start has a permit",
             head.window.reserved == 0 || head.holders + roster.entries > 0,
         ),
-        ("each line has a waiter", lines.iter().all(|line| line.waiters > 0)),
+        ("each line has a waiter", queues.iter().all(|queue| queue.waiters > 0)),
         (
             "lines are in the order of priority",
-            lines.is_sorted_by(|a, b| a.front.priority < b.front.priority),
+            queues.is_sorted_by(|a, b| a.front.priority < b.front.priority),
         ),
     ];
     invariants.iter().find(|(_, holds)| !holds).map_or(Ok(()), |(what, _)| Err(broken(what)))

@@ -162,7 +162,7 @@ impl<'a> GateChange<'a> {
         } else if old.starts == 0 {
             None
         } else {
-            let awaited = if self.head.lines.is_empty() { None } else { self.next_expiry()? };
+            let awaited = if self.head.queues.is_empty() { None } else { self.next_expiry()? };
             let due = match awaited {
                 Some(expiry) => expiry,
                 None => self.start_time(old.starts - 1)? + period,
@@ -245,7 +245,8 @@ impl Gates {
         report.recent_starts = gate.recent_starts(*shortest)?;
         let next = gate.earliest_start(1)?;
         // Expired starts hold back waiters until the timer has fired.
-        if has_free_permit && (next > now || !(gate.rate_admits()? || gate.head.lines.is_empty())) {
+        if has_free_permit && (next > now || !(gate.rate_admits()? || gate.head.queues.is_empty()))
+        {
             report.next_start = Some(next);
             report.start = query.position.map(|at| gate.earliest_start(at)).transpose()?;
         }

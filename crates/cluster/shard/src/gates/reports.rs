@@ -144,9 +144,9 @@ fn visit_waiters(
     mut visit: impl FnMut(GateMember) -> bool,
 ) -> Result<()> {
     let mut order = ServiceOrder::new(table, keys)?;
-    for line in &head.lines {
-        let end = keys::past(&keys.line(line.front.priority));
-        let mut next = Some(bytes::Bytes::from(keys.waiter(&line.front)));
+    for queue in &head.queues {
+        let end = keys::past(&keys.queue(queue.front.priority));
+        let mut next = Some(bytes::Bytes::from(keys.waiter(&queue.front)));
         while let Some(start) = next {
             let part = table.rows_part(&start, &end, PAGE)?;
             for (_, raw) in &part.rows {

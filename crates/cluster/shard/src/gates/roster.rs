@@ -3,8 +3,8 @@
 //! A permit that has yielded still counts against the permits for its own cohort, whose other waiters would only yield
 //! too. Such a cohort is blocked, and the gate passes over its waiters without reading them.
 //!
-//! Under a rate, one yielded permit blocks its cohort. It may have canceled its reservation, and later waiters must not use up
-//! the starts before it asks again.
+//! Under a rate, one yielded permit blocks its cohort. It may have canceled its reservation, and later waiters must not
+//! use up the starts before it asks again.
 
 use std::collections::HashMap;
 
@@ -23,7 +23,7 @@ use crate::rows::{
     roster::{Cohort, EntryState, RosterEntry, RosterKey, RosterRow},
 };
 
-/// With so many permits in line after a yield, no worker waits for another one. Its poll would keep the tasks that have
+/// With so many permits queued after a yield, no worker waits for another one. Its poll would keep the tasks that have
 /// places from starting, since those are further back in the backlog.
 const RESUMING_CROWD: usize = 4;
 
@@ -79,10 +79,7 @@ impl GateChange<'_> {
         let both = [old.as_ref(), new.as_ref()];
         let (states, counts) = (both.map(|entry| entry.map(|e| e.state)), &mut self.head.roster);
         recount(&mut counts.entries, states.map(|state| state.is_some()))?;
-        recount(
-            &mut counts.waiters,
-            states.map(|state| state.is_some_and(EntryState::is_in_line)),
-        )?;
+        recount(&mut counts.waiters, states.map(|state| state.is_some_and(EntryState::is_queued)))?;
         recount(&mut counts.idle, states.map(|state| state == Some(EntryState::Idle)))?;
         self.reindex(both.map(|entry| entry.map(|e| e.index(permit)).unwrap_or_default()))?;
         let mut cohorts: Vec<u64> = both.iter().flatten().map(|entry| entry.cohort).collect();
@@ -168,8 +165,8 @@ impl GateChange<'_> {
         Ok(true)
     }
 
-    /// Returns the waiter that uses the turn at `position`: the earliest of the same cohort. The two swap their turns, so
-    /// a cohort keeps the order of time although its requests arrive in any order.
+    /// Returns the waiter that uses the turn at `position`: the earliest of the same cohort. The two swap their turns,
+    /// so a cohort keeps the order of time although its requests arrive in any order.
     pub(super) fn pass_turn_to_earliest(
         &mut self,
         position: QueuePosition,

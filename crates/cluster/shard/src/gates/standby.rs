@@ -31,7 +31,7 @@ impl GateChange<'_> {
         let (head, mut hurried) = (&self.head, Vec::new());
         let may_have_yielded =
             head.roster.idle > 0 || head.roster.entries > head.holders + head.roster.waiters;
-        if head.lines.is_empty() || !may_have_yielded {
+        if head.queues.is_empty() || !may_have_yielded {
             return Ok(hurried);
         }
         for owner in self.granted.iter().map(|member| &member.owner).chain(&self.redeclared) {

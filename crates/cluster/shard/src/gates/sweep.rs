@@ -80,7 +80,7 @@ impl Gates {
             let may_lend = head.roster.due_loans > 0 || head.roster.blocked_cohorts > 0;
             let is_due = is_removed
                 || head.window.starts > 0
-                || (!head.lines.is_empty() && (head.has_room(places) || may_lend));
+                || (!head.queues.is_empty() && (head.has_room(places) || may_lend));
             // A gate between two shards may lack rows. It is swept once it has arrived.
             if !is_due || !slots.has(keys.slot) {
                 continue;

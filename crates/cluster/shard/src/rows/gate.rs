@@ -178,7 +178,7 @@ impl GateKeys {
     }
 
     /// Prefix of the waiters of a priority.
-    pub(crate) fn line(&self, priority: u8) -> Vec<u8> {
+    pub(crate) fn queue(&self, priority: u8) -> Vec<u8> {
         let mut key = self.prefix(GateRow::Waiter);
         key.push(priority);
         key
@@ -247,7 +247,7 @@ pub(crate) struct GateHead {
     /// The places that are taken. A lender and its borrower count once.
     pub(crate) holders: u64,
     /// One for each priority with waiters, in the order of service.
-    pub(crate) lines: Vec<WaiterQueue>,
+    pub(crate) queues: Vec<WaiterQueue>,
     #[serde(skip)]
     pub(crate) roster: RosterCounts,
     #[serde(skip)]
@@ -317,12 +317,12 @@ impl GateHead {
     }
 
     pub(crate) fn waiters(&self) -> u64 {
-        self.lines.iter().map(|line| line.waiters).sum()
+        self.queues.iter().map(|queue| queue.waiters).sum()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.holders == 0
-            && self.lines.is_empty()
+            && self.queues.is_empty()
             && self.roster.entries == 0
             && self.window.starts == 0
     }

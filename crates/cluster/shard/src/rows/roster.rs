@@ -1,5 +1,5 @@
-//! The roster of a gate: what its permits have declared, their cohorts, and the indexes that follow from both. A permit of
-//! protocol 13 has no entry until its run declares it.
+//! The roster of a gate: what its permits have declared, their cohorts, and the indexes that follow from both. A permit
+//! of protocol 13 has no entry until its run declares it.
 
 use everspan_execution::gate::PermitId;
 use everspan_types::Time;
@@ -18,7 +18,8 @@ pub(crate) enum RosterRow {
     ByTurn = 2,
     /// The same, by time.
     ByTime = 3,
-    /// The waiters that may be served, by position: those that resume, and the first of each cohort that is not blocked.
+    /// The waiters that may be served, by position: those that resume, and the first of each cohort that is not
+    /// blocked.
     Eligible = 4,
     /// The same, for each ancestor.
     Borrower = 5,
@@ -136,7 +137,7 @@ impl EntryState {
         matches!(self, Self::Idle | Self::Away)
     }
 
-    pub(crate) fn is_in_line(self) -> bool {
+    pub(crate) fn is_queued(self) -> bool {
         matches!(self, Self::Waiting(_) | Self::Resuming(_))
     }
 }
