@@ -53,7 +53,7 @@ use crate::{
     store::ShardStore,
 };
 
-/// Most places that one change grants. A sweep grants the rest.
+/// Most permits that one change grants. A sweep grants the rest.
 const GRANTS_MAX: usize = 64;
 /// Messages after which sweeps and reviews wait for the outbox. A shard handles incoming messages one at a time, and
 /// most of these load a run, so another namespace's message waits for the bursts of all shards at each hop.
@@ -206,7 +206,7 @@ impl Gates {
         Some(call)
     }
 
-    /// Handles a run's message to a gate, and grants the places that are free then.
+    /// Handles a run's message to a gate, and grants the permits that are free then.
     ///
     /// # Errors
     /// If rows cannot be read. Nothing changes then.
@@ -302,7 +302,7 @@ impl Gates {
             self.timers.add(keys.limit(), at);
         }
         for waiter in granted {
-            metrics::waited_for_place(now.since(waiter.since));
+            metrics::record_permit_wait(now.since(waiter.since));
             let (owner, gate) = (&waiter.owner, keys.gate.clone());
             let mut grant = Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit);
             if has_rate {
@@ -425,8 +425,8 @@ enum GateLimit {
 }
 
 impl GateLimit {
-    /// The places that the gate with this key may grant now.
-    fn places(&self, key: &str) -> PermitCount {
+    /// The permits that the gate with this key may grant now.
+    fn permits(&self, key: &str) -> PermitCount {
         match self {
             Self::Exists(limit) if limit.admits(key, 0) => limit.permits_of(key),
             Self::Exists(_) | Self::Held(_) | Self::Unknown => PermitCount::AtMost(0),

@@ -44,15 +44,15 @@ pub(crate) fn waited_for_turn(wait: Duration) {
     }
 }
 
-static PLACE_WAIT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
+static PERMIT_WAIT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
     let help = "Time from the request for a permit of a concurrency limit to its grant";
     let buckets = vec![0.01, 0.05, 0.25, 1.0, 5.0, 30.0, 120.0, 600.0, 3_600.0, 21_600.0, 86_400.0];
     register_histogram!("everspan_concurrency_wait_seconds", help, buckets).ok()
 });
 
 /// Records a grant.
-pub(crate) fn waited_for_place(wait: Duration) {
-    if let Some(histogram) = PLACE_WAIT_SECONDS.as_ref() {
+pub(crate) fn record_permit_wait(wait: Duration) {
+    if let Some(histogram) = PERMIT_WAIT_SECONDS.as_ref() {
         histogram.observe(wait.as_secs_f64());
     }
 }
@@ -140,8 +140,8 @@ pub(crate) fn sent_eviction() {
     }
 }
 
-/// Registers the metrics that alerts read. An alert misses a gauge that is absent, and the first count of a counter that
-/// was.
+/// Registers the metrics that alerts read. An alert misses a gauge that is absent, and the first count of a counter
+/// that was.
 pub(crate) fn register() {
     for gauge in [&OPEN_EXECUTIONS, &EXECUTION_ACTORS, &SHARD_ACTORS] {
         LazyLock::force(gauge);

@@ -31,7 +31,7 @@ pub enum BackgroundScan {
     Waits,
     /// Delivers the messages that are set aside.
     Parked,
-    /// Frees the places of timed-out attempts of deleted runs.
+    /// Frees the permits of timed-out attempts of deleted runs.
     Orphans,
     /// See [`crate::Wakes::continue_overdue`].
     Overdue,

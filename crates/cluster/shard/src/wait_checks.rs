@@ -78,7 +78,7 @@ impl WaitChecks {
         message: &ShardMessage,
     ) -> Outcome {
         let mut out = Outcome::default();
-        // A lost relay leaves places taken at the gates of any shard.
+        // A lost relay leaves permits taken at the gates of any shard.
         let concerns_all = *message == ShardMessage::Unreadable && gates.knows_limits();
         let cause = if concerns_all { SweepCause::OwnLoss } else { SweepCause::Loss };
         self.begin(gates, cause, &mut out.batch);

@@ -91,27 +91,27 @@ impl Gated {
         Self { shard, limits, grants: Vec::new(), now: NOW }
     }
 
-    fn with_permits(places: u32) -> Self {
+    fn with_permits(permits: u32) -> Self {
         let mut gated = Self::new(1, &ShardMap::founded(1));
-        gated.set(1, Some(places));
+        gated.set(1, Some(permits));
         gated
     }
 
-    /// The node learns of a revision. Without places, the limit is removed.
-    fn learn(&mut self, revision: u64, places: Option<u32>) {
+    /// The node learns of a revision. Without permits, the limit is removed.
+    fn learn(&mut self, revision: u64, permits: Option<u32>) {
         let scope = ConcurrencyScope::ActivitiesByFairnessKey { task_queue: "q".into() };
-        let limit = places.map(|places| ConcurrencyLimit {
+        let limit = permits.map(|permits| ConcurrencyLimit {
             state: ConcurrencyState::Active,
             revision,
-            ..ConcurrencyLimit::new(1, scope, PermitCount::AtMost(places))
+            ..ConcurrencyLimit::new(1, scope, PermitCount::AtMost(permits))
         });
         let limits = limit.map(|limit| (1, Arc::new(limit))).into_iter().collect();
         *self.limits.0.lock() =
             ConcurrencyLimits { namespace: NAMESPACE, last_number: 1, revision, limits };
     }
 
-    fn set(&mut self, revision: u64, places: Option<u32>) {
-        self.learn(revision, places);
+    fn set(&mut self, revision: u64, permits: Option<u32>) {
+        self.learn(revision, permits);
         while self.step() {}
     }
 
@@ -376,11 +376,11 @@ fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
 
 #[test]
 fn releases_do_not_flood_the_outbox_after_a_limit_is_raised_or_removed() {
-    for (places, grants) in [(Some(100), 20), (None, 0)] {
+    for (permits, grants) in [(Some(100), 20), (None, 0)] {
         let mut gated = Gated::with_permits(1);
         (0..400u64).for_each(|number| gated.request(&(number % 20).to_string(), request(number)));
         gated.grants.clear();
-        gated.learn(2, places);
+        gated.learn(2, permits);
         (0..20u64).for_each(|number| gated.release(&number.to_string(), number));
         assert_eq!(gated.grants.len(), grants, "messages ahead of those of another namespace");
         while gated.step() {}

@@ -35,7 +35,7 @@ const KEYS: [&str; 3] = ["a", "b", "c"];
 const HEAVY: &str = "heavy";
 /// A task queue without workers, and the prefix of the keys of its workflows.
 const UNPOLLED: &str = "unpolled";
-const PLACES_MAX: usize = 3;
+const PERMITS_MAX: usize = 3;
 /// No timeout of the program is this near.
 const HORIZON: Duration = Duration::from_secs(60);
 
@@ -44,7 +44,7 @@ struct Limit {
     /// A workflow type or [`ACTIVITY`]. None for all workflows.
     kind: Option<&'static str>,
     is_by_key: bool,
-    places: usize,
+    permits: usize,
 }
 
 impl Limit {
@@ -84,7 +84,7 @@ struct Model {
     throttled: Option<&'static str>,
     /// What has started since the last rest.
     started: Vec<usize>,
-    /// What workers have asked for since then. Several workers race for the places.
+    /// What workers have asked for since then. Several workers race for the permits.
     asked: Vec<usize>,
 }
 
@@ -108,18 +108,18 @@ impl Model {
             .collect();
         for _ in 0..2 + model.below(5) {
             let (kind, is_by_key) = scopes.swap_remove(model.below(scopes.len()));
-            let places = 1 + model.below(PLACES_MAX);
-            model.limits.push(Limit { kind, is_by_key, places });
+            let permits = 1 + model.below(PERMITS_MAX);
+            model.limits.push(Limit { kind, is_by_key, permits });
         }
         model.server = Family::new(model.known_limits(ConcurrencyState::Active));
         model
     }
 
     /// Has a limit on all work of the first type, and any others.
-    fn with_whole_limit(seed: u64, places: usize) -> Self {
+    fn with_whole_limit(seed: u64, permits: usize) -> Self {
         let mut model = Self::new(seed);
         model.limits.retain(|limit| limit.is_by_key);
-        model.limits.push(Limit { kind: Some(TYPES[0]), is_by_key: false, places });
+        model.limits.push(Limit { kind: Some(TYPES[0]), is_by_key: false, permits });
         model.server = Family::new(model.known_limits(ConcurrencyState::Active));
         model
     }
@@ -127,7 +127,7 @@ impl Model {
     fn known_limits(&self, state: ConcurrencyState) -> KnownLimits {
         let revision = 1 + u64::from(state == ConcurrencyState::Active);
         let mut all = ConcurrencyLimits { revision, ..ConcurrencyLimits::new(NAMESPACE) };
-        for (number, &Limit { kind, is_by_key, places }) in (1..).zip(&self.limits) {
+        for (number, &Limit { kind, is_by_key, permits }) in (1..).zip(&self.limits) {
             let scope = match kind {
                 Some(ACTIVITY) => {
                     ConcurrencyScope::of(Some("q".into()), None, None, None, is_by_key)
@@ -135,7 +135,7 @@ impl Model {
                 _ => ConcurrencyScope::of(None, None, kind.map(String::from), None, is_by_key),
             };
             let limit =
-                ConcurrencyLimit::new(number, scope.unwrap(), PermitCount::AtMost(places as u32));
+                ConcurrencyLimit::new(number, scope.unwrap(), PermitCount::AtMost(permits as u32));
             all.limits.insert(number, Arc::new(ConcurrencyLimit { state, revision, ..limit }));
             all.last_number = number;
         }
@@ -160,7 +160,8 @@ impl Model {
             .is_some_and(|parent| parent == ancestor || self.descends(parent, ancestor))
     }
 
-    /// For each limit of `id`: what runs under it with the same key, and which of those have lent to none of the others.
+    /// For each limit of `id`: what runs under it with the same key, and which of those have lent to none of the
+    /// others.
     fn gates(&self, id: usize) -> Vec<(Limit, Vec<usize>, Vec<usize>)> {
         let own = &self.work[id];
         let gate = |limit: &Limit| {
@@ -346,7 +347,7 @@ impl Model {
             self.work[id].stage = Stage::Running;
             self.started.push(id);
             for (limit, _, working) in self.gates(id) {
-                assert!(working.len() <= limit.places, "{working:?} exceed {limit:?}");
+                assert!(working.len() <= limit.permits, "{working:?} exceed {limit:?}");
             }
         }
     }
@@ -396,7 +397,7 @@ impl Model {
         for id in (0..self.work.len()).filter(|id| self.wants_to_start(*id)).collect::<Vec<_>>() {
             let (gates, own) = (self.gates(id), &self.work[id]);
             let is_held_back = gates.iter().any(|(limit, running, working)| {
-                running.len() >= limit.places
+                running.len() >= limit.permits
                     && !working.iter().any(|lender| self.descends(id, *lender))
             });
             assert!(is_held_back, "{id} {own:?} waits beside a free place: {gates:?}");
@@ -407,14 +408,14 @@ impl Model {
                     && !asked.contains(&id)
             };
             let passed = own.passed + started.iter().filter(passes).count();
-            // Several places go to siblings as they arrive. Under several limits, some are at the last one already.
+            // Several permits go to siblings as they arrive. Under several limits, some are at the last one already.
             let allowed = match gates.as_slice() {
                 [(limit, ..)]
-                    if limit.places == 1 || own.parent.is_none() || own.kind == ACTIVITY =>
+                    if limit.permits == 1 || own.parent.is_none() || own.kind == ACTIVITY =>
                 {
                     0
                 }
-                _ => gates.iter().map(|(limit, ..)| limit.places).sum(),
+                _ => gates.iter().map(|(limit, ..)| limit.permits).sum(),
             };
             assert!(passed <= allowed, "{started:?} pass {id} {own:?}: {gates:?}");
             self.work[id].passed = passed;
@@ -480,7 +481,7 @@ fn a_backlog_delays_neither_another_key_nor_a_higher_priority() {
         }
         let mut ahead = BTreeMap::new();
         while model.work[40..].iter().any(|work| work.stage == Stage::Waiting) {
-            // The oldest ends, so that no key keeps its own places by chance.
+            // The oldest ends, so that no key keeps its own permits by chance.
             let oldest = model.at(Stage::Running)[0];
             model.end(oldest);
             for id in model.rest() {
@@ -488,7 +489,7 @@ fn a_backlog_delays_neither_another_key_nor_a_higher_priority() {
             }
         }
         assert!(
-            ahead.values().all(|count| *count <= PLACES_MAX + 1),
+            ahead.values().all(|count| *count <= PERMITS_MAX + 1),
             "{ahead:?} under {:?}",
             model.limits
         );
@@ -540,7 +541,7 @@ fn descendants_borrow_under_new_limits_after_closed_runs_are_gone() {
 #[test]
 fn only_its_own_limit_lets_a_lower_priority_pass_a_key() {
     for seed in seeds().step_by(2) {
-        let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PLACES_MAX);
+        let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PERMITS_MAX);
         for _ in 0..18 {
             let (key, priority) = model.pick(&[("a", 1), ("b", 3), ("c", 5)]);
             model.start_workflow(TYPES[0], key, priority);
@@ -553,7 +554,7 @@ fn only_its_own_limit_lets_a_lower_priority_pass_a_key() {
                 let is_at_limit = model
                     .gates(id)
                     .iter()
-                    .any(|(limit, running, _)| limit.is_by_key && running.len() >= limit.places);
+                    .any(|(limit, running, _)| limit.is_by_key && running.len() >= limit.permits);
                 assert!(is_at_limit || !is_passed, "{started:?} pass {id}");
             }
         }
@@ -577,7 +578,7 @@ fn a_key_at_its_own_limit_keeps_its_weight() {
 fn a_queue_without_workers_holds_up_others_once_and_not_for_each_key() {
     let keys: Vec<&str> = (0..40).map(|n| &*format!("{UNPOLLED} {n}").leak()).collect();
     for seed in seeds().step_by(5) {
-        let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PLACES_MAX);
+        let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PERMITS_MAX);
         let deadline = model.server.now + Duration::from_secs(2);
         keys.iter().for_each(|key| model.start_workflow(TYPES[0], key, 3));
         model.start_workflow(TYPES[0], "a", 5);

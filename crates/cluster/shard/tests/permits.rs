@@ -39,7 +39,7 @@ use crate::common::{NAMESPACE, command, commit, empty_shard, queue, seconds};
 
 const NOW: Time = Time::from_millis(1_700_000_000_000);
 pub(crate) const CALL: CallId = CallId(1);
-/// The workflow type that has one place.
+/// The workflow type that has one permit.
 const LIMITED: &str = "Limited";
 
 struct NodeLimits(Mutex<KnownLimits>);

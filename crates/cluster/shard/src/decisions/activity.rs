@@ -44,7 +44,7 @@ impl Run {
         let activity = self.state.the_activity()?;
         let task =
             TaskRef::Activity { scheduled_event_id: SCHEDULED_EVENT_ID, stamp: activity.stamp };
-        // An activity that waits for its start delay or for a place has no task.
+        // An activity that waits for its start delay or for a permit has no task.
         self.state.waiting_task(&task)?;
         let limits = shard.gates.limits(self.state.info.namespace);
         if !self.state.is_permitted(&limits, &task, now)

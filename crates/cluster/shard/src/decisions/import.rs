@@ -189,7 +189,7 @@ impl Run {
         Ok(())
     }
 
-    /// True if this step makes a run from a file the latest of its workflow ID, in place of `current`. That happens
+    /// True if this step makes a run from a file the latest of its workflow ID, in permit of `current`. That happens
     /// only once its history is complete, so a failed import changes nothing. Files may come in any order.
     ///
     /// # Errors
@@ -217,7 +217,7 @@ impl Run {
 
     /// Lets the run begin.
     fn begin_import(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) -> Result<()> {
-        // No later change has the run claim places under the active limits.
+        // No later change has the run claim permits under the active limits.
         if !self.state.mode().rules().advances
             && shard.gates.limits(self.state.info.namespace) == KnownLimits::Unknown
         {

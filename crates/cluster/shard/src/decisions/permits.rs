@@ -23,12 +23,12 @@ use crate::{
     shard::Shard,
 };
 
-/// How long after a workflow's request for a place its queries wait. A free place comes sooner.
+/// How long after a workflow's request for a permit its queries wait. A free permit comes sooner.
 const QUERY_WAIT: Duration = Duration::from_secs(2);
 /// Events read at a time in search of a workflow's first task.
 const EVENTS_AT_ONCE: usize = 32;
 
-/// The error while a node's copy of the meta group's state is too old to decide about places.
+/// The error while a node's copy of the meta group's state is too old to decide about permits.
 pub(crate) fn limits_unknown() -> Error {
     Error::unavailable("this node has not received the namespace's concurrency limits yet")
 }
@@ -39,8 +39,8 @@ impl Run {
         self.state.lacks_permits(&shard.gates.limits(self.state.info.namespace), now)
     }
 
-    /// Refuses to start a task that lacks a place, because the limit is newer than the task. The task then leaves the
-    /// backlog, and requests the place. A task on standby asks for the places that it has yielded.
+    /// Refuses to start a task that lacks a permit, because the limit is newer than the task. The task then leaves the
+    /// backlog, and requests the permit. A task on standby asks for the permits that it has yielded.
     pub(crate) fn require_permits(
         &mut self,
         taking: &mut TaskCx<'_>,
@@ -69,7 +69,7 @@ impl Run {
         }
     }
 
-    /// Answers one worker whose wait for the places of its task is over, if there is one.
+    /// Answers one worker whose wait for the permits of its task is over, if there is one.
     pub fn continue_held_start(&mut self, shard: &mut Shard, now: Time) -> Option<Outcome> {
         let is_confirming = |task: &TaskRef| self.state.confirmation_deadline(task).is_some();
         let at = self.held_starts.iter().position(|s| s.until <= now || !is_confirming(&s.task))?;
@@ -85,7 +85,7 @@ impl Run {
         Some(self.start_task(shard, now, start.call, &start.task, &start.poller))
     }
 
-    /// Lets a worker's report end an attempt that holds places in a closed run. The report is refused afterwards.
+    /// Lets a worker's report end an attempt that holds permits in a closed run. The report is refused afterwards.
     pub(crate) fn record_late_report(&mut self, cx: &mut CallCx<'_>, call: &Call) -> Result<()> {
         if self.state.permits.is_empty() || self.state.is_running() {
             return Ok(());
@@ -269,7 +269,7 @@ impl Run {
         Ok(out)
     }
 
-    /// Has a child find the ancestors that may lend it a place.
+    /// Has a child find the ancestors that may lend it a permit.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         for request in shard.gates.lineage_requests(&shard.store, &self.state) {
             shard.mail.post(&shard.store, &request, out);
@@ -347,7 +347,7 @@ impl Run {
         Ok(out)
     }
 
-    /// When the open queries are refused, if the workflow still waits for a place then.
+    /// When the open queries are refused, if the workflow still waits for a permit then.
     pub(crate) fn queries_refused_at(&self) -> Option<Time> {
         if self.queries.open.is_empty() {
             return None;
@@ -355,7 +355,7 @@ impl Run {
         Some(self.state.awaited_permit(WORKFLOW)?.request.as_ref()?.time + QUERY_WAIT)
     }
 
-    /// Refuses the queries of a workflow that waits for a place. No worker could answer them.
+    /// Refuses the queries of a workflow that waits for a permit. No worker could answer them.
     pub(crate) fn refuse_queries_of_waiter(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         let is_due = self.queries_refused_at().is_some_and(|at| at <= now);
         let Some(permit) = self.state.awaited_permit(WORKFLOW).filter(|_| is_due) else { return };

@@ -39,7 +39,7 @@ const TURN_MAX: u64 = 1 << 32;
 pub(super) struct GateChange<'a> {
     table: &'a Table,
     pub(super) keys: GateKeys,
-    pub(super) places: PermitCount,
+    pub(super) permits: PermitCount,
     pub(super) rates: StartRates,
     /// How long a start is stored: zero without a rate, and none while the limit is unknown.
     pub(super) period: Option<Duration>,
@@ -81,7 +81,7 @@ impl<'a> GateChange<'a> {
     pub(super) fn open(
         table: &'a Table,
         keys: GateKeys,
-        places: PermitCount,
+        permits: PermitCount,
         now: Time,
     ) -> Result<Self> {
         let head = gate_head(table, &keys)?;
@@ -89,7 +89,7 @@ impl<'a> GateChange<'a> {
         Ok(Self {
             table,
             keys,
-            places,
+            permits,
             rates: StartRates::default(),
             period: None,
             has_more_grants: false,
@@ -123,7 +123,7 @@ impl<'a> GateChange<'a> {
         if self.holds(permit)? || self.position(permit)?.is_some() {
             return Ok(());
         }
-        if self.head.queues.is_empty() && self.head.has_room(self.places) && self.rate_admits()? {
+        if self.head.queues.is_empty() && self.head.has_room(self.permits) && self.rate_admits()? {
             return self.grant(member_of(request), None);
         }
         self.enqueue_waiter(request).map(drop)
@@ -139,7 +139,7 @@ impl<'a> GateChange<'a> {
             let turns: KeyTurns = self.read(&key)?.unwrap_or_default();
             let served = at.map_or(0, |at| self.head.queues[at].turn);
             let distance = TURN_MAX / u64::from(priority.fairness_weight.max(1));
-            let shares_turn = !self.places.admits(0)
+            let shares_turn = !self.permits.admits(0)
                 && priority.fairness_key.is_empty()
                 && at.is_ok_and(|at| self.head.queues[at].waiters == turns.waiters);
             let next = turns.last.max(served).saturating_add(distance);
@@ -240,12 +240,12 @@ impl<'a> GateChange<'a> {
         Ok(())
     }
 
-    /// Grants at most `most` places. Returns true if more are free and wanted.
+    /// Grants at most `most` permits. Returns true if more are free and wanted.
     pub(super) fn grant_free_permits(&mut self, most: usize) -> Result<bool> {
         if self.unblock_cohorts(super::GRANTS_MAX)? {
             return Ok(true);
         }
-        while self.places.admits(0) && self.rate_admits()? {
+        while self.permits.admits(0) && self.rate_admits()? {
             let Some((position, lender)) = self.next_grant()? else { break };
             if self.granted.len() >= most {
                 self.has_more_grants = true;
@@ -281,7 +281,7 @@ impl<'a> GateChange<'a> {
 
     /// The waiter whose turn it is, if there is room.
     fn next_waiter(&mut self) -> Result<Option<QueuePosition>> {
-        let queue = self.head.queues.first().filter(|_| self.head.has_room(self.places));
+        let queue = self.head.queues.first().filter(|_| self.head.has_room(self.permits));
         let Some(front) = queue.map(|queue| queue.front) else { return Ok(None) };
         // Waiters of the previous protocol have no cohort. Nobody is passed over until they are served.
         if self.head.roster.blocked_cohorts > 0 && self.head.roster.waiters == self.head.waiters() {
@@ -339,7 +339,7 @@ impl<'a> GateChange<'a> {
         })
     }
 
-    /// Grants a free place, or that of `lender`.
+    /// Grants a free permit, or that of `lender`.
     pub(super) fn grant(&mut self, waiter: GateMember, lender: Option<PermitId>) -> Result<()> {
         let permit = waiter.owner.permit;
         self.write_holder(waiter.owner.clone(), waiter.priority);
@@ -352,9 +352,9 @@ impl<'a> GateChange<'a> {
         }
     }
 
-    /// Counts one more place as taken. If none is free, an idle holder loses its own.
+    /// Counts one more permit as taken. If none is free, an idle holder loses its own.
     pub(super) fn take_permit(&mut self) -> Result<()> {
-        if !self.places.admits(self.head.holders) && self.head.roster.idle > 0 {
+        if !self.permits.admits(self.head.holders) && self.head.roster.idle > 0 {
             return self.evict_idle_holder();
         }
         self.head.holders += 1;

@@ -67,7 +67,7 @@ impl GateChange<'_> {
     }
 
     fn has_free_permit(&self) -> bool {
-        self.places.admits(0) && self.head.has_room(self.places)
+        self.permits.admits(0) && self.head.has_room(self.permits)
     }
 
     /// Handles the first request of a permit.
@@ -75,7 +75,7 @@ impl GateChange<'_> {
         let (request, permit) = (&declared.request, declared.request.owner.permit);
         let holder = entry_of(declared, EntryState::Holding(LoanLinks::default()));
         if declared.is_reset
-            && self.places.admits(0)
+            && self.permits.admits(0)
             && let Some(heir) = self.heir_of(&holder)?
         {
             self.write_holder(request.owner.clone(), request.priority.key);
@@ -84,7 +84,7 @@ impl GateChange<'_> {
             return self.link(Some(permit), Some(heir));
         }
         if self.head.queues.is_empty()
-            && self.head.has_room(self.places)
+            && self.head.has_room(self.permits)
             && self.rate_admits()?
             && self.head.roster.entries <= self.head.holders
             && self.head.roster.idle == 0

@@ -14,7 +14,7 @@ use crate::rows::{
 };
 
 impl GateChange<'_> {
-    /// A waiter, and the ancestor that can lend it a place.
+    /// A waiter, and the ancestor that can lend it a permit.
     pub(super) fn next_loan(&self) -> Result<Option<(QueuePosition, PermitId)>> {
         if self.head.roster.due_loans == 0 {
             return Ok(None);
@@ -59,7 +59,8 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// Takes a holder out of its list. Returns true if others keep the place. The caller changes the holder's own entry.
+    /// Takes a holder out of its list. Returns true if others keep the permit. The caller changes the holder's own
+    /// entry.
     pub(super) fn leave_loans(&mut self, permit: PermitId) -> Result<bool> {
         let links = self.links(permit)?.unwrap_or_default();
         self.link(links.lender, links.borrower)?;
@@ -79,8 +80,8 @@ impl GateChange<'_> {
         Ok(true)
     }
 
-    /// Lets a holder share one place with an ancestor, and with a descendant. Relatives claim their places in any order,
-    /// and a child may get a free place before it learns of its ancestors.
+    /// Lets a holder share one permit with an ancestor, and with a descendant. Relatives claim their permits in any
+    /// order, and a child may get a free permit before it learns of its ancestors.
     pub(super) fn join_relatives(&mut self, permit: PermitId, entry: &RosterEntry) -> Result<()> {
         for ancestor in &entry.ancestors {
             if let Some(lender) = self.first_in(RosterRow::Lender, *ancestor)? {
@@ -96,12 +97,12 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// A descendant that holds a place without a lender.
+    /// A descendant that holds a permit without a lender.
     pub(super) fn heir_of(&self, entry: &RosterEntry) -> Result<Option<PermitId>> {
         entry.chain.map_or(Ok(None), |chain| self.first_in(RosterRow::Heir, chain))
     }
 
-    /// Frees a place, if `lender` ends one list and its descendant `borrower` is in another.
+    /// Frees a permit, if `lender` ends one list and its descendant `borrower` is in another.
     fn merge_permits(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
         // After a reset to another chain, two holders can be each other's ancestors.
         if self.links(lender)?.is_none_or(|links| links.borrower.is_some())

@@ -67,7 +67,7 @@ impl Gates {
     }
 
     /// Records a worker's report on an orphan. None for other calls. If rows cannot be read, the timeout frees the
-    /// places.
+    /// permits.
     pub(crate) fn take_orphan_report(
         &mut self,
         store: &ShardStore,

@@ -54,8 +54,8 @@ impl<'a> GateChange<'a> {
         limit: &GateLimit,
         now: Time,
     ) -> Result<Self> {
-        let places = limit.places(&keys.gate.key);
-        let mut change = Self::open(table, keys, places, now)?;
+        let permits = limit.permits(&keys.gate.key);
+        let mut change = Self::open(table, keys, permits, now)?;
         change.rates = match limit {
             GateLimit::Exists(limit) | GateLimit::Held(limit) => {
                 limit.rates_of(&change.keys.gate.key).clone()
@@ -238,8 +238,8 @@ impl Gates {
         query: &RateQuery,
     ) -> Result<Option<RateReport>> {
         let Some(gate) = self.open_to_read(store, now, &query.gate)? else { return Ok(None) };
-        let has_free_permit = gate.places.admits(0)
-            && (gate.head.has_room(gate.places) || gate.head.roster.due_loans > 0);
+        let has_free_permit = gate.permits.admits(0)
+            && (gate.head.has_room(gate.permits) || gate.head.roster.due_loans > 0);
         let mut report = RateReport { has_free_permit, ..RateReport::default() };
         let Some(shortest) = gate.rates.first() else { return Ok(Some(report)) };
         report.recent_starts = gate.recent_starts(*shortest)?;
@@ -286,7 +286,7 @@ impl Gates {
         let limit = self.gate_limit(keys.limit());
         let mut gate = GateChange::open(&store.table, keys, PermitCount::AtMost(0), now)?;
         if let GateLimit::Exists(limit) = limit {
-            gate.places = limit.permits_of(&name.key);
+            gate.permits = limit.permits_of(&name.key);
             gate.rates.clone_from(limit.rates_of(&name.key));
         }
         Ok(Some(gate))

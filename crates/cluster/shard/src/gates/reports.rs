@@ -45,7 +45,7 @@ impl GateQuery {
 pub struct GateReport {
     pub holder_count: u64,
     pub waiter_count: u64,
-    /// In the order of their run IDs. Includes those that have borrowed a place, which `holder_count` leaves out.
+    /// In the order of their run IDs. Includes those that have borrowed a permit, which `holder_count` leaves out.
     pub holders: Vec<GateMember>,
     /// In the order of service.
     pub waiters: Vec<GateMember>,

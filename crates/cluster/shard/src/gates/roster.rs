@@ -24,7 +24,7 @@ use crate::rows::{
 };
 
 /// With so many permits queued after a yield, no worker waits for another one. Its poll would keep the tasks that have
-/// places from starting, since those are further back in the backlog.
+/// permits from starting, since those are further back in the backlog.
 const RESUMING_CROWD: usize = 4;
 
 impl GateChange<'_> {
@@ -118,7 +118,7 @@ impl GateChange<'_> {
         }
         new.is_blocked = new.first.is_some()
             && new.yielded > 0
-            && (self.has_rate() || !self.places.admits(new.admitted));
+            && (self.has_rate() || !self.permits.admits(new.admitted));
         if new == old {
             return Ok(());
         }
@@ -153,7 +153,7 @@ impl GateChange<'_> {
     pub(super) fn unblock_cohorts(&mut self, most: usize) -> Result<bool> {
         let start = RosterRow::Blocked.prefix(&self.keys);
         let end =
-            RosterRow::Blocked.group(&self.keys, self.places.count().map_or(u64::MAX, u64::from));
+            RosterRow::Blocked.group(&self.keys, self.permits.count().map_or(u64::MAX, u64::from));
         for _ in 0..most {
             if self.head.roster.blocked_cohorts == 0 || self.has_rate() {
                 return Ok(false);
@@ -188,7 +188,7 @@ impl GateChange<'_> {
         self.first_in(RosterRow::Away, 0)
     }
 
-    /// Takes the place from an idle holder. Its run needs no message, since it asks before it starts.
+    /// Takes the permit from an idle holder. Its run needs no message, since it asks before it starts.
     pub(super) fn evict_idle_holder(&mut self) -> Result<()> {
         let permit = self.first_in(RosterRow::Idle, 0)?.ok_or_else(lost_waiter)?;
         self.erase_holder(permit)?;

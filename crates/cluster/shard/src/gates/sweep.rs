@@ -76,11 +76,11 @@ impl Gates {
         let (mut results, mut left) = (Vec::new(), BURST);
         for (key, raw) in rows {
             let (keys, head) = (GateKeys::of_head(&key)?, GateHead::from_bytes(&raw)?);
-            let places = limit.places(&keys.gate.key);
+            let permits = limit.permits(&keys.gate.key);
             let may_lend = head.roster.due_loans > 0 || head.roster.blocked_cohorts > 0;
             let is_due = is_removed
                 || head.window.starts > 0
-                || (!head.queues.is_empty() && (head.has_room(places) || may_lend));
+                || (!head.queues.is_empty() && (head.has_room(permits) || may_lend));
             // A gate between two shards may lack rows. It is swept once it has arrived.
             if !is_due || !slots.has(keys.slot) {
                 continue;

@@ -79,7 +79,7 @@ impl MessageState {
         self.parked.entry(receiver(message)).or_default().push_back(sequence);
         let mut out = Outcome::default();
         out.batch.put(keys::parked(sequence), message.to_bytes());
-        // The unreadable gate of one key must not keep the places that all keys share.
+        // The unreadable gate of one key must not keep the permits that all keys share.
         if let Some(rest) = message.relay_past_gate() {
             self.post(store, &rest, &mut out);
         }

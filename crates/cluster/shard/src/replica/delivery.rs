@@ -318,7 +318,7 @@ impl<D: Driver> Replica<D> {
         message: Message,
     ) {
         if matches!(message.body, Body::Relay(_)) {
-            // An unreadable run must not keep the places of another.
+            // An unreadable run must not keep the permits of another.
             let outcome = receive_without_run(&mut self.shard, &message);
             return self.taken(at, from, sequence, Some(outcome));
         }

@@ -244,7 +244,7 @@ pub(crate) struct LimitSums {
 /// The counts of a gate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GateHead {
-    /// The places that are taken. A lender and its borrower count once.
+    /// The permits that are taken. A lender and its borrower count once.
     pub(crate) holders: u64,
     /// One for each priority with waiters, in the order of service.
     pub(crate) queues: Vec<WaiterQueue>,
@@ -311,9 +311,9 @@ impl GateHead {
         [u64::from(!self.is_empty()), self.holders, self.waiters()]
     }
 
-    /// True if a place is free, or its holder has yielded.
-    pub(crate) fn has_room(&self, places: PermitCount) -> bool {
-        places.count().is_none_or(|places| self.holders < u64::from(places) + self.roster.idle)
+    /// True if a permit is free, or its holder has yielded.
+    pub(crate) fn has_room(&self, permits: PermitCount) -> bool {
+        permits.count().is_none_or(|permits| self.holders < u64::from(permits) + self.roster.idle)
     }
 
     pub(crate) fn waiters(&self) -> u64 {
@@ -338,7 +338,7 @@ pub(crate) struct WaiterQueue {
     pub(crate) turn: u64,
 }
 
-/// Waiters get their places in ascending order of this.
+/// Waiters get their permits in ascending order of this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct QueuePosition {
     pub(crate) priority: u8,
@@ -352,9 +352,9 @@ pub(crate) struct QueuePosition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateMember {
     pub owner: PermitOwner,
-    /// When a holder got its place, or a waiter requested one.
+    /// When a holder got its permit, or a waiter requested one.
     pub since: Time,
-    /// 1 (first) to 5 (last). 0 for a holder that claimed its place.
+    /// 1 (first) to 5 (last). 0 for a holder that claimed its permit.
     pub priority: u8,
 }
 

@@ -23,9 +23,9 @@ pub(crate) enum RosterRow {
     Eligible = 4,
     /// The same, for each ancestor.
     Borrower = 5,
-    /// The holders of a chain that have not lent their place.
+    /// The holders of a chain that have not lent their permit.
     Lender = 6,
-    /// The holders that have not borrowed their place, for each ancestor.
+    /// The holders that have not borrowed their permit, for each ancestor.
     Heir = 7,
     /// The group, and the value, is a chain that has both a lender and a borrower.
     DueLoan = 8,
@@ -35,7 +35,7 @@ pub(crate) enum RosterRow {
     Away = 11,
     /// The permits of a cohort that have yielded for lack of a worker. Their entries do not show that.
     Standby = 12,
-    /// The holders that have borrowed their place and have several ancestors, for each ancestor.
+    /// The holders that have borrowed their permit and have several ancestors, for each ancestor.
     Debtor = 13,
     /// The list of [`everspan_execution::gate::DebounceCandidate`], since protocol 15. Its key has no group.
     Candidates = 20,
@@ -101,15 +101,15 @@ pub(crate) struct RosterEntry {
 pub(crate) enum EntryState {
     Waiting(QueuePosition),
     Holding(LoanLinks),
-    /// It has yielded, and counts as a holder until another permit needs the place.
+    /// It has yielded, and counts as a holder until another permit needs the permit.
     Idle,
-    /// It has yielded, and has lost the place.
+    /// It has yielded, and has lost the permit.
     Away,
     /// It waits after a yield. Its cohort does not block it.
     Resuming(QueuePosition),
 }
 
-/// A holder's neighbours among those that share its place.
+/// A holder's neighbours among those that share its permit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LoanLinks {
     pub(crate) lender: Option<PermitId>,
@@ -119,7 +119,7 @@ pub(crate) struct LoanLinks {
 /// The permits that the same things hold up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cohort {
-    /// Those that have had a grant or claimed a place.
+    /// Those that have had a grant or claimed a permit.
     pub(crate) admitted: u64,
     /// Those of them that are idle or away.
     pub(crate) yielded: u64,

@@ -113,7 +113,7 @@ impl Run {
     }
 }
 
-/// A worker that waits for the places that its task has yielded.
+/// A worker that waits for the permits that its task has yielded.
 #[derive(Debug)]
 pub(crate) struct HeldStart {
     pub(crate) call: CallId,

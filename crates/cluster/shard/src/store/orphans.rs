@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl ShardStore {
-    /// All attempts of deleted runs that still hold places.
+    /// All attempts of deleted runs that still hold permits.
     ///
     /// # Errors
     /// If rows cannot be read.

@@ -138,9 +138,9 @@ pub enum ReplicaBug {
     IgnoreReleases,
     /// A gate lets all descendants of a holder run.
     LendToAll,
-    /// A gate lends no place.
+    /// A gate lends no permit.
     LendToNone,
-    /// A closed run frees the places of its running attempts.
+    /// A closed run frees the permits of its running attempts.
     ReleaseAtClose,
 }
 
