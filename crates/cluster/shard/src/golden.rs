@@ -93,12 +93,12 @@ fn golden_backlog() {
         sticky: true,
     };
     let backlog = Backlog { workflow_id: "order".into(), priority, sticky: true, task };
-    let sample = (Some(keys::place(RUN, &pending)), backlog);
+    let sample = (Some(keys::backlog_position(RUN, &pending)), backlog);
     let rows = vec![(keys::backlog(RUN, &pending), Backlog::encode("order", &pending))];
     kind("backlog", rows[0].1[0]).check(&sample, &rows, |rows| {
         let (key, value) = &rows[0];
-        let place = keys::parse_backlog(&keys::queue(&queue), key);
-        Ok::<_, EnvelopeError>((place, Backlog::from_bytes(value)?))
+        let position = keys::parse_backlog(&keys::queue(&queue), key);
+        Ok::<_, EnvelopeError>((position, Backlog::from_bytes(value)?))
     });
 }
 
@@ -378,11 +378,11 @@ fn golden_shard_questions() {
         Fill::Full { attempt: id },
         Fill::End { backup: id },
     ];
-    let place =
+    let position =
         BacklogPosition { lane: Lane { priority: 2, lane: 6 }, sequence: 7, run: RUN, event: 8 };
     let ask = BacklogRequest {
         queue: queue(),
-        lanes: vec![place],
+        lanes: vec![position],
         survey: None,
         limit: 9,
         lane_limit: 3,

@@ -131,11 +131,11 @@ impl MessageState {
                 part => part?,
             };
             for (key, value) in &part.rows {
-                let place = keys::parse_outbox(key)
+                let position = keys::parse_outbox(key)
                     .ok_or_else(|| Error::internal("a message's key is damaged"))?;
                 if let Ok(ShardMessage::Forwarded(from, message)) = ShardMessage::from_bytes(value)
                 {
-                    self.record_forwarded(from, place.0, place.1, &message);
+                    self.record_forwarded(from, position.0, position.1, &message);
                 }
             }
             let Some(next) = part.next else { return Ok(()) };

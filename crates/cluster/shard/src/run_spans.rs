@@ -32,7 +32,7 @@ pub struct RunSpan {
     pub numbers: Vec<(&'static str, i64)>,
 }
 
-/// The place of a run's own span.
+/// The position of a run's own span.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct RunTrace {
     pub(crate) trace_id: u128,

@@ -108,8 +108,8 @@ impl Run {
                     && self.state.may_take(&taking.shard.store.routing, task, taking.poller)
             }
             TaskRef::Query { query_id } => {
-                let place = self.queries.open.get(query_id).map(|query| query.place);
-                matches!(place, Some(QueryStage::Direct { .. })) && self.is_quiet()
+                let stage = self.queries.open.get(query_id).map(|query| query.stage);
+                matches!(stage, Some(QueryStage::Direct { .. })) && self.is_quiet()
             }
             TaskRef::Activity { .. } | TaskRef::Nexus { .. } => false,
         }

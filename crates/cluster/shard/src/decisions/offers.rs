@@ -11,7 +11,7 @@ pub(crate) struct Offers {
     /// In order; none for a withdrawn offer.
     made: Vec<Option<Offer>>,
     /// The index in `made` of each of the first `indexed` offers there. Most changes withdraw none, and need no index.
-    places: HashMap<(QueueKey, TaskRef), usize>,
+    positions: HashMap<(QueueKey, TaskRef), usize>,
     indexed: usize,
     /// True if an earlier change of the same outcome made offers.
     has_earlier: bool,
@@ -37,15 +37,15 @@ impl Offers {
         if self.made.is_empty() && !self.has_earlier {
             return;
         }
-        for (place, made) in self.made.iter().enumerate().skip(self.indexed) {
+        for (position, made) in self.made.iter().enumerate().skip(self.indexed) {
             if let Some(made) = made {
-                self.places.insert((made.queue.clone(), made.task.clone()), place);
+                self.positions.insert((made.queue.clone(), made.task.clone()), position);
             }
         }
         self.indexed = self.made.len();
         let offer = offer();
         let name = (offer.queue, offer.task);
-        match self.places.remove(&name).and_then(|place| self.made.get_mut(place)) {
+        match self.positions.remove(&name).and_then(|position| self.made.get_mut(position)) {
             Some(made) => *made = None,
             None => drop(self.withdrawn.insert(name)),
         }

@@ -131,7 +131,7 @@ impl Run {
             .queries
             .open
             .get(&query_id)
-            .is_some_and(|q| matches!(q.place, QueryStage::Direct { sticky_until: Some(_) }));
+            .is_some_and(|q| matches!(q.stage, QueryStage::Direct { sticky_until: Some(_) }));
         if is_waiting {
             let queue = self.state.waiting_queue();
             self.push_query_offer(shard, query_id, queue, None, out);
@@ -147,7 +147,7 @@ impl Run {
         out: &mut Outcome,
     ) {
         if let Some(query) = self.queries.open.get_mut(&query_id) {
-            query.place = QueryStage::Direct { sticky_until };
+            query.stage = QueryStage::Direct { sticky_until };
         }
         let info = &self.state.info;
         let queue = QueueKey { namespace: info.namespace, kind: TaskKind::Workflow, name: queue };
@@ -191,10 +191,10 @@ impl Run {
     }
 
     pub(super) fn repeat_query_offers(&mut self, shard: &Shard, out: &mut Outcome) {
-        for (id, place) in
-            self.queries.open.iter().map(|(id, q)| (*id, q.place)).collect::<Vec<_>>()
+        for (id, stage) in
+            self.queries.open.iter().map(|(id, q)| (*id, q.stage)).collect::<Vec<_>>()
         {
-            if let QueryStage::Direct { sticky_until } = place {
+            if let QueryStage::Direct { sticky_until } = stage {
                 let info = &self.state.info;
                 let sticky = info.sticky.as_ref().filter(|_| sticky_until.is_some());
                 let queue = sticky.map_or_else(|| self.state.waiting_queue(), |s| s.queue.clone());
@@ -206,9 +206,9 @@ impl Run {
     /// Moves queries that waited too long from the sticky queue to the normal one.
     pub(crate) fn expire_sticky_queries(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         let is_due =
-            |place| matches!(place, QueryStage::Direct { sticky_until: Some(at) } if at <= now);
+            |stage| matches!(stage, QueryStage::Direct { sticky_until: Some(at) } if at <= now);
         let due: Vec<u64> =
-            self.queries.open.iter().filter(|(_, q)| is_due(q.place)).map(|(id, _)| *id).collect();
+            self.queries.open.iter().filter(|(_, q)| is_due(q.stage)).map(|(id, _)| *id).collect();
         for id in due {
             self.offer_query_normally(shard, id, out);
         }
@@ -224,10 +224,10 @@ impl Run {
         let stale = || Error::not_found("query task not found, or already expired");
         let is_quiet = self.is_quiet();
         let query = self.queries.open.get_mut(&query_id).ok_or_else(stale)?;
-        let QueryStage::Direct { sticky_until } = query.place else { return Err(stale()) };
+        let QueryStage::Direct { sticky_until } = query.stage else { return Err(stale()) };
         if !is_quiet {
             // The history has a part of the next workflow task now: its signals, but not its updates.
-            query.place = QueryStage::Buffered;
+            query.stage = QueryStage::Buffered;
             return Err(stale());
         }
         let query = query.query.clone();
@@ -268,7 +268,7 @@ impl Run {
         };
         if let Some(query) = self.queries.open.get_mut(&query_id) {
             let at = RunVersion::of(&self.state.info);
-            query.place = QueryStage::Taken { at, has_history: !is_sticky };
+            query.stage = QueryStage::Taken { at, has_history: !is_sticky };
         }
         Ok(StartedTask::Workflow(Box::new(response.into())))
     }
@@ -295,7 +295,7 @@ impl Run {
         };
         // A worker whose cache is ahead of the query's history may fail the query for that reason.
         let has_answer = result.result_type() == QueryResultType::Answered;
-        let is_outdated = matches!(query.place, QueryStage::Taken { at, has_history }
+        let is_outdated = matches!(query.stage, QueryStage::Taken { at, has_history }
             if at != RunVersion::of(&self.state.info) && !(has_history && has_answer));
         if is_outdated {
             let again = Query { avoids_cache: true, ..Query::new(query.call, query.query) };

@@ -123,7 +123,7 @@ impl Run {
             .queries
             .open
             .iter()
-            .filter(|(_, q)| q.place == QueryStage::Attached)
+            .filter(|(_, q)| q.stage == QueryStage::Attached)
             .map(|(id, q)| (query_key(*id), q.query.clone()))
             .collect();
         let response = api::PollWorkflowTaskQueueResponse {

@@ -40,13 +40,13 @@ impl Shards {
             let successors = status.voters.iter().copied().filter(|n| *n != me && view.has(*n));
             // While all replicas of a shard move, no wanted node has a vote.
             let wanted = routes.wanted(shard);
-            let place = |node: &u64| wanted.iter().position(|n| n == node).unwrap_or(usize::MAX);
+            let position = |node: &u64| wanted.iter().position(|n| n == node).unwrap_or(usize::MAX);
             let successor = successors.min_by_key(|node| {
                 (
                     wrong_clocks.contains(node),
                     !status.caught_up.contains(node),
                     view.is_slow(*node),
-                    place(node),
+                    position(node),
                 )
             });
             let Some((to, addr)) = successor.zip(self.addr(shard)) else { continue };

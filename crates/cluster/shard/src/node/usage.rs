@@ -71,7 +71,7 @@ impl Shards {
     async fn fetch_usage_of(&self, node: u64) {
         let Some(poll) = self.tally().sums.lock().exchange.begin_poll(node) else { return };
         loop {
-            let position = self.tally().sums.lock().place_of(node);
+            let position = self.tally().sums.lock().position_of(node);
             let request = node_requests::Usage { position };
             match self.routes().request_node(node, request, ANSWER_MAX).await {
                 Ok(page) => {
@@ -79,7 +79,7 @@ impl Shards {
                     let is_last =
                         page.sums.is_empty() && self.routes().peers().protocol() >= RESTING_PEERS;
                     let mut sums = self.tally().sums.lock();
-                    if sums.place_of(node) != position {
+                    if sums.position_of(node) != position {
                         // Another fetch, or the node's absence, has changed the sums that the page continues.
                         continue;
                     }

@@ -13,12 +13,12 @@ pub(crate) const LANES_MAX: usize = 256;
 /// Rows counted in one step. Calls wait meanwhile.
 pub(crate) const COUNT_STEP: usize = 10_000;
 
-pub(crate) fn first_place(
+pub(crate) fn first_position(
     table: &Table,
     prefix: &[u8],
     from: BacklogPosition,
 ) -> Result<Option<BacklogPosition>> {
-    let start = keys::backlog_place(prefix, &from);
+    let start = keys::backlog_key_at(prefix, &from);
     let rows = table.rows(&start, &keys::past(prefix), 1)?;
     Ok(rows.first().and_then(|(key, _)| keys::parse_backlog(prefix, key)))
 }
@@ -32,8 +32,8 @@ pub(crate) fn oldest(
     let mut oldest = [None; PRIORITY_LAST as usize];
     let mut from = Some(BacklogPosition::FIRST);
     let mut scanned = 0;
-    while let Some(place) = from.filter(|_| scanned < LANES_MAX) {
-        let Some(first) = first_place(table, prefix, place)? else { break };
+    while let Some(position) = from.filter(|_| scanned < LANES_MAX) {
+        let Some(first) = first_position(table, prefix, position)? else { break };
         let slot = &mut oldest[usize::from(first.lane.priority.clamp(1, PRIORITY_LAST)) - 1];
         let at = Time::from_nanos(first.sequence);
         *slot = Some(slot.map_or(at, |old: Time| old.min(at)));
@@ -51,8 +51,8 @@ pub(crate) fn runs_in(
 ) -> Result<(BTreeSet<RunId>, usize)> {
     let prefix = keys::queue(queue);
     let rows = table.rows_under(&prefix, limit)?;
-    let places = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
-    Ok((places.map(|place| place.run).collect(), rows.len()))
+    let positions = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
+    Ok((positions.map(|position| position.run).collect(), rows.len()))
 }
 
 /// The start of the next possible lane.

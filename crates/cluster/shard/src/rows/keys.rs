@@ -223,7 +223,7 @@ impl Current {
     }
 }
 
-/// The backlog row of a waiting task. Its place is in the key.
+/// The backlog row of a waiting task. Its position is in the key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Backlog {
     pub(crate) workflow_id: String,
@@ -394,8 +394,8 @@ pub(crate) fn of_namespace(prefix: &[u8], namespace: NamespaceId) -> Vec<u8> {
     [prefix, namespace.0.as_bytes()].concat()
 }
 
-/// A task's place in its queue.
-pub(crate) fn place(run: RunId, task: &PendingTask) -> BacklogPosition {
+/// A task's position in its queue.
+pub(crate) fn backlog_position(run: RunId, task: &PendingTask) -> BacklogPosition {
     let event = match &task.task {
         TaskRef::Workflow { scheduled_event_id, .. }
         | TaskRef::Activity { scheduled_event_id, .. }
@@ -413,33 +413,33 @@ pub(crate) fn backlog(run: RunId, task: &PendingTask) -> Vec<u8> {
         | TaskRef::Nexus { stamp, .. } => Some(stamp.to_be_bytes()),
         TaskRef::Query { .. } => None,
     };
-    let room = PLACE + stamp.map_or(0, |stamp| stamp.len());
+    let room = POSITION_BYTES + stamp.map_or(0, |stamp| stamp.len());
     let mut key = queue_key(task.namespace, task.kind, &task.queue, room);
-    add_place(&mut key, &place(run, task));
+    add_position(&mut key, &backlog_position(run, task));
     key.extend(stamp.into_iter().flatten());
     key
 }
 
-/// The first key at a place in a queue whose keys begin with `prefix`.
-pub(crate) fn backlog_place(prefix: &[u8], place: &BacklogPosition) -> Vec<u8> {
-    let mut key = Vec::with_capacity(prefix.len() + PLACE);
+/// The first key at a position in a queue whose keys begin with `prefix`.
+pub(crate) fn backlog_key_at(prefix: &[u8], position: &BacklogPosition) -> Vec<u8> {
+    let mut key = Vec::with_capacity(prefix.len() + POSITION_BYTES);
     key.extend(prefix);
-    add_place(&mut key, place);
+    add_position(&mut key, position);
     key
 }
 
-/// Length of a place in a backlog key.
-const PLACE: usize = 35;
+/// Length of a position in a backlog key.
+const POSITION_BYTES: usize = 35;
 
-fn add_place(key: &mut Vec<u8>, place: &BacklogPosition) {
-    key.push(place.lane.priority);
-    key.extend(place.lane.lane.to_be_bytes());
-    key.extend(place.sequence.to_be_bytes());
-    key.extend(place.run.0.as_bytes());
-    key.extend(place.event.to_be_bytes());
+fn add_position(key: &mut Vec<u8>, position: &BacklogPosition) {
+    key.push(position.lane.priority);
+    key.extend(position.lane.lane.to_be_bytes());
+    key.extend(position.sequence.to_be_bytes());
+    key.extend(position.run.0.as_bytes());
+    key.extend(position.event.to_be_bytes());
 }
 
-/// The place in a backlog key that begins with `prefix`.
+/// The position in a backlog key that begins with `prefix`.
 pub(crate) fn parse_backlog(prefix: &[u8], key: &[u8]) -> Option<BacklogPosition> {
     let rest = key.strip_prefix(prefix)?;
     let lane = u16::from_be_bytes(rest.get(1..3)?.try_into().ok()?);

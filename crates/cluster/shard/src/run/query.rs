@@ -25,14 +25,14 @@ pub(crate) const QUERIES_MAX: usize = 128;
 pub(crate) struct Query {
     pub(crate) call: CallId,
     pub(crate) query: WorkflowQuery,
-    pub(crate) place: QueryStage,
+    pub(crate) stage: QueryStage,
     /// True if an answer came too late before. The query then carries the history, which cannot get outdated.
     pub(crate) avoids_cache: bool,
 }
 
 impl Query {
     pub(crate) fn new(call: CallId, query: WorkflowQuery) -> Self {
-        Self { call, query, place: QueryStage::Buffered, avoids_cache: false }
+        Self { call, query, stage: QueryStage::Buffered, avoids_cache: false }
     }
 }
 
@@ -81,21 +81,21 @@ impl Queries {
     /// Counts every answer, however late. Only a planted bug does that.
     pub(crate) fn trust_caches(&mut self) {
         for query in self.open.values_mut() {
-            if let QueryStage::Taken { has_history, .. } = &mut query.place {
+            if let QueryStage::Taken { has_history, .. } = &mut query.stage {
                 *has_history = true;
             }
         }
     }
 
-    /// IDs of the queries at `place`.
-    pub(crate) fn at(&self, place: QueryStage) -> Vec<u64> {
-        self.open.iter().filter(|(_, q)| q.place == place).map(|(id, _)| *id).collect()
+    /// IDs of the queries at `stage`.
+    pub(crate) fn at(&self, stage: QueryStage) -> Vec<u64> {
+        self.open.iter().filter(|(_, q)| q.stage == stage).map(|(id, _)| *id).collect()
     }
 
     /// Moves all queries at `from` to `to`.
     pub(crate) fn shift(&mut self, from: QueryStage, to: QueryStage) {
-        for query in self.open.values_mut().filter(|q| q.place == from) {
-            query.place = to;
+        for query in self.open.values_mut().filter(|q| q.stage == from) {
+            query.stage = to;
         }
     }
 
@@ -103,7 +103,7 @@ impl Queries {
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         self.open
             .values()
-            .filter_map(|q| match q.place {
+            .filter_map(|q| match q.stage {
                 QueryStage::Direct { sticky_until } => sticky_until,
                 _ => None,
             })

@@ -106,7 +106,7 @@ impl Run {
             later(&mut waiter.deadline);
         }
         for query in self.queries.open.values_mut() {
-            if let QueryStage::Direct { sticky_until: Some(until) } = &mut query.place {
+            if let QueryStage::Direct { sticky_until: Some(until) } = &mut query.stage {
                 later(until);
             }
         }

@@ -19,7 +19,7 @@ use everspan_types::{
 use crate::{
     rows::{
         ReadRows,
-        backlog::{LANES_MAX, first_place, past_lane, runs_in},
+        backlog::{LANES_MAX, first_position, past_lane, runs_in},
         keys::{self, Backlog},
     },
     store::ShardStore,
@@ -60,10 +60,10 @@ impl BacklogReader<'_> {
     pub(super) fn read(&self, request: &BacklogRequest) -> Result<BacklogPage> {
         let sources = self.sources(&request.queue);
         let mut page = BacklogPage::default();
-        for place in &request.lanes {
+        for position in &request.lanes {
             match request.limit.saturating_sub(page.offers.len()) {
-                0 => page.more.push(*place),
-                room => self.read_lane(request, &sources, *place, room, &mut page)?,
+                0 => page.more.push(*position),
+                room => self.read_lane(request, &sources, *position, room, &mut page)?,
             }
         }
         let Some(mut from) = request.survey else { return Ok(page) };
@@ -73,7 +73,8 @@ impl BacklogReader<'_> {
                 page.survey = Some(from);
                 return Ok(page);
             }
-            let firsts = sources.iter().map(|source| first_place(self.table, &source.prefix, from));
+            let firsts =
+                sources.iter().map(|source| first_position(self.table, &source.prefix, from));
             let firsts = firsts.collect::<Result<Vec<_>>>()?;
             let Some(first) = firsts.into_iter().flatten().min() else { return Ok(page) };
             self.read_lane(request, &sources, first, room, &mut page)?;
@@ -103,12 +104,12 @@ impl BacklogReader<'_> {
             next = [next, found.next].into_iter().flatten().min();
         }
         if sources.len() > 1 {
-            // Sort the tasks, and keep those before the first place that was not read.
-            offers.sort_by_key(|(place, _)| *place);
-            if let Some((place, _)) = offers.get(limit) {
-                next = Some(next.map_or(*place, |next| next.min(*place)));
+            // Sort the tasks, and keep those before the first position that was not read.
+            offers.sort_by_key(|(position, _)| *position);
+            if let Some((position, _)) = offers.get(limit) {
+                next = Some(next.map_or(*position, |next| next.min(*position)));
             }
-            offers.retain(|(place, _)| next.is_none_or(|next| *place < next));
+            offers.retain(|(position, _)| next.is_none_or(|next| *position < next));
         }
         page.more.extend(next);
         page.offers.extend(offers.into_iter().map(|(_, offer)| offer));
@@ -150,7 +151,7 @@ impl BacklogReader<'_> {
         [own(None)].into_iter().chain(shared).collect()
     }
 
-    /// Reads at most `limit` tasks of a source, from a place up to `end`.
+    /// Reads at most `limit` tasks of a source, from a position up to `end`.
     fn read_source(
         &self,
         request: &BacklogRequest,
@@ -159,8 +160,9 @@ impl BacklogReader<'_> {
         limit: usize,
     ) -> Result<SourcePage> {
         let prefix = &source.prefix;
-        let mut start = keys::backlog_place(prefix, &from);
-        let end = end.map_or_else(|| keys::past(prefix), |next| keys::backlog_place(prefix, &next));
+        let mut start = keys::backlog_key_at(prefix, &from);
+        let end =
+            end.map_or_else(|| keys::past(prefix), |next| keys::backlog_key_at(prefix, &next));
         let step = if source.part.is_some() { limit.max(STEP) } else { limit };
         let mut found = SourcePage::default();
         let mut scanned = 0;
@@ -168,23 +170,24 @@ impl BacklogReader<'_> {
             let rows = self.table.rows(&start, &end, step + 1)?;
             found.next = None;
             for (n, (key, value)) in rows.iter().enumerate() {
-                let Some(place) = keys::parse_backlog(prefix, key) else { continue };
+                let Some(position) = keys::parse_backlog(prefix, key) else { continue };
                 if n == step || found.offers.len() == limit {
-                    found.next = Some(place);
+                    found.next = Some(position);
                     break;
                 }
-                let offer = self.offer_of_row(&request.queue, place.run, place.sequence, value);
+                let offer =
+                    self.offer_of_row(&request.queue, position.run, position.sequence, value);
                 let is_meant = |offer: &Offer| {
                     source.part.as_ref().is_none_or(|(route, version)| {
                         route.target(&offer.workflow_id, false).version == *version
                     })
                 };
-                found.offers.extend(offer.filter(is_meant).map(|offer| (place, offer)));
+                found.offers.extend(offer.filter(is_meant).map(|offer| (position, offer)));
             }
             scanned += step;
             match found.next {
                 Some(next) if found.offers.len() < limit && scanned < SCANNED_MAX => {
-                    start = keys::backlog_place(prefix, &next);
+                    start = keys::backlog_key_at(prefix, &next);
                 }
                 _ => return Ok(found),
             }

@@ -32,8 +32,8 @@ impl Count {
         &mut self.counts[usize::from(priority.clamp(1, PRIORITY_LAST)) - 1]
     }
 
-    fn has(&self, place: &BacklogPosition) -> bool {
-        self.is_complete || self.upto.is_some_and(|upto| *place < upto)
+    fn has(&self, position: &BacklogPosition) -> bool {
+        self.is_complete || self.upto.is_some_and(|upto| *position < upto)
     }
 }
 
@@ -53,8 +53,8 @@ impl TaskBacklog {
         }
         let prefix = keys::queue_prefix(key)?;
         let count = self.queues.get_mut(prefix)?;
-        let place = keys::parse_backlog(prefix, key)?;
-        count.has(&place).then(|| count.slot(place.lane.priority))
+        let position = keys::parse_backlog(prefix, key)?;
+        count.has(&position).then(|| count.slot(position.lane.priority))
     }
 
     /// Drops the half of the counts that is cheapest to make again. So requests about many short queues do not undo the
@@ -139,14 +139,14 @@ impl TaskBacklog {
         }
         if !count.is_complete {
             let from = count.upto.unwrap_or(BacklogPosition::FIRST);
-            let start = keys::backlog_place(&prefix, &from);
+            let start = keys::backlog_key_at(&prefix, &from);
             let rows = table.rows(&start, &keys::past(&prefix), COUNT_STEP + 1)?;
-            let places = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
-            for (n, place) in places.enumerate() {
+            let positions = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
+            for (n, position) in positions.enumerate() {
                 if n == COUNT_STEP {
-                    count.upto = Some(place);
+                    count.upto = Some(position);
                 } else {
-                    *count.slot(place.lane.priority) += 1;
+                    *count.slot(position.lane.priority) += 1;
                 }
             }
             count.is_complete = rows.len() <= COUNT_STEP;

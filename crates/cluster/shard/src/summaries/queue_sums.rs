@@ -183,7 +183,7 @@ impl QueueSums {
     /// None if the key is damaged.
     fn count(&mut self, key: &[u8], is_added: bool) -> Option<()> {
         let prefix = keys::queue_prefix(key)?;
-        let place = keys::parse_backlog(prefix, key)?;
+        let position = keys::parse_backlog(prefix, key)?;
         let change = |tasks: u64| if is_added { tasks + 1 } else { tasks.saturating_sub(1) };
         let namespace = self.namespaces.entry(keys::parse_namespace(key)?).or_default();
         let Some(sum) = namespace.named(prefix, is_added) else {
@@ -195,7 +195,7 @@ impl QueueSums {
         sum.changes += 1;
         sum.empty_since = None;
         if is_added {
-            sum.oldest = sum.oldest.min(Time::from_nanos(place.sequence));
+            sum.oldest = sum.oldest.min(Time::from_nanos(position.sequence));
         }
         sum.set_tasks(change(sum.tasks));
         Some(())

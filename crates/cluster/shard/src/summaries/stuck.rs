@@ -136,7 +136,7 @@ enum StuckSearch {
     /// Nobody has asked yet.
     #[default]
     NotBegun,
-    /// Those up to this place are.
+    /// Those up to this position are.
     At(NamespaceId, Option<visibility::Cursor>),
     Done,
 }
@@ -323,12 +323,12 @@ impl Summaries {
 
     /// Finds the next failing runs. Returns true if all are found.
     fn find_failing(&mut self, store: &ShardStore) -> Result<bool> {
-        let place = match self.stuck.search {
+        let position = match self.stuck.search {
             StuckSearch::NotBegun => store.table.next_namespace(None)?.map(|first| (first, None)),
             StuckSearch::At(namespace, after) => Some((namespace, after)),
             StuckSearch::Done => return Ok(true),
         };
-        let Some((namespace, after)) = place else {
+        let Some((namespace, after)) = position else {
             self.stuck.search = StuckSearch::Done;
             return Ok(true);
         };

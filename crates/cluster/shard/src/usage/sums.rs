@@ -34,7 +34,7 @@ pub(crate) struct SumsPage {
     pub(crate) is_new: bool,
     pub(crate) sums: Vec<(NamespaceId, Usage)>,
     /// Where to continue.
-    pub(crate) place: SumsPosition,
+    pub(crate) position: SumsPosition,
     /// True if more sums are available now.
     pub(crate) has_more: bool,
 }
@@ -148,11 +148,11 @@ impl Sums {
     }
 
     /// The sums of this node that changed since a position.
-    pub(crate) fn since(&mut self, place: SumsPosition) -> SumsPage {
-        let is_new = place.life != self.life;
-        let place = if is_new { SumsPosition::default() } else { place };
-        let from = (place.round, place.namespace);
-        let later = self.changes.range((place.round, OWN_NAMESPACE)..);
+    pub(crate) fn since(&mut self, position: SumsPosition) -> SumsPage {
+        let is_new = position.life != self.life;
+        let position = if is_new { SumsPosition::default() } else { position };
+        let from = (position.round, position.namespace);
+        let later = self.changes.range((position.round, OWN_NAMESPACE)..);
         let mut later = later.filter(|(round, namespace)| (*round, Some(*namespace)) > from);
         let found: Vec<(u64, NamespaceId)> = later.by_ref().take(PAGE).copied().collect();
         let has_more = later.next().is_some();
@@ -162,19 +162,19 @@ impl Sums {
             Some((round, namespace)) if has_more => (*round, Some(*namespace)),
             _ => (self.round, None),
         };
-        let place = SumsPosition { life: self.life, round, namespace };
+        let position = SumsPosition { life: self.life, round, namespace };
         let sum = |(_, namespace): (u64, NamespaceId)| {
             (namespace, self.own.get(&namespace).map(|own| own.usage).unwrap_or_default())
         };
         if found.is_empty() {
             self.exchange.on_empty_reply();
         }
-        SumsPage { is_new, sums: found.into_iter().map(sum).collect(), place, has_more }
+        SumsPage { is_new, sums: found.into_iter().map(sum).collect(), position, has_more }
     }
 
     /// This node's position in another node's sums.
-    pub(crate) fn place_of(&self, node: u64) -> SumsPosition {
-        self.others.get(&node).map(|(place, _)| *place).unwrap_or_default()
+    pub(crate) fn position_of(&self, node: u64) -> SumsPosition {
+        self.others.get(&node).map(|(position, _)| *position).unwrap_or_default()
     }
 
     /// Applies sums from another node.
@@ -182,8 +182,8 @@ impl Sums {
         if page.is_new {
             self.forget(node);
         }
-        let (place, sums) = self.others.entry(node).or_default();
-        *place = page.place;
+        let (position, sums) = self.others.entry(node).or_default();
+        *position = page.position;
         for (namespace, usage) in page.sums {
             let before = if usage.is_none() {
                 sums.remove(&namespace)
@@ -235,7 +235,7 @@ mod tests {
     /// Sends the changed sums of one node to another.
     fn sync(to: &mut Sums, node: u64, from: &mut Sums) {
         while {
-            let page = from.since(to.place_of(node));
+            let page = from.since(to.position_of(node));
             let has_more = page.has_more;
             to.take(node, page);
             has_more
@@ -251,7 +251,7 @@ mod tests {
         sync(&mut one, 2, &mut two);
         assert_eq!((one.total(id(1)), one.total(id(2))), (usage(3, 30), usage(5, 50)));
         two.add(id(2), usage(-5, -50));
-        let page = two.since(one.place_of(2));
+        let page = two.since(one.position_of(2));
         assert_eq!(page.sums, [(id(2), Usage::default())], "only what changed");
         one.take(2, page);
         assert_eq!(one.total(id(2)), Usage::default());
@@ -290,7 +290,7 @@ mod tests {
         let (mut one, mut two) = (Sums::new(7), Sums::new(8));
         let count = PAGE as u128 * 2 + 5;
         (1..=count).for_each(|n| two.add(id(n), usage(1, 0)));
-        let first = two.since(one.place_of(2));
+        let first = two.since(one.position_of(2));
         assert!(first.is_new && first.has_more);
         assert_eq!(first.sums.len(), PAGE);
         one.take(2, first);
@@ -300,7 +300,7 @@ mod tests {
         sync(&mut one, 2, &mut two);
         assert!((2..count).all(|n| one.total(id(n)) == usage(1, 0)));
         assert_eq!((one.total(id(1)), one.total(id(count))), (usage(7, 0), usage(7, 0)));
-        assert!(two.since(one.place_of(2)).sums.is_empty());
+        assert!(two.since(one.position_of(2)).sums.is_empty());
     }
 
     #[test]

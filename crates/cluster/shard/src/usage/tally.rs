@@ -64,7 +64,7 @@ impl Tally {
         self.sums.lock().on_leader_change();
     }
 
-    pub(crate) fn since(&self, place: SumsPosition) -> SumsPage {
-        self.sums.lock().since(place)
+    pub(crate) fn since(&self, position: SumsPosition) -> SumsPage {
+        self.sums.lock().since(position)
     }
 }
