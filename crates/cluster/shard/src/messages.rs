@@ -54,8 +54,13 @@ impl MessageState {
     /// Posts a message. It is a row of this change, and is sent once that is committed.
     pub(crate) fn post(&mut self, store: &ShardStore, message: &Message, out: &mut Outcome) {
         let _fatal = FatalSection::changing();
-        let to =
-            self.lane_for(&store.table, &store.map, message.namespace, &message.workflow_id, out);
+        let to = self.receiver_for(
+            &store.table,
+            &store.map,
+            message.namespace,
+            &message.workflow_id,
+            out,
+        );
         self.send_shard_message(to, &ShardMessage::Message(message.clone()), out);
     }
 

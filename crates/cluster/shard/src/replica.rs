@@ -322,7 +322,9 @@ impl<D: Driver> Replica<D> {
             SelfMessage::Backlogs(of, requested_at, caller) => {
                 self.list_backlogs(at, of, requested_at, caller)
             }
-            SelfMessage::Send(lanes) => lanes.into_iter().for_each(|to| self.send_messages(to)),
+            SelfMessage::Send(receivers) => {
+                receivers.into_iter().for_each(|to| self.send_messages(to))
+            }
             SelfMessage::Received(received) => self.received(at, received),
             SelfMessage::Rearm => self.rearm(at),
             SelfMessage::Wake => {

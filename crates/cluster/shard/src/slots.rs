@@ -166,14 +166,14 @@ impl PostingMap {
         Self { map, draining: Vec::new() }
     }
 
-    pub(crate) fn lane(&self, slot: u16) -> ShardId {
+    pub(crate) fn receiver(&self, slot: u16) -> ShardId {
         let draining = self.draining.iter().find(|(slots, ..)| slots.has(slot));
-        draining.map_or_else(|| self.map.of(slot), |(_, lane, _)| *lane)
+        draining.map_or_else(|| self.map.of(slot), |(_, receiver, _)| *receiver)
     }
 
     /// True if messages still go through a shard that gave their slots away.
-    pub(crate) fn leads_by(&self, lane: ShardId) -> bool {
-        self.draining.iter().any(|(_, old, _)| *old == lane)
+    pub(crate) fn leads_by(&self, receiver: ShardId) -> bool {
+        self.draining.iter().any(|(_, old, _)| *old == receiver)
     }
 
     /// Switches to a newer map. Slots whose path changes keep the old one until all messages up to
@@ -181,13 +181,13 @@ impl PostingMap {
     pub(crate) fn follow(&mut self, map: &SlotMap, sent: u64) {
         let mut draining: Vec<(Slots, ShardId, u64)> = Vec::new();
         for slot in Slots::ALL.start..Slots::ALL.end {
-            let lane = self.lane(slot);
-            if lane == map.of(slot) {
+            let receiver = self.receiver(slot);
+            if receiver == map.of(slot) {
                 continue;
             }
             match draining.last_mut() {
-                Some((slots, last, _)) if *last == lane && slots.end == slot => slots.end += 1,
-                _ => draining.push((Slots::one(slot), lane, sent)),
+                Some((slots, last, _)) if *last == receiver && slots.end == slot => slots.end += 1,
+                _ => draining.push((Slots::one(slot), receiver, sent)),
             }
         }
         *self = Self { map: map.clone(), draining };
@@ -225,13 +225,13 @@ mod tests {
         map.give(order(4_096, 8_192, one, three)).unwrap();
         posting.follow(&map, 9);
         assert_eq!(posting.draining, [(slots(4_096, 8_192), one, 9)]);
-        assert_eq!((posting.lane(5_000), posting.lane(4_000)), (one, one));
+        assert_eq!((posting.receiver(5_000), posting.receiver(4_000)), (one, one));
         // The map changes again before the old path is empty, so the old path stays.
         map.give(order(4_096, 8_192, three, two)).unwrap();
         posting.follow(&map, 12);
         assert_eq!(posting.draining, [(slots(4_096, 8_192), one, 12)]);
         posting.draining.clear();
-        assert_eq!(posting.lane(5_000), two);
+        assert_eq!(posting.receiver(5_000), two);
         posting.follow(&map, 13);
         assert_eq!(posting.draining, []);
     }

@@ -73,9 +73,9 @@ fn give(from: &mut One, to: &mut One, slots: Slots) {
             TransferStep::Write(outcome) | TransferStep::Given(outcome) => from.commit(*outcome),
             TransferStep::Wait => panic!("all letters were taken"),
         }
-        let lane = [b"o".as_slice(), &to.shard.id.0.to_be_bytes()].concat();
+        let prefix = [b"o".as_slice(), &to.shard.id.0.to_be_bytes()].concat();
         let end = [b"o".as_slice(), &(to.shard.id.0 + 1).to_be_bytes()].concat();
-        for (key, raw) in from.shard.store.table.scan(&lane, &end, usize::MAX, false).unwrap() {
+        for (key, raw) in from.shard.store.table.scan(&prefix, &end, usize::MAX, false).unwrap() {
             let message = ShardMessage::from_bytes(&raw).unwrap();
             let taken = to.shard.take_shard_message(from.shard.id, &message).unwrap();
             to.commit(taken.unwrap());

@@ -50,7 +50,7 @@ pub struct Receipt {
 
 /// State of the messages to one shard.
 #[derive(Debug, Default)]
-struct OutboxLane {
+struct OutboxQueue {
     /// Messages up to this sequence are committed.
     committed: u64,
     /// True while a delivery is in flight.
@@ -61,8 +61,8 @@ struct OutboxLane {
 /// Outgoing messages by receiving shard. The messages themselves are rows.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    lanes: BTreeMap<ShardId, OutboxLane>,
-    /// Keys of delivered messages whose deletion waits for another change. They are the first rows of their lanes.
+    queues: BTreeMap<ShardId, OutboxQueue>,
+    /// Keys of delivered messages whose deletion waits for another change. They are the first rows of their queues.
     postponed: BTreeMap<ShardId, Vec<Bytes>>,
 }
 
@@ -76,31 +76,31 @@ impl Outbox {
         let mut start = vec![b'o'];
         let end = keys::past(b"o");
         loop {
-            // Reads the first row of each lane and then its last: lanes are few, messages may be
+            // Reads the first row of each queue and then its last: queues are few, messages may be
             // many.
             let Some(key) = store.table.next_key(&start, &end)? else { return Ok(outbox) };
             let Some((to, _)) = keys::parse_outbox(&key) else {
                 return Err(Error::internal("a message's key is damaged"));
             };
-            let lane = keys::outbox(to);
-            start = keys::past(&lane);
-            let last = store.last(&lane, &start)?;
+            let queue = keys::outbox(to);
+            start = keys::past(&queue);
+            let last = store.last(&queue, &start)?;
             let last = last.as_deref().and_then(keys::parse_outbox);
             let committed = last.map_or(0, |(_, n)| n);
-            outbox.lanes.insert(to, OutboxLane { committed, ..OutboxLane::default() });
+            outbox.queues.insert(to, OutboxQueue { committed, ..OutboxQueue::default() });
         }
     }
 
     /// The receiving shards with undelivered messages.
     #[must_use]
     pub fn lanes(&self) -> Vec<ShardId> {
-        self.lanes.keys().copied().collect()
+        self.queues.keys().copied().collect()
     }
 
     /// Messages to `to` up to `sequence` are committed.
     pub fn committed(&mut self, to: ShardId, sequence: u64) {
-        let lane = self.lanes.entry(to).or_default();
-        lane.committed = lane.committed.max(sequence);
+        let queue = self.queues.entry(to).or_default();
+        queue.committed = queue.committed.max(sequence);
     }
 
     /// The next messages for a shard, unless a delivery is in flight.
@@ -114,10 +114,10 @@ impl Outbox {
         to: ShardId,
     ) -> Result<Option<Delivery>> {
         let start = self.undelivered(to);
-        let Some(lane) = self.lanes.get_mut(&to).filter(|lane| !lane.is_busy) else {
+        let Some(queue) = self.queues.get_mut(&to).filter(|queue| !queue.is_busy) else {
             return Ok(None);
         };
-        let end = keys::outbox_message(to, lane.committed + 1);
+        let end = keys::outbox_message(to, queue.committed + 1);
         let mut rows = Vec::new();
         let (mut start, mut bytes) = (start.min(end.clone()), 0);
         while rows.len() < DELIVERY_MAX && bytes < DELIVERY_BYTES {
@@ -128,7 +128,7 @@ impl Outbox {
             rows.extend(page);
         }
         if rows.is_empty() {
-            self.lanes.remove(&to);
+            self.queues.remove(&to);
             return Ok(None);
         }
         let mut messages = Vec::with_capacity(rows.len());
@@ -140,9 +140,9 @@ impl Outbox {
             messages.push((sequence, message));
         }
         if store.view.protocol() >= NAMESPACE_TURNS {
-            lane.overtaking.add_copies(&store.table, (to, lane.committed), &mut messages);
+            queue.overtaking.add_copies(&store.table, (to, queue.committed), &mut messages);
         }
-        lane.is_busy = true;
+        queue.is_busy = true;
         Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
     }
 
@@ -154,8 +154,8 @@ impl Outbox {
         to: ShardId,
     ) -> Result<Option<Delivery>> {
         let start = self.undelivered(to);
-        let Some(lane) = self.lanes.get_mut(&to) else { return Ok(None) };
-        let end = keys::outbox_message(to, lane.committed + 1);
+        let Some(queue) = self.queues.get_mut(&to) else { return Ok(None) };
+        let end = keys::outbox_message(to, queue.committed + 1);
         let Some(key) = store.table.next_key(&start, &end)? else { return Ok(None) };
         let (_, sequence) = keys::parse_outbox(&key)
             .ok_or_else(|| Error::internal("a message's key is damaged"))?;
@@ -173,7 +173,7 @@ impl Outbox {
         if message.is_none() {
             error!(shard = %store.id, %to, sequence, "a message between shards is lost: no copy of it is readable");
         }
-        lane.is_busy = true;
+        queue.is_busy = true;
         let messages = vec![(sequence, message.unwrap_or(ShardMessage::Unreadable))];
         Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
     }
@@ -181,10 +181,10 @@ impl Outbox {
     /// Records why a delivery failed. Call [`Outbox::delivered`] next.
     pub(crate) fn record_failure(&mut self, to: ShardId, error: &Error) {
         // An overloaded shard refuses a delivery unread.
-        if let Some(lane) = self.lanes.get_mut(&to)
+        if let Some(queue) = self.queues.get_mut(&to)
             && !matches!(error, Error::ResourceExhausted { .. })
         {
-            lane.overtaking.start_over();
+            queue.overtaking.start_over();
         }
     }
 
@@ -196,10 +196,10 @@ impl Outbox {
         taken: Option<u64>,
     ) -> Result<Outcome> {
         let mut out = Outcome::default();
-        if let Some(lane) = self.lanes.get_mut(&to) {
-            lane.is_busy = false;
+        if let Some(queue) = self.queues.get_mut(&to) {
+            queue.is_busy = false;
             if taken.is_some() {
-                lane.overtaking.confirm();
+                queue.overtaking.confirm();
             }
         }
         if let Some(taken) = taken {

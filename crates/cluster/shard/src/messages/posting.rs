@@ -13,7 +13,7 @@ use crate::{
 
 impl MessageState {
     /// The shard to which `out` posts a message for a workflow ID.
-    pub(crate) fn lane_for(
+    pub(crate) fn receiver_for(
         &mut self,
         table: &Table,
         map: &ShardMap,
@@ -35,20 +35,20 @@ impl MessageState {
         }
         let draining = posting.draining.iter().position(|(slots, ..)| slots.has(slot));
         if let Some(at) = draining {
-            let (_, lane, last) = posting.draining[at];
-            if Self::is_under_way(table, lane, last, out) {
+            let (_, receiver, last) = posting.draining[at];
+            if Self::is_under_way(table, receiver, last, out) {
                 posting.draining[at].2 = self.sent + 1;
             } else {
                 posting.draining.remove(at);
             }
             is_other = true;
         }
-        let lane = posting.lane(slot);
+        let receiver = posting.receiver(slot);
         if is_other {
             out.batch.put(keys::POSTING, posting.to_bytes());
         }
         self.posting = Some(posting);
-        lane
+        receiver
     }
 
     /// Stops posting through `to` messages for slots that `to` gave away. This must happen before
@@ -73,9 +73,9 @@ impl MessageState {
         }
         let none = Outcome::default();
         if posting.leads_by(to) && !Self::is_under_way(table, to, self.checked_sequence, &none) {
-            for (slots, lane, last) in std::mem::take(&mut posting.draining) {
-                if lane != to {
-                    posting.draining.push((slots, lane, last));
+            for (slots, receiver, last) in std::mem::take(&mut posting.draining) {
+                if receiver != to {
+                    posting.draining.push((slots, receiver, last));
                 } else if Self::is_under_way(table, to, last, &none) {
                     // Under constant traffic the range may never be empty. Half of it may be by the
                     // next check.
@@ -103,8 +103,8 @@ impl MessageState {
     }
 
     /// True if messages to a shard, up to `last`, are not delivered yet.
-    fn is_under_way(table: &Table, lane: ShardId, last: u64, out: &Outcome) -> bool {
-        let (start, end) = (keys::outbox(lane), keys::outbox_message(lane, last + 1));
+    fn is_under_way(table: &Table, receiver: ShardId, last: u64, out: &Outcome) -> bool {
+        let (start, end) = (keys::outbox(receiver), keys::outbox_message(receiver, last + 1));
         let is_new = out.batch.ops.iter().any(|(key, value)| {
             value.is_some() && key.as_ref() >= start.as_slice() && key.as_ref() < end.as_slice()
         });
@@ -151,24 +151,34 @@ mod tests {
         let mut posting = PostingMap::new(SlotMap::founded(1));
         posting.follow(&newer, shard.mail.sent);
         shard.mail.posting = Some(posting);
-        let send = |shard: &mut Shard, lane| {
+        let send = |shard: &mut Shard, receiver| {
             let mut out = Outcome::default();
-            shard.mail.send_shard_message(lane, &ShardMessage::Slots(Slots::default()), &mut out);
+            shard.mail.send_shard_message(
+                receiver,
+                &ShardMessage::Slots(Slots::default()),
+                &mut out,
+            );
             shard.store.table.apply(1, out.batch);
             shard.mail.sent
         };
-        let lane_of_a = |shard: &mut Shard| {
-            shard.mail.lane_for(&shard.store.table, &map, namespace, "a", &mut Outcome::default())
+        let receiver_of_a = |shard: &mut Shard| {
+            shard.mail.receiver_for(
+                &shard.store.table,
+                &map,
+                namespace,
+                "a",
+                &mut Outcome::default(),
+            )
         };
         let mut now = send(&mut shard, ShardId(1));
         shard.mail.posting.as_mut().expect("posting").draining[0].2 = now;
         for _ in 0..16 {
             assert!(!ends_ways(&mut shard));
-            let lane = lane_of_a(&mut shard);
-            assert_eq!(lane, ShardId(1), "what was sent before is not there yet");
-            let before = std::mem::replace(&mut now, send(&mut shard, lane));
+            let receiver = receiver_of_a(&mut shard);
+            assert_eq!(receiver, ShardId(1), "what was sent before is not there yet");
+            let before = std::mem::replace(&mut now, send(&mut shard, receiver));
             let mut taken = Batch::default();
-            taken.delete(keys::outbox_message(lane, before));
+            taken.delete(keys::outbox_message(receiver, before));
             shard.store.table.apply(1, taken);
         }
         let of_a = Slots::one(slot(namespace, "a"));
@@ -180,6 +190,6 @@ mod tests {
         taken.delete(keys::outbox_message(ShardId(1), now));
         shard.store.table.apply(1, taken);
         assert!(ends_ways(&mut shard));
-        assert_eq!(lane_of_a(&mut shard), ShardId(2));
+        assert_eq!(receiver_of_a(&mut shard), ShardId(2));
     }
 }

@@ -251,7 +251,7 @@ impl<D: Driver> Replica<D> {
 
     fn perform(&mut self, at: &ReplicaContext<'_, D>, effects: Vec<Effect>) {
         let mut offers: Vec<Offer> = Vec::new();
-        let mut lanes = BTreeSet::new();
+        let mut receivers = BTreeSet::new();
         for effect in effects {
             match effect {
                 Effect::Reply(id, reply) => self.answer(id, reply.map(ShardResponse::Reply)),
@@ -274,7 +274,7 @@ impl<D: Driver> Replica<D> {
                 Effect::CancelAttempt(command) => self.act(Action::CancelAttempt(command)),
                 Effect::Deliver(to, sequence) => {
                     self.outbox.committed(to, sequence);
-                    lanes.insert(to);
+                    receivers.insert(to);
                 }
                 Effect::Closed(workflow) => workflow.report(at.now),
                 Effect::TimedOut(namespace, task, kind) => {
@@ -299,8 +299,8 @@ impl<D: Driver> Replica<D> {
         if !offers.is_empty() {
             self.act(Action::Offer(offers));
         }
-        if !lanes.is_empty() {
-            self.act(Action::SendToSelf(SelfMessage::Send(lanes.into_iter().collect())));
+        if !receivers.is_empty() {
+            self.act(Action::SendToSelf(SelfMessage::Send(receivers.into_iter().collect())));
         }
     }
 
