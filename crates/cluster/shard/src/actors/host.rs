@@ -110,7 +110,7 @@ macro_rules! now_of {
     ($host:ident, $is_shared:expr) => {{
         let id = $host.replica.shard.id;
         $host.server.is_shared = $is_shared;
-        let moment = ReplicaContext {
+        let context = ReplicaContext {
             now: now(),
             counted: counted(),
             stalled: $host.log.stalled(),
@@ -118,7 +118,7 @@ macro_rules! now_of {
             leader: $host.routes.leader(id),
             driver: &$host.server,
         };
-        (&mut $host.replica, moment)
+        (&mut $host.replica, context)
     }};
 }
 

@@ -17,7 +17,8 @@ use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time, checksum}
 
 use crate::rows::{history, keys};
 
-/// A run that began this long before a moment was there, even if its history was written again by a move of slots.
+/// A run that began this long before a restore point was there, even if its history was written again by a move of
+/// slots.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
 /// What happened to a run.
@@ -65,10 +66,10 @@ fn head(run: RunId, raw: &[u8]) -> Result<RunHead> {
     State::head_of(&State::head_row(), raw).map_err(|e| Error::internal(format!("run {run}: {e}")))
 }
 
-/// Collects the runs in the entries after a moment, shard by shard. Every change of a run writes its head row.
+/// Collects the runs in the entries after a restore point, shard by shard. Every change of a run writes its head row.
 #[derive(Debug)]
 pub struct LoggedRuns {
-    moment: Time,
+    restore_point: Time,
     /// Of the current shard.
     open: BTreeMap<RunId, ChangedRun>,
     done: BTreeMap<RunId, ChangedRun>,
@@ -78,8 +79,13 @@ pub struct LoggedRuns {
 impl LoggedRuns {
     /// No runs yet.
     #[must_use]
-    pub fn new(moment: Time) -> Self {
-        Self { moment, open: BTreeMap::new(), done: BTreeMap::new(), unnamed: BTreeSet::new() }
+    pub fn new(restore_point: Time) -> Self {
+        Self {
+            restore_point,
+            open: BTreeMap::new(),
+            done: BTreeMap::new(),
+            unnamed: BTreeSet::new(),
+        }
     }
 
     /// Records the next merged entries of the current shard.
@@ -99,8 +105,9 @@ impl LoggedRuns {
             let Some(run_id) = run_of_head(key) else { continue };
             if let Some(raw) = value {
                 let info = head(run_id, raw)?;
-                let is_new = info.start_time > self.moment
-                    || (begun.contains(&run_id) && info.start_time + COMMIT_MAX > self.moment)
+                let is_new = info.start_time > self.restore_point
+                    || (begun.contains(&run_id)
+                        && info.start_time + COMMIT_MAX > self.restore_point)
                     || self.open.get(&run_id).is_some_and(|run| run.change == RunChange::New);
                 let change = if is_new { RunChange::New } else { RunChange::Changed };
                 self.open.insert(run_id, ChangedRun::of(info, change));
@@ -196,11 +203,11 @@ impl RunComparison {
     }
 }
 
-/// Finds the runs of a shard that began, closed or got an event after a moment. It misses deletions, and changes
+/// Finds the runs of a shard that began, closed or got an event after a restore point. It misses deletions, and changes
 /// without an event. The caller [`read`](Self::read)s each page that is [`wanted`](Self::wanted).
 #[derive(Debug)]
 pub struct RunScan {
-    moment: Time,
+    restore_point: Time,
     /// Where the runs' rows go on.
     next_run: Option<Bytes>,
     /// Open runs of the last page, whose histories decide.
@@ -212,9 +219,9 @@ pub struct RunScan {
 impl RunScan {
     /// A scan from the first run.
     #[must_use]
-    pub fn new(moment: Time) -> Self {
+    pub fn new(restore_point: Time) -> Self {
         let next_run = Some(keys::run(RunId(uuid::Uuid::nil())).into());
-        Self { moment, next_run, undecided: BTreeMap::new(), next_history: Bytes::new() }
+        Self { restore_point, next_run, undecided: BTreeMap::new(), next_history: Bytes::new() }
     }
 
     /// The first key of the next page; None at the end.
@@ -246,7 +253,7 @@ impl RunScan {
         for (key, raw) in rows.iter().filter(|(key, _)| keys::is_history(key)) {
             let run = keys::parse_run(key).filter(|run| self.undecided.contains_key(run));
             let Some(run) = run else { continue };
-            if history::last_event_time(raw)?.is_some_and(|time| time > self.moment) {
+            if history::last_event_time(raw)?.is_some_and(|time| time > self.restore_point) {
                 found.extend(self.undecided.remove(&run));
             }
         }
@@ -262,11 +269,11 @@ impl RunScan {
         for (key, raw) in rows {
             let Some(run) = run_of_head(key) else { continue };
             let info = head(run, raw)?;
-            if info.start_time > self.moment {
+            if info.start_time > self.restore_point {
                 found.push(ChangedRun::of(info, RunChange::New));
             } else if info.close_time.is_none() {
                 self.undecided.insert(run, ChangedRun::of(info, RunChange::Changed));
-            } else if info.close_time > Some(self.moment) {
+            } else if info.close_time > Some(self.restore_point) {
                 found.push(ChangedRun::of(info, RunChange::Changed));
             }
         }

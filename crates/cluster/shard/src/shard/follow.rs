@@ -35,7 +35,7 @@ pub enum FollowStep {
     /// Deletes the next rows. The step that deletes the last one then writes this encoded batch.
     Wipe { first_rows: Bytes },
     Rows {
-        /// 0 for a base.
+        /// 0 for a snapshot.
         manifest: u64,
         /// Counts from 0 within the manifest.
         part: u64,
