@@ -33,7 +33,7 @@ pub(crate) const BEGIN: Time = Time::from_millis(1_700_000_000_000);
 const CALL: CallId = CallId(1);
 
 /// A shard with one run, whose changes are committed at once.
-pub(crate) struct Life {
+pub(crate) struct TestRun {
     pub(crate) shard: Shard,
     pub(crate) run: Run,
     pub(crate) now: Time,
@@ -118,7 +118,7 @@ pub(crate) fn command(kind: CommandType, attributes: Attributes) -> Command {
     Command { command_type: kind as i32, attributes: Some(attributes), ..Command::default() }
 }
 
-impl Life {
+impl TestRun {
     /// Starts run [`RUN`] of workflow "w" on task queue "q". `set_up` changes the shard first.
     pub(crate) fn begin(
         request: api::StartWorkflowExecutionRequest,
@@ -129,9 +129,9 @@ impl Life {
         let (now, namespace, new_run) = (BEGIN, NAMESPACE, RUN);
         let starting = StartParams { now, id: CALL, namespace, new_run, deadline: now };
         let (run, out) = start_run(&mut shard, starting, &call).unwrap();
-        let mut life = Self { shard, run, now, offers: Vec::new() };
-        life.commit(out);
-        life
+        let mut test_run = Self { shard, run, now, offers: Vec::new() };
+        test_run.commit(out);
+        test_run
     }
 
     pub(crate) fn commit(&mut self, out: Outcome) -> Vec<Effect> {

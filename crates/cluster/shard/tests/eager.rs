@@ -6,7 +6,7 @@ use crate::common;
 
 use std::{collections::HashMap, sync::Arc};
 
-use common::{Life, command, queue, seconds};
+use common::{TestRun, command, queue, seconds};
 use everspan_proto::{
     command::{ScheduleActivityTaskCommandAttributes, command::Attributes},
     common::{ActivityType, Header, Payload, Payloads, Priority, WorkerVersionStamp},
@@ -97,8 +97,8 @@ fn given(
         Priority { priority_key: 2, fairness_key: "tenant".into(), fairness_weight: 3.0 };
     let request =
         api::StartWorkflowExecutionRequest { priority: Some(of_workflow), ..Default::default() };
-    let mut life = Life::begin(request, |shard| shard.with_routing(worker.routing()));
-    let task = life.take_workflow_task(&worker.poller());
+    let mut test_run = TestRun::begin(request, |shard| shard.with_routing(worker.routing()));
+    let task = test_run.take_workflow_task(&worker.poller());
     let attributes = activity(is_eager, priority.clone());
     let request = api::RespondWorkflowTaskCompletedRequest {
         task_token: task.task_token,
@@ -112,12 +112,12 @@ fn given(
         )],
         ..Default::default()
     };
-    let mut eager = life.call(request).unwrap().activity_tasks;
+    let mut eager = test_run.call(request).unwrap().activity_tasks;
     assert_eq!(eager.len(), usize::from(is_eager));
     let mut task = eager.pop().unwrap_or_else(|| {
-        let offer = life.offers.last().unwrap().clone();
+        let offer = test_run.offers.last().unwrap().clone();
         assert!(matches!(offer.task, TaskRef::Activity { .. }), "{offer:?}");
-        match life.take(&offer.task, &worker.poller()).unwrap() {
+        match test_run.take(&offer.task, &worker.poller()).unwrap() {
             StartedTask::Activity(task) => *task,
             other => panic!("{other:?}"),
         }
@@ -126,8 +126,8 @@ fn given(
         task_token: task.task_token.clone(),
         ..Default::default()
     };
-    life.call(done).unwrap();
-    let events = life.shard.store.events(common::RUN, 1..i64::MAX, 100).unwrap();
+    test_run.call(done).unwrap();
+    let events = test_run.shard.store.events(common::RUN, 1..i64::MAX, 100).unwrap();
     let is_start = |event: &HistoryEvent| event.event_type() == EventType::ActivityTaskStarted;
     let mut started = events.into_iter().find(is_start).unwrap();
     if let Some(Event::ActivityTaskStartedEventAttributes(a)) = &mut started.attributes {
@@ -168,13 +168,14 @@ fn a_first_workflow_task_is_the_same_with_the_answer_to_the_start() {
             eager_worker_deployment_options: worker.options(),
             ..Default::default()
         };
-        let mut life = Life::begin(request.clone(), |shard| shard.with_routing(worker.routing()));
+        let mut test_run =
+            TestRun::begin(request.clone(), |shard| shard.with_routing(worker.routing()));
         let mut task = if is_eager {
-            assert!(life.offers.is_empty(), "{:?}", life.offers);
+            assert!(test_run.offers.is_empty(), "{:?}", test_run.offers);
             let request = api::StartWorkflowExecutionRequest { workflow_id: "w".into(), ..request };
-            life.call(request).unwrap().eager_workflow_task.unwrap()
+            test_run.call(request).unwrap().eager_workflow_task.unwrap()
         } else {
-            life.take_workflow_task(&worker.poller())
+            test_run.take_workflow_task(&worker.poller())
         };
         for event in task.history.iter_mut().flat_map(|history| &mut history.events) {
             match &mut event.attributes {
@@ -186,7 +187,7 @@ fn a_first_workflow_task_is_the_same_with_the_answer_to_the_start() {
                 _ => {}
             }
         }
-        (task, life.run.state().versioning.clone())
+        (task, test_run.run.state().versioning.clone())
     };
     assert_eq!(given(true), given(false));
 }

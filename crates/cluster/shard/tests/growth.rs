@@ -8,7 +8,7 @@ use crate::common;
 use std::{sync::Arc, time::Duration};
 
 use allocation_counter::{AllocationInfo, measure};
-use common::{Life, NAMESPACE, RUN, command, execution, queue, seconds, sticky};
+use common::{NAMESPACE, RUN, TestRun, command, execution, queue, seconds, sticky};
 use everspan_execution::{
     message::{Body, Message},
     next_deadline,
@@ -45,8 +45,8 @@ const SMALL: usize = 100;
 /// Slack for the deeper trees of larger runs. Quadratic growth would cost [`TIMES`] times too much.
 const SLACK: f64 = 1.5;
 
-fn begin() -> Life {
-    Life::begin(api::StartWorkflowExecutionRequest::default(), |shard| {
+fn begin() -> TestRun {
+    TestRun::begin(api::StartWorkflowExecutionRequest::default(), |shard| {
         let endpoint = Endpoint::new("1", NAMESPACE, "handlers");
         shard.with_endpoints(Endpoints::new(move |_| Some(endpoint.clone())))
     })
@@ -85,26 +85,26 @@ fn eager_activities(count: usize) -> Vec<Command> {
 }
 
 /// A run with `count` waiting activities.
-fn with_activities(count: usize) -> Life {
-    let mut life = begin();
-    life.decide(activities(count));
-    life
+fn with_activities(count: usize) -> TestRun {
+    let mut test_run = begin();
+    test_run.decide(activities(count));
+    test_run
 }
 
 fn scheduled_together(count: usize) -> AllocationInfo {
-    let (mut life, commands) = (begin(), activities(count));
+    let (mut test_run, commands) = (begin(), activities(count));
     measure(|| {
-        life.decide(commands);
+        test_run.decide(commands);
     })
 }
 
 fn scheduled_eagerly(count: usize) -> AllocationInfo {
-    let (mut life, commands) = (begin(), eager_activities(count));
-    measure(|| assert_eq!(life.decide(commands).activity_tasks.len(), count))
+    let (mut test_run, commands) = (begin(), eager_activities(count));
+    measure(|| assert_eq!(test_run.decide(commands).activity_tasks.len(), count))
 }
 
 fn changed_together(count: usize) -> AllocationInfo {
-    let mut life = with_activities(count);
+    let mut test_run = with_activities(count);
     let options =
         ActivityOptions { start_to_close_timeout: seconds(30), ..ActivityOptions::default() };
     let change = api::UpdateActivityOptionsRequest {
@@ -121,13 +121,13 @@ fn changed_together(count: usize) -> AllocationInfo {
         ..change.clone()
     };
     measure(|| {
-        life.call(change).unwrap();
-        life.call(restore).unwrap();
+        test_run.call(change).unwrap();
+        test_run.call(restore).unwrap();
     })
 }
 
 fn paused_and_reset_together(count: usize) -> AllocationInfo {
-    let mut life = with_activities(count);
+    let mut test_run = with_activities(count);
     let pause = api::PauseActivityRequest {
         execution: execution(),
         activity: Some(api::pause_activity_request::Activity::Type("pack".into())),
@@ -145,62 +145,61 @@ fn paused_and_reset_together(count: usize) -> AllocationInfo {
         ..Default::default()
     };
     measure(|| {
-        life.call(pause).unwrap();
-        life.call(unpause).unwrap();
-        life.call(reset).unwrap();
+        test_run.call(pause).unwrap();
+        test_run.call(unpause).unwrap();
+        test_run.call(reset).unwrap();
     })
 }
 
 /// Each activity completes before the next one starts, and the workflow handles each result.
 fn done_one_by_one(count: usize) -> AllocationInfo {
-    let mut life = with_activities(count);
-    let tasks: Vec<TaskRef> = life.offers.iter().map(|offer| offer.task.clone()).collect();
+    let mut test_run = with_activities(count);
+    let tasks: Vec<TaskRef> = test_run.offers.iter().map(|offer| offer.task.clone()).collect();
     let poller = Poller { queue: "q".into(), ..Poller::default() };
     measure(|| {
         for task in tasks.iter().filter(|task| matches!(task, TaskRef::Activity { .. })) {
-            let task_token = match life.take(task, &poller) {
+            let task_token = match test_run.take(task, &poller) {
                 Ok(StartedTask::Activity(task)) => task.task_token,
                 other => panic!("{other:?}"),
             };
-            life.call(api::RespondActivityTaskCompletedRequest {
-                task_token,
-                ..Default::default()
-            })
-            .unwrap();
-            life.decide(Vec::new());
+            test_run
+                .call(api::RespondActivityTaskCompletedRequest { task_token, ..Default::default() })
+                .unwrap();
+            test_run.decide(Vec::new());
         }
     })
 }
 
 fn completed_by_name(count: usize) -> AllocationInfo {
-    let mut life = with_activities(count);
+    let mut test_run = with_activities(count);
     measure(|| {
         for n in 0..count {
             let activity_id = n.to_string();
             let (workflow_id, run_id) = ("w".to_owned(), RUN.to_string());
-            life.call(api::RespondActivityTaskCompletedByIdRequest {
-                workflow_id,
-                run_id,
-                activity_id,
-                ..Default::default()
-            })
-            .unwrap();
+            test_run
+                .call(api::RespondActivityTaskCompletedByIdRequest {
+                    workflow_id,
+                    run_id,
+                    activity_id,
+                    ..Default::default()
+                })
+                .unwrap();
         }
     })
 }
 
 fn given_up_together(count: usize) -> AllocationInfo {
-    let mut life = with_activities(count);
+    let mut test_run = with_activities(count);
     let workflow_execution = execution();
     let request =
         api::TerminateWorkflowExecutionRequest { workflow_execution, ..Default::default() };
     measure(|| {
-        life.call(request).unwrap();
+        test_run.call(request).unwrap();
     })
 }
 
 fn timers(count: usize) -> AllocationInfo {
-    let mut life = begin();
+    let mut test_run = begin();
     let timer = |n: usize| {
         let attributes = StartTimerCommandAttributes {
             timer_id: n.to_string(),
@@ -210,55 +209,57 @@ fn timers(count: usize) -> AllocationInfo {
     };
     let commands = (0..count).map(timer).collect();
     measure(|| {
-        life.decide(commands);
-        while let Some(at) = next_deadline(life.run.state()) {
-            life.now = at;
-            let out = life.run.wake(&mut life.shard, at);
-            life.commit(out);
-            life.decide(Vec::new());
+        test_run.decide(commands);
+        while let Some(at) = next_deadline(test_run.run.state()) {
+            test_run.now = at;
+            let out = test_run.run.wake(&mut test_run.shard, at);
+            test_run.commit(out);
+            test_run.decide(Vec::new());
         }
-        assert!(life.run.state().timers.is_empty());
+        assert!(test_run.run.state().timers.is_empty());
     })
 }
 
 fn signals(count: usize) -> AllocationInfo {
-    let mut life = begin();
-    life.decide(Vec::new());
+    let mut test_run = begin();
+    test_run.decide(Vec::new());
     measure(|| {
         for n in 0..count {
-            life.call(api::SignalWorkflowExecutionRequest {
-                workflow_execution: execution(),
-                signal_name: "s".into(),
-                request_id: n.to_string(),
-                ..Default::default()
-            })
-            .unwrap();
-            life.decide(Vec::new());
+            test_run
+                .call(api::SignalWorkflowExecutionRequest {
+                    workflow_execution: execution(),
+                    signal_name: "s".into(),
+                    request_id: n.to_string(),
+                    ..Default::default()
+                })
+                .unwrap();
+            test_run.decide(Vec::new());
         }
     })
 }
 
 /// Starts that find the run open. It remembers the request ID of each.
 fn attached_starts(count: usize) -> AllocationInfo {
-    let mut life = begin();
+    let mut test_run = begin();
     let options = OnConflictOptions { attach_request_id: true, ..OnConflictOptions::default() };
     measure(|| {
         for n in 0..count {
-            life.call(api::StartWorkflowExecutionRequest {
-                workflow_id: "w".into(),
-                request_id: n.to_string(),
-                workflow_id_conflict_policy: WorkflowIdConflictPolicy::UseExisting as i32,
-                on_conflict_options: Some(options),
-                ..Default::default()
-            })
-            .unwrap();
+            test_run
+                .call(api::StartWorkflowExecutionRequest {
+                    workflow_id: "w".into(),
+                    request_id: n.to_string(),
+                    workflow_id_conflict_policy: WorkflowIdConflictPolicy::UseExisting as i32,
+                    on_conflict_options: Some(options),
+                    ..Default::default()
+                })
+                .unwrap();
         }
-        assert_eq!(life.run.state().attached_requests.len(), count);
+        assert_eq!(test_run.run.state().attached_requests.len(), count);
     })
 }
 
 fn children(count: usize) -> AllocationInfo {
-    let mut life = begin();
+    let mut test_run = begin();
     let child = |n: usize| {
         let attributes = StartChildWorkflowExecutionCommandAttributes {
             workflow_id: n.to_string(),
@@ -286,8 +287,8 @@ fn children(count: usize) -> AllocationInfo {
         body,
     };
     measure(|| {
-        life.decide(commands);
-        let events: Vec<i64> = life.run.state().children.iter().map(|(id, _)| *id).collect();
+        test_run.decide(commands);
+        let events: Vec<i64> = test_run.run.state().children.iter().map(|(id, _)| *id).collect();
         for id in events {
             let closed = Body::ChildClosed {
                 first_run_id: run_id,
@@ -296,17 +297,18 @@ fn children(count: usize) -> AllocationInfo {
             };
             for body in [Body::ChildStarted { run_id, header: None }, closed] {
                 let message = message(id, body);
-                let out = life.run.receive(&mut life.shard, life.now, &message).unwrap();
-                life.commit(out);
-                life.decide(Vec::new());
+                let out =
+                    test_run.run.receive(&mut test_run.shard, test_run.now, &message).unwrap();
+                test_run.commit(out);
+                test_run.decide(Vec::new());
             }
         }
-        assert!(life.run.state().children.is_empty());
+        assert!(test_run.run.state().children.is_empty());
     })
 }
 
 fn operations(count: usize) -> AllocationInfo {
-    let mut life = begin();
+    let mut test_run = begin();
     let attributes = ScheduleNexusOperationCommandAttributes {
         endpoint: "shop".into(),
         service: "s".into(),
@@ -322,22 +324,23 @@ fn operations(count: usize) -> AllocationInfo {
     let done = nexus::response::Variant::StartOperation(done);
     let poller = Poller { queue: "handlers".into(), ..Poller::default() };
     measure(|| {
-        life.decide(vec![operation; count]);
-        let tasks: Vec<TaskRef> = life.offers.iter().map(|offer| offer.task.clone()).collect();
+        test_run.decide(vec![operation; count]);
+        let tasks: Vec<TaskRef> = test_run.offers.iter().map(|offer| offer.task.clone()).collect();
         for task in tasks.iter().filter(|task| matches!(task, TaskRef::Nexus { .. })) {
-            let task_token = match life.take(task, &poller) {
+            let task_token = match test_run.take(task, &poller) {
                 Ok(StartedTask::Nexus(task)) => task.task_token,
                 other => panic!("{other:?}"),
             };
-            life.call(api::RespondNexusTaskCompletedRequest {
-                task_token,
-                response: Some(nexus::Response { variant: Some(done.clone()) }),
-                ..Default::default()
-            })
-            .unwrap();
-            life.decide(Vec::new());
+            test_run
+                .call(api::RespondNexusTaskCompletedRequest {
+                    task_token,
+                    response: Some(nexus::Response { variant: Some(done.clone()) }),
+                    ..Default::default()
+                })
+                .unwrap();
+            test_run.decide(Vec::new());
         }
-        assert!(life.run.state().nexus.is_empty());
+        assert!(test_run.run.state().nexus.is_empty());
     })
 }
 
@@ -349,7 +352,7 @@ fn of_a_version(count: usize) -> AllocationInfo {
     let route = Arc::new(route);
     let routing = Routing::new(|| true, move |queue| (queue.name == "q").then(|| route.clone()));
     let request = api::StartWorkflowExecutionRequest::default();
-    let mut life = Life::begin(request, |shard| shard.with_routing(routing));
+    let mut test_run = TestRun::begin(request, |shard| shard.with_routing(routing));
     let options = Some(WorkerDeploymentOptions {
         deployment_name: version.deployment.clone(),
         build_id: version.build_id.clone(),
@@ -364,30 +367,32 @@ fn of_a_version(count: usize) -> AllocationInfo {
         (0..count).map(|n| activity(n, ["q", "elsewhere"][n % 2])).collect();
     measure(|| {
         for n in 0..count {
-            life.now = life.now + Duration::from_millis(1);
-            let task_token = life.take_workflow_task(&poller).task_token;
-            life.call(api::RespondWorkflowTaskCompletedRequest {
-                task_token,
-                deployment_options: options.clone(),
-                versioning_behavior: VersioningBehavior::Pinned as i32,
-                sticky_attributes: sticky(),
-                commands: std::mem::take(&mut commands),
-                ..Default::default()
-            })
-            .unwrap();
-            life.call(api::SignalWorkflowExecutionRequest {
-                workflow_execution: execution(),
-                signal_name: n.to_string(),
-                ..Default::default()
-            })
-            .unwrap();
+            test_run.now = test_run.now + Duration::from_millis(1);
+            let task_token = test_run.take_workflow_task(&poller).task_token;
+            test_run
+                .call(api::RespondWorkflowTaskCompletedRequest {
+                    task_token,
+                    deployment_options: options.clone(),
+                    versioning_behavior: VersioningBehavior::Pinned as i32,
+                    sticky_attributes: sticky(),
+                    commands: std::mem::take(&mut commands),
+                    ..Default::default()
+                })
+                .unwrap();
+            test_run
+                .call(api::SignalWorkflowExecutionRequest {
+                    workflow_execution: execution(),
+                    signal_name: n.to_string(),
+                    ..Default::default()
+                })
+                .unwrap();
         }
     })
 }
 
 #[test]
 fn a_run_that_does_more_costs_as_much_more() {
-    let lives: [(&str, fn(usize) -> AllocationInfo); 13] = [
+    let cases: [(&str, fn(usize) -> AllocationInfo); 13] = [
         ("activities that are scheduled together", scheduled_together),
         ("activities that their worker gets at once", scheduled_eagerly),
         ("activities whose options change together", changed_together),
@@ -403,8 +408,8 @@ fn a_run_that_does_more_costs_as_much_more() {
         ("workflow tasks of a run with a version", of_a_version),
     ];
     let mut grown = Vec::new();
-    for (what, life) in lives {
-        let (small, large) = (life(SMALL), life(SMALL * TIMES));
+    for (what, measure_case) in cases {
+        let (small, large) = (measure_case(SMALL), measure_case(SMALL * TIMES));
         let times = |small: u64, large: u64| large as f64 / small as f64;
         let count = times(small.count_total, large.count_total);
         let bytes = times(small.bytes_total, large.bytes_total);

@@ -15,22 +15,22 @@ use everspan_types::{
 };
 use uuid::Uuid;
 
-use crate::common::{Life, RUN};
+use crate::common::{RUN, TestRun};
 
 const ID: Uuid = Uuid::from_u128(7);
 const AT: Time = Time::from_millis(9);
 const FETCH: Call = Call::Fetch { subscription: ID, after: None, limit: 100 };
 const SURVEY: Call = Call::Survey { with_idle: true };
 
-fn shard(backlog_max: u64) -> Life {
-    Life::begin(Default::default(), |shard| {
+fn shard(backlog_max: u64) -> TestRun {
+    TestRun::begin(Default::default(), |shard| {
         shard.with_view(PlainView { notifications_max: backlog_max, ..PlainView::default() })
     })
 }
 
-fn call(life: &mut Life, call: &Call) -> NotificationResponse {
-    let (answer, batch) = life.shard.store.notifications(life.now, call, true).unwrap();
-    life.commit(Outcome { batch, ..Outcome::default() });
+fn call(test_run: &mut TestRun, call: &Call) -> NotificationResponse {
+    let (answer, batch) = test_run.shard.store.notifications(test_run.now, call, true).unwrap();
+    test_run.commit(Outcome { batch, ..Outcome::default() });
     answer
 }
 
@@ -41,16 +41,16 @@ fn announce(subjects: Vec<Subject>) -> Call {
 }
 
 /// Gives all due events a verdict, twice, and returns them.
-fn settle(life: &mut Life, verdict: Verdict) -> Vec<Subject> {
-    let NotificationResponse::Events(events) = call(life, &FETCH) else { panic!("no events") };
+fn settle(test_run: &mut TestRun, verdict: Verdict) -> Vec<Subject> {
+    let NotificationResponse::Events(events) = call(test_run, &FETCH) else { panic!("no events") };
     let settle = Call::Settle(ID, events.iter().map(|(at, _)| (*at, verdict)).collect());
-    call(life, &settle);
-    call(life, &settle);
+    call(test_run, &settle);
+    call(test_run, &settle);
     events.into_iter().map(|(_, event)| event.subject).collect()
 }
 
-fn rows(life: &Life) -> Rows {
-    let found = life.shard.store.table.scan(b"N", b"O", usize::MAX, false).unwrap();
+fn rows(test_run: &TestRun) -> Rows {
+    let found = test_run.shard.store.table.scan(b"N", b"O", usize::MAX, false).unwrap();
     found.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
 }
 
@@ -60,53 +60,55 @@ fn gap(count: u64) -> Subject {
 
 #[test]
 fn a_gap_has_all_that_overflowed_or_expired() {
-    let (life, later) = (&mut shard(3), Time::from_millis(1_800_000_000_000));
-    call(life, &announce(vec![Subject::Test; 5]));
-    assert_eq!(settle(life, Verdict::Deferred(later)).len(), 3);
-    assert_eq!(settle(life, Verdict::Delivered), []);
-    life.now = later;
-    assert_eq!(settle(life, Verdict::Expired).len(), 3);
-    life.now = later + std::time::Duration::from_secs(1);
-    assert_eq!(settle(life, Verdict::Expired), [gap(5)]);
-    assert_eq!(settle(life, Verdict::Delivered), [gap(5)]);
-    assert_eq!(rows(life).len(), 1, "only the journal stays");
+    let (test_run, later) = (&mut shard(3), Time::from_millis(1_800_000_000_000));
+    call(test_run, &announce(vec![Subject::Test; 5]));
+    assert_eq!(settle(test_run, Verdict::Deferred(later)).len(), 3);
+    assert_eq!(settle(test_run, Verdict::Delivered), []);
+    test_run.now = later;
+    assert_eq!(settle(test_run, Verdict::Expired).len(), 3);
+    test_run.now = later + std::time::Duration::from_secs(1);
+    assert_eq!(settle(test_run, Verdict::Expired), [gap(5)]);
+    assert_eq!(settle(test_run, Verdict::Delivered), [gap(5)]);
+    assert_eq!(rows(test_run).len(), 1, "only the journal stays");
 }
 
 #[test]
 fn a_cause_has_one_event_until_it_is_forgotten() {
-    let life = &mut shard(3);
+    let test_run = &mut shard(3);
     for (keep, events) in [(None, 1), (None, 0), (Some([].into()), 1)] {
-        call(life, &Call::Announce { subscription: ID, causes: Vec::new(), keep });
-        call(life, &announce(vec![Subject::Test]));
-        assert_eq!(settle(life, Verdict::Delivered).len(), events);
+        call(test_run, &Call::Announce { subscription: ID, causes: Vec::new(), keep });
+        call(test_run, &announce(vec![Subject::Test]));
+        assert_eq!(settle(test_run, Verdict::Delivered).len(), events);
     }
 }
 
 #[test]
 fn surveys_show_a_removed_subscription_until_its_last_row_is_gone() {
-    let life = &mut shard(600);
-    call(life, &announce(vec![Subject::Test; 600]));
+    let test_run = &mut shard(600);
+    call(test_run, &announce(vec![Subject::Test; 600]));
     for is_gone in [false, true] {
-        call(life, &Call::Clear(ID));
-        let is_hidden = call(life, &SURVEY) == NotificationResponse::Backlogs([].into());
-        assert_eq!((is_hidden, rows(life).is_empty()), (is_gone, is_gone));
+        call(test_run, &Call::Clear(ID));
+        let is_hidden = call(test_run, &SURVEY) == NotificationResponse::Backlogs([].into());
+        assert_eq!((is_hidden, rows(test_run).is_empty()), (is_gone, is_gone));
     }
 }
 
 #[test]
 fn undecodable_rows_cost_only_themselves() {
-    let life = &mut shard(3);
-    call(life, &announce(vec![Subject::Test; 2]));
+    let test_run = &mut shard(3);
+    call(test_run, &announce(vec![Subject::Test; 2]));
     let mut out = Outcome::default();
     // The second event, the head and the journal.
-    rows(life).into_iter().skip(1).for_each(|(key, _)| out.batch.put(key, vec![0xff]));
-    life.commit(out);
-    assert!(matches!(call(life, &SURVEY), NotificationResponse::Backlogs(all) if all[&ID].is_due));
-    assert_eq!(call(life, &Call::Deliveries(ID)), NotificationResponse::Deliveries(Vec::new()));
+    rows(test_run).into_iter().skip(1).for_each(|(key, _)| out.batch.put(key, vec![0xff]));
+    test_run.commit(out);
+    assert!(
+        matches!(call(test_run, &SURVEY), NotificationResponse::Backlogs(all) if all[&ID].is_due)
+    );
+    assert_eq!(call(test_run, &Call::Deliveries(ID)), NotificationResponse::Deliveries(Vec::new()));
     for verdict in [Verdict::Deferred(Time::from_millis(10)), Verdict::Delivered] {
-        assert_eq!(settle(life, verdict), [Subject::Test, gap(1)]);
+        assert_eq!(settle(test_run, verdict), [Subject::Test, gap(1)]);
     }
-    assert_eq!(rows(life).len(), 1, "only the journal stays");
+    assert_eq!(rows(test_run).len(), 1, "only the journal stays");
 }
 
 fn samples() -> [Call; 2] {
@@ -136,17 +138,17 @@ fn samples() -> [Call; 2] {
 
 #[test]
 fn golden_notifications() {
-    let (life, manifest_dir) = (&mut shard(3), env!("CARGO_MANIFEST_DIR"));
-    let written = samples().map(|sample| call(life, &sample));
+    let (test_run, manifest_dir) = (&mut shard(3), env!("CARGO_MANIFEST_DIR"));
+    let written = samples().map(|sample| call(test_run, &sample));
     let reads = [SURVEY, FETCH, Call::Deliveries(ID)];
-    let read = |life: &mut Life| reads.each_ref().map(|read| call(life, read));
+    let read = |test_run: &mut TestRun| reads.each_ref().map(|read| call(test_run, read));
     let (answers, kind) =
-        (read(life), RecordKind { manifest_dir, name: "notification-rows", version: 1 });
-    kind.check(&answers, &rows(life), |rows| {
-        let (mut life, mut out) = (shard(3), Outcome::default());
+        (read(test_run), RecordKind { manifest_dir, name: "notification-rows", version: 1 });
+    kind.check(&answers, &rows(test_run), |rows| {
+        let (mut test_run, mut out) = (shard(3), Outcome::default());
         rows.iter().cloned().for_each(|(key, value)| out.batch.put(key, value));
-        life.commit(out);
-        Ok::<_, String>(read(&mut life))
+        test_run.commit(out);
+        Ok::<_, String>(read(&mut test_run))
     });
 
     let verdicts = [Verdict::Delivered, Verdict::Deferred(AT), Verdict::Expired];

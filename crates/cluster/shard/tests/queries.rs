@@ -15,13 +15,13 @@ use everspan_shard::{
 };
 use everspan_types::{Poller, QueueKey, QueueRoute, Routing, Version, VersionTarget};
 
-use crate::common::{Life, execution, sticky};
+use crate::common::{TestRun, execution, sticky};
 
-fn begin() -> Life {
-    Life::begin(api::StartWorkflowExecutionRequest::default(), |shard| shard)
+fn begin() -> TestRun {
+    TestRun::begin(api::StartWorkflowExecutionRequest::default(), |shard| shard)
 }
 
-impl Life {
+impl TestRun {
     /// Sends a call, and checks that no call is refused.
     fn accept(&mut self, id: u64, call: impl ShardCall) -> Vec<Effect> {
         let effects = self.send(CallId(id), call);
@@ -44,24 +44,24 @@ impl Life {
 /// see the signal, which is only in the next task.
 #[test]
 fn a_task_that_is_told_again_takes_no_later_queries() {
-    let mut life = begin();
-    life.query(10);
-    assert_eq!(life.poll("one").queries.len(), 1);
+    let mut test_run = begin();
+    test_run.query(10);
+    assert_eq!(test_run.poll("one").queries.len(), 1);
     let signal = api::SignalWorkflowExecutionRequest {
         workflow_execution: execution(),
         signal_name: "s".into(),
         ..Default::default()
     };
-    life.accept(11, signal);
-    life.query(12);
-    let again = life.poll("one");
+    test_run.accept(11, signal);
+    test_run.query(12);
+    let again = test_run.poll("one");
     assert_eq!(again.queries.len(), 1, "that which it took before");
     let done = api::RespondWorkflowTaskCompletedRequest {
         task_token: again.task_token,
         ..Default::default()
     };
-    life.accept(13, done);
-    let next = life.poll("two");
+    test_run.accept(13, done);
+    let next = test_run.poll("two");
     let signaled = |events: &[everspan_proto::history::HistoryEvent]| {
         events.iter().any(|e| e.event_type() == EventType::WorkflowExecutionSignaled)
     };
@@ -73,13 +73,13 @@ fn a_task_that_is_told_again_takes_no_later_queries() {
 /// No task brings the signal to the worker, so an answer would lack it.
 #[test]
 fn a_pause_rejects_a_query_that_waits_for_a_signal() {
-    let mut life = begin();
-    let task_token = life.poll("one").task_token;
-    life.accept(10, api::SignalWorkflowExecutionRequest::default());
-    life.query(11);
-    life.accept(12, api::PauseWorkflowExecutionRequest::default());
+    let mut test_run = begin();
+    let task_token = test_run.poll("one").task_token;
+    test_run.accept(10, api::SignalWorkflowExecutionRequest::default());
+    test_run.query(11);
+    test_run.accept(12, api::PauseWorkflowExecutionRequest::default());
     let done = api::RespondWorkflowTaskCompletedRequest { task_token, ..Default::default() };
-    let effects = life.accept(13, done);
+    let effects = test_run.accept(13, done);
     let is_rejection = |effect: &Effect| match effect {
         Effect::Reply(CallId(11), Ok(Reply::QueryWorkflow(r))) => r.query_rejected.is_some(),
         _ => false,
@@ -98,12 +98,12 @@ fn a_query_goes_to_the_version_that_has_the_runs_tasks() {
         let versions = ["1", "2"].map(version).into();
         Some(Arc::new(QueueRoute { current: target, versions, ..QueueRoute::default() }))
     };
-    let mut life = begin();
-    life.shard = life.shard.with_routing(Routing::new(|| true, lookup));
+    let mut test_run = begin();
+    test_run.shard = test_run.shard.with_routing(Routing::new(|| true, lookup));
     let queue = version("1").queue("q");
     let poller = Poller { request_id: "poll".into(), queue, ..Poller::default() };
     let done = api::RespondWorkflowTaskCompletedRequest {
-        task_token: life.take_workflow_task(&poller).task_token,
+        task_token: test_run.take_workflow_task(&poller).task_token,
         deployment_options: Some(WorkerDeploymentOptions {
             deployment_name: "d".into(),
             build_id: "1".into(),
@@ -113,9 +113,9 @@ fn a_query_goes_to_the_version_that_has_the_runs_tasks() {
         sticky_attributes: sticky(),
         ..Default::default()
     };
-    life.accept(10, done);
+    test_run.accept(10, done);
     let mut query = |id| {
-        life.query(id).into_iter().find_map(|effect| match effect {
+        test_run.query(id).into_iter().find_map(|effect| match effect {
             Effect::Offer(offer) => Some(offer.queue.name),
             _ => None,
         })

@@ -7,44 +7,50 @@ use everspan_proto::workflowservice as api;
 use everspan_shard::{CallId, Outcome, PlainView, Shard, call::ShardCall, unsealed};
 use everspan_types::wire::SEALED_HISTORIES;
 
-use crate::common::{Life, RUN, execution};
+use crate::common::{RUN, TestRun, execution};
 
-fn open(set_up: impl FnOnce(Shard) -> Shard) -> Life {
-    let mut life = Life::begin(Default::default(), set_up);
+fn open(set_up: impl FnOnce(Shard) -> Shard) -> TestRun {
+    let mut test_run = TestRun::begin(Default::default(), set_up);
     for _ in 0..12 {
-        life.decide(Vec::new());
+        test_run.decide(Vec::new());
         let signal = api::SignalWorkflowExecutionRequest {
             workflow_execution: execution(),
             signal_name: "name ".repeat(30),
             ..Default::default()
         };
-        life.call(signal).unwrap();
+        test_run.call(signal).unwrap();
     }
-    life
+    test_run
 }
 
-fn close(mut life: Life, call: impl ShardCall) -> Life {
-    let out = life.run.handle(&mut life.shard, life.now, CallId(1), call.into_call(), life.now);
-    life.commit(out);
-    life
+fn close(mut test_run: TestRun, call: impl ShardCall) -> TestRun {
+    let out = test_run.run.handle(
+        &mut test_run.shard,
+        test_run.now,
+        CallId(1),
+        call.into_call(),
+        test_run.now,
+    );
+    test_run.commit(out);
+    test_run
 }
 
-fn terminate(life: Life) -> Life {
-    close(life, api::TerminateWorkflowExecutionRequest::default())
+fn terminate(test_run: TestRun) -> TestRun {
+    close(test_run, api::TerminateWorkflowExecutionRequest::default())
 }
 
-fn sealed_and_plain() -> [Life; 2] {
+fn sealed_and_plain() -> [TestRun; 2] {
     [true, false].map(|may_compress| {
         terminate(open(|shard| shard.with_view(PlainView { may_compress, ..PlainView::default() })))
     })
 }
 
-fn rows(life: &Life) -> Vec<(Bytes, Bytes)> {
-    life.shard.store.table.scan(b"h", b"i", usize::MAX, false).unwrap()
+fn rows(test_run: &TestRun) -> Vec<(Bytes, Bytes)> {
+    test_run.shard.store.table.scan(b"h", b"i", usize::MAX, false).unwrap()
 }
 
-fn original_rows(life: &Life) -> Vec<(Bytes, Bytes)> {
-    rows(life).iter().flat_map(|(key, row)| unsealed(key, row).unwrap()).collect()
+fn original_rows(test_run: &TestRun) -> Vec<(Bytes, Bytes)> {
+    rows(test_run).iter().flat_map(|(key, row)| unsealed(key, row).unwrap()).collect()
 }
 
 #[test]
@@ -53,17 +59,23 @@ fn every_read_and_every_reset_gives_the_same() {
     assert_eq!((rows(&both[0]).len(), original_rows(&both[0])), (2, rows(&both[1])));
     let (end, mut resets) = (both[0].run.state().info.next_event_id, 0);
     for from in 1..=end {
-        let [sealed, plain] = both.each_mut().map(|life| {
-            let pages =
-                [1, 3, 999].map(|limit| life.shard.store.events(RUN, from..end, limit).unwrap());
+        let [sealed, plain] = both.each_mut().map(|test_run| {
+            let pages = [1, 3, 999]
+                .map(|limit| test_run.shard.store.events(RUN, from..end, limit).unwrap());
             let reset = api::ResetWorkflowExecutionRequest {
                 workflow_execution: execution(),
                 workflow_task_finish_event_id: from,
                 request_id: "reset".into(),
                 ..Default::default()
             };
-            let mut run = life.shard.store.load_any(RUN).unwrap().unwrap();
-            let out = run.handle(&mut life.shard, life.now, CallId(1), reset.into_call(), life.now);
+            let mut run = test_run.shard.store.load_any(RUN).unwrap().unwrap();
+            let out = run.handle(
+                &mut test_run.shard,
+                test_run.now,
+                CallId(1),
+                reset.into_call(),
+                test_run.now,
+            );
             let mut written = out.batch.ops;
             written.retain(|(key, _)| key[0] == b'h');
             (pages, written)
@@ -76,26 +88,26 @@ fn every_read_and_every_reset_gives_the_same() {
 
 #[test]
 fn nothing_is_sealed_beside_older_nodes() {
-    let life =
+    let test_run =
         terminate(open(|shard| shard.with_view(PlainView::speaking(|| SEALED_HISTORIES - 1))));
-    assert_eq!(rows(&life), original_rows(&life));
+    assert_eq!(rows(&test_run), original_rows(&test_run));
 }
 
 #[test]
 fn a_deletion_leaves_no_row() {
-    for life in [open(|shard| shard), terminate(open(|shard| shard))] {
-        assert!(rows(&close(life, api::DeleteWorkflowExecutionRequest::default())).is_empty());
+    for test_run in [open(|shard| shard), terminate(open(|shard| shard))] {
+        assert!(rows(&close(test_run, api::DeleteWorkflowExecutionRequest::default())).is_empty());
     }
 }
 
 #[test]
 fn a_history_with_a_lost_or_damaged_row_stays_as_it_is() {
     for damage in [None, Some(Bytes::from_static(&[0x0a, 0x7f])), Some(Bytes::new())] {
-        let (mut life, mut out) = (open(|shard| shard), Outcome::default());
-        out.batch.set(rows(&life)[5].0.clone(), damage);
-        life.commit(out);
-        let before = rows(&life);
-        assert!(rows(&terminate(life)).starts_with(&before));
+        let (mut test_run, mut out) = (open(|shard| shard), Outcome::default());
+        out.batch.set(rows(&test_run)[5].0.clone(), damage);
+        test_run.commit(out);
+        let before = rows(&test_run);
+        assert!(rows(&terminate(test_run)).starts_with(&before));
     }
 }
 

@@ -15,41 +15,47 @@ use everspan_proto::{
 use everspan_shard::{CallId, PlainView, call::ShardCall};
 use everspan_types::wire::SPLIT_HEADS;
 
-use crate::common::{Life, RUN, execution};
+use crate::common::{RUN, TestRun, execution};
 
-fn begin(memo_bytes: usize, protocol: Arc<AtomicU8>) -> Life {
+fn begin(memo_bytes: usize, protocol: Arc<AtomicU8>) -> TestRun {
     let note = Payload { data: vec![7; memo_bytes].into(), ..Payload::default() };
     let memo = Some(Memo { fields: [("note".into(), note)].into() });
     let request = api::StartWorkflowExecutionRequest { memo, ..Default::default() };
-    Life::begin(request, |shard| {
+    TestRun::begin(request, |shard| {
         shard.with_view(PlainView::speaking(move || protocol.load(Ordering::Relaxed)))
     })
 }
 
 /// Returns the bytes that the call logs.
-fn change(life: &mut Life, call: impl ShardCall) -> usize {
-    let out = life.run.handle(&mut life.shard, life.now, CallId(1), call.into_call(), life.now);
+fn change(test_run: &mut TestRun, call: impl ShardCall) -> usize {
+    let out = test_run.run.handle(
+        &mut test_run.shard,
+        test_run.now,
+        CallId(1),
+        call.into_call(),
+        test_run.now,
+    );
     let bytes = out.batch.encode().len();
-    life.commit(out);
+    test_run.commit(out);
     assert_eq!(
-        life.shard.store.load_any(RUN).unwrap().unwrap().state().info,
-        life.run.state().info
+        test_run.shard.store.load_any(RUN).unwrap().unwrap().state().info,
+        test_run.run.state().info
     );
     bytes
 }
 
-fn signal(life: &mut Life) -> usize {
+fn signal(test_run: &mut TestRun) -> usize {
     let request = api::SignalWorkflowExecutionRequest {
         workflow_execution: execution(),
         signal_name: "s".into(),
         ..Default::default()
     };
-    change(life, request)
+    change(test_run, request)
 }
 
-fn is_split(life: &Life) -> bool {
+fn is_split(test_run: &TestRun) -> bool {
     let key = [&b"r"[..], RUN.0.as_bytes(), &State::details_row()].concat();
-    life.shard.store.table.get(&key).unwrap().is_some()
+    test_run.shard.store.table.get(&key).unwrap().is_some()
 }
 
 #[test]
@@ -64,23 +70,23 @@ fn a_signal_does_not_log_the_memo() {
 
 #[test]
 fn a_small_run_is_split_once_it_has_changed_often_and_joined_when_it_closes() {
-    let mut life = begin(0, Arc::new(SPLIT_HEADS.into()));
-    assert!(!is_split(&life));
-    let bytes: Vec<_> = (0..10).map(|_| signal(&mut life)).collect();
-    assert!(is_split(&life) && bytes[9] < bytes[0]);
-    life.run = life.shard.store.load_any(RUN).unwrap().unwrap();
-    change(&mut life, api::TerminateWorkflowExecutionRequest::default());
-    assert!(!is_split(&life));
+    let mut test_run = begin(0, Arc::new(SPLIT_HEADS.into()));
+    assert!(!is_split(&test_run));
+    let bytes: Vec<_> = (0..10).map(|_| signal(&mut test_run)).collect();
+    assert!(is_split(&test_run) && bytes[9] < bytes[0]);
+    test_run.run = test_run.shard.store.load_any(RUN).unwrap().unwrap();
+    change(&mut test_run, api::TerminateWorkflowExecutionRequest::default());
+    assert!(!is_split(&test_run));
 }
 
 /// A node that has just started may know only an older protocol.
 #[test]
 fn the_form_follows_the_protocol() {
     let protocol = Arc::new(AtomicU8::new(SPLIT_HEADS - 1));
-    let mut life = begin(30_000, protocol.clone());
+    let mut test_run = begin(30_000, protocol.clone());
     for spoken in [SPLIT_HEADS - 1, SPLIT_HEADS, SPLIT_HEADS - 1, SPLIT_HEADS] {
         protocol.store(spoken, Ordering::Relaxed);
-        signal(&mut life);
-        assert_eq!(is_split(&life), spoken == SPLIT_HEADS);
+        signal(&mut test_run);
+        assert_eq!(is_split(&test_run), spoken == SPLIT_HEADS);
     }
 }

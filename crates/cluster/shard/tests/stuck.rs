@@ -6,7 +6,7 @@ use crate::common;
 
 use std::time::Duration;
 
-use common::{Life, NAMESPACE, RUN, command, queue, seconds};
+use common::{NAMESPACE, RUN, TestRun, command, queue, seconds};
 use everspan_execution::FailingPart;
 use everspan_proto::{
     command::{ScheduleActivityTaskCommandAttributes, command::Attributes},
@@ -20,8 +20,8 @@ use everspan_types::{Poller, StartedTask, TaskKind, TaskRef};
 use everspan_visibility::Query;
 
 /// Begins a run whose activity "a" of type "pay" waits in queue "cards".
-fn begin() -> Life {
-    let mut life = Life::begin(Default::default(), |shard| shard);
+fn begin() -> TestRun {
+    let mut test_run = TestRun::begin(Default::default(), |shard| shard);
     let activity = ScheduleActivityTaskCommandAttributes {
         activity_id: "a".into(),
         activity_type: Some(ActivityType { name: "pay".into() }),
@@ -31,11 +31,11 @@ fn begin() -> Life {
         ..Default::default()
     };
     let attributes = Attributes::ScheduleActivityTaskCommandAttributes(activity);
-    life.decide(vec![command(CommandType::ScheduleActivityTask, attributes)]);
-    life
+    test_run.decide(vec![command(CommandType::ScheduleActivityTask, attributes)]);
+    test_run
 }
 
-impl Life {
+impl TestRun {
     fn take_activity(&mut self) -> api::PollActivityTaskQueueResponse {
         let is_it = |offer: &&everspan_types::Offer| matches!(offer.task, TaskRef::Activity { .. });
         let task = self.offers.iter().rev().find(is_it).unwrap().task.clone();
@@ -90,80 +90,87 @@ fn lists_it(shard: &Shard, filter: &str) -> bool {
 #[test]
 fn failing_activities_are_counted_and_listed() {
     const FILTER: &str = "EverspanReportedProblems = 'activityType=pay'";
-    let mut life = begin();
-    assert!(life.report().failing.is_empty());
-    life.fail();
-    assert!(life.report().failing.is_empty() && !lists_it(&life.shard, FILTER));
-    life.fail();
-    let report = life.report();
+    let mut test_run = begin();
+    assert!(test_run.report().failing.is_empty());
+    test_run.fail();
+    assert!(test_run.report().failing.is_empty() && !lists_it(&test_run.shard, FILTER));
+    test_run.fail();
+    let report = test_run.report();
     let [reason] = &report.failing[..] else { panic!("{report:?}") };
     let told = (reason.part, reason.name.as_str(), reason.detail.as_str(), reason.runs);
     assert_eq!(told, (FailingPart::Activity, "pay", "refused", 1));
-    assert!(lists_it(&life.shard, FILTER));
+    assert!(lists_it(&test_run.shard, FILTER));
 
-    let mut life = life.change_leader();
-    assert_eq!(life.report(), report);
+    let mut test_run = test_run.change_leader();
+    assert_eq!(test_run.report(), report);
 
-    let task_token = life.take_activity().task_token;
-    life.call(api::RespondActivityTaskCompletedRequest { task_token, ..Default::default() })
+    let task_token = test_run.take_activity().task_token;
+    test_run
+        .call(api::RespondActivityTaskCompletedRequest { task_token, ..Default::default() })
         .unwrap();
-    assert!(life.report().failing.is_empty() && !lists_it(&life.shard, FILTER));
+    assert!(test_run.report().failing.is_empty() && !lists_it(&test_run.shard, FILTER));
 }
 
 #[test]
 fn long_attempts_are_reported_with_their_worker() {
     const FILTER: &str = "EverspanReportedProblems = 'worker=7@host'";
-    let mut life = begin();
-    let (started, task_token) = (life.now, life.take_activity().task_token);
-    assert!(life.facts().workers.is_empty() && !lists_it(&life.shard, FILTER));
-    while life.facts().workers.is_empty() {
-        life.now = life.run.state().info.wake_at.unwrap();
-        let out = life.run.wake(&mut life.shard, life.now);
-        life.commit(out);
+    let mut test_run = begin();
+    let (started, task_token) = (test_run.now, test_run.take_activity().task_token);
+    assert!(test_run.facts().workers.is_empty() && !lists_it(&test_run.shard, FILTER));
+    while test_run.facts().workers.is_empty() {
+        test_run.now = test_run.run.state().info.wake_at.unwrap();
+        let out = test_run.run.wake(&mut test_run.shard, test_run.now);
+        test_run.commit(out);
     }
-    assert_eq!(life.now.since(started), Duration::from_secs(30));
-    let mut life = life.change_leader();
-    let workers = life.facts().workers;
+    assert_eq!(test_run.now.since(started), Duration::from_secs(30));
+    let mut test_run = test_run.change_leader();
+    let workers = test_run.facts().workers;
     let [runs] = &workers[..] else { panic!("{workers:?}") };
     assert_eq!((runs.runs, runs.attempt.worker.as_str()), (1, "7@host"));
     assert_eq!(runs.attempt.deadline.since(started), Duration::from_secs(7_200));
-    assert_eq!(life.run.state().info.wake_at, Some(runs.attempt.deadline));
-    assert!(lists_it(&life.shard, FILTER));
-    life.call(api::RespondActivityTaskCompletedRequest { task_token, ..Default::default() })
+    assert_eq!(test_run.run.state().info.wake_at, Some(runs.attempt.deadline));
+    assert!(lists_it(&test_run.shard, FILTER));
+    test_run
+        .call(api::RespondActivityTaskCompletedRequest { task_token, ..Default::default() })
         .unwrap();
-    assert!(life.facts().workers.is_empty() && !lists_it(&life.shard, FILTER));
+    assert!(test_run.facts().workers.is_empty() && !lists_it(&test_run.shard, FILTER));
 }
 
 #[test]
 fn tasks_that_wait_for_long_are_reported_with_their_queue() {
     const FILTER: &str = "EverspanWaitsInQueue = 'cards' AND ExecutionStatus = 'Running'";
-    let mut life = begin();
-    assert!(lists_it(&life.shard, FILTER));
-    assert!(!lists_it(&life.shard, "EverspanWaitsInQueue = 'q'"));
-    let begun = life.now;
-    life.now = begun + Duration::from_secs(29);
-    assert!(life.report().waiting.is_empty());
-    life.now = begun + Duration::from_secs(30);
-    let report = life.report();
+    let mut test_run = begin();
+    assert!(lists_it(&test_run.shard, FILTER));
+    assert!(!lists_it(&test_run.shard, "EverspanWaitsInQueue = 'q'"));
+    let begun = test_run.now;
+    test_run.now = begun + Duration::from_secs(29);
+    assert!(test_run.report().waiting.is_empty());
+    test_run.now = begun + Duration::from_secs(30);
+    let report = test_run.report();
     let [waiting] = &report.waiting[..] else { panic!("{report:?}") };
     assert_eq!((waiting.queue.kind, waiting.queue.name.as_str()), (TaskKind::Activity, "cards"));
     assert_eq!((waiting.runs, waiting.since), (1, begun));
-    life.take_activity();
-    assert!(life.report().waiting.is_empty() && !lists_it(&life.shard, FILTER));
+    test_run.take_activity();
+    assert!(test_run.report().waiting.is_empty() && !lists_it(&test_run.shard, FILTER));
 }
 
 #[test]
 fn queues_are_listed_with_the_tasks_that_wait_in_them() {
-    let mut life = begin();
-    let listed = |life: &mut Life| {
-        let find =
-            || life.shard.summaries.backlogs(&life.shard.store, life.now, Some(NAMESPACE)).unwrap();
+    let mut test_run = begin();
+    let listed = |test_run: &mut TestRun| {
+        let find = || {
+            test_run
+                .shard
+                .summaries
+                .backlogs(&test_run.shard.store, test_run.now, Some(NAMESPACE))
+                .unwrap()
+        };
         std::iter::repeat_with(find).take(9).flatten().next().unwrap().queues
     };
-    let all = listed(&mut life);
+    let all = listed(&mut test_run);
     let [cards] = &all[..] else { panic!("{all:?}") };
     assert_eq!((cards.queue.kind, cards.queue.name.as_str()), (TaskKind::Activity, "cards"));
-    assert_eq!((cards.tasks, cards.oldest), (1, Some(life.now)));
-    life.take_activity();
-    assert!(listed(&mut life).is_empty());
+    assert_eq!((cards.tasks, cards.oldest), (1, Some(test_run.now)));
+    test_run.take_activity();
+    assert!(listed(&mut test_run).is_empty());
 }

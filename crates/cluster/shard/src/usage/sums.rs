@@ -21,7 +21,7 @@ const EMPTY_MAX: usize = 10_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SumsPosition {
     /// Identifies the sums. A restarted node has new ones.
-    life: u64,
+    generation: u64,
     /// Round and namespace of the last change.
     round: u64,
     namespace: Option<NamespaceId>,
@@ -55,7 +55,7 @@ pub(crate) struct Sums {
     changes: BTreeSet<(u64, NamespaceId)>,
     /// How many of them are zero.
     empty: usize,
-    life: u64,
+    generation: u64,
     /// Grows with each reply. So a namespace that changes constantly is reported once per reply.
     round: u64,
     others: BTreeMap<u64, (SumsPosition, HashMap<NamespaceId, Usage>)>,
@@ -82,13 +82,13 @@ impl Totals {
 }
 
 impl Sums {
-    /// `life` must be unique among all starts of this node.
-    pub(crate) fn new(life: u64) -> Self {
+    /// `generation` must be unique among all starts of this node.
+    pub(crate) fn new(generation: u64) -> Self {
         Self {
             own: HashMap::default(),
             changes: BTreeSet::new(),
             empty: 0,
-            life,
+            generation,
             round: 1,
             others: BTreeMap::new(),
             totals: Totals::default(),
@@ -126,7 +126,7 @@ impl Sums {
             is_kept
         });
         self.empty = 0;
-        self.life += 1;
+        self.generation += 1;
     }
 
     /// The usage of a namespace in the whole cluster, as far as this node knows.
@@ -149,7 +149,7 @@ impl Sums {
 
     /// The sums of this node that changed since a position.
     pub(crate) fn since(&mut self, position: SumsPosition) -> SumsPage {
-        let is_new = position.life != self.life;
+        let is_new = position.generation != self.generation;
         let position = if is_new { SumsPosition::default() } else { position };
         let from = (position.round, position.namespace);
         let later = self.changes.range((position.round, OWN_NAMESPACE)..);
@@ -162,7 +162,7 @@ impl Sums {
             Some((round, namespace)) if has_more => (*round, Some(*namespace)),
             _ => (self.round, None),
         };
-        let position = SumsPosition { life: self.life, round, namespace };
+        let position = SumsPosition { generation: self.generation, round, namespace };
         let sum = |(_, namespace): (u64, NamespaceId)| {
             (namespace, self.own.get(&namespace).map(|own| own.usage).unwrap_or_default())
         };
