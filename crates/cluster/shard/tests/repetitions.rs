@@ -241,11 +241,11 @@ fn each_change_that_nodes_repeat_has_a_case() {
     let tested: BTreeSet<&str> = cases().iter().map(|(_, call)| call.name()).collect();
     let calls = RPCS.iter().filter_map(|rpc| Call::from_bytes(rpc.name, Default::default()).ok());
     let requests = calls.map(|call| Leader::new().first_attempt(call));
-    let mut wanted: BTreeSet<&str> =
+    let mut expected: BTreeSet<&str> =
         requests.filter(|request| request.attempt.is_some()).map(|r| r.call.name()).collect();
     // It is repeated only with its two IDs, which an empty request lacks.
-    wanted.extend(["ExecuteMultiOperation", "UpdateWorkflowExecution"]);
-    assert_eq!(tested, wanted);
+    expected.extend(["ExecuteMultiOperation", "UpdateWorkflowExecution"]);
+    assert_eq!(tested, expected);
 }
 
 #[test]
@@ -296,8 +296,8 @@ fn a_repetition_gets_the_first_answer_and_changes_nothing() {
                 // The end of a schedule deletes it.
                 assert!(matches!(again, Err(Error::OutcomeUnknown)), "{name}: {again:?}");
             } else {
-                let wanted = Ok(comparable(first));
-                assert_eq!(again.map(comparable), wanted, "{name} after {later_runs} runs");
+                let expected = Ok(comparable(first));
+                assert_eq!(again.map(comparable), expected, "{name} after {later_runs} runs");
             }
         }
     }

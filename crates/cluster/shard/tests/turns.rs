@@ -273,11 +273,11 @@ proptest! {
                 drop(leader.receive(late[message_count % late.len()].clone()));
             }
         }
-        let mut wanted: Vec<_> = (1..=namespaces.len() as u64).collect();
-        for sequences in [&mut wanted, &mut leader.received] {
+        let mut expected: Vec<_> = (1..=namespaces.len() as u64).collect();
+        for sequences in [&mut expected, &mut leader.received] {
             sequences.sort_by_key(|sequence| namespaces[*sequence as usize - 1]);
         }
-        prop_assert_eq!(&leader.received, &wanted);
+        prop_assert_eq!(&leader.received, &expected);
         // Without another change, the next tick deletes the delivered messages.
         leader.handle(Input::FromSelf(SelfMessage::Tick));
         prop_assert_eq!((leader.rows(b'o'), leader.rows(b'I')), (0, 0));

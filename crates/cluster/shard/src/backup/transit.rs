@@ -52,10 +52,10 @@ impl TransitScan {
                     None => {}
                 }
             }
-            let is_wanted = matches!(key.first(), Some(b'o' | b'i' | b'I' | b'p'))
+            let is_needed = matches!(key.first(), Some(b'o' | b'i' | b'I' | b'p'))
                 || key == keys::SLOT_RECORD
                 || buffered_for(&key).is_some();
-            if is_wanted {
+            if is_needed {
                 let key = (ShardId(shard), key.to_vec());
                 match value {
                     Some(value) => self.rows.insert(key, value.to_vec()),

@@ -158,13 +158,13 @@ impl Run {
         ))))
     }
 
-    /// The event that scheduled the activity, if `wanted`.
+    /// The event that scheduled the activity, if `is_requested`.
     fn scheduled(
         &self,
         shard: &Shard,
-        is_wanted: bool,
+        is_requested: bool,
     ) -> Result<Option<ActivityTaskScheduledEventAttributes>> {
-        if !is_wanted {
+        if !is_requested {
             return Ok(None);
         }
         match shard.store.event(self.id(), SCHEDULED_EVENT_ID)?.attributes {

@@ -76,12 +76,12 @@ impl Run {
                 _ => schedule::missing(),
             });
         }
-        let (own, wanted) = (self.state.kind(), kind_of(subject));
-        if wanted.is_some() && wanted != own {
+        let (own, requested) = (self.state.kind(), kind_of(subject));
+        if requested.is_some() && requested != own {
             return Err(self.refuse_standalone(&call));
         }
         let is_report = matches!(subject, RpcSubject::AnyActivity | RpcSubject::AnyOperation);
-        if let Some(kind) = own.filter(|_| wanted.is_none() && !is_report) {
+        if let Some(kind) = own.filter(|_| requested.is_none() && !is_report) {
             return self.answer_as_standalone(cx, kind, call);
         }
         if let Some(rewind) = self.last_rewind(cx.shard)

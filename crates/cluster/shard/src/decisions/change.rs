@@ -248,7 +248,7 @@ impl Run {
     ) {
         let _fatal = FatalSection::changing();
         let stored = self.state.info.wake_at;
-        let wanted = if self.state.is_running() {
+        let desired = if self.state.is_running() {
             let next =
                 execution::next_deadline(&self.state).into_iter().chain(next_worker_check).min();
             let is_resting = self.state.info.workflow_task.is_none()
@@ -266,8 +266,8 @@ impl Run {
             shard.wakes.record_retention(&shard.store, self.state.info.namespace);
             self.retention_wake(shard, next_worker_check).into_iter().chain(next).min()
         };
-        if wanted != stored {
-            shard.wakes.move_wake(&shard.store, &mut self.state.info, wanted, batch);
+        if desired != stored {
+            shard.wakes.move_wake(&shard.store, &mut self.state.info, desired, batch);
         }
     }
 

@@ -85,8 +85,9 @@ impl Run {
         r: &api::PollNexusOperationExecutionRequest,
     ) -> Result<Option<Reply>> {
         let stage = operation::stage(&self.state);
-        let wanted = if r.wait_stage() == Stage::Started { Stage::Started } else { Stage::Closed };
-        if (stage as i32) < wanted as i32 {
+        let requested =
+            if r.wait_stage() == Stage::Started { Stage::Started } else { Stage::Closed };
+        if (stage as i32) < requested as i32 {
             return Ok(None);
         }
         let last = self.last_event(shard, batch)?;

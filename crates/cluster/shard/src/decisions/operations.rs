@@ -150,9 +150,9 @@ impl Run {
         &self,
         shard: &Shard,
         which: Selector<'_>,
-        wanted: bool,
+        is_requested: bool,
     ) -> Result<Vec<OriginalOptions>> {
-        if !wanted || !self.state.is_running() {
+        if !is_requested || !self.state.is_running() {
             return Ok(Vec::new());
         }
         let read = |id: i64| match shard.store.event(self.id(), id)?.attributes {

@@ -42,9 +42,10 @@ impl Run {
         }
         let since = self.state.clock(now) - REPEATED_WITHIN;
         let mut before = run_before(&self.state.info, since);
-        let (first, wanted) = (self.state.info.first_run_id, RequestKey::Update(id.to_owned()));
+        let (first, request_key) =
+            (self.state.info.first_run_id, RequestKey::Update(id.to_owned()));
         if before.is_none()
-            || shard.store.find_earlier_request(self.key(), first, &wanted)?.is_none()
+            || shard.store.find_earlier_request(self.key(), first, &request_key)?.is_none()
         {
             return Ok(None);
         }

@@ -57,7 +57,7 @@ impl Run {
             UpdateCall::Poll => None,
         };
         let request = update.and_then(|r| r.request.as_ref()).cloned();
-        let wanted = stage(update.and_then(|r| r.wait_policy.as_ref()));
+        let awaited = stage(update.and_then(|r| r.wait_policy.as_ref()));
         let request = request.ok_or_else(|| Error::internal("no update in the request"))?;
         let earlier = update.map_or(Ok(None), |r| self.find_acceptor(shard, now, r))?;
         if earlier.is_none() {
@@ -80,7 +80,7 @@ impl Run {
                 .state
                 .nexus_context_of_update(&update_id),
             update_id,
-            stage: wanted,
+            stage: awaited,
             update_call,
             principal: shard.principal.clone(),
             deadline,
@@ -346,11 +346,11 @@ impl Run {
             out.effects.push(Effect::Reply(waiter.call, reply));
         }
         if self.forgotten_updates_due().is_some_and(|at| at <= now) {
-            let wanted: Vec<String> =
+            let awaited: Vec<String> =
                 self.update_waiters.iter().map(|w| w.update_id.clone()).collect();
             let forgotten = self.change(shard, now, out, |t| {
                 t.forget_updates(t.state().clock(now) - UPDATE_TTL, |id| {
-                    wanted.iter().any(|w| w == id)
+                    awaited.iter().any(|w| w == id)
                 });
                 Ok(())
             });

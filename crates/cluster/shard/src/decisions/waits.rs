@@ -143,18 +143,18 @@ impl Run {
     fn events_of_waits(&self, shard: &Shard, waits: &[i64]) -> Result<Vec<HistoryEvent>> {
         let state = &self.state;
         let needs_event = |id: &i64| state.is_unanswered(*id) || state.nexus.contains(id);
-        let mut wanted: BTreeSet<i64> = waits.iter().copied().filter(needs_event).collect();
+        let mut needed: BTreeSet<i64> = waits.iter().copied().filter(needs_event).collect();
         // Earlier events tell which run first sent a request.
         let needs_writers = state.info.original_start_time.is_some()
-            && wanted.iter().any(|id| state.is_unanswered(*id));
+            && needed.iter().any(|id| state.is_unanswered(*id));
         let (mut next, mut events) = (1, Vec::new());
-        while let Some(first) = wanted.first().copied() {
+        while let Some(first) = needed.first().copied() {
             let start = if needs_writers { next } else { first.max(next) };
             let page = shard.store.events(self.id(), start..i64::MAX, PAGE)?;
             let Some(last) = page.last() else { break };
             next = last.event_id + 1;
             events.extend(page.into_iter().filter(|event| {
-                state.wait_needing(event).is_some_and(|id| id == 0 || wanted.remove(&id))
+                state.wait_needing(event).is_some_and(|id| id == 0 || needed.remove(&id))
             }));
         }
         Ok(events)

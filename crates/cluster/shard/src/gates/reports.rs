@@ -118,19 +118,19 @@ impl GateReport {
             holders: holders.iter().map(|(_, raw)| gate::decode(raw)).collect::<Result<_>>()?,
             ..GateReport::default()
         };
-        let (mut wanted, mut position) = (query.position_of.as_ref(), 0);
+        let (mut requested, mut position) = (query.position_of.as_ref(), 0);
         visit_waiters(table, &keys, &head, |waiter| {
             position += 1;
             let owner = &waiter.owner;
-            if wanted
+            if requested
                 .is_some_and(|(run, id)| *run == owner.permit.run_id && *id == owner.activity_id)
             {
-                (report.position, wanted) = (Some(position), None);
+                (report.position, requested) = (Some(position), None);
             }
             if report.waiters.len() < rows {
                 report.waiters.push(waiter);
             }
-            report.waiters.len() < rows || (wanted.is_some() && position < POSITION_MAX)
+            report.waiters.len() < rows || (requested.is_some() && position < POSITION_MAX)
         })?;
         Ok(Some(report))
     }

@@ -107,8 +107,8 @@ impl ReplicaStatus {
 
     /// True if the leader reports exactly these nodes as the shard's members.
     #[must_use]
-    pub fn is_settled_on(&self, wanted: &[u64]) -> bool {
-        self.is_settled && self.voters == wanted.iter().copied().collect()
+    pub fn is_settled_on(&self, desired: &[u64]) -> bool {
+        self.is_settled && self.voters == desired.iter().copied().collect()
     }
 
     /// True if the replica can lead: its rows are readable and writable.
@@ -265,8 +265,8 @@ impl Shards {
         let mut elsewhere = Vec::new();
         let mut is_done = self.moves().is_empty();
         for id in routes.shards() {
-            let (wanted, group) = (routes.wanted(id), u64::from(id.0));
-            let is_mine = wanted.contains(&me);
+            let (desired, group) = (routes.wanted(id), u64::from(id.0));
+            let is_mine = desired.contains(&me);
             if is_mine && self.addr(id).is_none() {
                 match self.ensure_replica(id).await {
                     Ok(true) => info!(shard = %id, "creating a replica"),
@@ -280,11 +280,11 @@ impl Shards {
             if self.addr(id).is_none() {
                 continue;
             }
-            if self.sent_members().lock().get(&id) != Some(&wanted) {
-                let voters = wanted.iter().copied().collect();
+            if self.sent_members().lock().get(&id) != Some(&desired) {
+                let voters = desired.iter().copied().collect();
                 let members = Members { voters, waits_to_transfer: true, ..Members::default() };
                 self.log().set_members(group, members);
-                self.sent_members().lock().insert(id, wanted);
+                self.sent_members().lock().insert(id, desired);
             }
             if is_mine {
                 if self.leaving().0.lock().remove(&id).is_some() {
@@ -302,13 +302,13 @@ impl Shards {
         let nodes: BTreeSet<u64> = elsewhere.iter().flat_map(|id| routes.wanted(*id)).collect();
         let statuses = self.statuses(nodes).await;
         for id in elsewhere {
-            let wanted = routes.wanted(id);
+            let desired = routes.wanted(id);
             // Only a leader knows the members. A former leader that does not know them would need
             // these same members to be settled, too.
             let settled =
                 statuses.iter().flat_map(|(node, all)| all.iter().map(move |s| (node, s)));
             let settled = settled.filter(|(node, s)| {
-                s.shard == id && s.leader == **node && s.is_settled_on(&wanted)
+                s.shard == id && s.leader == **node && s.is_settled_on(&desired)
             });
             if let Some(committed) = settled.map(|(_, s)| s.committed).max() {
                 self.leave(id, committed).await;

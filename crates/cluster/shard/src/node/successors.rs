@@ -38,9 +38,10 @@ impl Shards {
             let shard = status.shard;
             // Raft silently ignores a transfer to a node without a vote.
             let successors = status.voters.iter().copied().filter(|n| *n != me && view.has(*n));
-            // While all replicas of a shard move, no wanted node has a vote.
-            let wanted = routes.wanted(shard);
-            let position = |node: &u64| wanted.iter().position(|n| n == node).unwrap_or(usize::MAX);
+            // While all replicas of a shard move, no desired node has a vote.
+            let desired = routes.wanted(shard);
+            let position =
+                |node: &u64| desired.iter().position(|n| n == node).unwrap_or(usize::MAX);
             let successor = successors.min_by_key(|node| {
                 (
                     wrong_clocks.contains(node),
@@ -180,9 +181,9 @@ impl Shards {
             if status.leader != me || !shards.contains(&id) {
                 continue;
             }
-            let wanted = self.routes().wanted(id);
-            let is_ready = wanted.iter().all(|node| status.voters.contains(node));
-            let successor = wanted.into_iter().find(|node| status.caught_up.contains(node));
+            let desired = self.routes().wanted(id);
+            let is_ready = desired.iter().all(|node| status.voters.contains(node));
+            let successor = desired.into_iter().find(|node| status.caught_up.contains(node));
             if let Some(to) = successor.filter(|_| is_ready)
                 && let Err(error) = self.hand_over_one(id, to).await
             {

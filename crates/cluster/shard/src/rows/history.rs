@@ -524,7 +524,7 @@ mod tests {
     fn a_range_that_ends_past_what_is_stored_is_read_once() {
         let store = Arc::new(Counting::default());
         let table = table(store.clone(), 3);
-        for (range, limit, wanted) in [
+        for (range, limit, expected) in [
             (1..9, 256, vec![1, 2, 3, 4, 5, 6]),
             (5..9, 256, vec![5, 6]),
             (6..9, 1, vec![6]),
@@ -532,7 +532,7 @@ mod tests {
             (7..9, 1, vec![]),
         ] {
             let before = store.scans.load(Ordering::Relaxed);
-            assert_eq!(ids(&read(&table, RUN, range.clone(), limit).unwrap()), wanted);
+            assert_eq!(ids(&read(&table, RUN, range.clone(), limit).unwrap()), expected);
             let scans = store.scans.load(Ordering::Relaxed) - before;
             assert!(scans <= 4, "{range:?}, limit {limit}: {scans} scans");
         }

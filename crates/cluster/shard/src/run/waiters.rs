@@ -85,9 +85,9 @@ impl Run {
 
     /// When the first update without waiting callers is dropped.
     pub(crate) fn forgotten_updates_due(&self) -> Option<Time> {
-        let is_wanted = |id: &str| self.update_waiters.iter().any(|w| w.update_id == id);
+        let is_awaited = |id: &str| self.update_waiters.iter().any(|w| w.update_id == id);
         let alone = self.state.registry.alive().filter(|(_, p)| p.request.is_some());
-        let alone = alone.filter(|(id, _)| !is_wanted(id));
+        let alone = alone.filter(|(id, _)| !is_awaited(id));
         alone.map(|(_, p)| self.state.wall_clock(p.admitted_time) + UPDATE_TTL).min()
     }
 

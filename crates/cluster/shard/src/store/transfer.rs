@@ -32,7 +32,7 @@ const SLOTS_MAX: u16 = 1_024;
 const RUNS: (usize, usize) = (32, 256);
 
 /// Target for how long calls for leaving slots wait.
-const QUIET_WANTED: Duration = Duration::from_millis(100);
+const QUIET_TARGET: Duration = Duration::from_millis(100);
 
 /// Bytes of rows in one message, unless a single row is larger.
 pub(crate) const ROW_MESSAGE_BYTES: usize = 256 << 10;
@@ -77,7 +77,7 @@ impl RunIndex {
 }
 
 /// How many runs to give at a time. Adapts to how long the last runs took, so that calls wait no
-/// longer than [`QUIET_WANTED`].
+/// longer than [`QUIET_TARGET`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TransferPace {
     runs: usize,
@@ -92,11 +92,11 @@ impl Default for TransferPace {
 impl TransferPace {
     /// Records how long giving some runs took, from when their calls began to wait.
     pub(crate) fn record(&mut self, runs: usize, took: Duration) {
-        let wanted = runs as f64 * QUIET_WANTED.as_secs_f64() / took.as_secs_f64().max(1e-3);
-        let wanted = (wanted as usize).min(self.runs * 2);
+        let target = runs as f64 * QUIET_TARGET.as_secs_f64() / took.as_secs_f64().max(1e-3);
+        let target = (target as usize).min(self.runs * 2);
         // A fast transfer of few runs says little about many.
-        if took > QUIET_WANTED || runs * 2 >= self.runs {
-            self.runs = wanted.clamp(RUNS.0, RUNS.1);
+        if took > QUIET_TARGET || runs * 2 >= self.runs {
+            self.runs = target.clamp(RUNS.0, RUNS.1);
         }
     }
 }

@@ -127,8 +127,8 @@ mod tests {
         assert!(rate(0).abs() < f64::EPSILON);
         (0..50).for_each(|n| meter.record_call(Duration::from_millis(100_000 + n * 200)));
         // 50 calls in ten seconds, and then none.
-        for (ms, wanted) in [(110_000, 5.0), (115_000, 2.5), (120_000, 0.0), (900_000, 0.0)] {
-            assert!((rate(ms) - wanted).abs() < 1e-9, "{} at {ms}", rate(ms));
+        for (ms, expected) in [(110_000, 5.0), (115_000, 2.5), (120_000, 0.0), (900_000, 0.0)] {
+            assert!((rate(ms) - expected).abs() < 1e-9, "{} at {ms}", rate(ms));
         }
         meter.record_open(3);
         assert_eq!(meter.read(ShardId(1), Duration::ZERO).open, 3);

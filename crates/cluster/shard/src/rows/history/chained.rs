@@ -1,5 +1,5 @@
-//! Chained rows: large rows, compressed with an earlier row of the same run as a Zstandard prefix. An AI agent sends its
-//! whole conversation with each model call, so each such row mostly repeats the one before it.
+//! Chained rows: large rows, compressed with an earlier row of the same run as a Zstandard prefix. An AI agent sends
+//! its whole conversation with each model call, so each such row mostly repeats the one before it.
 //!
 //! Similar rows are numbered from 0, which has no base. The base of row `n` is `n` without its last nonzero digit in
 //! radix 4, as in Subversion's skip-deltas. So most bases are recent, and a read needs at most five of them.
@@ -169,9 +169,9 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
     }
 
     /// A row or its nearest base that has at most this number.
-    fn ancestor(&self, mut id: i64, mut row: Bytes, wanted: u16) -> Result<(i64, Bytes)> {
+    fn ancestor(&self, mut id: i64, mut row: Bytes, number_max: u16) -> Result<(i64, Bytes)> {
         while let Some(ChainedRow { base: Some(base), number, .. }) = ChainedRow::of(&row)?
-            && number > wanted
+            && number > number_max
         {
             (id, row) = (base, self.base_row(id, base)?);
         }
