@@ -38,7 +38,7 @@ use crate::{
             responses::{LegacyFacts, StuckSurvey},
         },
     },
-    replica::request_types::RowSum,
+    replica::request_types::RowChecksum,
     rows::{
         bookmark::{Bookmark, SeenRun},
         extent::{ExtentRow, IncludedRecords},
@@ -570,7 +570,7 @@ fn golden_shard_answers() {
         details: crate::ReplicaDetails::default(),
     };
     let page = BacklogPage { offers: offers(), more: Vec::new(), survey: None };
-    let sum = RowSum { index: 1, rows: 2, sum: (3, 4), next: None };
+    let sum = RowChecksum { index: 1, rows: 2, sum: (3, 4), next: None };
     let mut sums = sums::Sums::new(7);
     sums.add(NAMESPACE, Usage { open: 3, bytes: 400 });
     let sums_page = sums.since(sums::SumsPosition::default());

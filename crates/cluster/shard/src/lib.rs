@@ -123,7 +123,7 @@ pub use replica::{
     loaded_run::Execution,
     memory::short_of_memory,
     message,
-    request_types::{CountCall, HeldAt, HoldStep, ListCall, RowSum},
+    request_types::{CountCall, HeldAt, HoldStep, ListCall, RowChecksum},
 };
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
 pub use rows::{

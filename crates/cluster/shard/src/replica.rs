@@ -274,7 +274,7 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Rows { index, from } => self.rows(index, &from).map(ShardResponse::Rows),
             ShardRequest::Mark { from } => return self.mark(at, from, caller),
             ShardRequest::Sum { index } => {
-                self.repair.sums.at(index, self.repair.is_damaged).map(ShardResponse::Sum)
+                self.repair.checksums.at(index, self.repair.is_damaged).map(ShardResponse::Sum)
             }
             ShardRequest::Repair { reason } => {
                 self.record_damage(&reason);
@@ -392,7 +392,7 @@ impl<D: Driver> Replica<D> {
         let mark = mark_of(&batch).filter(|_| self.repair.copy.is_none());
         self.shard.store.table.apply(index, batch);
         if let Some(mark) = mark {
-            self.sum_up(index, &mark);
+            self.compute_checksum(index, &mark);
         }
         self.feeds.record(index, data);
         Ok(())

@@ -9,7 +9,7 @@ use crate::{
     node::client::Shards,
     replica::{
         message::{ShardRequest, requests},
-        request_types::RowSum,
+        request_types::RowChecksum,
     },
 };
 
@@ -30,7 +30,7 @@ impl Shards {
         shard: ShardId,
         from: Bytes,
         skipped: &[u64],
-    ) -> Result<(RowSum, BTreeMap<u64, RowSum>, Vec<u64>)> {
+    ) -> Result<(RowChecksum, BTreeMap<u64, RowChecksum>, Vec<u64>)> {
         let routes = self.routes();
         let me = routes.peers().me();
         let send = |node| {
@@ -49,7 +49,7 @@ impl Shards {
             }
         };
         let until = tokio::time::Instant::now() + MARK_MAX * 2;
-        let sum: RowSum = routes.find(shard, until, true, send).await?;
+        let sum: RowChecksum = routes.find(shard, until, true, send).await?;
         let index = sum.index;
         let poll = move |node: u64| async move {
             loop {
@@ -96,8 +96,8 @@ impl Shards {
 
 /// The most common checksum, or the leader's on a tie. The leader may lack a row, like any other
 /// replica.
-fn usual(leaders: RowSum, found: &BTreeMap<u64, RowSum>) -> RowSum {
-    let count = |sum: &RowSum| found.values().filter(|other| *other == sum).count();
+fn usual(leaders: RowChecksum, found: &BTreeMap<u64, RowChecksum>) -> RowChecksum {
+    let count = |sum: &RowChecksum| found.values().filter(|other| *other == sum).count();
     let most = found.values().max_by_key(|sum| count(sum));
     most.filter(|most| count(most) > count(&leaders)).cloned().unwrap_or(leaders)
 }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn most_replicas_are_right_and_else_the_leader() {
-        let sum = |rows| RowSum { index: 7, rows, sum: (0, 0), next: None };
+        let sum = |rows| RowChecksum { index: 7, rows, sum: (0, 0), next: None };
         let found = |rows: &[u64]| (1..).zip(rows.iter().map(|rows| sum(*rows))).collect();
         assert_eq!(usual(sum(4), &found(&[5, 5, 4])), sum(5));
         assert_eq!(usual(sum(5), &found(&[5, 5, 4])), sum(5));

@@ -123,7 +123,7 @@ impl<D: Driver> Replica<D> {
     ) {
         self.shard.store.table.commit(seq, index);
         self.release(at, seq);
-        self.sum_up_own(index, data);
+        self.compute_own_checksum(index, data);
         self.feeds.record(index, data);
     }
 

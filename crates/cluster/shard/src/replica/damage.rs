@@ -3,8 +3,8 @@
 //! likely to be damaged. Until then it leads only if no other replica can, and callers get the error. A
 //! single-node server returns the error at once. A standby wipes a shard's only replica, and fills it again.
 //!
-//! A repair can leave a record of loss on keys that no shard uses. Later rebuilds then log `records may be missing`, even
-//! if nothing is.
+//! A repair can leave a record of loss on keys that no shard uses. Later rebuilds then log `records may be missing`,
+//! even if nothing is.
 
 use std::mem;
 
@@ -18,7 +18,7 @@ use crate::{
     replica::{
         Replica,
         message::{Action, Driver, ReplicaContext},
-        verify::RowSums,
+        verify::RowChecksums,
     },
 };
 
@@ -31,7 +31,7 @@ pub(super) struct RowRepair<C> {
     /// The rows contain all entries up to this index. The log may still deliver them again.
     pub(super) restored_at: u64,
     pub(super) is_damaged: bool,
-    pub(super) sums: RowSums<C>,
+    pub(super) checksums: RowChecksums<C>,
 }
 
 impl<C> RowRepair<C> {
@@ -41,7 +41,7 @@ impl<C> RowRepair<C> {
             last_fetch: 0,
             restored_at: 0,
             is_damaged: false,
-            sums: RowSums::default(),
+            checksums: RowChecksums::default(),
         }
     }
 }

@@ -80,7 +80,7 @@ pub struct HeldAt {
 
 /// The checksum of a range of rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowSum {
+pub struct RowChecksum {
     /// Log index of the mark.
     pub index: u64,
     /// Number of rows.

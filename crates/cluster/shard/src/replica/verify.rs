@@ -16,7 +16,7 @@ use crate::{
     replica::{
         Replica,
         message::{Action, Driver, ReplicaContext, ShardResponse},
-        request_types::RowSum,
+        request_types::RowChecksum,
     },
     rows::keys,
 };
@@ -28,7 +28,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// Rows read at a time.
 const PAGE: usize = 50;
 /// Checksums that a replica keeps.
-const SUMS_MAX: usize = 64;
+const CHECKSUMS_MAX: usize = 64;
 
 /// The row of the last mark.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -39,22 +39,22 @@ pub(crate) struct Mark {
 
 /// Checksums that this replica computed.
 #[derive(Debug)]
-pub(crate) struct RowSums<C> {
+pub(crate) struct RowChecksums<C> {
     /// With the log index of each mark, latest last.
-    made: VecDeque<(u64, std::result::Result<RowSum, String>)>,
+    made: VecDeque<(u64, std::result::Result<RowChecksum, String>)>,
     /// Marks written by this leader, with the callers that wait for their checksums.
     waiting: Vec<(Uuid, C)>,
 }
 
-impl<C> Default for RowSums<C> {
+impl<C> Default for RowChecksums<C> {
     fn default() -> Self {
         Self { made: VecDeque::new(), waiting: Vec::new() }
     }
 }
 
-impl<C> RowSums<C> {
+impl<C> RowChecksums<C> {
     /// The checksum computed at a log index. A damaged replica may copy rows instead of applying the mark.
-    pub(super) fn at(&self, index: u64, is_damaged: bool) -> Result<RowSum> {
+    pub(super) fn at(&self, index: u64, is_damaged: bool) -> Result<RowChecksum> {
         match self.made.iter().find(|(at, _)| *at == index) {
             Some((_, sum)) => sum.clone().map_err(Error::Damaged),
             None if is_damaged => {
@@ -71,7 +71,7 @@ pub(crate) fn mark_of(batch: &Batch) -> Option<Bytes> {
     mark.and_then(|(_, raw)| raw.clone())
 }
 
-fn sum(table: &Table, index: u64, from: &[u8]) -> std::result::Result<RowSum, String> {
+fn sum(table: &Table, index: u64, from: &[u8]) -> std::result::Result<RowChecksum, String> {
     // Keys that begin with 0 belong to the table itself and differ between replicas.
     let mut from = if from.is_empty() { vec![1] } else { from.to_vec() };
     let (mut of_keys, mut of_values) = (crc32fast::Hasher::new(), crc32fast::Hasher::new());
@@ -94,7 +94,7 @@ fn sum(table: &Table, index: u64, from: &[u8]) -> std::result::Result<RowSum, St
     }
     let sum = (of_keys.finalize(), of_values.finalize());
     let next = (!from.is_empty()).then(|| from.into());
-    Ok(RowSum { index, rows: rows as u64, sum, next })
+    Ok(RowChecksum { index, rows: rows as u64, sum, next })
 }
 
 impl<D: Driver> Replica<D> {
@@ -107,38 +107,38 @@ impl<D: Driver> Replica<D> {
         let mark = Mark { id: at.driver.fresh_id(), from };
         let mut outcome = Outcome::default();
         outcome.batch.put(keys::MARK, encode(VERSION, &mark));
-        self.repair.sums.waiting.push((mark.id, caller));
+        self.repair.checksums.waiting.push((mark.id, caller));
         self.submit(at, outcome);
     }
 
     /// Handles the commit of this leader's own proposal at `index`, after its rows are applied.
-    pub(super) fn sum_up_own(&mut self, index: u64, data: &Bytes) {
+    pub(super) fn compute_own_checksum(&mut self, index: u64, data: &Bytes) {
         // Decode the entry only if a caller waits for a checksum.
-        if !self.repair.sums.waiting.is_empty()
+        if !self.repair.checksums.waiting.is_empty()
             && let Ok(batch) = Batch::decode(data)
             && let Some(mark) = mark_of(&batch)
         {
-            self.sum_up(index, &mark);
+            self.compute_checksum(index, &mark);
         }
     }
 
     /// Computes the checksum for a mark applied at `index`.
-    pub(super) fn sum_up(&mut self, index: u64, raw: &[u8]) {
+    pub(super) fn compute_checksum(&mut self, index: u64, raw: &[u8]) {
         let Ok(mark) = decode::<Mark>(VERSION, raw) else { return };
         let made = sum(&self.shard.store.table, index, &mark.from);
-        for (_, caller) in self.repair.sums.waiting.extract_if(.., |(id, _)| *id == mark.id) {
+        for (_, caller) in self.repair.checksums.waiting.extract_if(.., |(id, _)| *id == mark.id) {
             let sum = made.clone().map_err(Error::internal).map(ShardResponse::Sum);
             self.actions.push(Action::Answer(caller, sum));
         }
-        if self.repair.sums.made.len() >= SUMS_MAX {
-            self.repair.sums.made.pop_front();
+        if self.repair.checksums.made.len() >= CHECKSUMS_MAX {
+            self.repair.checksums.made.pop_front();
         }
-        self.repair.sums.made.push_back((index, made));
+        self.repair.checksums.made.push_back((index, made));
     }
 
     /// Refuses callers when the leadership is lost, since their marks may never be committed.
     pub(super) fn forget_marks(&mut self) {
-        for (_, caller) in std::mem::take(&mut self.repair.sums.waiting) {
+        for (_, caller) in std::mem::take(&mut self.repair.checksums.waiting) {
             let error = Error::unavailable("leadership of the shard was lost");
             self.act(Action::Answer(caller, Err(error)));
         }

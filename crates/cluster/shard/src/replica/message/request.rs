@@ -34,7 +34,7 @@ use crate::{
         reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
     },
     messages::outbox::{Delivery, Receipt},
-    replica::request_types::{CountCall, HeldAt, HoldStep, ListCall, RowSum},
+    replica::request_types::{CountCall, HeldAt, HoldStep, ListCall, RowChecksum},
     shard::{
         follow::{FollowStep, ShardProgress},
         restore::Fill,
@@ -111,7 +111,7 @@ macros::shard_requests! {
         /// Rows from a key on for another replica, as of this log index or a later one.
         Rows { index: u64, from: Bytes } -> Rows(Page);
         /// Writes a mark into the log, and checksums the rows from a key on there.
-        Mark { from: Bytes } -> Sum(RowSum);
+        Mark { from: Bytes } -> Sum(RowChecksum);
         /// This replica's checksum at the mark with this log index.
         Sum { index: u64 } -> Sum;
         /// Treats this replica's rows as damaged.

@@ -79,12 +79,12 @@ pub(crate) enum LegacyRequest {
     },
     /// The state of the node's replicas: `ReplicaStatus`s.
     Standings,
-    /// Writes a mark into the log and checksums rows from `from` on: a `RowSum`.
+    /// Writes a mark into the log and checksums rows from `from` on: a `RowChecksum`.
     Mark {
         shard: ShardId,
         from: Bytes,
     },
-    /// This replica's checksum at a mark: a `RowSum`.
+    /// This replica's checksum at a mark: a `RowChecksum`.
     Sum {
         shard: ShardId,
         index: u64,
