@@ -46,7 +46,7 @@ use crate::{
     outcome::{Effect, Outcome},
     rows::{
         ReadRows,
-        gate::{self, GateHead, GateKeys, GateRow, LimitId, LimitMarks, LimitSums},
+        gate::{self, GateHead, GateKeys, GateRow, LimitId, LimitMarks, LimitTotals},
         keys,
     },
     scans::ScanStep,
@@ -66,7 +66,7 @@ const BURST_WAIT_MAX: Duration = Duration::from_secs(1);
 pub struct Gates {
     /// The concurrency limits, as far as this node knows them.
     concurrency: ConcurrencyLookup,
-    sums: BTreeMap<LimitId, LimitSums>,
+    totals: BTreeMap<LimitId, LimitTotals>,
     marks: BTreeMap<NamespaceId, LimitMarks>,
     sweeps: BTreeMap<LimitId, GateSweep>,
     reviews: BTreeMap<NamespaceId, RunReview>,
@@ -98,49 +98,52 @@ impl Gates {
         *self = Self::default().with_concurrency(self.concurrency.clone());
     }
 
-    /// Replaces the sums of a limit in memory.
-    fn set_sums(&mut self, limit: LimitId, sums: LimitSums) {
-        let old = match sums.gates {
-            0 => self.sums.remove(&limit),
-            _ => self.sums.insert(limit, sums),
+    /// Replaces the totals of a limit in memory.
+    fn set_totals(&mut self, limit: LimitId, totals: LimitTotals) {
+        let old = match totals.gates {
+            0 => self.totals.remove(&limit),
+            _ => self.totals.insert(limit, totals),
         };
-        metrics::replace_permits(limit.0, old.unwrap_or_default().permits(), sums.permits());
+        metrics::replace_permits(limit.0, old.unwrap_or_default().permits(), totals.permits());
     }
 
-    /// Changes the sums of a limit, and writes them.
-    fn change_sums(
+    /// Changes the totals of a limit, and writes them.
+    fn change_totals(
         &mut self,
         limit: LimitId,
         batch: &mut Batch,
-        change: impl FnOnce(&mut LimitSums),
+        change: impl FnOnce(&mut LimitTotals),
     ) {
-        let old = self.sums.get(&limit).copied().unwrap_or_default();
-        let mut sums = old;
-        change(&mut sums);
-        if sums != old && (sums.gates > 0 || old.gates > 0) {
-            batch.set(gate::sums_key(limit), (sums.gates > 0).then(|| gate::encode(&sums).into()));
-            self.set_sums(limit, sums);
+        let old = self.totals.get(&limit).copied().unwrap_or_default();
+        let mut totals = old;
+        change(&mut totals);
+        if totals != old && (totals.gates > 0 || old.gates > 0) {
+            batch.set(
+                gate::totals_key(limit),
+                (totals.gates > 0).then(|| gate::encode(&totals).into()),
+            );
+            self.set_totals(limit, totals);
         }
     }
 
     /// Has all gates of a limit swept once more, from the first.
     fn sweep_again(&mut self, limit: LimitId, batch: &mut Batch) {
-        self.change_sums(limit, batch, |sums| sums.swept = None);
+        self.change_totals(limit, batch, |totals| totals.swept = None);
         if let Some(sweep) = self.sweeps.get_mut(&limit) {
             sweep.revision = None;
         }
         self.has_work = true;
     }
 
-    /// Loads the sums of limits and the marks of namespaces.
+    /// Loads the totals of limits and the marks of namespaces.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn load(&mut self, table: &Table) -> Result<()> {
         let mut gates = Self::default().with_concurrency(self.concurrency.clone());
-        for (key, raw) in table.rows_under(gate::SUMS, usize::MAX)? {
+        for (key, raw) in table.rows_under(gate::TOTALS, usize::MAX)? {
             let id = gate::parse_limit(&key)?;
-            gates.set_sums(id, gate::decode(&raw)?);
+            gates.set_totals(id, gate::decode(&raw)?);
             let timers = GateRow::Timer.of_limit(id);
             if !matches!(table.next_key(&timers, &keys::past(&timers)), Ok(None)) {
                 gates.timers.add(id, Time::ZERO);
@@ -160,7 +163,7 @@ impl Gates {
 
     /// Call this when the node's copy of the concurrency limits has changed.
     pub(crate) fn on_concurrency_changed(&mut self) {
-        self.has_work = !self.sums.is_empty() || !self.marks.is_empty() || self.knows_limits();
+        self.has_work = !self.totals.is_empty() || !self.marks.is_empty() || self.knows_limits();
     }
 
     /// True if any namespace has or had a limit.
@@ -222,7 +225,7 @@ impl Gates {
     ) -> Result<Outcome> {
         let keys = GateKeys::new(namespace, gate.clone());
         let (id, limit) = (keys.limit(), self.gate_limit(keys.limit()));
-        let swept = self.sums.get(&id).map_or(limit.revision(), |sums| sums.swept);
+        let swept = self.totals.get(&id).map_or(limit.revision(), |totals| totals.swept);
         // An earlier leader may have swept for a revision that this one has not seen yet.
         let swept = swept.filter(|swept| limit.revision() == Some(*swept));
         // The permits that a changed limit frees are left to its sweep, which is paced. Each grant causes more messages
@@ -234,7 +237,7 @@ impl Gates {
         };
         let decide = || -> Result<_> {
             let mut change = GateChange::under(&store.table, keys, &limit, now)?;
-            self.check_sums(id, [&change.head])?;
+            self.check_totals(id, [&change.head])?;
             change
                 .apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
             // Under a rate, the timer grants the rest.
@@ -292,9 +295,9 @@ impl Gates {
         let GateResult { keys, has_rate, old, new, batch, hurried, relay, granted, replacements } =
             result;
         out.batch.merge(batch);
-        self.change_sums(keys.limit(), &mut out.batch, |sums| {
-            sums.replace(&old, &new);
-            sums.swept = swept;
+        self.change_totals(keys.limit(), &mut out.batch, |totals| {
+            totals.replace(&old, &new);
+            totals.swept = swept;
         });
         // These precede the grants, so that a replaced run does not begin.
         replacements.iter().for_each(|message| messages.post(store, message, out));
@@ -394,21 +397,22 @@ impl Gates {
 
 impl Drop for Gates {
     fn drop(&mut self) {
-        for ((namespace, _), sums) in &self.sums {
-            metrics::replace_permits(*namespace, sums.permits(), PermitCounts::default());
+        for ((namespace, _), totals) in &self.totals {
+            metrics::replace_permits(*namespace, totals.permits(), PermitCounts::default());
         }
     }
 }
 
-impl LimitSums {
+impl LimitTotals {
     fn permits(&self) -> PermitCounts {
         PermitCounts { holders: self.holders, waiters: self.waiters }
     }
 
-    /// Counts a gate by its new head instead of its old one, which has passed [`Gates::check_sums`].
+    /// Counts a gate by its new head instead of its old one, which has passed [`Gates::check_totals`].
     fn replace(&mut self, old: &GateHead, new: &GateHead) {
-        let sums = [&mut self.gates, &mut self.holders, &mut self.waiters];
-        for (sum, (old, new)) in sums.into_iter().zip(old.counts().into_iter().zip(new.counts())) {
+        let totals = [&mut self.gates, &mut self.holders, &mut self.waiters];
+        for (sum, (old, new)) in totals.into_iter().zip(old.counts().into_iter().zip(new.counts()))
+        {
             *sum = *sum - old + new;
         }
     }

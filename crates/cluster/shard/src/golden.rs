@@ -52,10 +52,10 @@ use crate::{
     store::obstacles::ObstaclesCall,
     summaries::{
         overlaps::{FactIndex, RunOverlap, RunOverlaps},
-        queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
+        queue_totals::{BacklogSurvey, QueueBacklog, WaitingRuns},
         stuck::{FailingRuns, StuckReport, WorkerRuns},
     },
-    usage::{self, CountedRuns, load::ShardLoad, sums},
+    usage::{self, CountedRuns, load::ShardLoad, totals},
 };
 
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
@@ -200,17 +200,17 @@ fn golden_slots() {
 fn golden_usage() {
     let sample =
         (NAMESPACE, Usage { open: 3, bytes: 400 }, [CountedRuns::UpTo(RUN), CountedRuns::All]);
-    let mut rows: Rows = vec![(keys::usage(NAMESPACE), usage::sum_to_bytes(sample.1))];
+    let mut rows: Rows = vec![(keys::usage(NAMESPACE), usage::total_to_bytes(sample.1))];
     rows.extend(sample.2.map(|extent| (keys::COUNTED.to_vec(), extent.to_bytes())));
     kind("usage", rows[0].1[0]).check(&sample, &rows, |rows| {
         let namespace = keys::parse_usage(&rows[0].0);
         let namespace = namespace.map_err(|e| EnvelopeError::Body(e.to_string()))?;
         let extents = [CountedRuns::from_bytes(&rows[1].1)?, CountedRuns::from_bytes(&rows[2].1)?];
-        Ok::<_, EnvelopeError>((namespace, usage::sum_from_bytes(&rows[0].1)?, extents))
+        Ok::<_, EnvelopeError>((namespace, usage::total_from_bytes(&rows[0].1)?, extents))
     });
 }
 
-/// The sum of a type of runs in a division, and the records that the sums include.
+/// The total of a type of runs in a division, and the records that the totals include.
 #[test]
 fn golden_last_deletion() {
     let at = Time::from_millis(9);
@@ -244,8 +244,8 @@ fn golden_list_sums() {
     let extents = [IncludedRecords::UpTo(b"key".to_vec()), IncludedRecords::All]
         .map(|records| ExtentRow { era: Uuid::from_u128(3), records });
     let row = sum.to_row().unwrap_or_default().to_vec();
-    let mut rows: Rows = vec![(visibility::Sum::key(keys::LIST_SUMS, &record), row)];
-    rows.extend(extents.iter().map(|extent| (keys::SUMMED.to_vec(), extent.to_bytes())));
+    let mut rows: Rows = vec![(visibility::Sum::key(keys::LIST_TOTALS, &record), row)];
+    rows.extend(extents.iter().map(|extent| (keys::TOTALS_EXTENT.to_vec(), extent.to_bytes())));
     kind("list-sums", rows[0].1[0]).check(&(sum, extents), &rows, |rows| {
         let sum = visibility::Sum::from_row(&rows[0].1);
         let sum = sum.map_err(|e| EnvelopeError::Body(e.to_string()))?;
@@ -410,7 +410,7 @@ fn golden_shard_questions() {
         ])
         .and(fills.map(|step| LegacyRequest::Fill { shard, step }))
         .and([LegacyRequest::Count { shard, namespace, query: query() }])
-        .and([LegacyRequest::Usage { position: sums::SumsPosition::default() }])
+        .and([LegacyRequest::Usage { position: totals::TotalsPosition::default() }])
         .and([LegacyRequest::start(offers().remove(0), Poller { sdk, ..Poller::default() })])
         .and(import_steps().map(|call| LegacyRequest::Import { shard, call }))
         .and([None, Some(namespace)].map(|namespace| LegacyRequest::Stuck { shard, namespace }))
@@ -571,9 +571,9 @@ fn golden_shard_answers() {
     };
     let page = BacklogPage { offers: offers(), more: Vec::new(), survey: None };
     let sum = RowChecksum { index: 1, rows: 2, sum: (3, 4), next: None };
-    let mut sums = sums::Sums::new(7);
-    sums.add(NAMESPACE, Usage { open: 3, bytes: 400 });
-    let sums_page = sums.since(sums::SumsPosition::default());
+    let mut totals = totals::UsageTotals::new(7);
+    totals.add(NAMESPACE, Usage { open: 3, bytes: 400 });
+    let totals_page = totals.since(totals::TotalsPosition::default());
     let (name, detail, since) = ("pay".into(), "refused".into(), Time::from_millis(9));
     let failing = [FailingPart::Activity, FailingPart::WorkflowCode].map(|part| FailingRuns {
         namespace: NAMESPACE,
@@ -635,7 +635,7 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>(vec![status])])
         .and([Ok::<_, Error>(sum)])
         .and([Ok::<_, Error>(Changes { applied: 4, entries: vec![(3, b"rows"[..].into())] })])
-        .and([Ok::<_, Error>(sums_page)])
+        .and([Ok::<_, Error>(totals_page)])
         .and([Ok::<_, Error>(ImportProgress {
             exists: true,
             stage: Some(ImportStage::Ready),

@@ -23,7 +23,7 @@
 //!             or a timer
 //! shard       the pure shard: owns the parts below, and does the work that spans them
 //! wait_checks checks of waits after a loss or a rewind
-//! gates       the gates of concurrency limits                │ summaries  sums over runs
+//! gates       the gates of concurrency limits                │ summaries  totals over runs
 //! messages    messages between shards                        │ wakes   when runs wake
 //! mode        frozen, or being filled
 //! store       reads of runs, events and lists                │ cluster_view  the cluster's state
@@ -32,7 +32,7 @@
 //! run         one loaded run, and the callers that wait on it
 //! call        clients' requests, and the replies             │ routes  where the shards are
 //! rows        what a shard stores: keys and records          │ slots   which shard has which slots
-//!                                                            │ usage   sums of namespaces
+//!                                                            │ usage   totals of namespaces
 //!                                                            │ turns   whose call or scan is next
 //! ```
 //!
@@ -159,7 +159,7 @@ pub use store::{
 pub use summaries::{
     Summaries,
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
-    queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},
+    queue_totals::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},
     stuck::{ErrorRuns, FailingRuns, StuckFacts, StuckReport, WorkerRuns},
     usage::Ledger,
 };

@@ -10,7 +10,7 @@
 //! | messages that are set aside | at [`ScanPace::PARKED`] |
 //! | tasks of sticky queues | at [`ScanPace::STICKY`] |
 //! | overdue runs | at [`ScanPace::OVERDUE`]; the shard's wake-ups begin each round |
-//! | queue sums, stuck runs | after the waiting inputs, while a caller wants the answer |
+//! | queue totals, stuck runs | after the waiting inputs, while a caller wants the answer |
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ pub(crate) mod derived;
 mod events;
 pub(crate) mod imported;
 mod invariants;
-mod list_sums;
+mod list_totals;
 mod lists;
 mod notifications;
 pub(crate) mod obstacles;

@@ -2,7 +2,7 @@
 
 pub(crate) mod backlog;
 pub(crate) mod overlaps;
-pub(crate) mod queue_sums;
+pub(crate) mod queue_totals;
 mod run_groups;
 pub(crate) mod stuck;
 pub(crate) mod usage;
@@ -11,10 +11,10 @@ use everspan_execution::state::Info;
 use everspan_storage::{Batch, Table};
 use everspan_types::{Error, NamespaceId, Result, ShardId, Time, Usage};
 
-use self::{backlog::TaskBacklog, queue_sums::BacklogSurvey, stuck::StuckRuns, usage::Ledger};
+use self::{backlog::TaskBacklog, queue_totals::BacklogSurvey, stuck::StuckRuns, usage::Ledger};
 use crate::{rows::keys, store::ShardStore, usage::of_run};
 
-/// The sums over a shard's runs. Each change of a run updates them.
+/// The totals over a shard's runs. Each change of a run updates them.
 #[derive(Debug)]
 pub struct Summaries {
     pub usage: Ledger,
@@ -33,7 +33,7 @@ impl Summaries {
         }
     }
 
-    /// Adds the changed sums to a batch.
+    /// Adds the changed totals to a batch.
     pub(crate) fn write(&mut self, table: &Table, batch: &mut Batch) {
         self.count_open_runs(batch);
         self.usage.write_changes(table, batch);
@@ -113,7 +113,7 @@ impl Summaries {
         requested_at: Time,
         namespace: Option<NamespaceId>,
     ) -> Result<Option<BacklogSurvey>> {
-        self.backlog.sums().survey(&store.table, requested_at, namespace)
+        self.backlog.totals().survey(&store.table, requested_at, namespace)
     }
 }
 

@@ -1,12 +1,12 @@
-//! Usage of each namespace: open executions, and bytes of history. Covers the sums that each shard stores,
+//! Usage of each namespace: open executions, and bytes of history. Covers the totals that each shard stores,
 //! and each node's totals over all shards.
 
 pub(crate) mod admission;
 pub(crate) mod exchange;
 mod floors;
 pub(crate) mod load;
-pub(crate) mod sums;
 pub(crate) mod tally;
+pub(crate) mod totals;
 
 use everspan_execution::state::{Info, RunHead};
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
@@ -30,7 +30,7 @@ fn of(status: i32, bytes: i64) -> Usage {
     Usage { open: i64::from(is_open), bytes }
 }
 
-/// The runs that the sums include.
+/// The runs that the totals include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CountedRuns {
     /// Runs up to this one, in row order.
@@ -47,10 +47,10 @@ impl CountedRuns {
     }
 }
 
-pub(crate) fn sum_to_bytes(sum: Usage) -> Vec<u8> {
-    encode(VERSION, &sum)
+pub(crate) fn total_to_bytes(total: Usage) -> Vec<u8> {
+    encode(VERSION, &total)
 }
 
-pub(crate) fn sum_from_bytes(raw: &[u8]) -> Result<Usage, EnvelopeError> {
+pub(crate) fn total_from_bytes(raw: &[u8]) -> Result<Usage, EnvelopeError> {
     decode(VERSION, raw)
 }

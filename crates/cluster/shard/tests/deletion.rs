@@ -32,7 +32,7 @@ const ON: Archival = Archival::On(1);
 
 fn leading(view: PlainView) -> Shard {
     let mut shard = empty_shard().with_view(view);
-    shard.load_sums();
+    shard.load_totals();
     shard
 }
 
@@ -67,7 +67,7 @@ fn write(shard: &mut Shard, out: Outcome) -> Result<()> {
     Ok(())
 }
 
-/// Counts the rows, except for those of no run: the time of a slot's last deletion, the progress of sums and
+/// Counts the rows, except for those of no run: the time of a slot's last deletion, the progress of totals and
 /// indexes, and a count of zero open runs.
 fn rows(shard: &Shard) -> usize {
     let rows = shard.store.table.scan(&[0], &[u8::MAX], usize::MAX, false).unwrap();
@@ -158,7 +158,7 @@ fn a_longer_retention_counts_though_it_came_after_the_close() {
 fn lead(shard: &mut Shard, from: Time, until: Time) {
     commit_staged(shard);
     shard.stop_leading(KeptState::default());
-    shard.load_sums();
+    shard.load_totals();
     pass(shard, from, until);
 }
 

@@ -142,7 +142,7 @@ fn a_follower_gives_the_same_rows_and_wakes_readers() {
     }
     step(&mut standby, 2, FollowStep::Mark { manifest: 3 }).unwrap();
     assert_eq!(events(&mut standby), events(&mut primary));
-    // Sums and indices are among them, which the standby has derived itself.
+    // Totals and indices are among them, which the standby has derived itself.
     assert!(rows(&standby).iter().any(|(key, _)| is_local_row(key)));
     assert_eq!(rows(&standby), rows(&primary));
     assert_eq!(standby.replica.shard.summaries.open_runs(), 0);

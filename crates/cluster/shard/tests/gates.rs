@@ -87,7 +87,7 @@ impl Gated {
         let mut shard = Shard::new(ShardId(id), table, Arc::new(Limits::default()), map.clone())
             .with_concurrency(ConcurrencyLookup::new(limits.clone()));
         shard.load_slots().unwrap();
-        shard.load_sums();
+        shard.load_totals();
         Self { shard, limits, grants: Vec::new(), now: NOW }
     }
 
@@ -183,7 +183,7 @@ impl Gated {
     }
 
     /// Gates, holders and waiters.
-    fn sums(&self) -> (u64, u64, u64) {
+    fn totals(&self) -> (u64, u64, u64) {
         let all = self
             .shard
             .gates
@@ -291,7 +291,7 @@ fn claims_count_beyond_the_limit_and_pass_permits_on() {
     (1..=3).for_each(|number| gated.request("a", request(number)));
     gated.call("a", &GateCall::Claim { owner: owner(3), replaces: None });
     gated.call("a", &GateCall::Claim { owner: owner(4), replaces: Some(permit(1)) });
-    assert_eq!(gated.sums(), (1, 2, 1));
+    assert_eq!(gated.totals(), (1, 2, 1));
     gated.release("a", 1);
     gated.release("a", 3);
     assert_eq!(gated.grants, [1]);
@@ -304,7 +304,7 @@ fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
     let mut gated = Gated::with_permits(0);
     (0..1_200).for_each(|number| gated.request(&(number % 400).to_string(), request(number)));
     (2_000..2_200).for_each(|number| gated.request("hot", request(number)));
-    assert_eq!((gated.sums(), gated.grants.len()), ((401, 0, 1_400), 0));
+    assert_eq!((gated.totals(), gated.grants.len()), ((401, 0, 1_400), 0));
     let query = BusiestQuery { namespace: NAMESPACE, limit: 1, rows: 1 };
     assert_eq!(
         gated.shard.gates.busiest(&gated.shard.store.table, query).unwrap().gates[0].key,
@@ -317,11 +317,15 @@ fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
     // A new leader.
     gated.shard.gates.load(&gated.shard.store.table).unwrap();
     while gated.step() {}
-    assert_eq!(gated.sums(), (401, 802, 598));
+    assert_eq!(gated.totals(), (401, 802, 598));
 
     gated.set(3, Some(1));
     gated.release("hot", 2_000);
-    assert_eq!(gated.sums(), (401, 801, 598), "a lower limit takes no place away, and gives none");
+    assert_eq!(
+        gated.totals(),
+        (401, 801, 598),
+        "a lower limit takes no place away, and gives none"
+    );
 
     gated.set(4, None);
     gated.grants.sort_unstable();
@@ -445,12 +449,12 @@ fn gates_move_with_their_slots_and_keep_their_order() {
     let mut two = Gated::new(2, &ShardMap::founded(1));
     (0..3_000).for_each(|number| one.request("", in_turns(number, "tenant", 1)));
     (5_000..5_200).for_each(|number| one.request(&(number % 100).to_string(), request(number)));
-    let (rows, sums) = (one.rows(b'g'), one.sums());
+    let (rows, totals) = (one.rows(b'g'), one.totals());
 
     one.give(&mut two, Slots { start: 8_192, end: Slots::ALL.end });
-    let (left, moved) = (one.sums(), two.sums());
+    let (left, moved) = (one.totals(), two.totals());
     assert!(left.0 > 0 && moved.0 > 0);
-    assert_eq!((left.0 + moved.0, left.1 + moved.1, left.2 + moved.2), sums);
+    assert_eq!((left.0 + moved.0, left.1 + moved.1, left.2 + moved.2), totals);
     assert_ne!(one.report("7", 0).is_some(), two.report("7", 0).is_some());
     assert_eq!(two.shard.gates.limits(NAMESPACE), KnownLimits::Unknown, "its node lags");
 
@@ -495,7 +499,7 @@ fn golden_gates() {
         read.release("a", 2);
         Ok::<_, everspan_types::Error>((
             read.report("a", 3),
-            read.sums(),
+            read.totals(),
             read.shard.gates.counted_limits(NAMESPACE),
         ))
     };

@@ -28,7 +28,7 @@ impl One {
         let table = Table::open(ShardId(id), Arc::new(MemStore::default())).unwrap();
         let mut shard = Shard::new(ShardId(id), table, Arc::new(Limits::default()), map.clone());
         shard.load_slots().unwrap();
-        shard.load_sums();
+        shard.load_totals();
         Self { shard }
     }
 
@@ -43,7 +43,7 @@ impl One {
         self.commit(started.1);
     }
 
-    /// Number of open executions, by the sums of namespaces.
+    /// Number of open executions, by the totals of namespaces.
     fn open(&self) -> i64 {
         let (stored, real) = self.shard.compare_usage().unwrap();
         assert_eq!(stored, real);

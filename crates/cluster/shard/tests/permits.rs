@@ -95,7 +95,7 @@ impl Family {
         let limits = Arc::new(NodeLimits(Mutex::new(limits)));
         let mut shard = empty_shard().with_concurrency(ConcurrencyLookup::new(limits.clone()));
         shard.load_slots().unwrap();
-        shard.load_sums();
+        shard.load_totals();
         let mut family =
             Self { shard, limits, runs: Vec::new(), messages: VecDeque::new(), now: NOW };
         family.settle();

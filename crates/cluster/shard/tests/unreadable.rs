@@ -86,7 +86,7 @@ impl Store for Unreadable {
 fn shard() -> (Arc<Unreadable>, Shard) {
     let store = Arc::<Unreadable>::default();
     let mut shard = shard_on(store.clone());
-    shard.load_sums();
+    shard.load_totals();
     shard.wakes.load(&shard.store.table, NOW).unwrap();
     let call: Call = api::StartWorkflowExecutionRequest {
         workflow_run_timeout: Some(prost_types::Duration { seconds: 10, nanos: 0 }),

@@ -1,6 +1,6 @@
-//! Tests that the sums of namespaces and the rows derived from lists stay exact through every change of executions. The
-//! simulation checks the same at the end of each seed, with resets, children, and slots that move
-//! while nodes crash.
+//! Tests that the totals of namespaces and the rows derived from lists stay exact through every change of executions.
+//! The simulation checks the same at the end of each seed, with resets, children, and slots that move while nodes
+//! crash.
 
 #![allow(clippy::unwrap_used)]
 
@@ -48,10 +48,10 @@ enum Step {
 struct UsageModel {
     shard: Shard,
     runs: u128,
-    /// The sum of all changes reported to the node.
+    /// The total of all changes reported to the node.
     reported: Usage,
     /// False for earlier releases.
-    keeps_sums: bool,
+    keeps_totals: bool,
 }
 
 fn namespace(of: u8) -> NamespaceId {
@@ -71,23 +71,23 @@ impl UsageModel {
         let spoken = protocol.clone();
         let admission = Admission::new(move || spoken() == PROTOCOL, |_, _, _| Ok(()));
         let mut shard = shard.with_admission(admission).with_view(PlainView::speaking(protocol));
-        shard.load_sums();
-        Self { shard, runs: 0, reported: Usage::default(), keeps_sums: true }
+        shard.load_totals();
+        Self { shard, runs: 0, reported: Usage::default(), keeps_totals: true }
     }
 
     /// Another release uses the data from now on.
-    fn change_release(self, era: u128, keeps_sums: bool) -> Self {
+    fn change_release(self, era: u128, keeps_totals: bool) -> Self {
         let admission = Admission::default().since(Uuid::from_u128(era));
         let era = Uuid::from_u128(era);
         let eras = ListEras { sums: era, extra_index: era, value_index: era };
         let shard = self.shard.with_admission(admission).with_list_eras(eras);
-        let mut model = Self { shard, keeps_sums, ..self };
+        let mut model = Self { shard, keeps_totals, ..self };
         model.lead();
         model
     }
 
     fn write(&mut self, outcome: Outcome, is_committed: bool) {
-        if self.keeps_sums {
+        if self.keeps_totals {
             stage(&mut self.shard, outcome.batch);
         } else {
             self.shard.store.table.stage(next_proposal(), outcome.batch);
@@ -133,7 +133,7 @@ impl UsageModel {
 
     fn lead(&mut self) {
         self.shard.stop_leading(KeptState::default());
-        self.shard.load_sums();
+        self.shard.load_totals();
         self.report();
     }
 
@@ -214,9 +214,9 @@ impl UsageModel {
     fn check(&self) {
         let (stored, real) = self.shard.compare_usage().unwrap();
         assert_eq!(stored, real);
-        let mut sum = Usage::default();
-        stored.into_values().for_each(|usage| sum += usage);
-        assert_eq!(self.reported, sum);
+        let mut total = Usage::default();
+        stored.into_values().for_each(|usage| total += usage);
+        assert_eq!(self.reported, total);
         assert_eq!(self.shard.store.wrong_sums().unwrap(), []);
         assert!(self.shard.store.wrong_index_rows().unwrap().is_empty());
         (0..3).for_each(|of| self.check_count(namespace(of)));
@@ -247,7 +247,7 @@ proptest! {
         }
     }
 
-    /// The runs are from a release without sums, and change while they are counted.
+    /// The runs are from a release without totals, and change while they are counted.
     #[test]
     fn runs_from_before_are_counted(
         before in prop::collection::vec(step(), 1..40),
@@ -271,7 +271,7 @@ proptest! {
     }
 }
 
-/// The earlier release changes executions but not their sums.
+/// The earlier release changes executions but not their totals.
 #[test]
 fn runs_are_counted_again_after_a_time_with_an_earlier_release() {
     let mut model = UsageModel::new(&Arc::new(AtomicBool::new(true))).change_release(1, true);

@@ -69,7 +69,7 @@ pub(crate) struct Parts {
     pub(crate) worker_commands: Sender<CancelCommand>,
     pub(crate) routes: Routes,
     pub(crate) cluster: Box<dyn ClusterAccess>,
-    /// The node's sums of namespace usage.
+    /// The node's totals of namespace usage.
     pub(crate) tally: Tally,
     pub(crate) load: Arc<LoadMeter>,
     pub(crate) turns: Turns,

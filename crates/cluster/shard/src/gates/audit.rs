@@ -112,7 +112,7 @@ impl Gates {
 
     /// A shard without gates keeps its audit for later: it may still get permits of the previous protocol.
     pub(crate) fn needs_audit(&self) -> bool {
-        self.audit.as_ref().is_some_and(|audit| audit.is_after_loss || !self.sums.is_empty())
+        self.audit.as_ref().is_some_and(|audit| audit.is_after_loss || !self.totals.is_empty())
     }
 
     /// Does the next step of the audit. Returns none if nothing is left.

@@ -58,14 +58,14 @@ pub(super) fn check_head(head: &GateHead) -> Result<()> {
 }
 
 impl Gates {
-    /// Checks that these heads can be subtracted from the sums of their limit.
-    pub(super) fn check_sums<'a>(
+    /// Checks that these heads can be subtracted from the totals of their limit.
+    pub(super) fn check_totals<'a>(
         &self,
         limit: LimitId,
         heads: impl IntoIterator<Item = &'a GateHead>,
     ) -> Result<()> {
-        let sums = self.sums.get(&limit).copied().unwrap_or_default();
-        let mut left = [sums.gates, sums.holders, sums.waiters];
+        let totals = self.totals.get(&limit).copied().unwrap_or_default();
+        let mut left = [totals.gates, totals.holders, totals.waiters];
         for head in heads {
             for (left, count) in left.iter_mut().zip(head.counts()) {
                 *left = left

@@ -10,12 +10,12 @@ use everspan_types::{NamespaceId, Result, Slots};
 use super::{Gates, marks::namespace_of};
 use crate::rows::{
     ReadRows,
-    gate::{self, GateHead, GateKeys, GateRow, LimitId, LimitMarks, LimitSums},
+    gate::{self, GateHead, GateKeys, GateRow, LimitId, LimitMarks, LimitTotals},
 };
 
 /// Rows read at a time.
 const PAGE: usize = 64;
-/// Heads go last: a limit's sums, by which its other rows are found, end with its last head.
+/// Heads go last: a limit's totals, by which its other rows are found, end with its last head.
 const ORDER: [GateRow; 8] = [
     GateRow::Holder,
     GateRow::Waiter,
@@ -66,7 +66,7 @@ impl Gates {
     ) -> Result<bool> {
         let bounds = [slots.start, slots.end];
         let of_gates = self
-            .sums
+            .totals
             .keys()
             .flat_map(|id| ORDER.map(|kind| bounds.map(|slot| kind.of_slot(*id, slot))));
         let of_orphans = self.may_have_orphans().then(|| bounds.map(gate::orphans_of));
@@ -89,7 +89,7 @@ impl Gates {
 
     /// Checks that [`Self::record_given`] can count these gates as gone.
     pub(crate) fn check_given(&self, moving: &MovingGates) -> Result<()> {
-        moving.heads.iter().try_for_each(|(limit, heads)| self.check_sums(*limit, heads))
+        moving.heads.iter().try_for_each(|(limit, heads)| self.check_totals(*limit, heads))
     }
 
     /// Counts gates as gone, and adds the shard's marks to the rows of their message.
@@ -99,7 +99,7 @@ impl Gates {
         rows: &mut Batch,
         batch: &mut Batch,
     ) {
-        self.count_moved(moving, batch, |sums, head| sums.replace(head, &GateHead::default()));
+        self.count_moved(moving, batch, |totals, head| totals.replace(head, &GateHead::default()));
         for key in &moving.timers {
             batch.delete(key.clone());
         }
@@ -115,7 +115,7 @@ impl Gates {
         if rows.ops.iter().any(|(key, _)| key.starts_with(gate::ORPHANS)) {
             self.expect_orphans();
         }
-        self.count_moved(moving, rows, |sums, head| sums.replace(&GateHead::default(), head));
+        self.count_moved(moving, rows, |totals, head| totals.replace(&GateHead::default(), head));
         let theirs =
             |namespace: &NamespaceId| moving.marks.get(namespace).copied().unwrap_or_default();
         let namespaces: BTreeSet<_> =
@@ -133,7 +133,7 @@ impl Gates {
     /// Has the gates swept after slots have arrived. Their last shard may not have seen a change of a limit.
     pub(crate) fn sweep_arrived(&mut self, batch: &mut Batch) {
         self.request_audit();
-        for limit in self.sums.keys().copied().collect::<Vec<_>>() {
+        for limit in self.totals.keys().copied().collect::<Vec<_>>() {
             self.sweep_again(limit, batch);
         }
     }
@@ -142,10 +142,12 @@ impl Gates {
         &mut self,
         moving: &MovingGates,
         batch: &mut Batch,
-        count: impl Fn(&mut LimitSums, &GateHead),
+        count: impl Fn(&mut LimitTotals, &GateHead),
     ) {
         for (limit, heads) in &moving.heads {
-            self.change_sums(*limit, batch, |sums| heads.iter().for_each(|head| count(sums, head)));
+            self.change_totals(*limit, batch, |totals| {
+                heads.iter().for_each(|head| count(totals, head))
+            });
         }
     }
 }

@@ -71,7 +71,7 @@ pub struct GateLoad {
     pub waiter_count: u64,
 }
 
-/// The exact sums of a limit, and its busiest gates.
+/// The exact totals of a limit, and its busiest gates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BusiestGates {
     pub holder_count: u64,
@@ -161,13 +161,13 @@ fn visit_waiters(
 }
 
 impl Gates {
-    /// The sums and the busiest gates of a limit on this shard.
+    /// The totals and the busiest gates of a limit on this shard.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn busiest(&self, table: &Table, query: BusiestQuery) -> Result<BusiestGates> {
         let limit = (query.namespace, query.limit);
-        let sums = self.sums.get(&limit).copied().unwrap_or_default();
+        let totals = self.totals.get(&limit).copied().unwrap_or_default();
         let (heads, compared) =
             (GateRow::Head.of_limit(limit), if query.rows == 0 { 0 } else { COMPARED_MAX });
         let mut gates = Vec::new();
@@ -176,10 +176,10 @@ impl Gates {
             gates.push(GateLoad { key, holder_count: head.holders, waiter_count: head.waiters() });
         }
         let own = BusiestGates {
-            holder_count: sums.holders,
-            waiter_count: sums.waiters,
-            gate_count: sums.gates,
-            is_cut_off: query.rows > 0 && sums.gates > gates.len() as u64,
+            holder_count: totals.holders,
+            waiter_count: totals.waiters,
+            gate_count: totals.gates,
+            is_cut_off: query.rows > 0 && totals.gates > gates.len() as u64,
             gates,
         };
         Ok(BusiestGates::merge([own], query.rows))

@@ -40,8 +40,8 @@ pub(super) struct SweepPlan {
 impl Gates {
     /// The limits whose gates need a sweep. Forgets the passes of others.
     pub(super) fn due_sweeps(&mut self) -> Vec<LimitId> {
-        let due = self.sums.iter().filter(|(id, sums)| match self.gate_limit(**id) {
-            GateLimit::Exists(limit) => sums.swept != Some(limit.revision),
+        let due = self.totals.iter().filter(|(id, totals)| match self.gate_limit(**id) {
+            GateLimit::Exists(limit) => totals.swept != Some(limit.revision),
             GateLimit::Removed => true,
             GateLimit::Held(_) | GateLimit::Unknown => false,
         });
@@ -63,7 +63,7 @@ impl Gates {
         let heads = GateRow::Head.of_limit(id);
         let begin = || GateSweep { revision: limit.revision(), next: heads.clone() };
         let sweep = self.sweeps.get(&id).cloned().unwrap_or_else(begin);
-        let has_waiters = self.sums.get(&id).is_some_and(|sums| sums.waiters > 0);
+        let has_waiters = self.totals.get(&id).is_some_and(|totals| totals.waiters > 0);
         let starts = GateRow::Rate.of_limit(id);
         let is_needed =
             has_waiters || is_removed || table.next_key(&starts, &keys::past(&starts))?.is_some();
@@ -100,7 +100,7 @@ impl Gates {
                 break;
             }
         }
-        self.check_sums(id, results.iter().map(|result| &result.old))?;
+        self.check_totals(id, results.iter().map(|result| &result.old))?;
         Ok(SweepPlan { results, revision: sweep.revision, next })
     }
 
@@ -110,7 +110,7 @@ impl Gates {
             self.sweeps.insert(id, GateSweep { revision: plan.revision, next: next.to_vec() });
         } else {
             self.sweeps.remove(&id);
-            self.change_sums(id, batch, |sums| sums.swept = plan.revision);
+            self.change_totals(id, batch, |totals| totals.swept = plan.revision);
         }
     }
 }

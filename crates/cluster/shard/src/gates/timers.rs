@@ -109,7 +109,7 @@ impl Gates {
         // A limit with more due timers goes behind the others.
         self.timers.set(id, plan.next.map(|first| TimerCursor { first, turn: first.max(now) }));
         let mut outcome = Outcome { batch: plan.stale, ..Outcome::default() };
-        let swept = self.sums.get(&id).and_then(|sums| sums.swept);
+        let swept = self.totals.get(&id).and_then(|totals| totals.swept);
         for result in plan.results {
             self.record_gate_result(store, messages, now, result, swept, &mut outcome);
         }
@@ -153,7 +153,7 @@ impl Gates {
             left = left.saturating_sub(result.granted.len().max(expired));
             plan.results.push(result);
         }
-        self.check_sums(id, plan.results.iter().map(|result| &result.old))?;
+        self.check_totals(id, plan.results.iter().map(|result| &result.old))?;
         Ok(plan)
     }
 }

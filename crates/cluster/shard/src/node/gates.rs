@@ -67,7 +67,7 @@ impl Shards {
         }
     }
 
-    /// The sums of the limit with this number, and at most `rows` of its gates.
+    /// The totals of the limit with this number, and at most `rows` of its gates.
     ///
     /// # Errors
     /// If any shard cannot answer.

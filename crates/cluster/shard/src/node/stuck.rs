@@ -16,7 +16,7 @@ use crate::{
     node::{client::Shards, sending::ANSWER_MAX},
     replica::message::{TypedRequest, requests},
     store::{obstacles::ObstaclesCall, run_report::RunReportQuery},
-    summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},
+    summaries::{queue_totals::BacklogSurvey, stuck::StuckFacts},
 };
 
 /// How long to look for the leader of a shard. Readers want to know that it has none.

@@ -1,4 +1,4 @@
-//! Polls the other nodes for their usage sums, to keep this node's totals up to date.
+//! Polls the other nodes for their usage totals, to keep this node's totals up to date.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
     usage::tally::Tally,
 };
 
-/// How often a node polls the others for their sums.
+/// How often a node polls the others for their totals.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of such a request.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -26,20 +26,20 @@ impl Shards {
         &self.services().options.tally
     }
 
-    /// Polls the other nodes for their sums. Returns when the node stops.
+    /// Polls the other nodes for their totals. Returns when the node stops.
     pub async fn follow_usage(self) {
         let peers = self.routes().peers();
         let mut views = peers.watch();
         loop {
             self.update_share();
             let view = views.borrow_and_update().clone();
-            self.tally().sums.lock().keep(|node| view.has(node));
+            self.tally().totals.lock().keep(|node| view.has(node));
             if peers.protocol() >= NAMESPACE_LIMITS {
                 let others = view.nodes().filter(|node| *node != peers.me());
                 let exchange = |node| join(self.fetch_usage_of(node), self.report_usage_to(node));
                 join_all(others.map(exchange)).await;
             }
-            self.tally().sums.lock().end_exchange(everspan_clock::counted());
+            self.tally().totals.lock().end_exchange(everspan_clock::counted());
             // A node that has just started may lead a shard before the next regular exchange.
             if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, views.changed()).await {
                 return;
@@ -47,44 +47,44 @@ impl Shards {
         }
     }
 
-    /// Handles another node's report that its sums have changed.
+    /// Handles another node's report that its totals have changed.
     pub(super) async fn on_usage_changed(&self, node: u64) {
-        self.tally().sums.lock().exchange.resume_polling(node);
+        self.tally().totals.lock().exchange.resume_polling(node);
         if self.routes().peers().view().has(node) {
             self.fetch_usage_of(node).await;
         }
     }
 
-    /// Reports a change of this node's sums to a node that may have stopped polling.
+    /// Reports a change of this node's totals to a node that may have stopped polling.
     async fn report_usage_to(&self, node: u64) {
         let peers = self.routes().peers();
         if peers.protocol() < RESTING_PEERS {
             return;
         }
-        let Some(change) = self.tally().sums.lock().exchange.unreported(node) else { return };
+        let Some(change) = self.tally().totals.lock().exchange.unreported(node) else { return };
         let request = node_requests::UsageChanged { node: peers.me() };
         if self.routes().request_node(node, request, ANSWER_MAX).await.is_ok() {
-            self.tally().sums.lock().exchange.record_report(node, change);
+            self.tally().totals.lock().exchange.record_report(node, change);
         }
     }
 
     async fn fetch_usage_of(&self, node: u64) {
-        let Some(poll) = self.tally().sums.lock().exchange.begin_poll(node) else { return };
+        let Some(poll) = self.tally().totals.lock().exchange.begin_poll(node) else { return };
         loop {
-            let position = self.tally().sums.lock().position_of(node);
+            let position = self.tally().totals.lock().position_of(node);
             let request = node_requests::Usage { position };
             match self.routes().request_node(node, request, ANSWER_MAX).await {
                 Ok(page) => {
                     let has_more = page.has_more;
                     let is_last =
-                        page.sums.is_empty() && self.routes().peers().protocol() >= RESTING_PEERS;
-                    let mut sums = self.tally().sums.lock();
-                    if sums.position_of(node) != position {
-                        // Another fetch, or the node's absence, has changed the sums that the page continues.
+                        page.totals.is_empty() && self.routes().peers().protocol() >= RESTING_PEERS;
+                    let mut totals = self.tally().totals.lock();
+                    if totals.position_of(node) != position {
+                        // Another fetch, or the node's absence, has changed the totals that the page continues.
                         continue;
                     }
-                    sums.take(node, page);
-                    sums.exchange.end_poll(node, poll, is_last);
+                    totals.take(node, page);
+                    totals.exchange.end_poll(node, poll, is_last);
                     if !has_more {
                         return;
                     }

@@ -84,7 +84,7 @@ impl<D: Driver> Replica<D> {
         self.shard.finish(&mut outcome.batch);
         self.report_usage();
         self.resume_scan(BackgroundScan::Orphans);
-        // A sum that could not be read is counted again.
+        // A total that could not be read is counted again.
         self.resume_scan(BackgroundScan::Counting);
         let (note, offers) = (outcome.note.take(), self.take_early_offers(&mut outcome));
         match self.pipeline.submit(&mut self.shard.store.table, outcome) {

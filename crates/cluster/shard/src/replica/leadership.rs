@@ -124,7 +124,7 @@ impl<D: Driver> Replica<D> {
             return self.act(Action::After(LEAD_AGAIN, SelfMessage::Lead(term)));
         }
         let counted = if led_before { self.shard.summaries.open_runs() } else { 0 };
-        self.shard.load_sums();
+        self.shard.load_totals();
         metrics::add(&metrics::OPEN_EXECUTIONS, self.shard.summaries.open_runs() - counted);
         self.report_usage();
         self.resume_scan(BackgroundScan::Counting);

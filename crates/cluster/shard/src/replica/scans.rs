@@ -163,7 +163,7 @@ impl<D: Driver> Replica<D> {
         self.resume_scan(Sticky);
     }
 
-    /// Reports changed sums to the node.
+    /// Reports changed totals to the node.
     pub(super) fn report_usage(&mut self) {
         let changes = self.shard.summaries.usage.take_unreported();
         self.actions.extend(changes.map(|(namespace, change)| Action::Usage(namespace, change)));

@@ -1,4 +1,4 @@
-//! The row that records which list records are covered by a shard's sums, or by its extra index.
+//! The row that records which list records are covered by a shard's totals, or by its extra index.
 
 use everspan_types::{EnvelopeError, decode, encode};
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //!
 //! | kind | rest of the key | value |
 //! |---|---|---|
-//! | 0 | namespace, limit | [`LimitSums`] of the shard's gates |
+//! | 0 | namespace, limit | [`LimitTotals`] of the shard's gates |
 //! | 1 | gate | [`GateHead`] |
 //! | 2 | gate, permit | a holder: [`GateMember`] |
 //! | 3 | gate, [`QueuePosition`] | [`GateWaiter`], in the order of service |
@@ -33,8 +33,8 @@ const HEAD_WITH_RATE: u8 = 3;
 
 /// First byte of the keys of gates.
 const GATES: u8 = b'g';
-/// Prefix of the sums of limits.
-pub(crate) const SUMS: &[u8] = &[GATES, 0];
+/// Prefix of the totals of limits.
+pub(crate) const TOTALS: &[u8] = &[GATES, 0];
 /// Prefix of the attempts of deleted runs.
 pub(crate) const ORPHANS: &[u8] = &[GATES, 8];
 /// Prefix of the [`LimitMarks`] of namespaces.
@@ -80,7 +80,7 @@ fn limit_key(kind: u8, (namespace, limit): LimitId) -> Vec<u8> {
     [&[GATES, kind][..], namespace.0.as_bytes(), &limit.to_be_bytes()].concat()
 }
 
-pub(crate) fn sums_key(limit: LimitId) -> Vec<u8> {
+pub(crate) fn totals_key(limit: LimitId) -> Vec<u8> {
     limit_key(0, limit)
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn orphan_key(slot: u16, run: RunId, scheduled_event_id: i64) -> Vec<
     [&orphans_of(slot)[..], run.0.as_bytes(), &scheduled_event_id.to_be_bytes()].concat()
 }
 
-/// True for the rows of gates and their sums.
+/// True for the rows of gates and their totals.
 pub(crate) fn is_of_gate(key: &[u8]) -> bool {
     key.first() == Some(&GATES)
 }
@@ -231,9 +231,9 @@ pub(crate) struct LimitMarks {
     pub(crate) counted: u64,
 }
 
-/// The sums of a limit's gates on one shard.
+/// The totals of a limit's gates on one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LimitSums {
+pub(crate) struct LimitTotals {
     pub(crate) gates: u64,
     pub(crate) holders: u64,
     pub(crate) waiters: u64,
@@ -306,7 +306,7 @@ impl GateHead {
         Ok(Self { roster, ..head })
     }
 
-    /// Its share of the gates, holders and waiters in [`LimitSums`].
+    /// Its share of the gates, holders and waiters in [`LimitTotals`].
     pub(crate) fn counts(&self) -> [u64; 3] {
         [u64::from(!self.is_empty()), self.holders, self.waiters()]
     }

@@ -10,7 +10,7 @@
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |
 //! | `v` | see `everspan_visibility` | list index |
 //! | `l` | see `everspan_visibility::Sum` | numbers of listed runs; since protocol 8 |
-//! | `L` | | which records these sums include |
+//! | `L` | | which records these totals include |
 //! | `x` | see `everspan_visibility` | list index of parents, roots and start times; since protocol 9 |
 //! | `X` | | which records this index includes |
 //! | `y` | see `everspan_visibility` | list index of task queues, numbers and times; since protocol 14 |
@@ -25,7 +25,7 @@
 //! | `G` | namespace | which of its concurrency limits the shard has seen, and has counted its runs for |
 //! | `n` | nothing | number of open runs, 64 bits |
 //! | `u` | namespace | its open executions and bytes of history; since protocol 7 |
-//! | `U` | | which runs these sums include |
+//! | `U` | | which runs these totals include |
 //! | `s` | | the shard's slots, unless they are the initial ones |
 //! | `d` | slot | when a run of the slot was last deleted before its retention ended, in nanoseconds |
 //! | `D` | slot | the requests that created its recently deleted schedules; since protocol 14 |
@@ -64,10 +64,10 @@ pub(crate) const CURRENT: u8 = b'c';
 /// Key of the number of open runs.
 pub(crate) const OPEN_RUNS: &[u8] = b"n";
 
-/// Prefix of the sums of namespaces.
+/// Prefix of the totals of namespaces.
 pub(crate) const USAGE: &[u8] = b"u";
 
-/// Key of the extent of these sums; see [`counted`].
+/// Key of the extent of these totals; see [`counted`].
 pub(crate) const COUNTED: &[u8] = b"U";
 
 /// Key of the last mark at which replicas compared their rows.
@@ -112,11 +112,11 @@ pub(crate) const BACKLOG: &[u8] = b"q";
 /// Prefix of the list index.
 pub(crate) const VISIBILITY: &[u8] = b"v";
 
-/// Prefix of the sums of lists.
-pub(crate) const LIST_SUMS: &[u8] = b"l";
+/// Prefix of the totals of lists.
+pub(crate) const LIST_TOTALS: &[u8] = b"l";
 
-/// Key of the extent of these sums.
-pub(crate) const SUMMED: &[u8] = b"L";
+/// Key of the extent of these totals.
+pub(crate) const TOTALS_EXTENT: &[u8] = b"L";
 
 /// Prefix of the extra index of lists.
 pub(crate) const EXTRA_INDEX: &[u8] = b"x";
@@ -384,7 +384,7 @@ pub(crate) fn parse_queue(key: &[u8]) -> Option<QueueKey> {
     Some(QueueKey { namespace: parse_namespace(key)?, kind, name })
 }
 
-/// The namespace in the key of a row of the backlog, the list index or its sums.
+/// The namespace in the key of a row of the backlog, the list index or its totals.
 pub(crate) fn parse_namespace(key: &[u8]) -> Option<NamespaceId> {
     Some(NamespaceId(Uuid::from_slice(key.get(1..17)?).ok()?))
 }
@@ -455,18 +455,18 @@ pub(crate) fn usage(namespace: NamespaceId) -> Vec<u8> {
     [USAGE, namespace.0.as_bytes()].concat()
 }
 
-/// Key of the extent of an era's sums. In a cluster, the era is always nil.
+/// Key of the extent of an era's totals. In a cluster, the era is always nil.
 pub(crate) fn counted(era: Uuid) -> Vec<u8> {
     let era = if era.is_nil() { &[][..] } else { era.as_bytes() };
     [COUNTED, era].concat()
 }
 
-/// True if a row belongs to the sums of namespaces.
+/// True if a row belongs to the totals of namespaces.
 pub(crate) fn is_usage(key: &[u8]) -> bool {
     key.starts_with(USAGE) || key.starts_with(COUNTED)
 }
 
-/// The namespace in the key of a sum.
+/// The namespace in the key of a total.
 pub(crate) fn parse_usage(key: &[u8]) -> everspan_types::Result<NamespaceId> {
     let id = key.get(1..).and_then(|id| Uuid::from_slice(id).ok());
     id.map(NamespaceId)

@@ -1,7 +1,7 @@
 //! Freezes and thaws a shard, and writes the rows of another cluster into a frozen one.
 //!
 //! Each batch of a follower has whole entries of the other cluster's log, and is one entry here. So reads between two
-//! batches see whole runs. The shard derives its sums and its extra index from the batch, as it does from a decision.
+//! batches see whole runs. The shard derives its totals and its extra index from the batch, as it does from a decision.
 
 use std::collections::BTreeMap;
 
@@ -189,7 +189,7 @@ impl Shard {
     /// Decodes a follower's batch, and counts its changes of list records and of usage.
     fn followed_rows(&mut self, raw: &Bytes) -> Result<Batch> {
         let ops = self.restored_rows(raw)?.ops.into_iter();
-        // The other cluster's sums are of another era.
+        // The other cluster's totals are of another era.
         let rows: BTreeMap<Bytes, Option<Bytes>> =
             ops.filter(|(key, _)| !keys::is_usage(key)).collect();
         let (head, mut records, mut heads) = (State::head_row(), Vec::new(), Vec::new());

@@ -24,7 +24,7 @@ pub struct KeptState {
 
 impl Shard {
     /// Loads the state without which the shard cannot lead. `on_outbox` gets the undelivered messages, even if a later
-    /// step fails. Call [`Shard::load_sums`] next.
+    /// step fails. Call [`Shard::load_totals`] next.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -48,7 +48,7 @@ impl Shard {
             mail,
             wait_checks,
             is_alone,
-            // Loaded above, or by `load_sums`.
+            // Loaded above, or by `load_totals`.
             gates: _,
             wakes: _,
             summaries: _,
@@ -70,8 +70,8 @@ impl Shard {
         wait_checks.load_rewind(store, mode, now)
     }
 
-    /// Loads the sums and the extents of indexes. A shard leads even if they cannot be read.
-    pub fn load_sums(&mut self) {
+    /// Loads the totals and the extents of indexes. A shard leads even if they cannot be read.
+    pub fn load_totals(&mut self) {
         if let Err(error) = self.summaries.load_open_runs(&self.store) {
             // Only metrics need this number.
             error!(shard = %self.id, %error, "open runs cannot be counted");

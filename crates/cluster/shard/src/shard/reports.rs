@@ -6,7 +6,7 @@ use crate::{
     gates::reports::{GateQuery, GateReport},
     rows::{history, keys},
     shard::Shard,
-    summaries::usage::{UsageByNamespace, read_sum},
+    summaries::usage::{UsageByNamespace, read_total},
     usage::of_run,
 };
 
@@ -19,7 +19,7 @@ impl Shard {
         GateReport::read(&self.store.table, self.store.slot_record().slots, query)
     }
 
-    /// The stored sums and the actual usage of all runs, by namespace. For checks: it reads every
+    /// The stored totals and the actual usage of all runs, by namespace. For checks: it reads every
     /// run.
     ///
     /// # Errors
@@ -27,7 +27,7 @@ impl Shard {
     pub fn compare_usage(&self) -> Result<(UsageByNamespace, UsageByNamespace)> {
         let (mut stored, mut real) = (UsageByNamespace::new(), UsageByNamespace::new());
         for (key, raw) in self.store.scan(keys::USAGE, &keys::past(keys::USAGE), usize::MAX)? {
-            stored.insert(keys::parse_usage(&key)?, read_sum(&raw)?);
+            stored.insert(keys::parse_usage(&key)?, read_total(&raw)?);
         }
         let (mut last, end) = (RunId::FIRST, keys::past(b"r"));
         while let Some((key, _)) = self.store.scan(&keys::past(&keys::run(last)), &end, 1)?.pop() {
@@ -40,10 +40,10 @@ impl Shard {
                 rows.iter().map(|(_, row)| history::plain_len(row)).sum::<Result<_>>()?;
             let info = &run.state().info;
             let usage = Usage { bytes: i64::try_from(bytes).unwrap_or(i64::MAX), ..of_run(info) };
-            let sum: &mut Usage = real.entry(info.namespace).or_default();
-            *sum += usage;
+            let total: &mut Usage = real.entry(info.namespace).or_default();
+            *total += usage;
         }
-        real.retain(|_, sum| !sum.is_none());
+        real.retain(|_, total| !total.is_none());
         Ok((stored, real))
     }
 }

@@ -17,10 +17,10 @@ use crate::{
 /// Most rows of a shard that was never used.
 const NEW_ROWS_MAX: usize = 9;
 
-/// True for the rows that record which runs the sums and the indexes include. A new shard writes them if it leads
+/// True for the rows that record which runs the totals and the indexes include. A new shard writes them if it leads
 /// before its cluster has agreed on a protocol.
 fn is_extent(key: &[u8]) -> bool {
-    [keys::SUMMED, keys::INDEXED, keys::VALUES_INDEXED].contains(&key)
+    [keys::TOTALS_EXTENT, keys::INDEXED, keys::VALUES_INDEXED].contains(&key)
         || key.starts_with(keys::COUNTED)
 }
 
@@ -101,7 +101,7 @@ impl Shard {
                     return Ok(out);
                 }
                 if self.mode.filling.is_none() {
-                    // They would claim that the sums and the index include the backup's runs.
+                    // They would claim that the totals and the index include the backup's runs.
                     let rows = self.store.scan(&[1], &[u8::MAX], NEW_ROWS_MAX)?.into_iter();
                     let extents = rows.filter(|(key, _)| is_extent(key));
                     out.batch.ops.extend(extents.map(|(key, _)| (key, None)));
@@ -175,11 +175,11 @@ fn rows_of(raw: &Bytes) -> Result<Batch> {
 #[must_use]
 pub fn is_local_row(key: &[u8]) -> bool {
     // Rows derived from lists belong to an era of the old cluster, and may be outdated: the shard derives them again.
-    let own = [keys::CUT, keys::MARK, keys::FILLING, keys::FREEZING, keys::SUMMED];
+    let own = [keys::CUT, keys::MARK, keys::FILLING, keys::FREEZING, keys::TOTALS_EXTENT];
     // So do the marks of concurrency limits, which are about the old cluster's meta group.
     let is_of_limits = key.starts_with(gate::MARKS);
     own.contains(&key)
-        || key.starts_with(keys::LIST_SUMS)
+        || key.starts_with(keys::LIST_TOTALS)
         || keys::is_derived_index(key)
         || is_of_limits
 }

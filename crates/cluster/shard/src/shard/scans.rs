@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Shard {
-    /// True if all sums are read and all runs are counted, also those in lists.
+    /// True if all totals are read and all runs are counted, also those in lists.
     #[must_use]
     pub fn has_counted_all(&self) -> bool {
         self.summaries.usage.is_complete() && self.store.lists.are_complete()
@@ -25,7 +25,7 @@ impl Shard {
     /// If rows cannot be read. You can try again.
     pub fn continue_counting(&mut self) -> Result<Option<ScanStep>> {
         if self.mode.is_filling() || self.mode.freezing.wiping.is_some() {
-            // The shard loads its sums again once it is filled or wiped.
+            // The shard loads its totals again once it is filled or wiped.
             return Ok(None);
         }
         if let Some(step) = self.summaries.usage.step(&self.store.table)? {

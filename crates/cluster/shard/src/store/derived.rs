@@ -1,4 +1,4 @@
-//! Rows that a shard derives from its list records: the sums, the extra index, and the value index.
+//! Rows that a shard derives from its list records: the totals, the extra index, and the value index.
 //!
 //! A change of a record writes them in the same batch. They never leave the shard: the shard that
 //! gets a record derives them itself.
@@ -24,7 +24,7 @@ use crate::{
         keys,
     },
     scans::ScanStep,
-    store::{ShardStore, list_sums::ListSums, lists::Rows},
+    store::{ShardStore, list_totals::ListTotals, lists::Rows},
 };
 
 /// Records added, or invalid rows deleted, in one step. Calls wait meanwhile.
@@ -50,7 +50,7 @@ impl DerivedKind {
 
     fn prefix(self) -> &'static [u8] {
         match self {
-            Self::Sums => keys::LIST_SUMS,
+            Self::Sums => keys::LIST_TOTALS,
             Self::ExtraIndex => keys::EXTRA_INDEX,
             Self::ValueIndex => keys::VALUE_INDEX,
         }
@@ -58,7 +58,7 @@ impl DerivedKind {
 
     fn extent_key(self) -> &'static [u8] {
         match self {
-            Self::Sums => keys::SUMMED,
+            Self::Sums => keys::TOTALS_EXTENT,
             Self::ExtraIndex => keys::INDEXED,
             Self::ValueIndex => keys::VALUES_INDEXED,
         }
@@ -114,8 +114,8 @@ impl Extent {
 /// The derived rows of a shard, on its leader.
 #[derive(Debug, Default)]
 pub(crate) struct DerivedRows {
-    pub(super) summed: Extent,
-    sums: ListSums,
+    pub(super) totals_extent: Extent,
+    totals: ListTotals,
     pub(super) indexed: Extent,
     pub(super) values_indexed: Extent,
     /// Changes of the indexes by the current decision.
@@ -138,7 +138,7 @@ impl DerivedRows {
 
     fn derive(&mut self, kind: DerivedKind, old: Option<&Record>, new: Option<&Record>) {
         match kind {
-            DerivedKind::Sums => self.sums.record_change(old, new),
+            DerivedKind::Sums => self.totals.record_change(old, new),
             DerivedKind::ExtraIndex => {
                 visibility::extra_change(keys::EXTRA_INDEX, old, new, &mut self.index_changes);
             }
@@ -150,14 +150,14 @@ impl DerivedRows {
 
     fn extent(&mut self, kind: DerivedKind) -> &mut Extent {
         match kind {
-            DerivedKind::Sums => &mut self.summed,
+            DerivedKind::Sums => &mut self.totals_extent,
             DerivedKind::ExtraIndex => &mut self.indexed,
             DerivedKind::ValueIndex => &mut self.values_indexed,
         }
     }
 
-    /// Leaves a check of waits to the scan of the value index: see [`crate::wait_checks::unchecked_runs`]. That scan starts again
-    /// if an earlier leader, whose node knew of the upgrade already, has begun it.
+    /// Leaves a check of waits to the scan of the value index: see [`crate::wait_checks::unchecked_runs`]. That scan
+    /// starts again if an earlier leader, whose node knew of the upgrade already, has begun it.
     pub(crate) fn defer_wait_check(&mut self) {
         let _fatal = FatalSection::changing();
         if self.values_indexed.is_valid() {
@@ -167,7 +167,9 @@ impl DerivedRows {
 
     /// True if all kinds of rows include all records.
     pub(crate) fn are_complete(&self) -> bool {
-        self.summed.is_complete() && self.indexed.is_complete() && self.values_indexed.is_complete()
+        self.totals_extent.is_complete()
+            && self.indexed.is_complete()
+            && self.values_indexed.is_complete()
     }
 }
 
@@ -214,7 +216,7 @@ impl ShardStore {
         match kind {
             DerivedKind::Sums => {
                 error!(shard = %self.id, %error, "cannot read the visibility counts; the shard is recomputing them");
-                self.lists.sums = ListSums::default();
+                self.lists.totals = ListTotals::default();
             }
             DerivedKind::ExtraIndex | DerivedKind::ValueIndex => {
                 error!(shard = %self.id, %error, "cannot read a visibility index; the shard is rebuilding it");
@@ -228,11 +230,11 @@ impl ShardStore {
     pub(crate) fn add_derived_rows(&mut self, batch: &mut Batch) {
         let has_changes = std::mem::take(&mut self.lists.has_changes);
         if batch.is_empty() {
-            self.lists.sums.forget_changes();
+            self.lists.totals.forget_changes();
             return self.lists.index_changes.clear();
         }
         batch.ops.append(&mut self.lists.index_changes);
-        if let Err(error) = self.lists.sums.write_changes(&self.table, batch) {
+        if let Err(error) = self.lists.totals.write_changes(&self.table, batch) {
             self.give_derived_rows_up(DerivedKind::Sums, &error);
         }
         for kind in DerivedKind::ALL {
@@ -334,21 +336,25 @@ impl ShardStore {
         Ok(wrong)
     }
 
-    /// Namespaces whose stored sums differ from their records. For checks: it reads every record.
+    /// Namespaces whose stored totals differ from their records. For checks: it reads every record.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn wrong_sums(&self) -> Result<Vec<NamespaceId>> {
-        if !self.lists.summed.is_valid() {
+        if !self.lists.totals_extent.is_valid() {
             return Ok(Vec::new());
         }
         let mut real: HashMap<Bytes, Sum> = HashMap::default();
         let records = visibility::records_after(&Rows(self), keys::VISIBILITY, &[], usize::MAX)?;
-        for record in records.iter().filter(|record| self.lists.summed.includes(record)) {
-            real.entry(Sum::key(keys::LIST_SUMS, record).into()).or_default().add(record.status, 1);
+        for record in records.iter().filter(|record| self.lists.totals_extent.includes(record)) {
+            real.entry(Sum::key(keys::LIST_TOTALS, record).into())
+                .or_default()
+                .add(record.status, 1);
         }
         let mut wrong = Vec::new();
-        for (key, raw) in self.scan(keys::LIST_SUMS, &keys::past(keys::LIST_SUMS), usize::MAX)? {
+        for (key, raw) in
+            self.scan(keys::LIST_TOTALS, &keys::past(keys::LIST_TOTALS), usize::MAX)?
+        {
             if real.remove(&key) != Some(Sum::from_row(&raw)?) {
                 wrong.push(key);
             }

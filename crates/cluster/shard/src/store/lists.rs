@@ -40,7 +40,7 @@ impl ShardStore {
         visibility::list_part(search(&Rows(self), namespace, query), from, limit, found)
     }
 
-    /// Continues a count: see [`visibility::count_part`]. It reads only sums if there are some for the query.
+    /// Continues a count: see [`visibility::count_part`]. It reads only totals if there are some for the query.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -51,11 +51,11 @@ impl ShardStore {
         from: (visibility::CountCursor, usize),
         counts: &mut visibility::Counts,
     ) -> Result<Option<visibility::CountCursor>> {
-        if self.lists.summed.is_complete() && from.0.is_at_start() {
+        if self.lists.totals_extent.is_complete() && from.0.is_at_start() {
             let rows = Rows(self);
-            let sums =
-                visibility::Search { prefix: keys::LIST_SUMS, ..search(&rows, namespace, query) };
-            if let Some(counted) = visibility::count_sums(sums)? {
+            let totals =
+                visibility::Search { prefix: keys::LIST_TOTALS, ..search(&rows, namespace, query) };
+            if let Some(counted) = visibility::count_sums(totals)? {
                 *counts = counted;
                 return Ok(None);
             }

@@ -13,7 +13,7 @@ use crate::{
         backlog::{COUNT_STEP, oldest},
         keys::{self, Backlog},
     },
-    summaries::queue_sums::QueueSums,
+    summaries::queue_totals::QueueTotals,
 };
 
 /// Most queues with a maintained count.
@@ -40,7 +40,7 @@ impl Count {
 /// Writes the rows of waiting tasks, and keeps their counts up to date.
 #[derive(Debug, Default)]
 pub(crate) struct TaskBacklog {
-    sums: QueueSums,
+    totals: QueueTotals,
     /// The counts that brokers requested, by the prefix of their rows.
     queues: HashMap<Vec<u8>, Count>,
 }
@@ -117,13 +117,13 @@ impl TaskBacklog {
         }
         // Tasks of a sticky queue soon move to the normal one.
         if !is_sticky {
-            self.sums.record(key, is_added);
+            self.totals.record(key, is_added);
         }
     }
 
-    /// The sums of all queues.
-    pub(super) fn sums(&mut self) -> &mut QueueSums {
-        &mut self.sums
+    /// The totals of all queues.
+    pub(super) fn totals(&mut self) -> &mut QueueTotals {
+        &mut self.totals
     }
 
     /// Counts a queue's waiting tasks. Each call counts a part of them until the count is complete.

@@ -2,7 +2,7 @@
 //! long.
 //!
 //! The leader keeps the runs with failures and long attempts in memory, and follows their changes. A new leader finds
-//! them in the list index when it is first asked, without a look at the others. [`super::queue_sums`] knows the tasks
+//! them in the list index when it is first asked, without a look at the others. [`super::queue_totals`] knows the tasks
 //! that wait. Only the gateway knows the workers, so it decides what is stuck.
 //!
 //! Each namespace gets an equal share of each reporting limit, and others may use what it leaves. `everspan_cut_off`
@@ -24,7 +24,7 @@ use crate::{
     summaries::{
         Summaries,
         overlaps::{EntryRuns, FactIndex, RunOverlaps},
-        queue_sums::WaitingRuns,
+        queue_totals::WaitingRuns,
         run_groups::RunGroups,
     },
 };
@@ -307,15 +307,15 @@ impl Summaries {
         if !self.find_failing(store)? {
             return Ok(None);
         }
-        let (sums, wait_max) = (self.backlog.sums(), limits.unpolled_task_wait_max);
-        let Some((waiting, cut)) = sums.long_waits(&store.table, asked, namespace, wait_max)?
+        let (totals, wait_max) = (self.backlog.totals(), limits.unpolled_task_wait_max);
+        let Some((waiting, cut)) = totals.long_waits(&store.table, asked, namespace, wait_max)?
         else {
             return Ok(None);
         };
         let mut facts = self.stuck.facts(namespace);
         facts.cut.extend(cut);
-        facts.tasks = waiting.iter().map(|runs| sums.tasks(&runs.queue)).collect();
-        let counted = sums.counted_runs(&waiting);
+        facts.tasks = waiting.iter().map(|runs| totals.tasks(&runs.queue)).collect();
+        let counted = totals.counted_runs(&waiting);
         facts.report.waiting = waiting;
         facts.overlaps = Some(self.stuck.overlaps(&facts, counted));
         Ok(Some(facts))

@@ -1,14 +1,14 @@
 //! Usage of each namespace on a shard: open executions, and bytes of history.
 //!
 //! The head row of a run contains the run's usage. A change that writes or deletes the head records
-//! the difference, and adds the namespace's new sum to its rows. So sums are as exact as the runs,
+//! the difference, and adds the namespace's new total to its rows. So totals are as exact as the runs,
 //! even after a restart, and a call reads at most one row for them.
 //!
-//! Rows of earlier releases have no sums. The leader of such a shard counts its runs in steps, in
+//! Rows of earlier releases have no totals. The leader of such a shard counts its runs in steps, in
 //! row order. It ignores changes of runs that it has not reached, since it counts them later.
 //!
 //! A node without a cluster can go back to an earlier release for a while. That release changes
-//! runs but not their sums. So the sums belong to an era, which ends then (see
+//! runs but not their totals. So the totals belong to an era, which ends then (see
 //! [`Admission::since`]).
 
 use std::collections::{BTreeMap, hash_map::Entry};
@@ -23,26 +23,26 @@ use crate::{
     outcome::Outcome,
     rows::{ReadRows, keys},
     scans::ScanStep,
-    usage::{CountedRuns, admission::Admission, of_head, sum_from_bytes, sum_to_bytes},
+    usage::{CountedRuns, admission::Admission, of_head, total_from_bytes, total_to_bytes},
 };
 
-/// Sums read in one step.
-const SUMS_STEP: usize = 1_000;
+/// Totals read in one step.
+const TOTALS_STEP: usize = 1_000;
 /// Runs counted in one step. Calls wait meanwhile.
 const RUNS_STEP: usize = 64;
 
-/// The sums of a shard, on its leader.
+/// The totals of a shard, on its leader.
 #[derive(Debug)]
 pub struct Ledger {
     shard: ShardId,
     admission: Admission,
-    /// The runs that the sums include; none if the sums are invalid.
+    /// The runs that the totals include; none if the totals are invalid.
     extent: Option<CountedRuns>,
     /// True if the stored row has the same `extent`.
     is_written: bool,
-    /// By namespace, without empty sums.
-    sums: HashMap<NamespaceId, Usage>,
-    /// Where to continue reading sums; none once all are read.
+    /// By namespace, without empty totals.
+    totals: HashMap<NamespaceId, Usage>,
+    /// Where to continue reading totals; none once all are read.
     unread: Option<Vec<u8>>,
     /// Changes by the current decision.
     changes: Vec<(NamespaceId, Usage)>,
@@ -50,7 +50,7 @@ pub struct Ledger {
     unreported: Vec<(NamespaceId, Usage)>,
 }
 
-/// Sums by namespace, in order.
+/// Totals by namespace, in order.
 pub(crate) type UsageByNamespace = BTreeMap<NamespaceId, Usage>;
 
 impl Ledger {
@@ -60,7 +60,7 @@ impl Ledger {
             admission: Admission::default(),
             extent: None,
             is_written: false,
-            sums: HashMap::default(),
+            totals: HashMap::default(),
             unread: None,
             changes: Vec::new(),
             unreported: Vec::new(),
@@ -86,27 +86,27 @@ impl Ledger {
 
     fn change(&mut self, namespace: NamespaceId, change: Usage) {
         match self.changes.iter_mut().find(|(id, _)| *id == namespace) {
-            Some((_, sum)) => *sum += change,
+            Some((_, total)) => *total += change,
             None => self.changes.push((namespace, change)),
         }
     }
 
-    /// Drops all sums, and subtracts them from the node's.
+    /// Drops all totals, and subtracts them from the node's.
     pub(crate) fn clear(&mut self) {
-        self.unreported.extend(self.sums.drain().map(|(namespace, sum)| (namespace, -sum)));
+        self.unreported.extend(self.totals.drain().map(|(namespace, total)| (namespace, -total)));
         self.changes.clear();
         (self.extent, self.unread) = (None, None);
     }
 
-    /// Loads the sums of an earlier leader. Call it when the shard becomes leader.
+    /// Loads the totals of an earlier leader. Call it when the shard becomes leader.
     pub fn load(&mut self, table: &Table) {
         self.clear();
         match self.read_extent(table) {
             Ok((extent, is_written)) => {
                 (self.extent, self.is_written) = (extent, is_written);
                 self.unread = (extent.is_some() && is_written).then(|| keys::USAGE.to_vec());
-                // With few namespaces, one step reads all sums.
-                if let Err(error) = self.read_sums(table) {
+                // With few namespaces, one step reads all totals.
+                if let Err(error) = self.read_totals(table) {
                     self.give_up(&error);
                 }
             }
@@ -133,7 +133,7 @@ impl Ledger {
         Ok(if is_new { (Some(CountedRuns::All), false) } else { (None, true) })
     }
 
-    /// Drops sums that cannot be read. The next change records that, and the shard counts all runs
+    /// Drops totals that cannot be read. The next change records that, and the shard counts all runs
     /// again.
     fn give_up(&mut self, error: &Error) {
         error!(shard = %self.shard, %error, "cannot read namespace usage; the shard is recounting its executions");
@@ -171,21 +171,21 @@ impl Ledger {
         Ok(())
     }
 
-    /// The sum of a namespace. A sum is reported to the node when it is first read.
-    fn sum_of(&mut self, table: &Table, namespace: NamespaceId) -> Result<Usage> {
-        if let Some(sum) = self.sums.get(&namespace) {
-            return Ok(*sum);
+    /// The total of a namespace. A total is reported to the node when it is first read.
+    fn total_of(&mut self, table: &Table, namespace: NamespaceId) -> Result<Usage> {
+        if let Some(total) = self.totals.get(&namespace) {
+            return Ok(*total);
         }
         if self.unread.is_none() {
             return Ok(Usage::default());
         }
         let Some(raw) = table.row(&keys::usage(namespace))? else { return Ok(Usage::default()) };
-        let sum = read_sum(&raw)?;
-        self.unreported.push((namespace, sum));
-        Ok(sum)
+        let total = read_total(&raw)?;
+        self.unreported.push((namespace, total));
+        Ok(total)
     }
 
-    /// Adds the changed sums to a decision's rows. Call it with the rows of every decision, in
+    /// Adds the changed totals to a decision's rows. Call it with the rows of every decision, in
     /// order; a refusal has no rows.
     pub fn write_changes(&mut self, table: &Table, batch: &mut Batch) {
         let mut changes = std::mem::take(&mut self.changes);
@@ -194,19 +194,19 @@ impl Ledger {
         }
         let has_changes = !changes.is_empty();
         for (namespace, change) in changes.drain(..) {
-            let mut sum = match self.sum_of(table, namespace) {
-                Ok(sum) => sum,
+            let mut total = match self.total_of(table, namespace) {
+                Ok(total) => total,
                 Err(error) => {
                     self.give_up(&error);
                     break;
                 }
             };
-            sum += change;
+            total += change;
             self.unreported.push((namespace, change));
-            let row = (!sum.is_none()).then(|| sum_to_bytes(sum).into());
+            let row = (!total.is_none()).then(|| total_to_bytes(total).into());
             match row {
-                Some(_) => self.sums.insert(namespace, sum),
-                None => self.sums.remove(&namespace),
+                Some(_) => self.totals.insert(namespace, total),
+                None => self.totals.remove(&namespace),
             };
             batch.set(keys::usage(namespace), row);
         }
@@ -219,20 +219,20 @@ impl Ledger {
         }
     }
 
-    /// Takes the changes that the node must add to its own sums.
+    /// Takes the changes that the node must add to its own totals.
     pub fn take_unreported(&mut self) -> std::vec::Drain<'_, (NamespaceId, Usage)> {
         self.unreported.drain(..)
     }
 
-    /// True if all sums are read and all runs are counted.
+    /// True if all totals are read and all runs are counted.
     pub(crate) fn is_complete(&self) -> bool {
         self.extent == Some(CountedRuns::All) && self.unread.is_none()
     }
 
-    /// Does the next step of reading sums or counting runs. Returns none if nothing is left.
+    /// Does the next step of reading totals or counting runs. Returns none if nothing is left.
     pub(crate) fn step(&mut self, table: &Table) -> Result<Option<ScanStep>> {
         Ok(Some(match self.extent {
-            _ if self.unread.is_some() => self.read_sums(table)?,
+            _ if self.unread.is_some() => self.read_totals(table)?,
             Some(CountedRuns::All) => return Ok(None),
             Some(CountedRuns::UpTo(last)) => self.count_runs(table, last)?,
             None if self.admission.is_on() => self.begin_counting(table)?,
@@ -240,32 +240,32 @@ impl Ledger {
         }))
     }
 
-    /// Reads the next sums.
-    fn read_sums(&mut self, table: &Table) -> Result<ScanStep> {
+    /// Reads the next totals.
+    fn read_totals(&mut self, table: &Table) -> Result<ScanStep> {
         let Some(start) = self.unread.clone() else { return Ok(ScanStep::READ) };
-        let rows = table.rows(&start, &keys::past(keys::USAGE), SUMS_STEP)?;
+        let rows = table.rows(&start, &keys::past(keys::USAGE), TOTALS_STEP)?;
         let mut read = Vec::with_capacity(rows.len());
         for (key, raw) in &rows {
-            read.push((keys::parse_usage(key)?, read_sum(raw)?));
+            read.push((keys::parse_usage(key)?, read_total(raw)?));
         }
-        for (namespace, sum) in read {
-            // Sums that changed meanwhile are already loaded.
-            if let Entry::Vacant(unread) = self.sums.entry(namespace) {
-                unread.insert(sum);
-                self.unreported.push((namespace, sum));
+        for (namespace, total) in read {
+            // Totals that changed meanwhile are already loaded.
+            if let Entry::Vacant(unread) = self.totals.entry(namespace) {
+                unread.insert(total);
+                self.unreported.push((namespace, total));
             }
         }
-        let last = rows.last().filter(|_| rows.len() == SUMS_STEP);
+        let last = rows.last().filter(|_| rows.len() == TOTALS_STEP);
         self.unread = last.map(|(key, _)| [key.as_ref(), &[0]].concat());
         Ok(ScanStep::READ)
     }
 
-    /// Deletes invalid sums. When none are left, counting begins.
+    /// Deletes invalid totals. When none are left, counting begins.
     fn begin_counting(&mut self, table: &Table) -> Result<ScanStep> {
-        let rows = table.rows_under(keys::USAGE, SUMS_STEP)?;
+        let rows = table.rows_under(keys::USAGE, TOTALS_STEP)?;
         let mut out = Outcome::default();
-        if rows.len() < SUMS_STEP {
-            let of_earlier_eras = table.rows_under(keys::COUNTED, SUMS_STEP)?;
+        if rows.len() < TOTALS_STEP {
+            let of_earlier_eras = table.rows_under(keys::COUNTED, TOTALS_STEP)?;
             out.batch.ops.extend(of_earlier_eras.into_iter().map(|(key, _)| (key, None)));
             let extent = CountedRuns::UpTo(RunId::FIRST);
             out.batch.put(self.counted_key(), extent.to_bytes());
@@ -303,6 +303,6 @@ impl Ledger {
     }
 }
 
-pub(crate) fn read_sum(raw: &[u8]) -> Result<Usage> {
-    sum_from_bytes(raw).map_err(|e| Error::internal(format!("a namespace's usage counter: {e}")))
+pub(crate) fn read_total(raw: &[u8]) -> Result<Usage> {
+    total_from_bytes(raw).map_err(|e| Error::internal(format!("a namespace's usage counter: {e}")))
 }

@@ -27,7 +27,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Calls `check` at each start. Shards keep no sums of namespaces until `is_on`, since other
+    /// Calls `check` at each start. Shards keep no totals of namespaces until `is_on`, since other
     /// nodes could not read them.
     #[must_use]
     pub fn new(
@@ -37,9 +37,9 @@ impl Admission {
         Self { is_on: Arc::new(is_on), check: Arc::new(check), era: Uuid::nil() }
     }
 
-    /// Sets the era of the sums; shards count again if their sums are of another era. A node
+    /// Sets the era of the totals; shards count again if their totals are of another era. A node
     /// without a cluster starts a new era after an earlier release has used its data, since that
-    /// release does not update sums.
+    /// release does not update totals.
     #[must_use]
     pub fn since(self, era: Uuid) -> Self {
         Self { era, ..self }

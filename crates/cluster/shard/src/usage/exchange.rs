@@ -1,4 +1,4 @@
-//! Decides which nodes exchange their sums, so that idle nodes exchange nothing. Pure.
+//! Decides which nodes exchange their totals, so that idle nodes exchange nothing. Pure.
 //!
 //! A node polls another one until a reply has no changes. The other node reports its next change after such a reply
 //! to all nodes, and they poll it again.
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of one node's exchanges with the others.
 #[derive(Debug, Default)]
-pub(crate) struct SumsExchange {
+pub(crate) struct TotalsExchange {
     /// Nodes that this one does not poll.
     unchanged: BTreeSet<u64>,
     /// The number of the latest poll of each node, unless the node has reported a change since that began.
@@ -21,8 +21,8 @@ pub(crate) struct SumsExchange {
     reported: BTreeMap<u64, u64>,
 }
 
-impl SumsExchange {
-    /// Returns the number of a new poll of a node, unless its sums are known.
+impl TotalsExchange {
+    /// Returns the number of a new poll of a node, unless its totals are known.
     pub(crate) fn begin_poll(&mut self, node: u64) -> Option<u64> {
         if self.unchanged.contains(&node) {
             return None;
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn polls_stop_after_an_empty_reply_unless_a_report_overtook_it() {
-        let mut exchange = SumsExchange::default();
+        let mut exchange = TotalsExchange::default();
         let poll = exchange.begin_poll(2).expect("a new node is polled");
         exchange.resume_polling(2);
         exchange.end_poll(2, poll, true);
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_node_reports_its_start_and_the_first_change_after_an_empty_reply() {
-        let mut exchange = SumsExchange::default();
+        let mut exchange = TotalsExchange::default();
         let start = exchange.unreported(2).expect("others have the sums of an earlier process");
         exchange.record_report(2, start);
         exchange.on_own_change();

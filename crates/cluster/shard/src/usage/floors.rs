@@ -17,7 +17,7 @@ const STAY_MAX: Duration = Duration::from_secs(15);
 /// The totals of namespaces from before a change of leaders.
 #[derive(Debug, Default)]
 pub(super) struct Floors {
-    /// When the last exchange of sums ended; none if a leader has changed since. Until the next
+    /// When the last exchange of totals ended; none if a leader has changed since. Until the next
     /// exchange, a total may then have a shard twice. A node without a cluster has no exchanges.
     exchanged: Option<Duration>,
     /// When the floors began, and when they end.

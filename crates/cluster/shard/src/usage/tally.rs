@@ -9,12 +9,12 @@ use everspan_clock::now;
 use everspan_types::{NamespaceId, Usage};
 use parking_lot::Mutex;
 
-use crate::usage::sums::{Sums, SumsPage, SumsPosition};
+use crate::usage::totals::{TotalsPage, TotalsPosition, UsageTotals};
 
 /// This node's view of the usage of all namespaces. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Tally {
-    pub(crate) sums: Arc<Mutex<Sums>>,
+    pub(crate) totals: Arc<Mutex<UsageTotals>>,
     /// Millionths of all starts that this node decides on.
     share: Arc<AtomicU32>,
 }
@@ -25,8 +25,8 @@ const WHOLE: u32 = 1_000_000;
 impl Default for Tally {
     fn default() -> Self {
         // The start time is unique among all starts of this node.
-        let sums = Arc::new(Mutex::new(Sums::new(now().as_nanos())));
-        Self { sums, share: Arc::new(AtomicU32::new(WHOLE)) }
+        let totals = Arc::new(Mutex::new(UsageTotals::new(now().as_nanos())));
+        Self { totals, share: Arc::new(AtomicU32::new(WHOLE)) }
     }
 }
 
@@ -35,13 +35,13 @@ impl Tally {
     /// other nodes.
     #[must_use]
     pub fn total(&self, namespace: NamespaceId) -> Usage {
-        self.sums.lock().total(namespace)
+        self.totals.lock().total(namespace)
     }
 
     /// The usage of namespaces on the shards that this node leads, without the empty ones.
     #[must_use]
     pub fn led_locally(&self) -> Vec<(NamespaceId, Usage)> {
-        self.sums.lock().own().collect()
+        self.totals.lock().own().collect()
     }
 
     /// The fraction of the cluster's slots that this node leads, from 0 to 1. The node admits or refuses the
@@ -57,14 +57,14 @@ impl Tally {
     }
 
     pub(crate) fn add(&self, namespace: NamespaceId, change: Usage) {
-        self.sums.lock().add(namespace, change);
+        self.totals.lock().add(namespace, change);
     }
 
     pub(crate) fn on_leader_change(&self) {
-        self.sums.lock().on_leader_change();
+        self.totals.lock().on_leader_change();
     }
 
-    pub(crate) fn since(&self, position: SumsPosition) -> SumsPage {
-        self.sums.lock().since(position)
+    pub(crate) fn since(&self, position: TotalsPosition) -> TotalsPage {
+        self.totals.lock().since(position)
     }
 }

@@ -163,7 +163,7 @@ fn a_borrower_waits_its_turn() {
         gated.advance_to(seconds);
     }
     assert_eq!(gated.grants, [2, 3, 4]);
-    assert_eq!(gated.sums(), (1, 3, 0), "it shares its parent's permit");
+    assert_eq!(gated.totals(), (1, 3, 0), "it shares its parent's permit");
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn starts_move_with_their_slots_and_idle_keys_leave_nothing() {
     two.set_rate(1, "1/10s");
     two.request("7", request(500));
     two.advance_to(9);
-    assert_eq!(two.sums(), (200, 0, 1));
+    assert_eq!(two.totals(), (200, 0, 1));
     two.advance_to(10);
     assert_eq!(two.grants, [500]);
     two.release("7", 500);
@@ -227,7 +227,7 @@ fn idle_keys_cost_no_rows_timers_or_memory() {
         gated.now = after(10) + Duration::from_millis(9_000 * number / keys);
         use_key(&mut gated, number);
     }
-    assert_eq!(gated.sums(), (keys, 0, 0));
+    assert_eq!(gated.totals(), (keys, 0, 0));
     assert!(memory(&gated) < memory_for_one + 20, "only the digits of a count grow");
     gated.advance_to(29);
     assert_eq!((rows(&gated), memory(&gated)), idle);

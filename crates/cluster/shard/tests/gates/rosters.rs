@@ -42,15 +42,18 @@ fn a_closed_gate_lends_once_it_opens() {
     gated.call("a", &declared(2, 2, &[1], PermitIntent::Wait));
     assert!(gated.grants.is_empty());
     gated.set(2, Some(1));
-    assert_eq!((gated.sums(), gated.grants), ((1, 1, 0), vec![2]));
+    assert_eq!((gated.totals(), gated.grants), ((1, 1, 0), vec![2]));
 }
 
 #[test]
 fn a_gate_that_contradicts_its_sums_refuses_changes() {
     let mut gated = Gated::with_permits(1);
     gated.request("a", request(1));
-    let (sums, _) = gated.rows(b'g').remove(0);
-    gated.commit(Outcome { batch: Batch { ops: vec![(sums.into(), None)] }, ..Outcome::default() });
+    let (totals, _) = gated.rows(b'g').remove(0);
+    gated.commit(Outcome {
+        batch: Batch { ops: vec![(totals.into(), None)] },
+        ..Outcome::default()
+    });
     gated.shard.gates.load(&gated.shard.store.table).unwrap();
     let release = GateCall::Release(permit(1));
     assert!(

@@ -19,7 +19,7 @@ use crate::{
     replica::request_types::{HoldStep, ListCall},
     usage::{
         load::{NodeSizes, ShardLoad},
-        sums::{SumsPage, SumsPosition},
+        totals::{TotalsPage, TotalsPosition},
     },
 };
 
@@ -58,7 +58,7 @@ node_requests! {
     /// Transfers the leadership of a shard, and waits for the new leader.
     HandOver { shard: ShardId, to: u64 } -> ();
     /// The usage of namespaces on the shards that the node leads, as changed since a position.
-    Usage { position: SumsPosition } -> SumsPage;
+    Usage { position: TotalsPosition } -> TotalsPage;
     /// The sender's usage has changed since it last responded that nothing had.
     UsageChanged { node: u64 } -> ();
     /// The load of the shards that the node leads.

@@ -46,7 +46,7 @@ use crate::{
         requests::RequestQuery,
         run_report::RunReportQuery,
     },
-    summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},
+    summaries::{queue_totals::BacklogSurvey, stuck::StuckFacts},
 };
 
 macros::shard_requests! {

@@ -27,7 +27,7 @@ use crate::{
     replica::request_types::HoldStep,
     shard::{follow::FollowStep, restore::Fill},
     store::{archive::calls::ArchiveCall, obstacles::ObstaclesCall, requests::RequestQuery},
-    usage::sums::SumsPosition,
+    usage::totals::TotalsPosition,
 };
 
 /// A request to another node.
@@ -121,9 +121,9 @@ pub(crate) enum LegacyRequest {
         query: visibility::Query,
     },
     /// Usage of namespaces on the shards that the node leads, as changed since a position: a
-    /// `SumsPage`. Since protocol 7: see `NAMESPACE_LIMITS`.
+    /// `TotalsPage`. Since protocol 7: see `NAMESPACE_LIMITS`.
     Usage {
-        position: SumsPosition,
+        position: TotalsPosition,
     },
     /// Like `Start`, with the worker's SDK. Since `WORKER_SDKS`.
     StartBy {

@@ -14,7 +14,7 @@ use crate::{
         request::{decode_result, encode_ok},
     },
     summaries::{
-        queue_sums::QueueBacklog,
+        queue_totals::QueueBacklog,
         stuck::{StuckFacts, StuckReport, WorkerRuns},
     },
 };

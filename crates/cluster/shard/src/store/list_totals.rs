@@ -11,18 +11,18 @@ use foldhash::HashMap;
 
 use crate::rows::{ReadRows, keys};
 
-/// Most sums in memory. With more, all are read again.
+/// Most totals in memory. With more, all are read again.
 const CACHED_MAX: usize = 10_000;
 
-/// The sums of a shard's lists, on its leader.
+/// The totals of a shard's lists, on its leader.
 #[derive(Debug, Default)]
-pub(super) struct ListSums {
+pub(super) struct ListTotals {
     cached: HashMap<Vec<u8>, Sum>,
-    /// Changes by the current decision: the key of a sum, a status, and the change of its number.
+    /// Changes by the current decision: the key of a total, a status, and the change of its number.
     changes: Vec<(Vec<u8>, i32, i64)>,
 }
 
-impl ListSums {
+impl ListTotals {
     /// Counts a record that replaces another one.
     pub(super) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         for (record, change) in [(old, -1), (new, 1)] {
@@ -33,8 +33,8 @@ impl ListSums {
     }
 
     fn change(&mut self, record: &Record, change: i64) {
-        let key = Sum::key(keys::LIST_SUMS, record);
-        // Most changes of a record leave it in its sum.
+        let key = Sum::key(keys::LIST_TOTALS, record);
+        // Most changes of a record leave it in its total.
         let is_undone = |last: &mut (Vec<u8>, i32, i64)| {
             (&last.0, last.1, last.2) == (&key, record.status, -change)
         };

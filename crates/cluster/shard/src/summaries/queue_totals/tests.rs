@@ -1,4 +1,4 @@
-//! Compares the sums with the rows while both change.
+//! Compares the totals with the rows while both change.
 
 #![allow(clippy::unwrap_used)]
 
@@ -60,7 +60,7 @@ fn long_waits(
     shard: &mut Shard,
     at: Time,
 ) -> Result<Option<(Vec<WaitingRuns>, BTreeSet<NamespaceId>)>> {
-    shard.summaries.backlog.sums().long_waits(
+    shard.summaries.backlog.totals().long_waits(
         &shard.store.table,
         at,
         None,

@@ -1,4 +1,4 @@
-//! How many tasks wait in each queue of a shard. Metrics, lists of queues and reports of stuck runs read these sums.
+//! How many tasks wait in each queue of a shard. Metrics, lists of queues and reports of stuck runs read these totals.
 //!
 //! A leader counts the rows of the backlog once, in steps, at the first request. From then on it tracks their changes.
 //! So a request reads no row of a queue that has not changed, however long its backlog is.
@@ -21,7 +21,7 @@ use crate::rows::{
     keys::{self, Backlog},
 };
 
-/// Most queues of one namespace with a sum of their own. The tasks of further queues have one sum for each kind.
+/// Most queues of one namespace with a total of their own. The tasks of further queues have one total for each kind.
 const NAMED_MAX: usize = 5_000;
 /// Most queues in a survey of all namespaces.
 const SURVEYED_MAX: usize = 10_000;
@@ -81,7 +81,7 @@ struct Reading {
 }
 
 #[derive(Debug)]
-struct QueueSum {
+struct QueueTotal {
     queue: QueueKey,
     tasks: u64,
     /// Counts the rows that came and went.
@@ -96,7 +96,7 @@ struct QueueSum {
     empty_since: Option<Time>,
 }
 
-impl QueueSum {
+impl QueueTotal {
     fn new(queue: QueueKey) -> Self {
         Self {
             queue,
@@ -124,36 +124,36 @@ impl QueueSum {
 }
 
 #[derive(Debug, Default)]
-struct NamespaceSums {
+struct NamespaceTotals {
     /// By the prefix of their rows.
-    named: BTreeMap<Vec<u8>, QueueSum>,
-    /// The tasks of all other queues. No sum here is 0.
+    named: BTreeMap<Vec<u8>, QueueTotal>,
+    /// The tasks of all other queues. No total here is 0.
     others: BTreeMap<TaskKind, u64>,
 }
 
-impl NamespaceSums {
-    /// The sum of the queue with this prefix, if it has one or can get one.
-    fn named(&mut self, prefix: &[u8], is_added: bool) -> Option<&mut QueueSum> {
-        // While there are others, some of them may be of this queue, and its own sum would lack them.
+impl NamespaceTotals {
+    /// The total of the queue with this prefix, if it has one or can get one.
+    fn named(&mut self, prefix: &[u8], is_added: bool) -> Option<&mut QueueTotal> {
+        // While there are others, some of them may be of this queue, and its own total would lack them.
         if is_added && self.others.is_empty() && !self.named.contains_key(prefix) {
             if self.named.len() >= NAMED_MAX {
-                self.named.retain(|_, sum| sum.tasks > 0);
+                self.named.retain(|_, total| total.tasks > 0);
             }
             if self.named.len() < NAMED_MAX {
-                self.named.insert(prefix.to_vec(), QueueSum::new(keys::parse_queue(prefix)?));
+                self.named.insert(prefix.to_vec(), QueueTotal::new(keys::parse_queue(prefix)?));
             }
         }
         self.named.get_mut(prefix)
     }
 
-    /// True if queues lack a sum although many places are free again.
+    /// True if queues lack a total although many places are free again.
     fn has_room_again(&self) -> bool {
         !self.others.is_empty()
-            && self.named.values().filter(|sum| sum.tasks > 0).count() < NAMED_MAX / 2
+            && self.named.values().filter(|total| total.tasks > 0).count() < NAMED_MAX / 2
     }
 }
 
-/// Which rows the sums include.
+/// Which rows the totals include.
 #[derive(Debug, Default)]
 enum CountedRows {
     /// No request has come yet.
@@ -163,14 +163,14 @@ enum CountedRows {
     All,
 }
 
-/// The sums of a shard's queues, on its leader.
+/// The totals of a shard's queues, on its leader.
 #[derive(Debug, Default)]
-pub(crate) struct QueueSums {
-    namespaces: BTreeMap<NamespaceId, NamespaceSums>,
+pub(crate) struct QueueTotals {
+    namespaces: BTreeMap<NamespaceId, NamespaceTotals>,
     counted: CountedRows,
 }
 
-impl QueueSums {
+impl QueueTotals {
     /// Follows a row that comes or goes. It must not be of a sticky queue.
     pub(super) fn record(&mut self, key: &[u8], is_added: bool) {
         match &self.counted {
@@ -186,57 +186,59 @@ impl QueueSums {
         let position = keys::parse_backlog(prefix, key)?;
         let change = |tasks: u64| if is_added { tasks + 1 } else { tasks.saturating_sub(1) };
         let namespace = self.namespaces.entry(keys::parse_namespace(key)?).or_default();
-        let Some(sum) = namespace.named(prefix, is_added) else {
+        let Some(total) = namespace.named(prefix, is_added) else {
             let kind = keys::parse_queue(key)?.kind;
             let tasks = change(namespace.others.remove(&kind).unwrap_or(0));
             namespace.others.extend((tasks > 0).then_some((kind, tasks)));
             return Some(());
         };
-        sum.changes += 1;
-        sum.empty_since = None;
+        total.changes += 1;
+        total.empty_since = None;
         if is_added {
-            sum.oldest = sum.oldest.min(Time::from_nanos(position.sequence));
+            total.oldest = total.oldest.min(Time::from_nanos(position.sequence));
         }
-        sum.set_tasks(change(sum.tasks));
+        total.set_tasks(change(total.tasks));
         Some(())
     }
 
-    /// The sums of a namespace, or of all.
+    /// The totals of a namespace, or of all.
     fn of(
         &self,
         namespace: Option<NamespaceId>,
-    ) -> impl Iterator<Item = (&NamespaceId, &NamespaceSums)> {
+    ) -> impl Iterator<Item = (&NamespaceId, &NamespaceTotals)> {
         match namespace {
             Some(one) => self.namespaces.range(one..=one),
             None => self.namespaces.range(..),
         }
     }
 
-    /// The number of tasks in a queue with a sum of its own.
+    /// The number of tasks in a queue with a total of its own.
     pub(super) fn tasks(&self, queue: &QueueKey) -> u64 {
-        let sums = self.namespaces.get(&queue.namespace);
-        sums.and_then(|sums| sums.named.get(&keys::queue(queue))).map_or(0, |sum| sum.tasks)
+        let totals = self.namespaces.get(&queue.namespace);
+        totals
+            .and_then(|totals| totals.named.get(&keys::queue(queue)))
+            .map_or(0, |total| total.tasks)
     }
 
     /// The runs that each entry of [`Self::long_waits`] has counted one by one.
     pub(super) fn counted_runs(&self, waiting: &[WaitingRuns]) -> Vec<Vec<RunId>> {
-        let sum = |queue: &QueueKey| {
+        let total = |queue: &QueueKey| {
             self.namespaces.get(&queue.namespace)?.named.get(&keys::queue(queue))
         };
-        let sample = |queue| sum(queue).map_or(&[][..], |sum| &sum.sample.0);
+        let sample = |queue| total(queue).map_or(&[][..], |total| &total.sample.0);
         first_counted(waiting.iter().map(|runs| (&runs.queue, sample(&runs.queue))))
     }
 
-    fn get_mut(&mut self, queue: &QueueKey) -> Option<&mut QueueSum> {
+    fn get_mut(&mut self, queue: &QueueKey) -> Option<&mut QueueTotal> {
         self.namespaces.get_mut(&queue.namespace)?.named.get_mut(&keys::queue(queue))
     }
 
     fn drop_empty(&mut self, now: Time) {
-        self.namespaces.retain(|_, sums| {
-            sums.named.retain(|_, sum| {
-                sum.tasks > 0 || now.since(*sum.empty_since.get_or_insert(now)) < EMPTY_MAX
+        self.namespaces.retain(|_, totals| {
+            totals.named.retain(|_, total| {
+                total.tasks > 0 || now.since(*total.empty_since.get_or_insert(now)) < EMPTY_MAX
             });
-            !sums.named.is_empty() || !sums.others.is_empty()
+            !totals.named.is_empty() || !totals.others.is_empty()
         });
     }
 
@@ -247,36 +249,38 @@ impl QueueSums {
         requested_at: Time,
         namespace: Option<NamespaceId>,
     ) -> Result<Option<BacklogSurvey>> {
-        if !self.sum_queues(table)? {
+        if !self.count_queues(table)? {
             return Ok(None);
         }
         let is_list = namespace.is_some();
         if !is_list {
             self.drop_empty(requested_at);
         }
-        let sums = self.of(namespace).flat_map(|(_, sums)| sums.named.values());
-        let mut sums: Vec<&QueueSum> = sums.filter(|sum| sum.tasks > 0 || !is_list).collect();
-        sums.sort_by_key(|sum| Reverse(sum.tasks));
+        let totals = self.of(namespace).flat_map(|(_, totals)| totals.named.values());
+        let mut totals: Vec<&QueueTotal> =
+            totals.filter(|total| total.tasks > 0 || !is_list).collect();
+        totals.sort_by_key(|total| Reverse(total.tasks));
         let limit = if is_list { LISTED_MAX } else { SURVEYED_MAX };
-        let FairShare { kept, cut } = FairShare::of(sums, limit, |sum| sum.queue.namespace);
+        let FairShare { kept, cut } = FairShare::of(totals, limit, |total| total.queue.namespace);
         let outdated = next_step(
-            kept.iter().filter(|sum| is_list && sum.is_outdated(sum.oldest_read, requested_at)),
+            kept.iter()
+                .filter(|total| is_list && total.is_outdated(total.oldest_read, requested_at)),
         );
         if !outdated.is_empty() {
             outdated.iter().try_for_each(|queue| self.read_oldest(table, queue, requested_at))?;
             return Ok(None);
         }
         let mut others = BTreeMap::new();
-        for (namespace, sums) in self.of(namespace) {
-            others.extend(sums.others.iter().map(|(kind, tasks)| ((*namespace, *kind), *tasks)));
+        for (namespace, totals) in self.of(namespace) {
+            others.extend(totals.others.iter().map(|(kind, tasks)| ((*namespace, *kind), *tasks)));
         }
-        for sum in cut.iter().filter(|sum| sum.tasks > 0) {
-            *others.entry((sum.queue.namespace, sum.queue.kind)).or_default() += sum.tasks;
+        for total in cut.iter().filter(|total| total.tasks > 0) {
+            *others.entry((total.queue.namespace, total.queue.kind)).or_default() += total.tasks;
         }
-        let backlog = |sum: &QueueSum| QueueBacklog {
-            queue: sum.queue.clone(),
-            tasks: sum.tasks,
-            oldest: is_list.then_some(sum.oldest),
+        let backlog = |total: &QueueTotal| QueueBacklog {
+            queue: total.queue.clone(),
+            tasks: total.tasks,
+            oldest: is_list.then_some(total.oldest),
         };
         Ok(Some(BacklogSurvey { queues: kept.into_iter().map(backlog).collect(), others }))
     }
@@ -290,18 +294,20 @@ impl QueueSums {
         namespace: Option<NamespaceId>,
         wait_max: Duration,
     ) -> Result<Option<(Vec<WaitingRuns>, BTreeSet<NamespaceId>)>> {
-        if !self.sum_queues(table)? {
+        if !self.count_queues(table)? {
             return Ok(None);
         }
         // The server polls its own queues.
         let of_users = || self.of(namespace).filter(|(id, _)| **id != OWN_NAMESPACE);
-        let is_late = |sum: &&QueueSum| sum.tasks > 0 && requested_at.since(sum.oldest) >= wait_max;
-        let mut late: Vec<&QueueSum> =
-            of_users().flat_map(|(_, sums)| sums.named.values()).filter(is_late).collect();
-        late.sort_by_key(|sum| sum.oldest);
-        let FairShare { kept, cut } = FairShare::of(late, LATE_MAX, |sum| sum.queue.namespace);
-        let outdated =
-            next_step(kept.iter().filter(|sum| sum.is_outdated(sum.sample_read, requested_at)));
+        let is_late =
+            |total: &&QueueTotal| total.tasks > 0 && requested_at.since(total.oldest) >= wait_max;
+        let mut late: Vec<&QueueTotal> =
+            of_users().flat_map(|(_, totals)| totals.named.values()).filter(is_late).collect();
+        late.sort_by_key(|total| total.oldest);
+        let FairShare { kept, cut } = FairShare::of(late, LATE_MAX, |total| total.queue.namespace);
+        let outdated = next_step(
+            kept.iter().filter(|total| total.is_outdated(total.sample_read, requested_at)),
+        );
         if !outdated.is_empty() {
             for queue in &outdated {
                 self.read_oldest(table, queue, requested_at)?;
@@ -309,16 +315,16 @@ impl QueueSums {
             }
             return Ok(None);
         }
-        let unnamed = of_users().filter(|(_, sums)| !sums.others.is_empty()).map(|(id, _)| *id);
-        let cut = cut.iter().map(|sum| sum.queue.namespace).chain(unnamed).collect();
+        let unnamed = of_users().filter(|(_, totals)| !totals.others.is_empty()).map(|(id, _)| *id);
+        let cut = cut.iter().map(|total| total.queue.namespace).chain(unnamed).collect();
         Ok(Some((waiting_runs(&kept), cut)))
     }
 
     /// Counts the next rows. Returns true if all are counted.
-    fn sum_queues(&mut self, table: &Table) -> Result<bool> {
+    fn count_queues(&mut self, table: &Table) -> Result<bool> {
         let start = match &self.counted {
             CountedRows::Before(next) => next.clone(),
-            CountedRows::All if !self.namespaces.values().any(NamespaceSums::has_room_again) => {
+            CountedRows::All if !self.namespaces.values().any(NamespaceTotals::has_room_again) => {
                 return Ok(true);
             }
             CountedRows::All | CountedRows::None => {
@@ -341,27 +347,27 @@ impl QueueSums {
 
     fn read_oldest(&mut self, table: &Table, queue: &QueueKey, requested_at: Time) -> Result<()> {
         let oldest = backlog::oldest(table, &keys::queue(queue))?.into_iter().flatten().min();
-        if let Some(sum) = self.get_mut(queue) {
-            sum.oldest = oldest.unwrap_or(sum.oldest);
-            let requested_at = requested_at.max(sum.oldest_read.requested_at);
-            sum.oldest_read = Reading { changes: sum.changes, requested_at };
+        if let Some(total) = self.get_mut(queue) {
+            total.oldest = oldest.unwrap_or(total.oldest);
+            let requested_at = requested_at.max(total.oldest_read.requested_at);
+            total.oldest_read = Reading { changes: total.changes, requested_at };
         }
         Ok(())
     }
 
     fn read_sample(&mut self, table: &Table, queue: &QueueKey, requested_at: Time) -> Result<()> {
         let (runs, read) = backlog::runs_in(table, queue, TASKS_READ)?;
-        if let Some(sum) = self.get_mut(queue) {
-            sum.sample = (runs.into_iter().collect(), read as u64);
-            sum.sample_read = Reading { changes: sum.changes, requested_at };
+        if let Some(total) = self.get_mut(queue) {
+            total.sample = (runs.into_iter().collect(), read as u64);
+            total.sample_read = Reading { changes: total.changes, requested_at };
         }
         Ok(())
     }
 }
 
 /// The queues of the next step.
-fn next_step<'a>(outdated: impl Iterator<Item = &'a &'a QueueSum>) -> Vec<QueueKey> {
-    outdated.take(QUEUES_STEP).map(|sum| sum.queue.clone()).collect()
+fn next_step<'a>(outdated: impl Iterator<Item = &'a &'a QueueTotal>) -> Vec<QueueKey> {
+    outdated.take(QUEUES_STEP).map(|total| total.queue.clone()).collect()
 }
 
 /// The runs of each queue's sample. A run that waits for a workflow task and for an activity in queues of one name is
@@ -378,14 +384,14 @@ fn first_counted<'a>(
 }
 
 /// Counts the runs of each queue.
-fn waiting_runs(queues: &[&QueueSum]) -> Vec<WaitingRuns> {
-    let counted = first_counted(queues.iter().map(|sum| (&sum.queue, &sum.sample.0[..])));
-    let waiting = queues.iter().zip(counted).map(|(sum, counted)| {
-        let (mut runs, read) = (counted.len() as u64, sum.sample.1);
+fn waiting_runs(queues: &[&QueueTotal]) -> Vec<WaitingRuns> {
+    let counted = first_counted(queues.iter().map(|total| (&total.queue, &total.sample.0[..])));
+    let waiting = queues.iter().zip(counted).map(|(total, counted)| {
+        let (mut runs, read) = (counted.len() as u64, total.sample.1);
         if read == TASKS_READ as u64 {
-            runs = runs.saturating_mul(sum.tasks.max(read)) / read;
+            runs = runs.saturating_mul(total.tasks.max(read)) / read;
         }
-        WaitingRuns { queue: sum.queue.clone(), runs, since: sum.oldest }
+        WaitingRuns { queue: total.queue.clone(), runs, since: total.oldest }
     });
     waiting.collect()
 }

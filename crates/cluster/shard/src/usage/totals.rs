@@ -1,5 +1,5 @@
 //! Usage of each namespace over all shards. Each node adds up the shards that it leads and polls the other
-//! nodes for their sums. Pure.
+//! nodes for their totals. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,47 +10,47 @@ use everspan_types::{NamespaceId, OWN_NAMESPACE, Usage};
 use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 
-use crate::usage::{exchange::SumsExchange, floors::Floors};
+use crate::usage::{exchange::TotalsExchange, floors::Floors};
 
-/// Most sums in one reply.
+/// Most totals in one reply.
 const PAGE: usize = 10_000;
 /// Most namespaces that are kept after their usage has become zero.
 const EMPTY_MAX: usize = 10_000;
 
-/// A reader's position in a node's sums. The reader has all changes up to here.
+/// A reader's position in a node's totals. The reader has all changes up to here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SumsPosition {
-    /// Identifies the sums. A restarted node has new ones.
+pub(crate) struct TotalsPosition {
+    /// Identifies the totals. A restarted node has new ones.
     generation: u64,
     /// Round and namespace of the last change.
     round: u64,
     namespace: Option<NamespaceId>,
 }
 
-/// Sums of a node that changed since a position.
+/// Totals of a node that changed since a position.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SumsPage {
-    /// True if the reader must drop all earlier sums of this node.
+pub(crate) struct TotalsPage {
+    /// True if the reader must drop all earlier totals of this node.
     pub(crate) is_new: bool,
-    pub(crate) sums: Vec<(NamespaceId, Usage)>,
+    pub(crate) totals: Vec<(NamespaceId, Usage)>,
     /// Where to continue.
-    pub(crate) position: SumsPosition,
-    /// True if more sums are available now.
+    pub(crate) position: TotalsPosition,
+    /// True if more totals are available now.
     pub(crate) has_more: bool,
 }
 
-/// A sum with the round of its last change.
+/// A total with the round of its last change.
 #[derive(Debug, Default)]
-struct NodeSum {
+struct NodeTotal {
     usage: Usage,
     round: u64,
 }
 
-/// The sums that one node knows.
+/// The totals that one node knows.
 #[derive(Debug)]
-pub(crate) struct Sums {
-    /// Sums over the shards that this node leads.
-    own: HashMap<NamespaceId, NodeSum>,
+pub(crate) struct UsageTotals {
+    /// Totals over the shards that this node leads.
+    own: HashMap<NamespaceId, NodeTotal>,
     /// The same namespaces, ordered by round.
     changes: BTreeSet<(u64, NamespaceId)>,
     /// How many of them are zero.
@@ -58,19 +58,19 @@ pub(crate) struct Sums {
     generation: u64,
     /// Grows with each reply. So a namespace that changes constantly is reported once per reply.
     round: u64,
-    others: BTreeMap<u64, (SumsPosition, HashMap<NamespaceId, Usage>)>,
-    totals: Totals,
-    pub(crate) exchange: SumsExchange,
+    others: BTreeMap<u64, (TotalsPosition, HashMap<NamespaceId, Usage>)>,
+    totals: ClusterTotals,
+    pub(crate) exchange: TotalsExchange,
 }
 
-/// Sums over all nodes.
+/// Totals over all nodes.
 #[derive(Debug, Default)]
-struct Totals {
+struct ClusterTotals {
     by_namespace: HashMap<NamespaceId, Usage>,
     floors: Floors,
 }
 
-impl Totals {
+impl ClusterTotals {
     fn add(&mut self, namespace: NamespaceId, change: Usage) {
         let total = self.by_namespace.entry(namespace).or_default();
         self.floors.record_total(namespace, *total);
@@ -81,7 +81,7 @@ impl Totals {
     }
 }
 
-impl Sums {
+impl UsageTotals {
     /// `generation` must be unique among all starts of this node.
     pub(crate) fn new(generation: u64) -> Self {
         Self {
@@ -91,8 +91,8 @@ impl Sums {
             generation,
             round: 1,
             others: BTreeMap::new(),
-            totals: Totals::default(),
-            exchange: SumsExchange::default(),
+            totals: ClusterTotals::default(),
+            exchange: TotalsExchange::default(),
         }
     }
 
@@ -147,10 +147,10 @@ impl Sums {
         own.filter(|(_, usage)| !usage.is_none())
     }
 
-    /// The sums of this node that changed since a position.
-    pub(crate) fn since(&mut self, position: SumsPosition) -> SumsPage {
+    /// The totals of this node that changed since a position.
+    pub(crate) fn since(&mut self, position: TotalsPosition) -> TotalsPage {
         let is_new = position.generation != self.generation;
-        let position = if is_new { SumsPosition::default() } else { position };
+        let position = if is_new { TotalsPosition::default() } else { position };
         let from = (position.round, position.namespace);
         let later = self.changes.range((position.round, OWN_NAMESPACE)..);
         let mut later = later.filter(|(round, namespace)| (*round, Some(*namespace)) > from);
@@ -162,33 +162,33 @@ impl Sums {
             Some((round, namespace)) if has_more => (*round, Some(*namespace)),
             _ => (self.round, None),
         };
-        let position = SumsPosition { generation: self.generation, round, namespace };
-        let sum = |(_, namespace): (u64, NamespaceId)| {
+        let position = TotalsPosition { generation: self.generation, round, namespace };
+        let total = |(_, namespace): (u64, NamespaceId)| {
             (namespace, self.own.get(&namespace).map(|own| own.usage).unwrap_or_default())
         };
         if found.is_empty() {
             self.exchange.on_empty_reply();
         }
-        SumsPage { is_new, sums: found.into_iter().map(sum).collect(), position, has_more }
+        TotalsPage { is_new, totals: found.into_iter().map(total).collect(), position, has_more }
     }
 
-    /// This node's position in another node's sums.
-    pub(crate) fn position_of(&self, node: u64) -> SumsPosition {
+    /// This node's position in another node's totals.
+    pub(crate) fn position_of(&self, node: u64) -> TotalsPosition {
         self.others.get(&node).map(|(position, _)| *position).unwrap_or_default()
     }
 
-    /// Applies sums from another node.
-    pub(crate) fn take(&mut self, node: u64, page: SumsPage) {
+    /// Applies totals from another node.
+    pub(crate) fn take(&mut self, node: u64, page: TotalsPage) {
         if page.is_new {
             self.forget(node);
         }
-        let (position, sums) = self.others.entry(node).or_default();
+        let (position, totals) = self.others.entry(node).or_default();
         *position = page.position;
-        for (namespace, usage) in page.sums {
+        for (namespace, usage) in page.totals {
             let before = if usage.is_none() {
-                sums.remove(&namespace)
+                totals.remove(&namespace)
             } else {
-                sums.insert(namespace, usage)
+                totals.insert(namespace, usage)
             };
             let mut change = -before.unwrap_or_default();
             change += usage;
@@ -196,12 +196,12 @@ impl Sums {
         }
     }
 
-    /// Records that this node has polled all others for their sums. `now` is of the boot-time clock.
+    /// Records that this node has polled all others for their totals. `now` is of the boot-time clock.
     pub(crate) fn end_exchange(&mut self, now: Duration) {
         self.totals.floors.on_exchange(now);
     }
 
-    /// Drops the sums of nodes that are gone.
+    /// Drops the totals of nodes that are gone.
     pub(crate) fn keep(&mut self, is_there: impl Fn(u64) -> bool) {
         self.exchange.keep(&is_there);
         let gone: Vec<u64> = self.others.keys().copied().filter(|node| !is_there(*node)).collect();
@@ -209,10 +209,10 @@ impl Sums {
     }
 
     fn forget(&mut self, node: u64) {
-        let Some((_, sums)) = self.others.remove(&node) else { return };
+        let Some((_, totals)) = self.others.remove(&node) else { return };
         // The shards of this node have new leaders, or none.
         self.on_leader_change();
-        for (namespace, usage) in sums {
+        for (namespace, usage) in totals {
             self.totals.add(namespace, -usage);
         }
     }
@@ -232,8 +232,8 @@ mod tests {
         Usage { open, bytes }
     }
 
-    /// Sends the changed sums of one node to another.
-    fn sync(to: &mut Sums, node: u64, from: &mut Sums) {
+    /// Sends the changed totals of one node to another.
+    fn sync(to: &mut UsageTotals, node: u64, from: &mut UsageTotals) {
         while {
             let page = from.since(to.position_of(node));
             let has_more = page.has_more;
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn nodes_hear_what_changed() {
-        let (mut one, mut two) = (Sums::new(7), Sums::new(8));
+        let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         one.add(id(1), usage(2, 20));
         two.add(id(1), usage(1, 10));
         two.add(id(2), usage(5, 50));
@@ -252,12 +252,12 @@ mod tests {
         assert_eq!((one.total(id(1)), one.total(id(2))), (usage(3, 30), usage(5, 50)));
         two.add(id(2), usage(-5, -50));
         let page = two.since(one.position_of(2));
-        assert_eq!(page.sums, [(id(2), Usage::default())], "only what changed");
+        assert_eq!(page.totals, [(id(2), Usage::default())], "only what changed");
         one.take(2, page);
         assert_eq!(one.total(id(2)), Usage::default());
         assert_eq!(one.own().collect::<Vec<_>>(), [(id(1), usage(2, 20))]);
-        // The node restarts with lower sums, then disappears.
-        let mut again = Sums::new(9);
+        // The node restarts with lower totals, then disappears.
+        let mut again = UsageTotals::new(9);
         again.add(id(3), usage(1, 1));
         sync(&mut one, 2, &mut again);
         assert_eq!((one.total(id(1)), one.total(id(3))), (usage(2, 20), usage(1, 1)));
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_shard_counts_while_it_is_handed_over() {
-        let (mut one, mut two) = (Sums::new(7), Sums::new(8));
+        let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         one.end_exchange(Duration::ZERO);
         one.add(id(1), usage(9, 90));
         one.on_leader_change();
@@ -287,25 +287,25 @@ mod tests {
 
     #[test]
     fn a_page_ends_where_the_next_one_begins() {
-        let (mut one, mut two) = (Sums::new(7), Sums::new(8));
+        let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         let count = PAGE as u128 * 2 + 5;
         (1..=count).for_each(|n| two.add(id(n), usage(1, 0)));
         let first = two.since(one.position_of(2));
         assert!(first.is_new && first.has_more);
-        assert_eq!(first.sums.len(), PAGE);
+        assert_eq!(first.totals.len(), PAGE);
         one.take(2, first);
-        // A sum of the first page changes before the other pages are read.
+        // A total of the first page changes before the other pages are read.
         two.add(id(1), usage(6, 0));
         two.add(id(count), usage(6, 0));
         sync(&mut one, 2, &mut two);
         assert!((2..count).all(|n| one.total(id(n)) == usage(1, 0)));
         assert_eq!((one.total(id(1)), one.total(id(count))), (usage(7, 0), usage(7, 0)));
-        assert!(two.since(one.position_of(2)).sums.is_empty());
+        assert!(two.since(one.position_of(2)).totals.is_empty());
     }
 
     #[test]
     fn namespaces_that_have_nothing_are_forgotten() {
-        let (mut one, mut two) = (Sums::new(7), Sums::new(8));
+        let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         two.add(id(1), usage(1, 0));
         sync(&mut one, 2, &mut two);
         two.add(id(1), usage(-1, 0));
