@@ -34,7 +34,7 @@ pub struct MessageState {
     cut: u64,
     /// Sequence of the last message sent.
     pub(crate) sent: u64,
-    /// The slot map by which messages are posted; none for the founding map.
+    /// The slot map by which messages are posted; none for the initial map.
     pub(crate) posting: Option<PostingMap>,
     /// The last sequence sent when the shard last checked for messages posted by older maps.
     pub(crate) checked_sequence: u64,

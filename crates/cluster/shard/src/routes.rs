@@ -28,7 +28,7 @@ pub struct Routes<N = Peers> {
 struct RoutesInner<N> {
     nodes: N,
     /// The nodes that founded the cluster.
-    founders: Vec<u64>,
+    initial_members: Vec<u64>,
     placed: RwLock<BTreeMap<ShardId, ShardPlacement>>,
     /// Shards added later, and the nodes that they started on.
     added: RwLock<BTreeMap<ShardId, Vec<u64>>>,
@@ -61,13 +61,13 @@ impl Routes {
 
 impl<N: Nodes> Routes<N> {
     /// Routes of `count` shards on the nodes that founded the cluster. Every node must get
-    /// `founders` in the same order.
+    /// `initial_members` in the same order.
     #[must_use]
-    pub fn new(nodes: N, founders: Vec<u64>, count: u32) -> Self {
+    pub fn new(nodes: N, initial_members: Vec<u64>, count: u32) -> Self {
         let leaders = (0..SHARDS_MAX).map(|_| AtomicU64::new(0)).collect();
         let inner = RoutesInner {
             nodes,
-            founders,
+            initial_members,
             placed: RwLock::default(),
             added: RwLock::default(),
             renewed: RwLock::default(),
@@ -121,7 +121,7 @@ impl<N: Nodes> Routes<N> {
         if let Some(nodes) = self.inner.added.read().get(&shard) {
             return nodes.clone();
         }
-        founding(&self.inner.founders, shard)
+        founding(&self.inner.initial_members, shard)
     }
 
     /// The nodes assigned to a shard.

@@ -40,7 +40,7 @@ impl ShardMap {
 
     /// The slots that a shard owned when the cluster was founded.
     #[must_use]
-    pub fn founding(&self, shard: ShardId) -> Slots {
+    pub fn initial_slots(&self, shard: ShardId) -> Slots {
         self.founded.slots(shard)
     }
 

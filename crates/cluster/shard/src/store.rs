@@ -65,7 +65,7 @@ pub struct ShardStore {
 
 impl ShardStore {
     pub(crate) fn new(id: ShardId, mut table: Table, map: ShardMap) -> Self {
-        let slots = OwnSlots::founded(map.founding(id));
+        let slots = OwnSlots::initial(map.initial_slots(id));
         // Every call without a run ID looks for the latest run, and most starts find none.
         table.expect_lookups(keys::CURRENT);
         table.expect_ascending(keys::group_length);

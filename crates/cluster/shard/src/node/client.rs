@@ -185,7 +185,7 @@ impl Shards {
         self.open_replica(id).await.map(|_| true)
     }
 
-    /// Returns to the founding slot map, as a standby does whose timeline goes on from before the first split.
+    /// Returns to the initial slot map, as a standby does whose timeline goes on from before the first split.
     pub fn set_founding_slots(&self) {
         self.set_slots(&self.inner.map.founded, Vec::new());
     }
@@ -241,7 +241,8 @@ impl Shards {
         self.check_structure_from(None, rest_factor, |_| {}).await
     }
 
-    /// Like [`Shards::check_structure`], but continues at a position that an earlier call passed to `record`, which may block.
+    /// Like [`Shards::check_structure`], but continues at a position that an earlier call passed to `record`, which may
+    /// block.
     pub async fn check_structure_from(
         &self,
         mut position: Option<usize>,

@@ -124,7 +124,9 @@ impl Shard {
         let damaged = |e: EnvelopeError| Error::internal(format!("the shard's hash slots: {e}"));
         self.store.slots.slot_record = match self.store.get(keys::SLOT_RECORD)? {
             Some(raw) => SlotRecord::from_bytes(&raw).map_err(damaged)?,
-            None => SlotRecord { slots: self.store.map.founding(self.id), ..SlotRecord::default() },
+            None => {
+                SlotRecord { slots: self.store.map.initial_slots(self.id), ..SlotRecord::default() }
+            }
         };
         self.mail.posting = match self.store.get(keys::POSTING)? {
             Some(raw) => Some(PostingMap::from_bytes(&raw).map_err(damaged)?),

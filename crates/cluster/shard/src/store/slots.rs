@@ -30,7 +30,7 @@ pub(crate) struct OwnSlots {
 
 impl OwnSlots {
     /// The slots of a new shard.
-    pub(crate) fn founded(slots: Slots) -> Self {
+    pub(crate) fn initial(slots: Slots) -> Self {
         Self { slot_record: SlotRecord { slots, ..SlotRecord::default() }, ..Self::default() }
     }
 
