@@ -5,5 +5,5 @@ pub(crate) mod change_feed;
 pub(crate) mod changed_runs;
 pub(crate) mod cut;
 pub(crate) mod entries;
-pub(crate) mod survey;
+pub(crate) mod log_report;
 pub(crate) mod transit;

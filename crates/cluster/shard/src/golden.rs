@@ -35,7 +35,7 @@ use crate::{
         forms::SentCall,
         legacy::{
             LegacyRequest,
-            responses::{LegacyFacts, StuckSurvey},
+            responses::{LegacyFacts, TruncatedStuckReport},
         },
     },
     replica::request_types::RowChecksum,
@@ -418,8 +418,8 @@ fn golden_shard_questions() {
         .and([LegacyRequest::Backlogs { shard, namespace }])
         .and([LegacyRequest::IsRunIdTaken { shard, run: import_steps()[0].run.clone() }])
         .and([LegacyRequest::Attempt(SentCall::new(shard, &request, now), attempt)])
-        .and([LegacyRequest::SurveyStuck { shard, namespace: Some(namespace) }])
-        .and([LegacyRequest::SurveyBacklogs { shard, namespace: None }])
+        .and([LegacyRequest::ReportStuck { shard, namespace: Some(namespace) }])
+        .and([LegacyRequest::ReportBacklogs { shard, namespace: None }])
         .and([LegacyRequest::ImportSchedule {
             shard,
             call: ScheduleImportCall {
@@ -444,7 +444,7 @@ fn golden_shard_questions() {
             after: None,
             limit: 100,
         }])
-        .and([LegacyRequest::SurveyLogs { kept: vec![(shard, 7)] }])
+        .and([LegacyRequest::ReportLogs { kept: vec![(shard, 7)] }])
         .and([LegacyRequest::Hold {
             steps: vec![
                 (
@@ -587,7 +587,7 @@ fn golden_shard_answers() {
     let waiting = vec![WaitingRuns { queue: queue(), runs: 4, since }];
     let backlog = QueueBacklog { queue: queue(), tasks: 4, oldest: Some(since) };
     let stuck = StuckReport { failing: failing.into(), waiting };
-    let stuck_survey = StuckSurvey { report: stuck.clone(), cut: [NAMESPACE].into() };
+    let truncated_report = TruncatedStuckReport { report: stuck.clone(), cut: [NAMESPACE].into() };
     let attempt = everspan_execution::LongAttempt {
         worker: "7@host".into(),
         queue: "cards".into(),
@@ -618,7 +618,7 @@ fn golden_shard_answers() {
     let known = vec![RunOverlap { namespace: NAMESPACE, entries, runs: 3 }];
     let overlaps = RunOverlaps { known, cut: [NAMESPACE].into() };
     let others = [((NAMESPACE, queue().kind), 5)].into();
-    let backlog_survey = BacklogSurvey { queues: vec![backlog.clone()], others };
+    let backlog_report = BacklogSurvey { queues: vec![backlog.clone()], others };
     let started = [
         Ok(StartedTask::Workflow(Box::default())),
         Ok(StartedTask::Activity(Box::default())),
@@ -648,8 +648,8 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>(vec![ShardLoad { shard: SHARD, calls_per_second: 0.5, open: 3 }])])
         .and([Ok::<_, Error>(vec![backlog])])
         .and([Ok::<_, Error>((Slots { start: 5, end: 90 }, true))])
-        .and([Ok::<_, Error>(stuck_survey)])
-        .and([Ok::<_, Error>(backlog_survey)])
+        .and([Ok::<_, Error>(truncated_report)])
+        .and([Ok::<_, Error>(backlog_report)])
         .and([None, Some(Box::<ScheduleSnapshot>::default())].map(Ok::<_, Error>))
         .and([Ok::<_, Error>(facts)])
         .and([Ok::<_, Error>(Some(obstacles))])

@@ -79,7 +79,7 @@ pub use backup::{
     changed_runs::{ChangedRun, LoggedRuns, RunChange, RunComparison, RunScan},
     cut::{MessageProgress, cut_of},
     entries::{MergedRows, RangeError},
-    survey::{LogSurvey, NodeLogs, SurveyedShard, VoidCut},
+    log_report::{LogSurvey, NodeLogs, SurveyedShard, VoidCut},
     transit::TransitScan,
 };
 pub use call::{
@@ -109,7 +109,7 @@ pub use messages::{
 pub use metrics::{PermitCounts, count_restored_rows, permit_counts};
 pub use mode::ShardMode;
 pub use node::{
-    archive::ArchiveSurvey,
+    archive::ArchiveReport,
     client::Shards,
     cuts::CutPosition,
     members::{ReplicaDetails, ReplicaStatus},

@@ -113,7 +113,7 @@ impl Summaries {
         requested_at: Time,
         namespace: Option<NamespaceId>,
     ) -> Result<Option<BacklogSurvey>> {
-        self.backlog.totals().survey(&store.table, requested_at, namespace)
+        self.backlog.totals().report(&store.table, requested_at, namespace)
     }
 }
 

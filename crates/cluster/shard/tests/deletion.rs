@@ -261,7 +261,7 @@ fn archive(shard: &mut Shard, now: Time, call: &ArchiveCall) -> (ArchiveResponse
 
 /// The numbers of pending runs and of erasures.
 fn waiting(shard: &mut Shard) -> (u64, u64) {
-    let (ArchiveResponse::Backlogs(found), _) = archive(shard, NOW, &ArchiveCall::Survey(None))
+    let (ArchiveResponse::Backlogs(found), _) = archive(shard, NOW, &ArchiveCall::Report(None))
     else {
         panic!("no backlogs");
     };

@@ -20,7 +20,7 @@ use crate::common::{RUN, TestRun};
 const ID: Uuid = Uuid::from_u128(7);
 const AT: Time = Time::from_millis(9);
 const FETCH: Call = Call::Fetch { subscription: ID, after: None, limit: 100 };
-const SURVEY: Call = Call::Survey { with_idle: true };
+const REPORT: Call = Call::Survey { with_idle: true };
 
 fn shard(backlog_max: u64) -> TestRun {
     TestRun::begin(Default::default(), |shard| {
@@ -88,7 +88,7 @@ fn surveys_show_a_removed_subscription_until_its_last_row_is_gone() {
     call(test_run, &announce(vec![Subject::Test; 600]));
     for is_gone in [false, true] {
         call(test_run, &Call::Clear(ID));
-        let is_hidden = call(test_run, &SURVEY) == NotificationResponse::Backlogs([].into());
+        let is_hidden = call(test_run, &REPORT) == NotificationResponse::Backlogs([].into());
         assert_eq!((is_hidden, rows(test_run).is_empty()), (is_gone, is_gone));
     }
 }
@@ -102,7 +102,7 @@ fn undecodable_rows_cost_only_themselves() {
     rows(test_run).into_iter().skip(1).for_each(|(key, _)| out.batch.put(key, vec![0xff]));
     test_run.commit(out);
     assert!(
-        matches!(call(test_run, &SURVEY), NotificationResponse::Backlogs(all) if all[&ID].is_due)
+        matches!(call(test_run, &REPORT), NotificationResponse::Backlogs(all) if all[&ID].is_due)
     );
     assert_eq!(call(test_run, &Call::Deliveries(ID)), NotificationResponse::Deliveries(Vec::new()));
     for verdict in [Verdict::Deferred(Time::from_millis(10)), Verdict::Delivered] {
@@ -140,7 +140,7 @@ fn samples() -> [Call; 2] {
 fn golden_notifications() {
     let (test_run, manifest_dir) = (&mut shard(3), env!("CARGO_MANIFEST_DIR"));
     let written = samples().map(|sample| call(test_run, &sample));
-    let reads = [SURVEY, FETCH, Call::Deliveries(ID)];
+    let reads = [REPORT, FETCH, Call::Deliveries(ID)];
     let read = |test_run: &mut TestRun| reads.each_ref().map(|read| call(test_run, read));
     let (answers, kind) =
         (read(test_run), RecordKind { manifest_dir, name: "notification-rows", version: 1 });

@@ -32,7 +32,7 @@ fn golden_archive_rows() {
 
 pub(super) fn calls() -> [ArchiveCall; 9] {
     [
-        ArchiveCall::Survey(Some(NAMESPACE)),
+        ArchiveCall::Report(Some(NAMESPACE)),
         ArchiveCall::Fetch { namespace: NAMESPACE, from: Some("a".into()) },
         ArchiveCall::History { namespace: NAMESPACE, run: name(), first_event_id: 12 },
         ArchiveCall::Acknowledge(NAMESPACE, 3, vec![(name(), AT)]),

@@ -14,10 +14,10 @@ use crate::{
     store::archive::calls::{ArchiveBacklog, ArchiveCall, ArchiveResponse, RunName},
 };
 
-/// How long a survey waits for one shard.
-const SURVEY_MAX: Duration = Duration::from_secs(3);
-/// Shards that a survey queries at a time.
-const SURVEYED_AT_ONCE: usize = 32;
+/// How long a report waits for one shard.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Shards that a report queries at a time.
+const QUERIED_AT_ONCE: usize = 32;
 /// Runs that are deleted at a time.
 const DELETED_AT_ONCE: usize = 16;
 /// Runs that are listed at a time.
@@ -27,7 +27,7 @@ const REDIRECTIONS_MAX: usize = 8;
 
 /// What waits for archives in the whole cluster.
 #[derive(Clone, Debug, Default)]
-pub struct ArchiveSurvey {
+pub struct ArchiveReport {
     /// By shard and namespace, where something waits.
     pub backlogs: Vec<(ShardId, NamespaceId, ArchiveBacklog)>,
     /// The shards that did not answer.
@@ -63,21 +63,24 @@ impl Shards {
     }
 
     /// What waits for the archive of a namespace, or of all.
-    pub async fn survey_archives(&self, namespace: Option<NamespaceId>) -> ArchiveSurvey {
+    pub async fn survey_archives(&self, namespace: Option<NamespaceId>) -> ArchiveReport {
         let request = |shard| async move {
-            (shard, self.archive_within(SURVEY_MAX, shard, ArchiveCall::Survey(namespace)).await)
+            (
+                shard,
+                self.archive_within(REPORT_TIMEOUT, shard, ArchiveCall::Report(namespace)).await,
+            )
         };
-        let mut answers = stream::iter(self.layout().0).map(request).buffered(SURVEYED_AT_ONCE);
-        let mut survey = ArchiveSurvey::default();
+        let mut answers = stream::iter(self.layout().0).map(request).buffered(QUERIED_AT_ONCE);
+        let mut report = ArchiveReport::default();
         while let Some((shard, answer)) = answers.next().await {
             match answer {
                 Ok(ArchiveResponse::Backlogs(found)) => {
-                    survey.backlogs.extend(found.into_iter().map(|(of, waits)| (shard, of, waits)));
+                    report.backlogs.extend(found.into_iter().map(|(of, waits)| (shard, of, waits)));
                 }
-                _ => survey.silent.push(shard),
+                _ => report.silent.push(shard),
             }
         }
-        survey
+        report
     }
 
     /// Records that the archive must lose a run that only it still has.

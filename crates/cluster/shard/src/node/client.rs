@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::{
     actors::{Caller, ShardActor},
-    backup::survey::HoldPace,
+    backup::log_report::HoldPace,
     call::{Reply, Request, attempt::CallAttempt},
     node::{
         checkpoints::Checkpoints,

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use crate::{
-    backup::survey::{LogSurvey, NodeLogs, VoidCut},
+    backup::log_report::{LogSurvey, NodeLogs, VoidCut},
     node::{client::Shards, wire::node_requests},
     replica::{
         hold::HOLD_MAX,
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// How long a node may take to answer a survey, or the end of a hold. No shard waits meanwhile.
+/// How long a node may take to answer a report, or the end of a hold. No shard waits meanwhile.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// One shard at a cut.
@@ -54,7 +54,7 @@ impl Shards {
         peers.is_alone() || peers.protocol() >= CONTINUOUS_BACKUPS
     }
 
-    /// Surveys the logs of all shards, and wakes none. Each replica of a shard in `kept` keeps the entry with that
+    /// Reports the logs of all shards, and wakes none. Each replica of a shard in `kept` keeps the entry with that
     /// index and the later ones, and frees the others.
     ///
     /// # Errors
@@ -67,31 +67,35 @@ impl Shards {
         let shards: Vec<ShardId> = routes.shards().collect();
         let mut nodes: BTreeSet<u64> = shards.iter().flat_map(|id| routes.replicas(*id)).collect();
         nodes.insert(routes.peers().me());
-        // As tasks, the requests reach slow nodes after the survey has ended.
-        let request = |node| tokio::spawn(self.clone().survey_node(node, kept.to_vec()));
+        // As tasks, the requests reach slow nodes after the report has ended.
+        let request = |node| tokio::spawn(self.clone().fetch_log_report(node, kept.to_vec()));
         let mut pending: FuturesUnordered<_> = nodes.into_iter().map(request).collect();
         let mut reports = BTreeMap::new();
         loop {
-            let survey = LogSurvey::of(shards.iter().copied(), &reports);
-            if survey.is_ok() {
-                return survey;
+            let log_report = LogSurvey::of(shards.iter().copied(), &reports);
+            if log_report.is_ok() {
+                return log_report;
             }
-            let Some(report) = pending.next().await else { return survey };
+            let Some(report) = pending.next().await else { return log_report };
             reports.extend(report.ok().flatten());
         }
     }
 
-    async fn survey_node(self, node: u64, kept: Vec<(ShardId, u64)>) -> Option<(u64, NodeLogs)> {
+    async fn fetch_log_report(
+        self,
+        node: u64,
+        kept: Vec<(ShardId, u64)>,
+    ) -> Option<(u64, NodeLogs)> {
         let logs = if node == self.routes().peers().me() {
-            timeout(ANSWER_MAX, self.survey_local(kept)).await.ok()
+            timeout(ANSWER_MAX, self.local_log_report(kept)).await.ok()
         } else {
-            let request = node_requests::SurveyLogs { kept };
+            let request = node_requests::ReportLogs { kept };
             self.routes().request_node(node, request, ANSWER_MAX).await.ok()
         };
         Some((node, logs?))
     }
 
-    pub(crate) async fn survey_local(&self, kept: Vec<(ShardId, u64)>) -> NodeLogs {
+    pub(crate) async fn local_log_report(&self, kept: Vec<(ShardId, u64)>) -> NodeLogs {
         let kept = kept.into_iter().map(|(shard, index)| (u64::from(shard.0), index)).collect();
         NodeLogs::new(self.routes().peers().me(), self.log().extents(kept).await)
     }
@@ -101,27 +105,27 @@ impl Shards {
     ///
     /// # Errors
     /// If a shard could not be held. The next call then holds none until all have answered.
-    pub async fn take_cut(&self, survey: &LogSurvey) -> Result<Vec<CutPosition>, VoidCut> {
+    pub async fn take_cut(&self, log_report: &LogSurvey) -> Result<Vec<CutPosition>, VoidCut> {
         let (pace, token) = (*self.hold_pace().lock(), Uuid::new_v4());
         if pace.needs_rehearsal {
             let step = |_| HoldStep::Begin { token, max: Duration::ZERO };
-            self.step_all(survey, HOLD_MAX, step).await.void.map_or(Ok(()), Err)?;
+            self.step_all(log_report, HOLD_MAX, step).await.void.map_or(Ok(()), Err)?;
         }
         let began = Instant::now();
         let begin = |_| HoldStep::Begin { token, max: pace.max };
-        let HoldResponses { held, void } = self.step_all(survey, HOLD_MAX, begin).await;
+        let HoldResponses { held, void } = self.step_all(log_report, HOLD_MAX, begin).await;
         let took = began.elapsed();
         let end = |shard| {
             let index = held.get(&shard).map_or(0, |(at, _)| at.index);
             HoldStep::End { token, index, is_written: false }
         };
-        let ended = self.step_all(survey, ANSWER_MAX, end).await;
+        let ended = self.step_all(log_report, ANSWER_MAX, end).await;
         if let Some(void) = void.or(ended.void) {
             self.hold_pace().lock().record_void(took, HOLD_MAX);
             return Err(void);
         }
         self.hold_pace().lock().record_cut(took, HOLD_MAX);
-        let positions = survey.shards.iter().map(|led| {
+        let positions = log_report.shards.iter().map(|led| {
             let (at, fingerprint) =
                 ended.held.get(&led.shard).ok_or(VoidCut::Silent(led.leader))?;
             let (shard, leader) = (led.shard, led.leader);
@@ -133,12 +137,12 @@ impl Shards {
     /// Sends a step to the leader of each shard, and waits for all answers.
     async fn step_all(
         &self,
-        survey: &LogSurvey,
+        log_report: &LogSurvey,
         wait: Duration,
         step: impl Fn(ShardId) -> HoldStep,
     ) -> HoldResponses {
         let mut by_node: BTreeMap<u64, Vec<(ShardId, HoldStep)>> = BTreeMap::new();
-        for led in &survey.shards {
+        for led in &log_report.shards {
             by_node.entry(led.leader).or_default().push((led.shard, step(led.shard)));
         }
         let requests = by_node.into_iter().map(|(node, steps)| async move {

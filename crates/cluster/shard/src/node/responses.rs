@@ -99,8 +99,8 @@ impl Shards {
                     self.list_local(&shards, list.namespace, list.query, list.after, list.limit);
                 respond::<to::MergedList>(page.await)
             }
-            NodeRequest::SurveyLogs { kept } => {
-                respond::<to::SurveyLogs>(Ok(self.survey_local(kept).await))
+            NodeRequest::ReportLogs { kept } => {
+                respond::<to::ReportLogs>(Ok(self.local_log_report(kept).await))
             }
             NodeRequest::Hold { steps } => respond::<to::Hold>(Ok(self.hold_local(steps).await)),
             NodeRequest::LogRows { shard, after, last } => {

@@ -25,7 +25,7 @@ impl<D: Driver> Replica<D> {
             Ok(step) => step,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };
-        if matches!(call, ArchiveCall::Survey(_)) {
+        if matches!(call, ArchiveCall::Report(_)) {
             // Without the log, so that the request does not wake a sleeping shard.
             return self.act(Action::Answer(caller, Ok(ShardResponse::Archive(answer))));
         }

@@ -150,7 +150,7 @@ impl ShardStore {
     pub fn archive(&self, now: Time, call: &ArchiveCall) -> Result<ArchiveStep> {
         let (mut batch, mut released) = (Batch::default(), Vec::new());
         let answer = match call {
-            ArchiveCall::Survey(namespace) => self.survey_archives(*namespace)?,
+            ArchiveCall::Report(namespace) => self.report_archives(*namespace)?,
             ArchiveCall::Fetch { namespace, from } => {
                 self.pending_runs(*namespace, from.as_deref())?
             }

@@ -192,7 +192,7 @@ impl ShardStore {
         let (mut answer, mut batch) = (NotificationResponse::Done, Batch::default());
         match call {
             NotificationCall::Survey { with_idle } => {
-                answer = self.survey_notifications(now, *with_idle, is_alone)?;
+                answer = self.report_notifications(now, *with_idle, is_alone)?;
             }
             NotificationCall::Fetch { subscription, after, limit } => {
                 answer = self.due_notifications(now, *subscription, *after, *limit, is_alone)?;
@@ -257,7 +257,7 @@ impl ShardStore {
         Ok(())
     }
 
-    fn survey_notifications(
+    fn report_notifications(
         &self,
         now: Time,
         with_idle: bool,
@@ -323,7 +323,7 @@ impl ShardStore {
         if gone == 0 {
             return Ok(());
         }
-        // The rows decide whether the queue is empty: a wrong count must hide no event from surveys.
+        // The rows decide whether the queue is empty: a wrong count must hide no event from reports.
         let is_empty = self.keys_under(&rows::key(EVENTS, id), gone + 1)?.len() <= gone;
         if is_empty && head.waiting > gone as u64 {
             // Their keys were damaged, and their times are unknown.

@@ -23,9 +23,9 @@ use crate::rows::{
 
 /// Most queues of one namespace with a total of their own. The tasks of further queues have one total for each kind.
 const NAMED_MAX: usize = 5_000;
-/// Most queues in a survey of all namespaces.
-const SURVEYED_MAX: usize = 10_000;
-/// Most queues in a survey of one namespace.
+/// Most queues in a report of all namespaces.
+const REPORTED_MAX: usize = 10_000;
+/// Most queues in a report of one namespace.
 const LISTED_MAX: usize = 2_000;
 /// Most queues in a report of stuck runs.
 const LATE_MAX: usize = 1_000;
@@ -33,7 +33,7 @@ const LATE_MAX: usize = 1_000;
 pub const TASKS_READ: usize = 256;
 /// Changed queues that one step reads. Calls wait meanwhile.
 const QUEUES_STEP: usize = 32;
-/// How long surveys name a queue after its last task. Most tasks come and go between two surveys.
+/// How long reports name a queue after its last task. Most tasks come and go between two reports.
 const EMPTY_MAX: Duration = Duration::from_secs(60);
 
 /// The tasks of a shard that wait in one queue.
@@ -92,7 +92,7 @@ struct QueueTotal {
     /// The runs of the first tasks, and the number of these tasks.
     sample: (Vec<RunId>, u64),
     sample_read: Reading,
-    /// When a survey first found the queue empty.
+    /// When a report first found the queue empty.
     empty_since: Option<Time>,
 }
 
@@ -243,7 +243,7 @@ impl QueueTotals {
     }
 
     /// One step of [`crate::Summaries::backlogs`].
-    pub(super) fn survey(
+    pub(super) fn report(
         &mut self,
         table: &Table,
         requested_at: Time,
@@ -260,7 +260,7 @@ impl QueueTotals {
         let mut totals: Vec<&QueueTotal> =
             totals.filter(|total| total.tasks > 0 || !is_list).collect();
         totals.sort_by_key(|total| Reverse(total.tasks));
-        let limit = if is_list { LISTED_MAX } else { SURVEYED_MAX };
+        let limit = if is_list { LISTED_MAX } else { REPORTED_MAX };
         let FairShare { kept, cut } = FairShare::of(totals, limit, |total| total.queue.namespace);
         let outdated = next_step(
             kept.iter()
@@ -286,7 +286,7 @@ impl QueueTotals {
     }
 
     /// The queues in which tasks have waited for longer than an idle worker would let them, and the namespaces that may
-    /// have more such queues. Works in steps, like [`Self::survey`].
+    /// have more such queues. Works in steps, like [`Self::report`].
     pub(super) fn long_waits(
         &mut self,
         table: &Table,

@@ -63,7 +63,7 @@ pub(crate) fn for_shard(
             FAILURE_RECORDS.. => Old::StuckErrors { shard, namespace },
             STUCK_OVERLAPS.. => Old::StuckOverlaps { shard, namespace },
             VERDICTS => Old::StuckFacts { shard, namespace },
-            SURVEYS.. => Old::SurveyStuck { shard, namespace },
+            SURVEYS.. => Old::ReportStuck { shard, namespace },
             _ => Old::Stuck { shard, namespace },
         },
         New::Backlogs(Some(namespace)) if protocol < SURVEYS => Old::Backlogs { shard, namespace },
@@ -92,7 +92,7 @@ pub(crate) fn for_shard(
         New::Cut { number } => Old::Cut { shard, number },
         New::Follow { follower, step } => Old::Follow { shard, follower, step },
         New::Slots => Old::Slots { shard },
-        New::Backlogs(namespace) => Old::SurveyBacklogs { shard, namespace },
+        New::Backlogs(namespace) => Old::ReportBacklogs { shard, namespace },
         _ => return unknown(),
     }))
 }
@@ -110,7 +110,7 @@ pub(crate) fn for_node(request: &Node, protocol: u8) -> Option<Old> {
         Node::Taken { poll } => Old::Taken { poll },
         Node::HandOver { shard, to } => Old::HandOver { shard, to },
         Node::UsageChanged { node } => Old::UsageChanged { node },
-        Node::SurveyLogs { kept } => Old::SurveyLogs { kept },
+        Node::ReportLogs { kept } => Old::ReportLogs { kept },
         Node::Hold { steps } => Old::Hold { steps },
         Node::LogRows { shard, after, last } => Old::LogRows { shard, after, last },
         Node::Statuses {} => Old::Standings,
@@ -149,7 +149,7 @@ pub(crate) fn upgrade(request: Old, now: Time) -> Result<ReceivedRequest> {
             ToShard(shard, New::Count(CountCall { namespace, query: query.into(), part: None }))
         }
         Old::Stuck { shard, namespace }
-        | Old::SurveyStuck { shard, namespace }
+        | Old::ReportStuck { shard, namespace }
         | Old::StuckFacts { shard, namespace }
         | Old::StuckOverlaps { shard, namespace }
         | Old::StuckErrors { shard, namespace } => ToShard(shard, New::Stuck(namespace)),
@@ -184,7 +184,7 @@ pub(crate) fn upgrade(request: Old, now: Time) -> Result<ReceivedRequest> {
         Old::Cut { shard, number } => ToShard(shard, New::Cut { number }),
         Old::Follow { shard, follower, step } => ToShard(shard, New::Follow { follower, step }),
         Old::Slots { shard } => ToShard(shard, New::Slots),
-        Old::SurveyBacklogs { shard, namespace } => ToShard(shard, New::Backlogs(namespace)),
+        Old::ReportBacklogs { shard, namespace } => ToShard(shard, New::Backlogs(namespace)),
         Old::MergedList { shards, namespace, query, after, limit } => {
             let list = SentList { namespace, order, query, after, limit }.into();
             ToNode(Node::MergedList { shards, list })
@@ -195,7 +195,7 @@ pub(crate) fn upgrade(request: Old, now: Time) -> Result<ReceivedRequest> {
         Old::Taken { poll } => ToNode(Node::Taken { poll }),
         Old::HandOver { shard, to } => ToNode(Node::HandOver { shard, to }),
         Old::UsageChanged { node } => ToNode(Node::UsageChanged { node }),
-        Old::SurveyLogs { kept } => ToNode(Node::SurveyLogs { kept }),
+        Old::ReportLogs { kept } => ToNode(Node::ReportLogs { kept }),
         Old::Hold { steps } => ToNode(Node::Hold { steps }),
         Old::LogRows { shard, after, last } => ToNode(Node::LogRows { shard, after, last }),
         Old::Standings => ToNode(Node::Statuses {}),

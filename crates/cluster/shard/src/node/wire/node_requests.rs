@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     backup::{
         entries::{MergedRows, RangeError},
-        survey::NodeLogs,
+        log_report::NodeLogs,
     },
     node::{
         cuts::HoldResponse,
@@ -68,7 +68,7 @@ node_requests! {
     /// One page of several shards that the node leads, with the slots of each.
     MergedList { shards: Vec<ShardId>, list: ListCall } -> (Vec<Slots>, ListPage);
     /// Frees the entries before these indices, and reports the node's logs.
-    SurveyLogs { kept: Vec<(ShardId, u64)> } -> NodeLogs;
+    ReportLogs { kept: Vec<(ShardId, u64)> } -> NodeLogs;
     /// One step of a cut in each of these shards.
     Hold { steps: Vec<(ShardId, HoldStep)> } -> Vec<HoldResponse>;
     /// The first entries of `after + 1..=last`.

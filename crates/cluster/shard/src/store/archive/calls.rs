@@ -13,7 +13,7 @@ use crate::rows::{history, list_record};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveCall {
     /// What waits in one namespace, or in all: [`ArchiveResponse::Backlogs`].
-    Survey(Option<NamespaceId>),
+    Report(Option<NamespaceId>),
     /// The pending runs that closed first: [`ArchiveResponse::Runs`].
     Fetch {
         namespace: NamespaceId,

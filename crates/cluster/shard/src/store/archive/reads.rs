@@ -22,24 +22,24 @@ const PAGE_BYTES: usize = 512 << 10;
 const HISTORY_ROWS: usize = 32;
 /// Most erasures of a page.
 const PAGE_ERASURES: usize = 512;
-/// Most rows of one kind that a survey counts in a namespace.
+/// Most rows of one kind that a report counts in a namespace.
 const COUNTED_MAX: usize = 2_048;
-/// After so many rows, a survey reads only the first row of each further namespace.
-const SURVEYED_MAX: usize = 8_192;
+/// After so many rows, a report reads only the first row of each further namespace.
+const REPORTED_MAX: usize = 8_192;
 
 fn bad_key() -> Error {
     Error::internal("a key of the archive's records is damaged")
 }
 
 impl ShardStore {
-    pub(super) fn survey_archives(&self, only: Option<NamespaceId>) -> Result<ArchiveResponse> {
+    pub(super) fn report_archives(&self, only: Option<NamespaceId>) -> Result<ArchiveResponse> {
         let (mut found, mut read) = (BTreeMap::<_, ArchiveBacklog>::new(), 0);
         for prefix in [archive::PENDING, archive::ERASURES] {
             let mut next =
                 only.map_or_else(|| self.next_namespace_with(prefix, None), |_| Ok(only))?;
             while let Some(namespace) = next {
                 let start = keys::of_namespace(prefix, namespace);
-                let limit = if read < SURVEYED_MAX { COUNTED_MAX } else { 1 };
+                let limit = if read < REPORTED_MAX { COUNTED_MAX } else { 1 };
                 let mut rows = Vec::new();
                 if prefix == archive::ERASURES || self.view.archival(namespace).holds_runs() {
                     rows = self.scan(&start, &keys::past(&start), limit)?;

@@ -73,10 +73,10 @@ fn in_steps<T>(mut step: impl FnMut() -> Result<Option<T>>) -> T {
 }
 
 fn tasks(shard: &mut Shard, requested_at: Time) -> Vec<u64> {
-    let mut survey = in_steps(|| shard.summaries.backlogs(&shard.store, requested_at, None));
-    assert!(survey.others.is_empty());
-    survey.queues.sort_by(|a, b| a.queue.cmp(&b.queue));
-    survey.queues.iter().map(|queue| queue.tasks).collect()
+    let mut report = in_steps(|| shard.summaries.backlogs(&shard.store, requested_at, None));
+    assert!(report.others.is_empty());
+    report.queues.sort_by(|a, b| a.queue.cmp(&b.queue));
+    report.queues.iter().map(|queue| queue.tasks).collect()
 }
 
 #[test]
@@ -172,11 +172,11 @@ fn crowded_namespaces_hide_nothing_of_another_and_are_named_as_cut() {
     }
     change(&mut shard, rows(2, 70_000..70_003, 70_003), true);
 
-    let survey = in_steps(|| shard.summaries.backlogs(&shard.store, LATER, None));
-    assert!(survey.queues.len() <= SURVEYED_MAX);
+    let report = in_steps(|| shard.summaries.backlogs(&shard.store, LATER, None));
+    assert!(report.queues.len() <= REPORTED_MAX);
     for (of, all, is_cut) in [(1, crowd, true), (2, 3, false), (3, crowd, true)] {
-        let own = survey.queues.iter().filter(|queue| queue.queue.namespace == namespace(of));
-        let others = survey.others.get(&(namespace(of), TaskKind::Activity));
+        let own = report.queues.iter().filter(|queue| queue.queue.namespace == namespace(of));
+        let others = report.others.get(&(namespace(of), TaskKind::Activity));
         assert_eq!(others.is_some(), is_cut);
         assert_eq!(own.map(|queue| queue.tasks).sum::<u64>() + others.unwrap_or(&0), all as u64);
     }

@@ -157,13 +157,13 @@ pub(crate) enum LegacyRequest {
     },
     /// Like `Call`, for a call that the node repeats if the answer is lost. Since `ATTEMPTS`.
     Attempt(SentCall, CallAttempt),
-    /// Like `Stuck`, with what bounds cut off: a `StuckSurvey`. Since `SURVEYS`.
-    SurveyStuck {
+    /// Like `Stuck`, with what bounds cut off: a `TruncatedStuckReport`. Since `SURVEYS`.
+    ReportStuck {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
     /// The waiting tasks of a namespace, or of all: a `BacklogSurvey`. Since `SURVEYS`.
-    SurveyBacklogs {
+    ReportBacklogs {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
@@ -173,7 +173,7 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         call: ScheduleImportCall,
     },
-    /// Like `SurveyStuck`, with long attempts and schedules: `StuckFacts`. Since `VERDICTS`.
+    /// Like `ReportStuck`, with long attempts and schedules: `StuckFacts`. Since `VERDICTS`.
     StuckFacts {
         shard: ShardId,
         namespace: Option<NamespaceId>,
@@ -206,7 +206,7 @@ pub(crate) enum LegacyRequest {
     },
     /// Frees the entries before these indices, and reports the node's logs: `NodeLogs`. Since
     /// `CONTINUOUS_BACKUPS`.
-    SurveyLogs {
+    ReportLogs {
         kept: Vec<(ShardId, u64)>,
     },
     /// Does a step of a cut in shards that the node leads: a `HoldResponse` for each. Since

@@ -24,7 +24,7 @@ const OUTCOME_UNKNOWN: &str = "the shard's response was lost, and the call may h
 
 /// A report, and what it lacks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct StuckSurvey {
+pub(crate) struct TruncatedStuckReport {
     pub(crate) report: StuckReport,
     /// The namespaces of which a bound cut something off. They may have more stuck runs.
     pub(crate) cut: BTreeSet<NamespaceId>,
@@ -52,7 +52,7 @@ pub(crate) enum LegacyResponse {
     Unchanged,
     Queues,
     Report,
-    Survey,
+    TruncatedReport,
     Facts,
     FactsWithOverlaps,
     FactsWithErrors,
@@ -63,7 +63,7 @@ impl LegacyResponse {
         match request {
             LegacyRequest::Backlogs { .. } => Self::Queues,
             LegacyRequest::Stuck { .. } => Self::Report,
-            LegacyRequest::SurveyStuck { .. } => Self::Survey,
+            LegacyRequest::ReportStuck { .. } => Self::TruncatedReport,
             LegacyRequest::StuckFacts { .. } => Self::Facts,
             LegacyRequest::StuckOverlaps { .. } => Self::FactsWithOverlaps,
             LegacyRequest::StuckErrors { .. } => Self::FactsWithErrors,
@@ -74,7 +74,7 @@ impl LegacyResponse {
     pub(crate) fn encode(self, answer: Result<ShardResponse>) -> Bytes {
         match answer {
             Ok(ShardResponse::Stuck(facts)) => self.encode_facts(facts),
-            Ok(ShardResponse::Backlogs(survey)) if self == Self::Queues => encode_ok(survey.queues),
+            Ok(ShardResponse::Backlogs(report)) if self == Self::Queues => encode_ok(report.queues),
             Ok(answer) => answer.encode(),
             Err(Error::OutcomeUnknown) => self.encode(Err(Error::unavailable(OUTCOME_UNKNOWN))),
             Err(error) => wire::to_bytes(&Err::<(), _>(error)),
@@ -83,13 +83,15 @@ impl LegacyResponse {
 
     fn encode_facts(self, facts: StuckFacts) -> Bytes {
         let StuckFacts { mut report, cut, tasks, workers, schedules, overlaps, errors, .. } = facts;
-        if matches!(self, Self::Report | Self::Survey) {
+        if matches!(self, Self::Report | Self::TruncatedReport) {
             report.failing.retain(|failing| failing.part != FailingPart::Operation);
         }
         let old = LegacyFacts { report, cut, tasks, workers, schedules };
         match self {
             Self::Report => encode_ok(old.report),
-            Self::Survey => encode_ok(StuckSurvey { report: old.report, cut: old.cut }),
+            Self::TruncatedReport => {
+                encode_ok(TruncatedStuckReport { report: old.report, cut: old.cut })
+            }
             Self::Facts => encode_ok(old),
             Self::FactsWithOverlaps => encode_ok((old, overlaps)),
             _ => encode_ok((old, overlaps, errors)),
@@ -110,8 +112,8 @@ impl LegacyResponse {
                 ));
             }
             Self::Report => decode_result::<StuckReport>(raw)?.into(),
-            Self::Survey => {
-                let StuckSurvey { report, cut } = decode_result(raw)?;
+            Self::TruncatedReport => {
+                let TruncatedStuckReport { report, cut } = decode_result(raw)?;
                 StuckFacts { report, cut, ..StuckFacts::default() }
             }
             Self::Facts => decode_result::<LegacyFacts>(raw)?.into(),

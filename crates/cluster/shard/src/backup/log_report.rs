@@ -37,7 +37,7 @@ impl VoidCut {
     }
 }
 
-/// The logs of all shards, each as of a moment after the survey began.
+/// The logs of all shards, each as of a moment after the report began.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSurvey {
     /// In order from shard 1.
@@ -68,7 +68,7 @@ impl SurveyedShard {
     }
 }
 
-/// One node's part of a survey.
+/// One node's part of a report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLogs {
     /// The term of each of its replicas.
@@ -113,7 +113,7 @@ fn voter_sets(votes: &Votes) -> Vec<Vec<u64>> {
 
 impl LogSurvey {
     /// Combines the reports of nodes. A leader counts if a majority is in its term: then no later leader had committed
-    /// anything when the survey began.
+    /// anything when the report began.
     ///
     /// # Errors
     /// If one of `shards` has no such leader.
