@@ -49,7 +49,7 @@ use crate::{
     },
     shard::restore::Fill,
     slots::{PostingMap, SlotRecord, SlotTransfer},
-    store::obstacles::ObstaclesCall,
+    store::blockers::ObstaclesCall,
     summaries::{
         overlaps::{FactIndex, RunOverlap, RunOverlaps},
         queue_totals::{BacklogSurvey, QueueBacklog, WaitingRuns},
@@ -430,7 +430,7 @@ fn golden_shard_questions() {
             },
         }])
         .and([LegacyRequest::StuckFacts { shard, namespace: Some(namespace) }])
-        .and([LegacyRequest::Obstacles {
+        .and([LegacyRequest::Blockers {
             shard,
             call: ObstaclesCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
         }])
@@ -608,7 +608,7 @@ fn golden_shard_answers() {
         cut: [NAMESPACE].into(),
     };
     let (part, activity_id) = (FailingPart::Operation, "5".into());
-    let obstacles = everspan_execution::RunObstacles {
+    let blockers = everspan_execution::RunObstacles {
         run_id: RunId::FIRST,
         failing: vec![everspan_execution::StuckReason { part, name, detail, since, activity_id }],
         attempts: vec![attempt],
@@ -652,7 +652,7 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>(backlog_report)])
         .and([None, Some(Box::<ScheduleSnapshot>::default())].map(Ok::<_, Error>))
         .and([Ok::<_, Error>(facts)])
-        .and([Ok::<_, Error>(Some(obstacles))])
+        .and([Ok::<_, Error>(Some(blockers))])
         .and([Ok::<_, Error>(crate::NodeSizes {
             cores: 8,
             shards: [(SHARD, 900)].into(),

@@ -1,6 +1,7 @@
 //! A shard's rows, and what is needed to interpret them. All other parts of a shard read through [`ShardStore`].
 
 pub(crate) mod archive;
+pub(crate) mod blockers;
 mod chaining;
 mod compression;
 pub(crate) mod deleted_schedules;
@@ -11,7 +12,6 @@ mod invariants;
 mod list_totals;
 mod lists;
 mod notifications;
-pub(crate) mod obstacles;
 mod orphans;
 pub(crate) mod replaceable;
 pub(crate) mod requests;

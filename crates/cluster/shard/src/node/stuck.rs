@@ -15,7 +15,7 @@ use tracing::debug;
 use crate::{
     node::{client::Shards, sending::ANSWER_MAX},
     replica::message::{TypedRequest, requests},
-    store::{obstacles::ObstaclesCall, run_report::RunReportQuery},
+    store::{blockers::ObstaclesCall, run_report::RunReportQuery},
     summaries::{queue_totals::BacklogSurvey, stuck::StuckFacts},
 };
 
@@ -41,7 +41,7 @@ impl Shards {
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if its shard has no leader.
     pub async fn obstacles(&self, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
         let shard = self.of(call.namespace, &call.workflow_id);
-        self.request_leader(shard, &requests::obstacles(call), UNLED_MAX).await
+        self.request_leader(shard, &requests::blockers(call), UNLED_MAX).await
     }
 
     /// What the description of a run lacks; none if there is no such run.

@@ -17,7 +17,7 @@ use crate::{
         message::{Driver, request::ReadHandlers},
     },
     store::{
-        obstacles::ObstaclesCall,
+        blockers::ObstaclesCall,
         replaceable::{ReplaceablePage, ReplaceableQuery},
         requests::RequestQuery,
         run_report::RunReportQuery,
@@ -25,8 +25,8 @@ use crate::{
 };
 
 impl<D: Driver> ReadHandlers for Replica<D> {
-    fn obstacles(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
-        self.obstacles_with_panics(&call)
+    fn blockers(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
+        self.blockers_with_panics(&call)
     }
 
     fn dependency(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunDependency>> {

@@ -21,7 +21,7 @@ use crate::{
         panicked_runs::DecisionKind,
     },
     run::Run,
-    store::obstacles::ObstaclesCall,
+    store::blockers::ObstaclesCall,
     summaries::stuck::{FailingRuns, StuckFacts},
 };
 
@@ -224,11 +224,11 @@ impl<D: Driver> Replica<D> {
     }
 
     /// What holds up one run, including its panics.
-    pub(super) fn obstacles_with_panics(
+    pub(super) fn blockers_with_panics(
         &self,
         call: &ObstaclesCall,
     ) -> Result<Option<RunObstacles>> {
-        let mut found = self.shard.store.obstacles(call)?;
+        let mut found = self.shard.store.blockers(call)?;
         if let Some(run) = &mut found
             && self.shard.store.view.protocol() >= SUPERVISED_RUNS
         {

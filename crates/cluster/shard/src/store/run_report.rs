@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     rows::keys,
-    store::{ShardStore, obstacles::ObstaclesCall},
+    store::{ShardStore, blockers::ObstaclesCall},
 };
 
 /// Most timers, pending activities and recent activities in a report, each.

@@ -78,7 +78,7 @@ pub(crate) fn for_shard(
         New::Archive(call) => Old::Archive { shard, call },
         New::Notifications(call) => Old::Notifications { shard, call },
         New::Read(ShardRead::RecentStarts(_) | ShardRead::ReplaceableRuns(_)) => return unknown(),
-        New::Read(ShardRead::Obstacles(call)) => Old::Obstacles { shard, call },
+        New::Read(ShardRead::Blockers(call)) => Old::Blockers { shard, call },
         New::Read(ShardRead::Dependency(call)) => Old::Dependency { shard, call },
         New::Read(ShardRead::FindRequest(query)) => Old::FindRequest { shard, query },
         New::Read(ShardRead::Gate(query)) => Old::Gate { shard, query },
@@ -164,7 +164,7 @@ pub(crate) fn upgrade(request: Old, now: Time) -> Result<ReceivedRequest> {
         Old::Freeze { shard, order } => ToShard(shard, New::Freeze(order)),
         Old::Archive { shard, call } => ToShard(shard, New::Archive(call)),
         Old::Notifications { shard, call } => ToShard(shard, New::Notifications(call)),
-        Old::Obstacles { shard, call } => ToShard(shard, New::Read(ShardRead::Obstacles(call))),
+        Old::Blockers { shard, call } => ToShard(shard, New::Read(ShardRead::Blockers(call))),
         Old::Dependency { shard, call } => ToShard(shard, New::Read(ShardRead::Dependency(call))),
         Old::FindRequest { shard, query } => {
             ToShard(shard, New::Read(ShardRead::FindRequest(query)))

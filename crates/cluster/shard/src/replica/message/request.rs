@@ -41,7 +41,7 @@ use crate::{
     },
     store::{
         archive::calls::{ArchiveCall, ArchiveResponse},
-        obstacles::ObstaclesCall,
+        blockers::ObstaclesCall,
         replaceable::{ReplaceablePage, ReplaceableQuery},
         requests::RequestQuery,
         run_report::RunReportQuery,
@@ -54,7 +54,7 @@ macros::shard_requests! {
     // The handlers are in `replica/reads.rs`.
     reads {
         /// What holds up one run, if the shard has it.
-        Obstacles(ObstaclesCall) -> Option<RunObstacles>, Latest, since VERDICTS "cannot report why a run is stuck";
+        Blockers(ObstaclesCall) -> Option<RunObstacles>, Latest, since VERDICTS "cannot report why a run is stuck";
         /// What one workflow waits for.
         Dependency(ObstaclesCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
         /// The run that took a request.

@@ -26,7 +26,7 @@ use crate::{
     node::wire::forms::{SentCall, SentList},
     replica::request_types::HoldStep,
     shard::{follow::FollowStep, restore::Fill},
-    store::{archive::calls::ArchiveCall, obstacles::ObstaclesCall, requests::RequestQuery},
+    store::{archive::calls::ArchiveCall, blockers::ObstaclesCall, requests::RequestQuery},
     usage::totals::TotalsPosition,
 };
 
@@ -179,7 +179,7 @@ pub(crate) enum LegacyRequest {
         namespace: Option<NamespaceId>,
     },
     /// What holds up one run: an `Option<RunObstacles>`. Since `VERDICTS`.
-    Obstacles {
+    Blockers {
         shard: ShardId,
         call: ObstaclesCall,
     },

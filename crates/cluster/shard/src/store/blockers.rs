@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{run_key::RunKey, store::ShardStore};
 
-/// Names the run whose obstacles a node requests.
+/// Names the run whose blockers a node requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ObstaclesCall {
     pub namespace: NamespaceId,
@@ -23,7 +23,7 @@ impl ShardStore {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn obstacles(&self, call: &ObstaclesCall) -> Result<Option<RunObstacles>> {
+    pub fn blockers(&self, call: &ObstaclesCall) -> Result<Option<RunObstacles>> {
         self.read_run(call, RunObstacles::of)
     }
 
