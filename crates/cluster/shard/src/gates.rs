@@ -3,6 +3,7 @@
 
 mod audit;
 mod change;
+mod cohorts;
 mod debounce;
 mod declare;
 pub(crate) mod invariants;
@@ -13,7 +14,6 @@ mod orphans;
 pub(crate) mod rates;
 pub(crate) mod reports;
 mod review;
-mod roster;
 mod standby;
 mod sweep;
 mod timers;

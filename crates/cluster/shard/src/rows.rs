@@ -9,9 +9,9 @@ pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod list_record;
 pub(crate) mod notification;
+pub(crate) mod permit_index;
 pub(crate) mod request;
 pub(crate) mod rewind;
-pub(crate) mod roster;
 pub(crate) mod shard_message;
 pub(crate) mod wake;
 

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod permit_indexes;
 mod rates;
-mod rosters;
 
 use std::sync::Arc;
 

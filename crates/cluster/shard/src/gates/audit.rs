@@ -20,7 +20,7 @@ use crate::{
         ReadRows,
         gate::{self, GateKeys, GateMember, GateRow},
         keys,
-        roster::{RosterEntry, RosterRow},
+        permit_index::{PermitEntry, PermitIndexRow},
     },
     scans::ScanStep,
     store::ShardStore,
@@ -51,13 +51,13 @@ impl GateAudit {
         };
         self.next = [&key[..], &[0]].concat();
         let gate = GateKeys::of_row(&key)?;
-        let first_away = RosterRow::Away.prefix(&gate);
+        let first_away = PermitIndexRow::Away.prefix(&gate);
         if matches!(gates.gate_limit(gate.limit()), GateLimit::Removed) {
             self.next = keys::past(&self.kind.of_limit(gate.limit()));
-        } else if self.kind == GateRow::Roster && key[..] < first_away[..] {
+        } else if self.kind == GateRow::PermitIndex && key[..] < first_away[..] {
             self.next = first_away;
-        } else if self.kind == GateRow::Roster && !key.starts_with(&first_away) {
-            self.next = keys::past(&gate.prefix(GateRow::Roster));
+        } else if self.kind == GateRow::PermitIndex && !key.starts_with(&first_away) {
+            self.next = keys::past(&gate.prefix(GateRow::PermitIndex));
         } else if let Some((permit, workflow_id)) = self.owner_to_check(table, &gate, &key)? {
             let (number, is_after_loss) = (permit.number, self.is_after_loss);
             let body = Body::CheckPermit { gate: gate.gate.clone(), number, is_after_loss };
@@ -75,12 +75,12 @@ impl GateAudit {
         gate: &GateKeys,
         key: &[u8],
     ) -> Result<Option<(PermitId, String)>> {
-        let entry = |permit| -> Result<Option<RosterEntry>> {
-            let raw = table.row(&RosterRow::Entry.of(0, permit).to_bytes(gate))?;
+        let entry = |permit| -> Result<Option<PermitEntry>> {
+            let raw = table.row(&PermitIndexRow::Entry.of(0, permit).to_bytes(gate))?;
             raw.map(|raw| gate::decode(&raw)).transpose()
         };
         let Some(raw) = table.row(key)? else { return Ok(None) };
-        if self.kind == GateRow::Roster {
+        if self.kind == GateRow::PermitIndex {
             let permit = gate::decode(&raw)?;
             return Ok(entry(permit)?.map(|entry| (permit, entry.workflow_id)));
         }
@@ -146,9 +146,11 @@ impl Gates {
         }
         self.audit = match audit.kind {
             _ if has_more => Some(audit),
-            GateRow::Holder => {
-                Some(GateAudit { kind: GateRow::Roster, next: GateRow::Roster.all(), ..audit })
-            }
+            GateRow::Holder => Some(GateAudit {
+                kind: GateRow::PermitIndex,
+                next: GateRow::PermitIndex.all(),
+                ..audit
+            }),
             _ => audit.repeats.then(|| GateAudit::new(false)),
         };
         let mut out = Outcome::default();

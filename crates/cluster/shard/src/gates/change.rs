@@ -29,7 +29,7 @@ use crate::rows::{
         WaiterQueue,
     },
     keys,
-    roster::{EntryState, LoanLinks},
+    permit_index::{EntryState, LoanLinks},
 };
 
 /// The distance between two turns of a key with the lowest weight.
@@ -284,7 +284,9 @@ impl<'a> GateChange<'a> {
         let queue = self.head.queues.first().filter(|_| self.head.has_room(self.permits));
         let Some(front) = queue.map(|queue| queue.front) else { return Ok(None) };
         // Waiters of the previous protocol have no cohort. Nobody is passed over until they are served.
-        if self.head.roster.blocked_cohorts > 0 && self.head.roster.waiters == self.head.waiters() {
+        if self.head.permit_index.blocked_cohorts > 0
+            && self.head.permit_index.waiters == self.head.waiters()
+        {
             return self.first_unblocked();
         }
         let end = keys::past(&self.keys.queue(front.priority));
@@ -354,7 +356,7 @@ impl<'a> GateChange<'a> {
 
     /// Counts one more permit as taken. If none is free, an idle holder loses its own.
     pub(super) fn take_permit(&mut self) -> Result<()> {
-        if !self.permits.admits(self.head.holders) && self.head.roster.idle > 0 {
+        if !self.permits.admits(self.head.holders) && self.head.permit_index.idle > 0 {
             return self.evict_idle_holder();
         }
         self.head.holders += 1;

@@ -16,7 +16,7 @@ use everspan_types::{Result, RunId};
 use super::{change::GateChange, invariants::recount};
 use crate::rows::{
     gate::{GateMember, GateRow},
-    roster::RosterRow,
+    permit_index::PermitIndexRow,
 };
 
 impl GateChange<'_> {
@@ -52,7 +52,7 @@ impl GateChange<'_> {
         &mut self,
         change: impl FnOnce(&mut Vec<DebounceCandidate>),
     ) -> Result<()> {
-        let key = RosterRow::Candidates.prefix(&self.keys);
+        let key = PermitIndexRow::Candidates.prefix(&self.keys);
         let old: Vec<DebounceCandidate> = self.read(&key)?.unwrap_or_default();
         let mut new = old.clone();
         change(&mut new);
@@ -66,7 +66,7 @@ impl GateChange<'_> {
             self.write(key, &new);
         }
         // This keeps the gate's head, by which splits and sweeps find the record.
-        recount(&mut self.head.roster.entries, [!old.is_empty(), !new.is_empty()])
+        recount(&mut self.head.permit_index.entries, [!old.is_empty(), !new.is_empty()])
     }
 
     /// Replaces all candidates before the newest one that cannot have begun.

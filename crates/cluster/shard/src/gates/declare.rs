@@ -6,7 +6,7 @@ use everspan_types::Result;
 use super::change::{GateChange, member_of};
 use crate::rows::{
     gate::GateWaiter,
-    roster::{EntryState, LoanLinks, RosterEntry},
+    permit_index::{EntryState, LoanLinks, PermitEntry},
 };
 
 impl GateChange<'_> {
@@ -86,8 +86,8 @@ impl GateChange<'_> {
         if self.head.queues.is_empty()
             && self.head.has_room(self.permits)
             && self.rate_admits()?
-            && self.head.roster.entries <= self.head.holders
-            && self.head.roster.idle == 0
+            && self.head.permit_index.entries <= self.head.holders
+            && self.head.permit_index.idle == 0
             && declared.ancestors.is_empty()
         {
             // No cohort is blocked, and no loan comes first.
@@ -95,7 +95,7 @@ impl GateChange<'_> {
             return self.set_entry(permit, Some(holder));
         }
         let state = EntryState::Waiting(self.enqueue_waiter(request)?);
-        self.set_entry(permit, Some(RosterEntry { state, ..holder }))
+        self.set_entry(permit, Some(PermitEntry { state, ..holder }))
     }
 
     /// Also knows the permits without an entry.
@@ -108,8 +108,8 @@ impl GateChange<'_> {
     }
 }
 
-fn entry_of(declared: &Declaration, state: EntryState) -> RosterEntry {
-    RosterEntry {
+fn entry_of(declared: &Declaration, state: EntryState) -> PermitEntry {
+    PermitEntry {
         state,
         workflow_id: declared.request.owner.workflow_id.clone(),
         cohort: declared.cohort,

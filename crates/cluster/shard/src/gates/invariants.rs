@@ -34,19 +34,22 @@ pub(super) fn recount(count: &mut u64, [before, after]: [bool; 2]) -> Result<()>
 }
 
 pub(super) fn check_head(head: &GateHead) -> Result<()> {
-    let (roster, queues) = (head.roster, &head.queues);
+    let (permit_index, queues) = (head.permit_index, &head.queues);
     let invariants = [
-        ("each idle holder has a place", roster.idle <= head.holders),
-        ("each declared waiter is in line", roster.waiters <= head.waiters()),
-        ("each declared permit has one state", roster.idle + roster.waiters <= roster.entries),
-        ("each blocked cohort has a waiter", roster.blocked_cohorts <= roster.waiters),
+        ("each idle holder has a place", permit_index.idle <= head.holders),
+        ("each declared waiter is in line", permit_index.waiters <= head.waiters()),
+        (
+            "each declared permit has one state",
+            permit_index.idle + permit_index.waiters <= permit_index.entries,
+        ),
+        ("each blocked cohort has a waiter", permit_index.blocked_cohorts <= permit_index.waiters),
         (
             "a due loan has a lender and a borrower",
-            roster.due_loans == 0 || head.holders.min(roster.waiters) > 0,
+            permit_index.due_loans == 0 || head.holders.min(permit_index.waiters) > 0,
         ),
         (
             "a reserved start has a permit",
-            head.window.reserved == 0 || head.holders + roster.entries > 0,
+            head.window.reserved == 0 || head.holders + permit_index.entries > 0,
         ),
         ("each line has a waiter", queues.iter().all(|queue| queue.waiters > 0)),
         (

@@ -10,36 +10,37 @@ use super::{
 };
 use crate::rows::{
     gate::QueuePosition,
-    roster::{EntryState, LoanLinks, RosterEntry, RosterRow},
+    permit_index::{EntryState, LoanLinks, PermitEntry, PermitIndexRow},
 };
 
 impl GateChange<'_> {
     /// A waiter, and the ancestor that can lend it a permit.
     pub(super) fn next_loan(&self) -> Result<Option<(QueuePosition, PermitId)>> {
-        if self.head.roster.due_loans == 0 {
+        if self.head.permit_index.due_loans == 0 {
             return Ok(None);
         }
-        let chain =
-            self.first_under(RosterRow::DueLoan.prefix(&self.keys))?.ok_or_else(lost_waiter)?;
+        let chain = self
+            .first_under(PermitIndexRow::DueLoan.prefix(&self.keys))?
+            .ok_or_else(lost_waiter)?;
         let (lender, borrower) = self.loan_of(chain)?.ok_or_else(lost_waiter)?;
         Ok(Some((self.position_of(borrower)?, lender)))
     }
 
     pub(super) fn update_due_loan(&mut self, chain: u64) -> Result<()> {
-        let key = RosterRow::DueLoan.group(&self.keys, chain);
-        let was_due = self.head.roster.due_loans > 0 && self.read::<u64>(&key)?.is_some();
+        let key = PermitIndexRow::DueLoan.group(&self.keys, chain);
+        let was_due = self.head.permit_index.due_loans > 0 && self.read::<u64>(&key)?.is_some();
         let is_due = self.loan_of(chain)?.is_some();
         match (was_due, is_due) {
             (false, true) => self.write(key, &chain),
             (true, false) => self.erase(key),
             _ => {}
         }
-        recount(&mut self.head.roster.due_loans, [was_due, is_due])
+        recount(&mut self.head.permit_index.due_loans, [was_due, is_due])
     }
 
     fn loan_of(&self, chain: u64) -> Result<Option<(PermitId, PermitId)>> {
-        let Some(lender) = self.first_in(RosterRow::Lender, chain)? else { return Ok(None) };
-        Ok(self.first_in(RosterRow::Borrower, chain)?.map(|borrower| (lender, borrower)))
+        let Some(lender) = self.first_in(PermitIndexRow::Lender, chain)? else { return Ok(None) };
+        Ok(self.first_in(PermitIndexRow::Borrower, chain)?.map(|borrower| (lender, borrower)))
     }
 
     /// Makes two holders neighbours. None stands for an end of the list.
@@ -82,14 +83,14 @@ impl GateChange<'_> {
 
     /// Lets a holder share one permit with an ancestor, and with a descendant. Relatives claim their permits in any
     /// order, and a child may get a free permit before it learns of its ancestors.
-    pub(super) fn join_relatives(&mut self, permit: PermitId, entry: &RosterEntry) -> Result<()> {
+    pub(super) fn join_relatives(&mut self, permit: PermitId, entry: &PermitEntry) -> Result<()> {
         for ancestor in &entry.ancestors {
-            if let Some(lender) = self.first_in(RosterRow::Lender, *ancestor)? {
+            if let Some(lender) = self.first_in(PermitIndexRow::Lender, *ancestor)? {
                 self.merge_permits(lender, permit)?;
             }
         }
         let Some(chain) = entry.chain else { return Ok(()) };
-        for kind in [RosterRow::Heir, RosterRow::Debtor] {
+        for kind in [PermitIndexRow::Heir, PermitIndexRow::Debtor] {
             if let Some(descendant) = self.first_in(kind, chain)? {
                 self.merge_permits(permit, descendant)?;
             }
@@ -98,8 +99,8 @@ impl GateChange<'_> {
     }
 
     /// A descendant that holds a permit without a lender.
-    pub(super) fn heir_of(&self, entry: &RosterEntry) -> Result<Option<PermitId>> {
-        entry.chain.map_or(Ok(None), |chain| self.first_in(RosterRow::Heir, chain))
+    pub(super) fn heir_of(&self, entry: &PermitEntry) -> Result<Option<PermitId>> {
+        entry.chain.map_or(Ok(None), |chain| self.first_in(PermitIndexRow::Heir, chain))
     }
 
     /// Frees a permit, if `lender` ends one list and its descendant `borrower` is in another.
@@ -141,7 +142,7 @@ impl GateChange<'_> {
         next: fn(LoanLinks) -> Option<PermitId>,
     ) -> Result<Vec<PermitId>> {
         let mut found = Vec::new();
-        for _ in 0..self.head.roster.entries {
+        for _ in 0..self.head.permit_index.entries {
             found.push(holder);
             match next(self.links(holder)?.ok_or_else(lost_waiter)?) {
                 Some(neighbour) => holder = neighbour,

@@ -22,7 +22,7 @@ const ORDER: [GateRow; 8] = [
     GateRow::Position,
     GateRow::Turns,
     GateRow::Released,
-    GateRow::Roster,
+    GateRow::PermitIndex,
     GateRow::Rate,
     GateRow::Head,
 ];

@@ -239,7 +239,7 @@ impl Gates {
     ) -> Result<Option<RateReport>> {
         let Some(gate) = self.open_to_read(store, now, &query.gate)? else { return Ok(None) };
         let has_free_permit = gate.permits.admits(0)
-            && (gate.head.has_room(gate.permits) || gate.head.roster.due_loans > 0);
+            && (gate.head.has_room(gate.permits) || gate.head.permit_index.due_loans > 0);
         let mut report = RateReport { has_free_permit, ..RateReport::default() };
         let Some(shortest) = gate.rates.first() else { return Ok(Some(report)) };
         report.recent_starts = gate.recent_starts(*shortest)?;

@@ -7,7 +7,7 @@ use everspan_storage::Table;
 use everspan_types::{NamespaceId, Result, RunId, Slots, concurrency::GateName};
 use serde::{Deserialize, Serialize};
 
-use super::{Gates, change::gate_head, roster::ServiceOrder};
+use super::{Gates, change::gate_head, cohorts::ServiceOrder};
 use crate::rows::{
     ReadRows,
     gate::{self, GateHead, GateKeys, GateMember, GateRow},

@@ -8,7 +8,7 @@ use everspan_execution::gate::{PermitId, PermitOwner, ROUTE_MASK};
 use everspan_types::Result;
 
 use super::change::GateChange;
-use crate::rows::{keys, roster::RosterRow};
+use crate::rows::{keys, permit_index::PermitIndexRow};
 
 impl GateChange<'_> {
     pub(super) fn set_standby(
@@ -17,7 +17,7 @@ impl GateChange<'_> {
         permit: PermitId,
         is_on_standby: bool,
     ) -> Result<()> {
-        let key = RosterRow::Standby.of(cohort, permit).to_bytes(&self.keys);
+        let key = PermitIndexRow::Standby.of(cohort, permit).to_bytes(&self.keys);
         if is_on_standby {
             self.write(key, &permit);
         } else if self.read::<PermitId>(&key)?.is_some() {
@@ -29,8 +29,8 @@ impl GateChange<'_> {
     /// The holders of this change that should yield soon.
     pub(super) fn holders_to_hurry(&self) -> Result<Vec<PermitOwner>> {
         let (head, mut hurried) = (&self.head, Vec::new());
-        let may_have_yielded =
-            head.roster.idle > 0 || head.roster.entries > head.holders + head.roster.waiters;
+        let may_have_yielded = head.permit_index.idle > 0
+            || head.permit_index.entries > head.holders + head.permit_index.waiters;
         if head.queues.is_empty() || !may_have_yielded {
             return Ok(hurried);
         }
@@ -47,14 +47,14 @@ impl GateChange<'_> {
 
     /// True if a cohort that equals this one within `mask` has a task on standby, and one that differs has a waiter.
     fn holds_up_others(&self, cohort: u64, mask: u64) -> Result<bool> {
-        let start = |kind: RosterRow| kind.group(&self.keys, cohort & mask);
-        let end = |kind: RosterRow| keys::past(&kind.group(&self.keys, cohort | !mask));
+        let start = |kind: PermitIndexRow| kind.group(&self.keys, cohort & mask);
+        let end = |kind: PermitIndexRow| keys::past(&kind.group(&self.keys, cohort | !mask));
         let has_row = |start: Vec<u8>, end: Vec<u8>| -> Result<bool> {
             Ok(start < end && self.first(start, &end)?.is_some())
         };
-        let waiters = RosterRow::ByTurn.prefix(&self.keys);
-        Ok(has_row(start(RosterRow::Standby), end(RosterRow::Standby))?
-            && (has_row(end(RosterRow::ByTurn), keys::past(&waiters))?
-                || has_row(waiters, start(RosterRow::ByTurn))?))
+        let waiters = PermitIndexRow::ByTurn.prefix(&self.keys);
+        Ok(has_row(start(PermitIndexRow::Standby), end(PermitIndexRow::Standby))?
+            && (has_row(end(PermitIndexRow::ByTurn), keys::past(&waiters))?
+                || has_row(waiters, start(PermitIndexRow::ByTurn))?))
     }
 }

@@ -77,7 +77,7 @@ impl Gates {
         for (key, raw) in rows {
             let (keys, head) = (GateKeys::of_head(&key)?, GateHead::from_bytes(&raw)?);
             let permits = limit.permits(&keys.gate.key);
-            let may_lend = head.roster.due_loans > 0 || head.roster.blocked_cohorts > 0;
+            let may_lend = head.permit_index.due_loans > 0 || head.permit_index.blocked_cohorts > 0;
             let is_due = is_removed
                 || head.window.starts > 0
                 || (!head.queues.is_empty() && (head.has_room(permits) || may_lend));

@@ -9,7 +9,7 @@
 //! | 4 | gate, permit | the waiter's [`QueuePosition`] |
 //! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
 //! | 6 | gate, permit | the sum of the released parts of a holder's permit |
-//! | 7 | gate, and see [`super::roster`] | cohorts and loans, since protocol 14 |
+//! | 7 | gate, and see [`super::permit_index`] | cohorts and loans, since protocol 14 |
 //! | 8 | slot of the run, run, scheduled event | [`everspan_execution::OrphanedAttempt`], since protocol 14 |
 //! | 9 | gate, 0, permit | the time at which a holder reserved a start, since protocol 15 like the next two |
 //! | 9 | gate, 1, sequence | the time of a recent start |
@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
-/// Version of a head with [`RosterCounts`].
-const HEAD_WITH_ROSTER: u8 = 2;
+/// Version of a head with [`PermitIndexCounts`].
+const HEAD_WITH_PERMIT_INDEX: u8 = 2;
 /// Version of a head with a [`RateWindow`].
 const HEAD_WITH_RATE: u8 = 3;
 
@@ -54,7 +54,7 @@ pub(crate) enum GateRow {
     Position = 4,
     Turns = 5,
     Released = 6,
-    Roster = 7,
+    PermitIndex = 7,
     Rate = 9,
     Timer = 10,
 }
@@ -249,7 +249,7 @@ pub(crate) struct GateHead {
     /// One for each priority with waiters, in the order of service.
     pub(crate) queues: Vec<WaiterQueue>,
     #[serde(skip)]
-    pub(crate) roster: RosterCounts,
+    pub(crate) permit_index: PermitIndexCounts,
     #[serde(skip)]
     pub(crate) window: RateWindow,
 }
@@ -267,9 +267,9 @@ pub(crate) struct RateWindow {
     pub(crate) wake_at: Option<Time>,
 }
 
-/// The counts of a gate's [roster](super::roster).
+/// The counts of a gate's [permit index](super::permit_index).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RosterCounts {
+pub(crate) struct PermitIndexCounts {
     /// The declared permits, plus one if the gate has debounce candidates.
     pub(crate) entries: u64,
     pub(crate) waiters: u64,
@@ -282,12 +282,12 @@ pub(crate) struct RosterCounts {
 impl GateHead {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         if self.window != RateWindow::default() {
-            return everspan_types::encode(HEAD_WITH_RATE, &(self, self.roster, self.window));
+            return everspan_types::encode(HEAD_WITH_RATE, &(self, self.permit_index, self.window));
         }
-        if self.roster == RosterCounts::default() {
+        if self.permit_index == PermitIndexCounts::default() {
             return encode(self);
         }
-        everspan_types::encode(HEAD_WITH_ROSTER, &(self, self.roster))
+        everspan_types::encode(HEAD_WITH_PERMIT_INDEX, &(self, self.permit_index))
     }
 
     pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self> {
@@ -297,13 +297,13 @@ impl GateHead {
         let damaged =
             |e: EnvelopeError| Error::internal(format!("a concurrency limit's header record: {e}"));
         if raw.first() == Some(&HEAD_WITH_RATE) {
-            let (head, roster, window): (Self, _, _) =
+            let (head, permit_index, window): (Self, _, _) =
                 everspan_types::decode(HEAD_WITH_RATE, raw).map_err(damaged)?;
-            return Ok(Self { roster, window, ..head });
+            return Ok(Self { permit_index, window, ..head });
         }
-        let (head, roster): (Self, _) =
-            everspan_types::decode(HEAD_WITH_ROSTER, raw).map_err(damaged)?;
-        Ok(Self { roster, ..head })
+        let (head, permit_index): (Self, _) =
+            everspan_types::decode(HEAD_WITH_PERMIT_INDEX, raw).map_err(damaged)?;
+        Ok(Self { permit_index, ..head })
     }
 
     /// Its share of the gates, holders and waiters in [`LimitTotals`].
@@ -313,7 +313,9 @@ impl GateHead {
 
     /// True if a permit is free, or its holder has yielded.
     pub(crate) fn has_room(&self, permits: PermitCount) -> bool {
-        permits.count().is_none_or(|permits| self.holders < u64::from(permits) + self.roster.idle)
+        permits
+            .count()
+            .is_none_or(|permits| self.holders < u64::from(permits) + self.permit_index.idle)
     }
 
     pub(crate) fn waiters(&self) -> u64 {
@@ -323,7 +325,7 @@ impl GateHead {
     pub(crate) fn is_empty(&self) -> bool {
         self.holders == 0
             && self.queues.is_empty()
-            && self.roster.entries == 0
+            && self.permit_index.entries == 0
             && self.window.starts == 0
     }
 }

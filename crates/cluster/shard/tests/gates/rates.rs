@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_execution::gate::PermitIntent::{Hold, KeepStart, Wait, Yield};
 use everspan_shard::RateQuery;
 
-use super::{rosters::declared, *};
+use super::{permit_indexes::declared, *};
 
 fn after(seconds: u64) -> Time {
     NOW + Duration::from_secs(seconds)

@@ -20,7 +20,7 @@ use super::{
 use crate::rows::{
     gate::{self, GateKeys, GateMember, GateWaiter, QueuePosition},
     keys,
-    roster::{Cohort, EntryState, RosterEntry, RosterKey, RosterRow},
+    permit_index::{Cohort, EntryState, PermitEntry, PermitIndexKey, PermitIndexRow},
 };
 
 /// With so many permits queued after a yield, no worker waits for another one. Its poll would keep the tasks that have
@@ -35,7 +35,7 @@ impl GateChange<'_> {
         if !self.rate_admits()? {
             return Ok(true);
         }
-        let mut start = RosterRow::Eligible.group(&self.keys, 0);
+        let mut start = PermitIndexRow::Eligible.group(&self.keys, 0);
         start.push(own.priority);
         let end = keys::past(&start);
         for _ in 0..RESUMING_CROWD {
@@ -48,20 +48,20 @@ impl GateChange<'_> {
         Ok(true)
     }
 
-    pub(super) fn entry(&self, permit: PermitId) -> Result<Option<RosterEntry>> {
-        if self.head.roster.entries == 0 {
+    pub(super) fn entry(&self, permit: PermitId) -> Result<Option<PermitEntry>> {
+        if self.head.permit_index.entries == 0 {
             return Ok(None);
         }
-        self.read(&RosterRow::Entry.of(0, permit).to_bytes(&self.keys))
+        self.read(&PermitIndexRow::Entry.of(0, permit).to_bytes(&self.keys))
     }
 
     /// Does nothing for a permit without an entry.
     pub(super) fn set_state(&mut self, permit: PermitId, state: EntryState) -> Result<()> {
         let Some(entry) = self.entry(permit)? else { return Ok(()) };
-        self.set_entry(permit, Some(RosterEntry { state, ..entry }))
+        self.set_entry(permit, Some(PermitEntry { state, ..entry }))
     }
 
-    pub(super) fn set_entry(&mut self, permit: PermitId, new: Option<RosterEntry>) -> Result<()> {
+    pub(super) fn set_entry(&mut self, permit: PermitId, new: Option<PermitEntry>) -> Result<()> {
         let old = self.entry(permit)?;
         if let Some(old) = old.as_ref().filter(|old| old.state.has_yielded())
             && new.as_ref().is_none_or(|new| !new.state.has_yielded() || new.cohort != old.cohort)
@@ -71,13 +71,14 @@ impl GateChange<'_> {
         if old == new {
             return Ok(());
         }
-        let key = RosterRow::Entry.of(0, permit).to_bytes(&self.keys);
+        let key = PermitIndexRow::Entry.of(0, permit).to_bytes(&self.keys);
         match &new {
             Some(entry) => self.write(key, entry),
             None => self.erase(key),
         }
         let both = [old.as_ref(), new.as_ref()];
-        let (states, counts) = (both.map(|entry| entry.map(|e| e.state)), &mut self.head.roster);
+        let (states, counts) =
+            (both.map(|entry| entry.map(|e| e.state)), &mut self.head.permit_index);
         recount(&mut counts.entries, states.map(|state| state.is_some()))?;
         recount(&mut counts.waiters, states.map(|state| state.is_some_and(EntryState::is_queued)))?;
         recount(&mut counts.idle, states.map(|state| state == Some(EntryState::Idle)))?;
@@ -91,7 +92,7 @@ impl GateChange<'_> {
     }
 
     /// Replaces an old entry of a cohort with a new one, and decides whether the cohort is blocked.
-    fn update_cohort(&mut self, id: u64, both: [Option<&RosterEntry>; 2]) -> Result<()> {
+    fn update_cohort(&mut self, id: u64, both: [Option<&PermitEntry>; 2]) -> Result<()> {
         let old = self.cohort(id)?;
         let (mut new, states) = (old.clone(), both.map(|entry| entry.map(|e| e.state)));
         recount(
@@ -100,7 +101,7 @@ impl GateChange<'_> {
         )?;
         recount(&mut new.yielded, states.map(|s| s.is_some_and(EntryState::has_yielded)))?;
         for (kind, front) in
-            [(RosterRow::ByTurn, &mut new.first), (RosterRow::ByTime, &mut new.earliest)]
+            [(PermitIndexRow::ByTurn, &mut new.first), (PermitIndexRow::ByTime, &mut new.earliest)]
         {
             if let Some(EntryState::Waiting(left)) = states[0]
                 && *front == Some(left)
@@ -122,17 +123,17 @@ impl GateChange<'_> {
         if new == old {
             return Ok(());
         }
-        let key = RosterRow::Cohort.group(&self.keys, id);
+        let key = PermitIndexRow::Cohort.group(&self.keys, id);
         if new.admitted > 0 || new.first.is_some() {
             self.write(key, &new)
         } else {
             self.erase(key)
         }
-        recount(&mut self.head.roster.blocked_cohorts, [old.is_blocked, new.is_blocked])?;
+        recount(&mut self.head.permit_index.blocked_cohorts, [old.is_blocked, new.is_blocked])?;
         self.reindex([old.index(), new.index()])
     }
 
-    fn reindex(&mut self, [old, new]: [Vec<RosterKey>; 2]) -> Result<()> {
+    fn reindex(&mut self, [old, new]: [Vec<PermitIndexKey>; 2]) -> Result<()> {
         let gone = old.iter().filter(|key| !new.contains(key));
         let added = new.iter().filter(|key| !old.contains(key));
         for key in gone.clone() {
@@ -142,7 +143,7 @@ impl GateChange<'_> {
             self.write(key.to_bytes(&self.keys), &key.position.permit);
         }
         for key in gone.chain(added) {
-            if matches!(key.kind, RosterRow::Lender | RosterRow::Borrower) {
+            if matches!(key.kind, PermitIndexRow::Lender | PermitIndexRow::Borrower) {
                 self.update_due_loan(key.group)?;
             }
         }
@@ -151,11 +152,11 @@ impl GateChange<'_> {
 
     /// Unblocks at most `most` cohorts for which the limit has grown. Returns true if there may be more.
     pub(super) fn unblock_cohorts(&mut self, most: usize) -> Result<bool> {
-        let start = RosterRow::Blocked.prefix(&self.keys);
-        let end =
-            RosterRow::Blocked.group(&self.keys, self.permits.count().map_or(u64::MAX, u64::from));
+        let start = PermitIndexRow::Blocked.prefix(&self.keys);
+        let end = PermitIndexRow::Blocked
+            .group(&self.keys, self.permits.count().map_or(u64::MAX, u64::from));
         for _ in 0..most {
-            if self.head.roster.blocked_cohorts == 0 || self.has_rate() {
+            if self.head.permit_index.blocked_cohorts == 0 || self.has_rate() {
                 return Ok(false);
             }
             let Some((_, raw)) = self.first(start.clone(), &end)? else { return Ok(false) };
@@ -181,21 +182,23 @@ impl GateChange<'_> {
     }
 
     pub(super) fn first_unblocked(&self) -> Result<Option<QueuePosition>> {
-        self.first_in(RosterRow::Eligible, 0)?.map(|permit| self.position_of(permit)).transpose()
+        self.first_in(PermitIndexRow::Eligible, 0)?
+            .map(|permit| self.position_of(permit))
+            .transpose()
     }
 
     pub(super) fn first_away(&self) -> Result<Option<PermitId>> {
-        self.first_in(RosterRow::Away, 0)
+        self.first_in(PermitIndexRow::Away, 0)
     }
 
     /// Takes the permit from an idle holder. Its run needs no message, since it asks before it starts.
     pub(super) fn evict_idle_holder(&mut self) -> Result<()> {
-        let permit = self.first_in(RosterRow::Idle, 0)?.ok_or_else(lost_waiter)?;
+        let permit = self.first_in(PermitIndexRow::Idle, 0)?.ok_or_else(lost_waiter)?;
         self.erase_holder(permit)?;
         self.set_state(permit, EntryState::Away)
     }
 
-    pub(super) fn first_in(&self, kind: RosterRow, group: u64) -> Result<Option<PermitId>> {
+    pub(super) fn first_in(&self, kind: PermitIndexRow, group: u64) -> Result<Option<PermitId>> {
         self.first_under(kind.group(&self.keys, group))
     }
 
@@ -209,7 +212,7 @@ impl GateChange<'_> {
     }
 
     fn cohort(&self, id: u64) -> Result<Cohort> {
-        Ok(self.read(&RosterRow::Cohort.group(&self.keys, id))?.unwrap_or_default())
+        Ok(self.read(&PermitIndexRow::Cohort.group(&self.keys, id))?.unwrap_or_default())
     }
 
     fn waiting_cohort(&self, permit: PermitId) -> Result<Option<u64>> {
@@ -219,7 +222,7 @@ impl GateChange<'_> {
     }
 
     /// The next waiter in the same group of an index.
-    fn waiter_after(&self, key: RosterKey) -> Result<Option<QueuePosition>> {
+    fn waiter_after(&self, key: PermitIndexKey) -> Result<Option<QueuePosition>> {
         let start = [&key.to_bytes(&self.keys)[..], &[0]].concat();
         let end = keys::past(&key.kind.group(&self.keys, key.group));
         self.first(start, &end)?.map(|(_, raw)| self.position_of(gate::decode(&raw)?)).transpose()
@@ -247,7 +250,7 @@ impl<'a> ServiceOrder<'a> {
         };
         let Some(id) = cohort else { return Ok(waiter.member) };
         let next = match self.served.get(&id) {
-            Some(last) => self.gate.waiter_after(RosterRow::ByTime.at(id, *last))?,
+            Some(last) => self.gate.waiter_after(PermitIndexRow::ByTime.at(id, *last))?,
             None => self.gate.cohort(id)?.earliest,
         };
         let next = next.ok_or_else(lost_waiter)?;

@@ -1,5 +1,5 @@
-//! The roster of a gate: what its permits have declared, their cohorts, and the indexes that follow from both. A permit
-//! of protocol 13 has no entry until its run declares it.
+//! The permit index of a gate: what its permits have declared, their cohorts, and the indexes that follow from both. A
+//! permit of protocol 13 has no entry until its run declares it.
 
 use everspan_execution::gate::PermitId;
 use everspan_types::Time;
@@ -9,8 +9,8 @@ use super::gate::{GateKeys, GateRow, QueuePosition, add_permit, add_position};
 
 /// A kind of row. Its key has a group, which is 0 unless named here. The value of an index is a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RosterRow {
-    /// [`RosterEntry`], by permit.
+pub(crate) enum PermitIndexRow {
+    /// [`PermitEntry`], by permit.
     Entry = 0,
     /// [`Cohort`]. The group is its ID.
     Cohort = 1,
@@ -41,9 +41,9 @@ pub(crate) enum RosterRow {
     Candidates = 20,
 }
 
-impl RosterRow {
+impl PermitIndexRow {
     pub(crate) fn prefix(self, keys: &GateKeys) -> Vec<u8> {
-        let mut key = keys.prefix(GateRow::Roster);
+        let mut key = keys.prefix(GateRow::PermitIndex);
         key.push(self as u8);
         key
     }
@@ -54,29 +54,32 @@ impl RosterRow {
         key
     }
 
-    pub(crate) fn at(self, group: u64, position: QueuePosition) -> RosterKey {
+    pub(crate) fn at(self, group: u64, position: QueuePosition) -> PermitIndexKey {
         let turn = if self == Self::ByTime { 0 } else { position.turn };
-        RosterKey { kind: self, group, position: QueuePosition { turn, ..position } }
+        PermitIndexKey { kind: self, group, position: QueuePosition { turn, ..position } }
     }
 
-    pub(crate) fn of(self, group: u64, permit: PermitId) -> RosterKey {
+    pub(crate) fn of(self, group: u64, permit: PermitId) -> PermitIndexKey {
         self.at(group, QueuePosition { priority: 0, turn: 0, time: Time::ZERO, permit })
     }
 }
 
 /// The key of an entry, or of a row of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RosterKey {
-    pub(crate) kind: RosterRow,
+pub(crate) struct PermitIndexKey {
+    pub(crate) kind: PermitIndexRow,
     pub(crate) group: u64,
     pub(crate) position: QueuePosition,
 }
 
-impl RosterKey {
+impl PermitIndexKey {
     pub(crate) fn to_bytes(self, keys: &GateKeys) -> Vec<u8> {
         let mut key = self.kind.group(keys, self.group);
         match self.kind {
-            RosterRow::ByTurn | RosterRow::ByTime | RosterRow::Eligible | RosterRow::Borrower => {
+            PermitIndexRow::ByTurn
+            | PermitIndexRow::ByTime
+            | PermitIndexRow::Eligible
+            | PermitIndexRow::Borrower => {
                 add_position(&mut key, &self.position);
             }
             _ => add_permit(&mut key, self.position.permit),
@@ -87,7 +90,7 @@ impl RosterKey {
 
 /// A declared permit. See [`everspan_execution::gate::Declaration`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RosterEntry {
+pub(crate) struct PermitEntry {
     pub(crate) state: EntryState,
     /// No other row names the owner of a permit that is away.
     pub(crate) workflow_id: String,
@@ -123,9 +126,9 @@ pub(crate) struct Cohort {
     pub(crate) admitted: u64,
     /// Those of them that are idle or away.
     pub(crate) yielded: u64,
-    /// Its first row in [`RosterRow::ByTurn`].
+    /// Its first row in [`PermitIndexRow::ByTurn`].
     pub(crate) first: Option<QueuePosition>,
-    /// Its first row in [`RosterRow::ByTime`].
+    /// Its first row in [`PermitIndexRow::ByTime`].
     pub(crate) earliest: Option<QueuePosition>,
     /// True if its waiters are passed over.
     pub(crate) is_blocked: bool,
@@ -142,10 +145,10 @@ impl EntryState {
     }
 }
 
-impl RosterEntry {
-    pub(crate) fn index(&self, permit: PermitId) -> Vec<RosterKey> {
+impl PermitEntry {
+    pub(crate) fn index(&self, permit: PermitId) -> Vec<PermitIndexKey> {
         match self.state {
-            EntryState::Waiting(position) => [RosterRow::ByTurn, RosterRow::ByTime]
+            EntryState::Waiting(position) => [PermitIndexRow::ByTurn, PermitIndexRow::ByTime]
                 .map(|kind| kind.at(self.cohort, position))
                 .into(),
             EntryState::Resuming(position) => eligible(position, &self.ancestors),
@@ -153,29 +156,30 @@ impl RosterEntry {
                 let lends = self.chain.filter(|_| borrower.is_none());
                 let inherits =
                     self.ancestors.iter().filter(|_| lender.is_none() || self.ancestors.len() > 1);
-                let kind = if lender.is_none() { RosterRow::Heir } else { RosterRow::Debtor };
+                let kind =
+                    if lender.is_none() { PermitIndexRow::Heir } else { PermitIndexRow::Debtor };
                 let heirs = inherits.map(|id| kind.of(*id, permit));
-                heirs.chain(lends.map(|id| RosterRow::Lender.of(id, permit))).collect()
+                heirs.chain(lends.map(|id| PermitIndexRow::Lender.of(id, permit))).collect()
             }
-            EntryState::Idle => vec![RosterRow::Idle.of(0, permit)],
-            EntryState::Away => vec![RosterRow::Away.of(0, permit)],
+            EntryState::Idle => vec![PermitIndexRow::Idle.of(0, permit)],
+            EntryState::Away => vec![PermitIndexRow::Away.of(0, permit)],
         }
     }
 }
 
 impl Cohort {
-    pub(crate) fn index(&self) -> Vec<RosterKey> {
+    pub(crate) fn index(&self) -> Vec<PermitIndexKey> {
         match self.first {
             None => Vec::new(),
             Some(first) if self.is_blocked => {
-                vec![RosterRow::Blocked.of(self.admitted, first.permit)]
+                vec![PermitIndexRow::Blocked.of(self.admitted, first.permit)]
             }
             Some(first) => eligible(first, &self.ancestors),
         }
     }
 }
 
-fn eligible(position: QueuePosition, ancestors: &[u64]) -> Vec<RosterKey> {
-    let borrowers = ancestors.iter().map(|id| RosterRow::Borrower.at(*id, position));
-    borrowers.chain([RosterRow::Eligible.at(0, position)]).collect()
+fn eligible(position: QueuePosition, ancestors: &[u64]) -> Vec<PermitIndexKey> {
+    let borrowers = ancestors.iter().map(|id| PermitIndexRow::Borrower.at(*id, position));
+    borrowers.chain([PermitIndexRow::Eligible.at(0, position)]).collect()
 }
