@@ -30,7 +30,6 @@ pub mod message;
 mod notifications;
 mod panicked_runs;
 pub(crate) mod pipeline;
-mod ration;
 mod reads;
 mod refusals;
 pub(crate) mod request_types;
@@ -40,6 +39,7 @@ mod scans;
 mod skipping;
 mod slot_transfer;
 mod supervision;
+mod throttle;
 pub(crate) mod transfer_pause;
 pub(crate) mod verify;
 mod wakes;
@@ -130,8 +130,8 @@ pub struct Replica<D: Driver> {
     is_ticking: bool,
     /// Time of the first wake-up, as last sent to the driver.
     armed: Time,
-    ration: ration::ByteRation,
-    wake_ration: Option<wakes::RationStart>,
+    budget: throttle::ByteBudget,
+    wake_budget: Option<wakes::WakeBudgetStart>,
     checkpoints: Checkpoints<D::Caller>,
     /// The scans whose next step is scheduled.
     scheduled_scans: Vec<BackgroundScan>,
@@ -166,8 +166,8 @@ impl<D: Driver> Replica<D> {
             tick: 0,
             is_ticking: false,
             armed: Time::MAX,
-            ration: ration::ByteRation::default(),
-            wake_ration: None,
+            budget: throttle::ByteBudget::default(),
+            wake_budget: None,
             checkpoints,
             scheduled_scans: Vec::new(),
             actions: Vec::new(),
@@ -331,7 +331,7 @@ impl<D: Driver> Replica<D> {
                 self.wake_due(at);
                 self.rearm(at);
             }
-            SelfMessage::RenewRation => self.renew_ration(at),
+            SelfMessage::RenewBudget => self.renew_budget(at),
             SelfMessage::Tick => self.tick(at),
             SelfMessage::Lead(term) => self.lead_again(at, term),
             SelfMessage::Filled(term) => self.end_filling(at, term),

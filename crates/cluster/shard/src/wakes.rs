@@ -34,8 +34,8 @@ use crate::{
 const HORIZON: Duration = Duration::from_secs(60);
 /// Delay before unreadable rows are read again.
 const READ_AGAIN: Duration = Duration::from_secs(1);
-/// Delay before a lane that has used up its ration looks for a new one.
-const RATION_PAUSE: Duration = Duration::from_millis(20);
+/// Delay before a lane that has used up its budget looks for a new one.
+const BUDGET_CHECK_DELAY: Duration = Duration::from_millis(20);
 
 /// What a leader knows of the rows of wake-ups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,8 +58,8 @@ pub struct Wakes {
     last: Option<WakeSource>,
     /// No lane is due before this time.
     earliest: Option<Time>,
-    /// Most wake-ups of each lane until [`Self::renew_rations`].
-    ration: Option<usize>,
+    /// Most wake-ups of each lane until [`Self::renew_budgets`].
+    budget: Option<usize>,
     salvage: Option<WakeSalvage>,
     horizon: Time,
     /// After a read error: when to look for the lanes again.
@@ -195,14 +195,14 @@ impl Wakes {
             && let Some(source) = turns.pop_front()
             && let Some(lane) = self.lanes.get_mut(&source)
         {
-            if self.ration.is_some_and(|ration| lane.rationed >= ration) {
-                lane.paused_until = now + RATION_PAUSE;
+            if self.budget.is_some_and(|budget| lane.budget_used >= budget) {
+                lane.paused_until = now + BUDGET_CHECK_DELAY;
                 continue;
             }
             match lane.take(source, table, (now, self.horizon)) {
                 Ok(None) => {}
                 Ok(Some(run)) => {
-                    lane.rationed += 1;
+                    lane.budget_used += 1;
                     due.push(run);
                     turns.push_back(source);
                     self.last = Some(source);
@@ -231,13 +231,13 @@ impl Wakes {
         turns
     }
 
-    /// Limits the wake-ups of each lane since [`Self::renew_rations`].
-    pub(crate) fn set_ration(&mut self, ration: Option<usize>) {
-        self.ration = ration;
+    /// Limits the wake-ups of each lane since [`Self::renew_budgets`].
+    pub(crate) fn set_budget(&mut self, budget: Option<usize>) {
+        self.budget = budget;
     }
 
-    pub(crate) fn renew_rations(&mut self) {
-        self.lanes.values_mut().for_each(|lane| lane.rationed = 0);
+    pub(crate) fn renew_budgets(&mut self) {
+        self.lanes.values_mut().for_each(|lane| lane.budget_used = 0);
     }
 
     /// Wakes a run again after it could not be read. Its row is still there, so nothing is written.

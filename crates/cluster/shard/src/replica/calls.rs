@@ -15,7 +15,7 @@ use crate::{
         frozen::{FrozenReads, is_answered_frozen},
         loaded_runs::RunHandle,
         message::{Action, Driver, ReplicaBug, ReplicaContext, RunInput, ShardResponse},
-        ration::RationedWork,
+        throttle::ThrottledWork,
     },
     run_key::RunKey,
     shard::Shard,
@@ -86,9 +86,9 @@ impl<D: Driver> Replica<D> {
         }
         let id = self.admit(caller);
         if let Some((run, bytes)) = self.copied_run(&request)
-            && !self.spend_ration(bytes)
+            && !self.spend_budget(bytes)
         {
-            return self.ration.defer(bytes, RationedWork::Call(run, id, Box::new(request)));
+            return self.budget.defer(bytes, ThrottledWork::Call(run, id, Box::new(request)));
         }
         self.route(at, id, request);
     }

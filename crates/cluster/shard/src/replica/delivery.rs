@@ -25,7 +25,7 @@ use crate::{
             Action, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput, SelfMessage,
             ShardResponse,
         },
-        ration::RationedWork,
+        throttle::ThrottledWork,
     },
     rows::{is_lasting, shard_message::ShardMessage},
     run_key::RunKey,
@@ -45,7 +45,7 @@ pub(crate) struct Inbox<C> {
     is_busy: bool,
     /// Bytes of rows that the current message has written.
     written_bytes: usize,
-    /// Deliveries that wait for the ration of bytes, each with a [`RationedWork::Delivery`]. Others pass them, even
+    /// Deliveries that wait for the budget of bytes, each with a [`ThrottledWork::Delivery`]. Others pass them, even
     /// those of the same sender: each delivery begins with its sender's oldest message.
     paused: VecDeque<Incoming<C>>,
     /// Deliveries that are taken, but with forwarded messages still in flight.
@@ -55,7 +55,7 @@ pub(crate) struct Inbox<C> {
     /// True if a receiver was unreadable since the last round began. The next round then comes later.
     has_unreadable_receiver: bool,
     /// While the tables are full: the checkpoint during which each sender last delivered from a backlog.
-    rationed: BTreeMap<ShardId, Duration>,
+    throttled: BTreeMap<ShardId, Duration>,
 }
 
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl<C> Default for Inbox<C> {
             forwarded: Vec::new(),
             retried: None,
             has_unreadable_receiver: false,
-            rationed: BTreeMap::new(),
+            throttled: BTreeMap::new(),
         }
     }
 }
@@ -209,7 +209,7 @@ impl<D: Driver> Replica<D> {
         delivery: Delivery,
         caller: D::Caller,
     ) {
-        if let Some(error) = self.refusal(at).or_else(|| self.ration_delivery(at, &delivery)) {
+        if let Some(error) = self.refusal(at).or_else(|| self.throttle_delivery(at, &delivery)) {
             return self.act(Action::Answer(caller, Err(error)));
         }
         let Delivery { from, messages, cut } = delivery;
@@ -226,14 +226,14 @@ impl<D: Driver> Replica<D> {
     }
 
     /// While the tables are full, a sender with a backlog gets one delivery for each checkpoint. Returns the refusal.
-    fn ration_delivery(
+    fn throttle_delivery(
         &mut self,
         at: &ReplicaContext<'_, D>,
         delivery: &Delivery,
     ) -> Option<Error> {
         let refusal =
             self.refusal_of_rows(at).filter(|_| delivery.messages.len() >= DELIVERY_MAX)?;
-        let previous = self.inbox.rationed.insert(delivery.from, self.checkpoints.last_at);
+        let previous = self.inbox.throttled.insert(delivery.from, self.checkpoints.last_at);
         (previous == Some(self.checkpoints.last_at)).then_some(refusal)
     }
 
@@ -410,10 +410,10 @@ impl<D: Driver> Replica<D> {
                 .pop_front()
                 .is_some_and(|(_, shard_message)| shard_message.message().is_some());
             self.inbox.is_busy = false;
-            if is_message && !self.spend_ration(bytes) {
+            if is_message && !self.spend_budget(bytes) {
                 // Also after the last message: the sender waits for the receipt.
                 self.inbox.paused.extend(self.inbox.waiting.pop_front());
-                self.ration.defer(bytes, RationedWork::Delivery);
+                self.budget.defer(bytes, ThrottledWork::Delivery);
             }
         }
     }

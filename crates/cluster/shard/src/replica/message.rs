@@ -111,8 +111,8 @@ pub enum SelfMessage<C> {
     EndHold(Uuid),
     /// Refuse the callers that have waited since before the shard froze.
     RefuseFrozen,
-    /// Continue the work that waits for a ration of bytes.
-    RenewRation,
+    /// Continue the work that waits for a budget of bytes.
+    RenewBudget,
     /// Do the next step of giving slots.
     Give,
     /// Fetch the next page of another replica's rows.

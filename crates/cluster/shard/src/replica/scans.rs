@@ -67,7 +67,7 @@ impl<D: Driver> Replica<D> {
         let is_full = self.shard.store.table.memory_bytes() > self.options.table_bytes_max / 2;
         let is_busy = match scan {
             // Deletions free the disk, so a busy shard must not starve them.
-            Overdue => !self.spend_overdue_ration(at),
+            Overdue => !self.spend_overdue_budget(at),
             Sticky => false,
             _ => is_full || (sends_messages && (at.is_congested || at.stalled.is_some())),
         };

@@ -16,7 +16,7 @@ impl<D: Driver> Replica<D> {
     pub(crate) fn is_at_rest(&self) -> bool {
         self.is_active_leader()
             && self.is_settled()
-            && !self.ration.has_waiting()
+            && !self.budget.has_waiting()
             && self.outbox.lanes().is_empty()
             && self.runs.iter().all(|(_, loaded)| loaded.pending == 0)
     }

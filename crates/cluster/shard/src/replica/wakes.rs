@@ -9,7 +9,7 @@ use crate::{
     replica::{
         Replica,
         message::{Action, Driver, ReplicaContext, RunInput},
-        ration::RationedWork,
+        throttle::ThrottledWork,
     },
     run::Run,
     scans::{
@@ -27,9 +27,9 @@ const WAKES_AT_ONCE_SHARED: usize = 32;
 /// clients who keep the tables full cannot starve timers.
 const WAKES_PER_CHECKPOINT: usize = 64;
 
-/// When the present ration of wake-ups began.
+/// When the present budget of wake-ups began.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RationStart {
+pub(super) struct WakeBudgetStart {
     last_checkpoint: Duration,
     last_call: u64,
     has_searched_overdue: bool,
@@ -54,7 +54,7 @@ impl<D: Driver> Replica<D> {
             self.refresh_queues(false);
             self.offer_soft();
         }
-        self.ration_wakes(at);
+        self.throttle_wakes(at);
         let at_once = if at.driver.is_shared() { WAKES_AT_ONCE_SHARED } else { WAKES_AT_ONCE };
         let due = match self.shard.wakes.take_due(&self.shard.store, at.now, at_once) {
             Ok(due) => due,
@@ -81,28 +81,28 @@ impl<D: Driver> Replica<D> {
         step
     }
 
-    /// Each ration allows one step of the search for overdue runs.
-    pub(super) fn spend_overdue_ration(&mut self, at: &ReplicaContext<'_, D>) -> bool {
-        self.ration_wakes(at);
-        let ration = self.wake_ration.as_mut();
-        ration.is_none_or(|ration| !std::mem::replace(&mut ration.has_searched_overdue, true))
+    /// Each budget allows one step of the search for overdue runs.
+    pub(super) fn spend_overdue_budget(&mut self, at: &ReplicaContext<'_, D>) -> bool {
+        self.throttle_wakes(at);
+        let budget = self.wake_budget.as_mut();
+        budget.is_none_or(|budget| !std::mem::replace(&mut budget.has_searched_overdue, true))
     }
 
     /// Keeps wake-ups from filling the tables, which would refuse calls.
-    fn ration_wakes(&mut self, at: &ReplicaContext<'_, D>) {
+    fn throttle_wakes(&mut self, at: &ReplicaContext<'_, D>) {
         let (last_checkpoint, last_call) = (self.checkpoints.last_at, self.callers.last_call);
         if !self.awaits_checkpoint(at) && !at.is_congested {
-            self.wake_ration = None;
-            return self.shard.wakes.set_ration(None);
+            self.wake_budget = None;
+            return self.shard.wakes.set_budget(None);
         }
-        let earlier = self.wake_ration.filter(|start| start.last_checkpoint == last_checkpoint);
+        let earlier = self.wake_budget.filter(|start| start.last_checkpoint == last_checkpoint);
         if earlier.is_none() {
-            self.wake_ration =
-                Some(RationStart { last_checkpoint, last_call, has_searched_overdue: false });
-            self.shard.wakes.renew_rations();
+            self.wake_budget =
+                Some(WakeBudgetStart { last_checkpoint, last_call, has_searched_overdue: false });
+            self.shard.wakes.renew_budgets();
         }
         let calls = earlier.map_or(0, |start| last_call - start.last_call);
-        self.shard.wakes.set_ration(Some(WAKES_PER_CHECKPOINT + calls as usize));
+        self.shard.wakes.set_budget(Some(WAKES_PER_CHECKPOINT + calls as usize));
     }
 
     /// Wakes a run now, or in its turn if it is large.
@@ -116,8 +116,8 @@ impl<D: Driver> Replica<D> {
             }
         };
         let bytes = copied.by_wake(at.now);
-        if !self.spend_ration(bytes) {
-            self.ration.defer(bytes, RationedWork::Wake(namespace, run));
+        if !self.spend_budget(bytes) {
+            self.budget.defer(bytes, ThrottledWork::Wake(namespace, run));
         } else if let Some(run) = loaded.or_else(|| self.load_run(stored?)) {
             self.send_to_run(run, RunInput::Wake);
         }

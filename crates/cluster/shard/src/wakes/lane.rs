@@ -38,8 +38,8 @@ pub(super) struct WakeLane {
     /// Where the rows begin that are only in the store.
     pub(super) unread: Option<Wake>,
     pub(super) paused_until: Time,
-    /// Wake-ups taken of the present ration.
-    pub(super) rationed: usize,
+    /// Wake-ups taken of the present budget.
+    pub(super) budget_used: usize,
 }
 
 impl WakeLane {

@@ -28,13 +28,13 @@ use crate::{
 
 /// Work of fewer bytes does not count, and never waits.
 const LARGE_WORK_BYTES: usize = 16 << 10;
-/// Bytes in a ration. Its last piece of work may exceed them.
-const RATION_BYTES: usize = 512 << 10;
-/// Shortest time between two rations.
-const RATION_INTERVAL: Duration = Duration::from_millis(10);
+/// Bytes in a budget. Its last piece of work may exceed them.
+const BUDGET_BYTES: usize = 512 << 10;
+/// Shortest time between two budgets.
+const BUDGET_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(super) enum RationedWork {
+pub(super) enum ThrottledWork {
     Wake(NamespaceId, RunId),
     Call(RunId, CallId, Box<Request>),
     /// The delivery that has paused longest.
@@ -43,41 +43,41 @@ pub(super) enum RationedWork {
 
 /// Who takes turns. Deliveries carry the messages of all namespaces, so they must not wait behind the crowd of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum RationLane {
+enum BudgetLane {
     Deliveries,
     Namespace(NamespaceId),
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ByteRation {
-    /// While this is not zero, a [`SelfMessage::RenewRation`] is on its way.
+pub(super) struct ByteBudget {
+    /// While this is not zero, a [`SelfMessage::RenewBudget`] is on its way.
     spent_bytes: usize,
-    /// The last checkpoint when the ration began.
+    /// The last checkpoint when the budget began.
     last_checkpoint: Duration,
     /// Work with its bytes. No queue is empty.
-    waiting: BTreeMap<RationLane, VecDeque<(usize, RationedWork)>>,
+    waiting: BTreeMap<BudgetLane, VecDeque<(usize, ThrottledWork)>>,
     /// The lane that had the last turn.
-    last: Option<RationLane>,
+    last: Option<BudgetLane>,
 }
 
-impl ByteRation {
+impl ByteBudget {
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Lets work wait after [`Replica::spend_ration`] has refused it.
-    pub(super) fn defer(&mut self, bytes: usize, work: RationedWork) {
+    /// Lets work wait after [`Replica::spend_budget`] has refused it.
+    pub(super) fn defer(&mut self, bytes: usize, work: ThrottledWork) {
         let lane = match &work {
-            RationedWork::Wake(namespace, _) => RationLane::Namespace(*namespace),
-            RationedWork::Call(_, _, request) => RationLane::Namespace(request.namespace),
-            RationedWork::Delivery => RationLane::Deliveries,
+            ThrottledWork::Wake(namespace, _) => BudgetLane::Namespace(*namespace),
+            ThrottledWork::Call(_, _, request) => BudgetLane::Namespace(request.namespace),
+            ThrottledWork::Delivery => BudgetLane::Deliveries,
         };
         self.waiting.entry(lane).or_default().push_back((bytes, work));
     }
 
-    /// The oldest work of the next lane, if the ration has room.
-    fn take_turn(&mut self) -> Option<(usize, RationedWork)> {
-        if self.spent_bytes >= RATION_BYTES {
+    /// The oldest work of the next lane, if the budget has room.
+    fn take_turn(&mut self) -> Option<(usize, ThrottledWork)> {
+        if self.spent_bytes >= BUDGET_BYTES {
             return None;
         }
         let after = self.last.map_or(Bound::Unbounded, Bound::Excluded);
@@ -93,19 +93,19 @@ impl ByteRation {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Counts work against the ration. Returns false if the work must wait.
-    pub(super) fn spend_ration(&mut self, bytes: usize) -> bool {
+    /// Counts work against the budget. Returns false if the work must wait.
+    pub(super) fn spend_budget(&mut self, bytes: usize) -> bool {
         if bytes < LARGE_WORK_BYTES {
             return true;
         }
-        if self.ration.spent_bytes >= RATION_BYTES {
+        if self.budget.spent_bytes >= BUDGET_BYTES {
             return false;
         }
-        if self.ration.spent_bytes == 0 {
-            self.ration.last_checkpoint = self.checkpoints.last_at;
-            self.act(Action::After(RATION_INTERVAL, SelfMessage::RenewRation));
+        if self.budget.spent_bytes == 0 {
+            self.budget.last_checkpoint = self.checkpoints.last_at;
+            self.act(Action::After(BUDGET_INTERVAL, SelfMessage::RenewBudget));
         }
-        self.ration.spent_bytes += bytes;
+        self.budget.spent_bytes += bytes;
         true
     }
 
@@ -140,38 +140,38 @@ impl<D: Driver> Replica<D> {
         Some((run_id, bytes))
     }
 
-    /// Begins the next ration once the log and the table have room. Each checkpoint grants one in any case, so that
+    /// Begins the next budget once the log and the table have room. Each checkpoint grants one in any case, so that
     /// clients who keep them full cannot starve timers.
-    pub(super) fn renew_ration(&mut self, at: &ReplicaContext<'_, D>) {
-        let is_full = self.pipeline.bytes() >= RATION_BYTES || self.awaits_checkpoint(at);
-        if is_full && self.ration.last_checkpoint == self.checkpoints.last_at {
+    pub(super) fn renew_budget(&mut self, at: &ReplicaContext<'_, D>) {
+        let is_full = self.pipeline.bytes() >= BUDGET_BYTES || self.awaits_checkpoint(at);
+        if is_full && self.budget.last_checkpoint == self.checkpoints.last_at {
             self.checkpoint_if_large(at);
-            return self.act(Action::After(RATION_INTERVAL, SelfMessage::RenewRation));
+            return self.act(Action::After(BUDGET_INTERVAL, SelfMessage::RenewBudget));
         }
-        self.ration.spent_bytes = 0;
-        while let Some((bytes, work)) = self.ration.take_turn() {
+        self.budget.spent_bytes = 0;
+        while let Some((bytes, work)) = self.budget.take_turn() {
             // Without the leadership, callers and senders have their answers, and the next leader reads the wake-ups.
-            if self.term().is_some() && self.spend_ration(bytes) {
-                self.resume_rationed(at, work);
+            if self.term().is_some() && self.spend_budget(bytes) {
+                self.resume_throttled(at, work);
             }
         }
     }
 
-    fn resume_rationed(&mut self, at: &ReplicaContext<'_, D>, work: RationedWork) {
+    fn resume_throttled(&mut self, at: &ReplicaContext<'_, D>, work: ThrottledWork) {
         let unloaded = match work {
-            RationedWork::Wake(_, run) | RationedWork::Call(run, ..) => {
+            ThrottledWork::Wake(_, run) | ThrottledWork::Call(run, ..) => {
                 self.runs.find_any(run).is_none().then_some(run)
             }
-            RationedWork::Delivery => None,
+            ThrottledWork::Delivery => None,
         };
         match work {
-            RationedWork::Wake(_, run) => self.wake_deferred(at, run),
-            RationedWork::Call(_, id, _) if self.is_gone(at, id) => self.drop_callers(&[id]),
-            RationedWork::Call(_, id, request) => match self.refusal_of_orders(at) {
+            ThrottledWork::Wake(_, run) => self.wake_deferred(at, run),
+            ThrottledWork::Call(_, id, _) if self.is_gone(at, id) => self.drop_callers(&[id]),
+            ThrottledWork::Call(_, id, request) => match self.refusal_of_orders(at) {
                 Some(error) => self.answer(id, Err(error)),
                 None => self.route(at, id, *request),
             },
-            RationedWork::Delivery => self.resume_delivery(at),
+            ThrottledWork::Delivery => self.resume_delivery(at),
         }
         // The crowd must not gather in memory.
         if let Some(run) = unloaded
