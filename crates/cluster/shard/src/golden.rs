@@ -242,7 +242,7 @@ fn golden_list_sums() {
     sum.add(2, 400);
     sum.add(1, 3);
     let extents = [IncludedRecords::UpTo(b"key".to_vec()), IncludedRecords::All]
-        .map(|records| ExtentRow { era: Uuid::from_u128(3), records });
+        .map(|records| ExtentRow { epoch: Uuid::from_u128(3), records });
     let row = sum.to_row().unwrap_or_default().to_vec();
     let mut rows: Rows = vec![(visibility::Sum::key(keys::LIST_TOTALS, &record), row)];
     rows.extend(extents.iter().map(|extent| (keys::TOTALS_EXTENT.to_vec(), extent.to_bytes())));

@@ -152,12 +152,12 @@ impl Shard {
         value
     }
 
-    /// Sets the eras of derived rows; the shard derives rows of another era again. A node without a
-    /// cluster begins a new era after an earlier release has used its data, since that release
+    /// Sets the epochs of derived rows; the shard derives rows of another epoch again. A node without a
+    /// cluster begins a new epoch after an earlier release has used its data, since that release
     /// changes records but not these rows.
     #[must_use]
-    pub fn with_list_eras(mut self, list_eras: ListEras) -> Self {
-        self.store.list_eras = list_eras;
+    pub fn with_list_epochs(mut self, list_epochs: ListEras) -> Self {
+        self.store.list_epochs = list_epochs;
         self
     }
 

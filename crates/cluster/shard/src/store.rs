@@ -58,7 +58,7 @@ pub struct ShardStore {
     /// Which worker versions get which tasks.
     pub(crate) routing: Routing,
     pub(crate) lists: DerivedRows,
-    pub(crate) list_eras: ListEras,
+    pub(crate) list_epochs: ListEras,
     runs_to_seal: Vec<RunId>,
     runs_to_chain: Vec<RunId>,
 }
@@ -77,7 +77,7 @@ impl ShardStore {
             view: PlainView::default().into(),
             routing: Routing::default(),
             lists: DerivedRows::default(),
-            list_eras: ListEras::default(),
+            list_epochs: ListEras::default(),
             runs_to_seal: Vec::new(),
             runs_to_chain: Vec::new(),
         }

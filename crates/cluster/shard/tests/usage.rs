@@ -76,11 +76,11 @@ impl UsageModel {
     }
 
     /// Another release uses the data from now on.
-    fn change_release(self, era: u128, keeps_totals: bool) -> Self {
-        let admission = Admission::default().since(Uuid::from_u128(era));
-        let era = Uuid::from_u128(era);
-        let eras = ListEras { sums: era, extra_index: era, value_index: era };
-        let shard = self.shard.with_admission(admission).with_list_eras(eras);
+    fn change_release(self, epoch: u128, keeps_totals: bool) -> Self {
+        let admission = Admission::default().since(Uuid::from_u128(epoch));
+        let epoch = Uuid::from_u128(epoch);
+        let epochs = ListEras { sums: epoch, extra_index: epoch, value_index: epoch };
+        let shard = self.shard.with_admission(admission).with_list_epochs(epochs);
         let mut model = Self { shard, keeps_totals, ..self };
         model.lead();
         model

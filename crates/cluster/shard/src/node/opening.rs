@@ -59,7 +59,7 @@ pub struct ShardOptions {
     pub tally: Tally,
     /// Takes the commands for workers.
     pub worker_commands: tokio::sync::mpsc::Sender<everspan_types::CancelCommand>,
-    /// See [`Shard::with_list_eras`].
+    /// See [`Shard::with_list_epochs`].
     pub list_eras: ListEras,
     /// See [`Shard::with_recovery`].
     pub recovered_at: std::collections::BTreeMap<ShardId, everspan_types::Time>,
@@ -170,7 +170,7 @@ impl Shards {
             .with_routing(options.routing.clone())
             .with_concurrency(options.concurrency.clone())
             .with_admission(options.admission.clone())
-            .with_list_eras(options.list_eras)
+            .with_list_epochs(options.list_eras)
             .with_recovery(
                 options.recovered_at.get(&id).copied().max(routes.renewal(id).map(|r| r.at)),
             );

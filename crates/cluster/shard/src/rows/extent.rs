@@ -16,8 +16,8 @@ pub(crate) enum IncludedRecords {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExtentRow {
-    /// See [`crate::Shard::with_list_eras`]. In a cluster, it is always nil.
-    pub(crate) era: Uuid,
+    /// See [`crate::Shard::with_list_epochs`]. In a cluster, it is always nil.
+    pub(crate) epoch: Uuid,
     pub(crate) records: IncludedRecords,
 }
 

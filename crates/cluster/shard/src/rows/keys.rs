@@ -455,10 +455,10 @@ pub(crate) fn usage(namespace: NamespaceId) -> Vec<u8> {
     [USAGE, namespace.0.as_bytes()].concat()
 }
 
-/// Key of the extent of an era's totals. In a cluster, the era is always nil.
-pub(crate) fn counted(era: Uuid) -> Vec<u8> {
-    let era = if era.is_nil() { &[][..] } else { era.as_bytes() };
-    [COUNTED, era].concat()
+/// Key of the extent of an epoch's totals. In a cluster, the epoch is always nil.
+pub(crate) fn counted(epoch: Uuid) -> Vec<u8> {
+    let epoch = if epoch.is_nil() { &[][..] } else { epoch.as_bytes() };
+    [COUNTED, epoch].concat()
 }
 
 /// True if a row belongs to the totals of namespaces.

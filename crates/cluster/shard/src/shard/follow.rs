@@ -189,7 +189,7 @@ impl Shard {
     /// Decodes a follower's batch, and counts its changes of list records and of usage.
     fn followed_rows(&mut self, raw: &Bytes) -> Result<Batch> {
         let ops = self.restored_rows(raw)?.ops.into_iter();
-        // The other cluster's totals are of another era.
+        // The other cluster's totals are of another epoch.
         let rows: BTreeMap<Bytes, Option<Bytes>> =
             ops.filter(|(key, _)| !keys::is_usage(key)).collect();
         let (head, mut records, mut heads) = (State::head_row(), Vec::new(), Vec::new());

@@ -30,7 +30,7 @@ use crate::{
 /// Records added, or invalid rows deleted, in one step. Calls wait meanwhile.
 const STEP: usize = 500;
 
-/// The era of each kind of derived rows: see [`crate::Shard::with_list_eras`].
+/// The epoch of each kind of derived rows: see [`crate::Shard::with_list_epochs`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListEras {
     pub sums: Uuid,
@@ -73,11 +73,11 @@ impl DerivedKind {
         }
     }
 
-    fn era(self, eras: ListEras) -> Uuid {
+    fn epoch(self, epochs: ListEras) -> Uuid {
         match self {
-            Self::Sums => eras.sums,
-            Self::ExtraIndex => eras.extra_index,
-            Self::ValueIndex => eras.value_index,
+            Self::Sums => epochs.sums,
+            Self::ExtraIndex => epochs.extra_index,
+            Self::ValueIndex => epochs.value_index,
         }
     }
 }
@@ -197,8 +197,8 @@ impl ShardStore {
         if let Some(raw) = self.get(kind.extent_key())? {
             let damaged =
                 |e| Error::internal(format!("cannot read the build progress of {kind:?}: {e}"));
-            let ExtentRow { era, records } = ExtentRow::from_bytes(&raw).map_err(damaged)?;
-            let records = (era == kind.era(self.list_eras)).then_some(records);
+            let ExtentRow { epoch, records } = ExtentRow::from_bytes(&raw).map_err(damaged)?;
+            let records = (epoch == kind.epoch(self.list_epochs)).then_some(records);
             return Ok(Extent { records, is_due: false });
         }
         let is_empty =
@@ -246,9 +246,9 @@ impl ShardStore {
     }
 
     fn write_extent(&mut self, kind: DerivedKind, batch: &mut Batch) {
-        let (era, extent) = (kind.era(self.list_eras), self.lists.extent(kind));
+        let (epoch, extent) = (kind.epoch(self.list_epochs), self.lists.extent(kind));
         extent.is_due = false;
-        let row = |records| Bytes::from(ExtentRow { era, records }.to_bytes());
+        let row = |records| Bytes::from(ExtentRow { epoch, records }.to_bytes());
         batch.set(kind.extent_key(), extent.records.clone().map(row));
     }
 

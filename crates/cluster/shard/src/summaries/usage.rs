@@ -8,7 +8,7 @@
 //! row order. It ignores changes of runs that it has not reached, since it counts them later.
 //!
 //! A node without a cluster can go back to an earlier release for a while. That release changes
-//! runs but not their totals. So the totals belong to an era, which ends then (see
+//! runs but not their totals. So the totals belong to an epoch, which ends then (see
 //! [`Admission::since`]).
 
 use std::collections::{BTreeMap, hash_map::Entry};
@@ -115,7 +115,7 @@ impl Ledger {
     }
 
     fn counted_key(&self) -> Vec<u8> {
-        keys::counted(self.admission.era())
+        keys::counted(self.admission.epoch())
     }
 
     /// The stored extent, and whether its row exists.
@@ -265,8 +265,8 @@ impl Ledger {
         let rows = table.rows_under(keys::USAGE, TOTALS_STEP)?;
         let mut out = Outcome::default();
         if rows.len() < TOTALS_STEP {
-            let of_earlier_eras = table.rows_under(keys::COUNTED, TOTALS_STEP)?;
-            out.batch.ops.extend(of_earlier_eras.into_iter().map(|(key, _)| (key, None)));
+            let of_earlier_epochs = table.rows_under(keys::COUNTED, TOTALS_STEP)?;
+            out.batch.ops.extend(of_earlier_epochs.into_iter().map(|(key, _)| (key, None)));
             let extent = CountedRuns::UpTo(RunId::FIRST);
             out.batch.put(self.counted_key(), extent.to_bytes());
             (self.extent, self.is_written) = (Some(extent), true);

@@ -23,7 +23,7 @@ pub enum StartEffect {
 pub struct Admission {
     is_on: Arc<IsOn>,
     check: Arc<Check>,
-    era: Uuid,
+    epoch: Uuid,
 }
 
 impl Admission {
@@ -34,19 +34,19 @@ impl Admission {
         is_on: impl Fn() -> bool + Send + Sync + 'static,
         check: impl Fn(Time, NamespaceId, StartEffect) -> Result<()> + Send + Sync + 'static,
     ) -> Self {
-        Self { is_on: Arc::new(is_on), check: Arc::new(check), era: Uuid::nil() }
+        Self { is_on: Arc::new(is_on), check: Arc::new(check), epoch: Uuid::nil() }
     }
 
-    /// Sets the era of the totals; shards count again if their totals are of another era. A node
-    /// without a cluster starts a new era after an earlier release has used its data, since that
+    /// Sets the epoch of the totals; shards count again if their totals are of another epoch. A node
+    /// without a cluster starts a new epoch after an earlier release has used its data, since that
     /// release does not update totals.
     #[must_use]
-    pub fn since(self, era: Uuid) -> Self {
-        Self { era, ..self }
+    pub fn since(self, epoch: Uuid) -> Self {
+        Self { epoch, ..self }
     }
 
-    pub(crate) fn era(&self) -> Uuid {
-        self.era
+    pub(crate) fn epoch(&self) -> Uuid {
+        self.epoch
     }
 
     pub(crate) fn is_on(&self) -> bool {
