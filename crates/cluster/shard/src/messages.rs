@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Largest clock difference between two nodes. A node that is further off does not start.
-const CLOCKS_APART: Duration = Duration::from_secs(60);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// State of a shard's messages to other shards.
 #[derive(Debug, Default)]
@@ -111,7 +111,7 @@ impl MessageState {
     /// # Errors
     /// If it cannot be read.
     pub fn load_sent(&mut self, store: &ShardStore, now: Time) -> Result<()> {
-        self.sent = store.counter(keys::SENT)?.max((now + CLOCKS_APART).as_nanos());
+        self.sent = store.counter(keys::SENT)?.max((now + CLOCK_SKEW_MAX).as_nanos());
         self.cut = store.counter(keys::CUT)?;
         Ok(())
     }

@@ -79,7 +79,7 @@ use crate::{
 
 /// Interval of passivation and checkpoint checks. An idle shard does not tick: most of thousands of
 /// shards are idle.
-const TICK: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A map with a deterministic iteration order. The server itself makes the keys, so they need no
 /// random hash seed.
@@ -181,7 +181,7 @@ impl<D: Driver> Replica<D> {
         input: Input<D::Caller>,
     ) -> Vec<Action<D::Caller>> {
         if !std::mem::replace(&mut self.is_ticking, true) {
-            self.act(Action::After(TICK, SelfMessage::Tick));
+            self.act(Action::After(TICK_INTERVAL, SelfMessage::Tick));
         }
         match input {
             Input::Request(shard_request, caller) => self.handle_request(at, shard_request, caller),
@@ -447,7 +447,7 @@ impl<D: Driver> Replica<D> {
         self.evict_if_short(at);
         self.checkpoint_if_due(at);
         if !self.is_idle(at) && !std::mem::replace(&mut self.is_ticking, true) {
-            self.act(Action::After(TICK, SelfMessage::Tick));
+            self.act(Action::After(TICK_INTERVAL, SelfMessage::Tick));
         }
     }
 

@@ -33,7 +33,7 @@ use crate::{
 /// Later wake-ups stay in the store until they are this close.
 const HORIZON: Duration = Duration::from_secs(60);
 /// Delay before unreadable rows are read again.
-const READ_AGAIN: Duration = Duration::from_secs(1);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before a lane that has used up its budget looks for a new one.
 const BUDGET_CHECK_DELAY: Duration = Duration::from_millis(20);
 
@@ -187,7 +187,7 @@ impl Wakes {
         let table = &store.table;
         let mut read = Ok(());
         if now >= self.refill_at() {
-            read = self.load(table, now).inspect_err(|_| self.refill_from = now + READ_AGAIN);
+            read = self.load(table, now).inspect_err(|_| self.refill_from = now + READ_RETRY_DELAY);
         }
         read = read.and(self.continue_salvage(table, now));
         let (mut turns, mut due) = (self.due_lanes(store, now), Vec::new());
@@ -208,7 +208,7 @@ impl Wakes {
                     self.last = Some(source);
                 }
                 Err(Error::Damaged(_)) => self.begin_salvage(now),
-                Err(error) => (lane.paused_until, read) = (now + READ_AGAIN, Err(error)),
+                Err(error) => (lane.paused_until, read) = (now + READ_RETRY_DELAY, Err(error)),
             }
         }
         self.lanes.retain(|_, lane| lane.due_at().is_some());
@@ -242,7 +242,7 @@ impl Wakes {
 
     /// Wakes a run again after it could not be read. Its row is still there, so nothing is written.
     pub fn wake_later(&mut self, run: RunId, now: Time) {
-        self.remember((now + READ_AGAIN, run));
+        self.remember((now + READ_RETRY_DELAY, run));
     }
 
     fn refill_at(&self) -> Time {

@@ -25,7 +25,7 @@ use crate::common::{
     NAMESPACE, NOW, RUN, commit_staged, empty_shard, latest, stage, starting, with_workflow_id,
 };
 
-const KEPT: Duration = Duration::from_secs(3_600);
+const RETENTION: Duration = Duration::from_secs(3_600);
 const MINUTE: Duration = Duration::from_secs(60);
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
 const ON: Archival = Archival::On(1);
@@ -37,7 +37,7 @@ fn leading(view: PlainView) -> Shard {
 }
 
 fn retaining() -> Shard {
-    leading(PlainView::retaining(KEPT))
+    leading(PlainView::retaining(RETENTION))
 }
 
 fn start(shard: &mut Shard) -> Run {
@@ -128,10 +128,10 @@ fn goes_when_its_retention_has_passed(request: api::StartWorkflowExecutionReques
     let mut shard = retaining();
     let mut run = start_as(&mut shard, request);
     handle(&mut shard, &mut run, terminate()).unwrap();
-    let early = run.wake(&mut shard, NOW + KEPT / 2);
+    let early = run.wake(&mut shard, NOW + RETENTION / 2);
     write(&mut shard, early).unwrap();
     assert!(!run.is_deleted());
-    let late = NOW + KEPT;
+    let late = NOW + RETENTION;
     shard.wakes.load(&shard.store.table, late).unwrap();
     assert_eq!(shard.wakes.take_due(&shard.store, late, 10).unwrap(), [RUN]);
     let out = run.wake(&mut shard, late);
@@ -145,11 +145,11 @@ fn a_longer_retention_counts_though_it_came_after_the_close() {
     let mut shard = retaining();
     let mut run = start(&mut shard);
     handle(&mut shard, &mut run, terminate()).unwrap();
-    shard = shard.with_view(PlainView::retaining(KEPT * 2));
-    let out = run.wake(&mut shard, NOW + KEPT);
+    shard = shard.with_view(PlainView::retaining(RETENTION * 2));
+    let out = run.wake(&mut shard, NOW + RETENTION);
     write(&mut shard, out).unwrap();
     assert!(!run.is_deleted());
-    let out = run.wake(&mut shard, NOW + KEPT * 2);
+    let out = run.wake(&mut shard, NOW + RETENTION * 2);
     write(&mut shard, out).unwrap();
     assert_eq!(rows(&shard), 0);
 }
@@ -209,7 +209,7 @@ fn a_shorter_retention_counts_though_it_came_after_the_close() {
     let other = |n| NamespaceId(Uuid::from_u128(n * 2));
     // The change comes before or after the new end, and the same leader or another one sees it.
     for (changed, is_new_leader) in
-        [KEPT / 2, KEPT * 2].into_iter().flat_map(|at| [(at, false), (at, true)])
+        [RETENTION / 2, RETENTION * 2].into_iter().flat_map(|at| [(at, false), (at, true)])
     {
         let (mut shard, seconds) = with_changing_retention();
         lead(&mut shard, NOW, NOW + MINUTE);
@@ -217,11 +217,11 @@ fn a_shorter_retention_counts_though_it_came_after_the_close() {
         (0..70).for_each(|n| close(&mut shard, other(n), 1_000 + n, Default::default()));
         (1..=150).for_each(|n| close(&mut shard, NAMESPACE, n, Default::default()));
         pass(&mut shard, NOW + MINUTE, NOW + changed);
-        seconds.store(KEPT.as_secs(), Ordering::Relaxed);
+        seconds.store(RETENTION.as_secs(), Ordering::Relaxed);
         if is_new_leader {
             lead(&mut shard, NOW + changed, NOW + changed);
         }
-        let end = NOW + changed.max(KEPT);
+        let end = NOW + changed.max(RETENTION);
         pass(&mut shard, NOW + changed, end - Duration::from_millis(1));
         assert_eq!(runs(&shard, NAMESPACE), 150);
         pass(&mut shard, end, end + MINUTE + Duration::from_secs(1));
@@ -234,10 +234,10 @@ fn a_shorter_retention_counts_though_it_came_after_the_close() {
 fn a_shorter_retention_counts_for_a_run_that_skipped_time() {
     let (mut shard, seconds) = with_changing_retention();
     close(&mut shard, NAMESPACE, 1, skipping_a_year());
-    let day = KEPT * 24;
+    let day = RETENTION * 24;
     lead(&mut shard, NOW, NOW + day * 2);
     assert_eq!(runs(&shard, NAMESPACE), 1);
-    seconds.store(KEPT.as_secs(), Ordering::Relaxed);
+    seconds.store(RETENTION.as_secs(), Ordering::Relaxed);
     pass(&mut shard, NOW + day * 2, NOW + day * 3);
     assert_eq!(rows(&shard), 0);
 }
@@ -247,7 +247,7 @@ fn archived(from: Archival) -> (Shard, Run, Arc<Mutex<Archival>>) {
     let archival = Arc::new(Mutex::new(from));
     let state = archival.clone();
     let lookup = Box::new(move |_| *state.lock().unwrap());
-    let mut shard = leading(PlainView { archival: lookup, ..PlainView::retaining(KEPT) });
+    let mut shard = leading(PlainView { archival: lookup, ..PlainView::retaining(RETENTION) });
     let mut run = start(&mut shard);
     handle(&mut shard, &mut run, terminate()).unwrap();
     (shard, run, archival)
@@ -285,8 +285,8 @@ fn retention_waits_for_the_archive() {
         let (mut shard, mut run, archival) = archived(at_close);
         assert_eq!(waiting(&mut shard), (marks, 0));
         *archival.lock().unwrap() = ON;
-        assert!(outlives(&mut shard, &mut run, NOW + KEPT));
-        assert_eq!(run.state().info.wake_at, Some(NOW + KEPT + MINUTE));
+        assert!(outlives(&mut shard, &mut run, NOW + RETENTION));
+        assert_eq!(run.state().info.wake_at, Some(NOW + RETENTION + MINUTE));
         *archival.lock().unwrap() = Archival::None;
         assert!(
             outlives(&mut shard, &mut run, NOW + MONTH),
@@ -308,7 +308,7 @@ fn retention_waits_for_the_archive() {
 fn archival_that_is_switched_off_holds_no_run() {
     let (mut shard, mut run, archival) = archived(ON);
     *archival.lock().unwrap() = Archival::Off;
-    assert!(!outlives(&mut shard, &mut run, NOW + KEPT));
+    assert!(!outlives(&mut shard, &mut run, NOW + RETENTION));
     assert_eq!(rows(&shard), 0);
 }
 
@@ -340,7 +340,7 @@ fn a_receipt_of_an_earlier_generation_is_none() {
     assert_eq!(waiting(&mut shard), (0, 0));
 
     *archival.lock().unwrap() = Archival::On(3);
-    assert!(outlives(&mut shard, &mut run, NOW + KEPT));
+    assert!(outlives(&mut shard, &mut run, NOW + RETENTION));
     archive(&mut shard, NOW, &acknowledge(3));
     assert!(!outlives(&mut shard, &mut run, NOW + MONTH));
 }

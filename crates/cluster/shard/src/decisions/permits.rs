@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How long after a workflow's request for a permit its queries wait. A free permit comes sooner.
-const QUERY_WAIT: Duration = Duration::from_secs(2);
+const QUERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Events read at a time in search of a workflow's first task.
 const EVENTS_AT_ONCE: usize = 32;
 
@@ -352,7 +352,7 @@ impl Run {
         if self.queries.open.is_empty() {
             return None;
         }
-        Some(self.state.awaited_permit(WORKFLOW)?.request.as_ref()?.time + QUERY_WAIT)
+        Some(self.state.awaited_permit(WORKFLOW)?.request.as_ref()?.time + QUERY_GRACE_PERIOD)
     }
 
     /// Refuses the queries of a workflow that waits for a permit. No worker could answer them.

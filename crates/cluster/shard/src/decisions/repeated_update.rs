@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How long after continue-as-new a run's updates are recognized. SDKs give up their retries much sooner.
-const REPEATED_WITHIN: Duration = Duration::from_secs(10 * 60);
+const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(10 * 60);
 
 impl Run {
     /// The earlier run of the chain that accepted this same update, unless this run knows its ID.
@@ -40,7 +40,7 @@ impl Run {
         if names_run || self.state.update_status(id).is_some() {
             return Ok(None);
         }
-        let since = self.state.clock(now) - REPEATED_WITHIN;
+        let since = self.state.clock(now) - DEDUPLICATION_WINDOW;
         let mut before = run_before(&self.state.info, since);
         let (first, request_key) =
             (self.state.info.first_run_id, RequestKey::Update(id.to_owned()));

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Longest time that a description waits for workflows being started.
-const STARTING_MAX: Duration = Duration::from_secs(1);
+const DESCRIBE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Most descriptions that wait. Others return the current state at once.
 const DESCRIBERS_MAX: usize = 1_000;
 
@@ -192,7 +192,7 @@ impl Run {
         let known = self.state.schedule.as_deref().ok_or_else(missing)?;
         let number = known.last_begun();
         if known.is_starting(number) && self.describers.len() < DESCRIBERS_MAX {
-            let until = (now + STARTING_MAX).min(deadline - LONG_POLL_MARGIN).max(now);
+            let until = (now + DESCRIBE_WAIT_MAX).min(deadline - LONG_POLL_MARGIN).max(now);
             self.describers.push(Describer { call: id, until, number });
             return Ok(None);
         }

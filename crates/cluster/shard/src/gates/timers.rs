@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Delay for the timers of a limit that is unknown, or whose rows cannot be read.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 struct TimerCursor {
@@ -100,7 +100,7 @@ impl Gates {
     ) -> Result<Option<ScanStep>> {
         let Some((id, first)) = self.timers.due(now) else { return Ok(None) };
         let limit = self.gate_limit(id);
-        self.timers.set(id, Some(TimerCursor { first, turn: now + RETRY }));
+        self.timers.set(id, Some(TimerCursor { first, turn: now + RETRY_DELAY }));
         if matches!(limit, GateLimit::Unknown) {
             return Ok(Some(ScanStep::READ));
         }

@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{
     call::{Request, ShardCall},
-    node::{client::Shards, sending::ANSWER_MAX},
+    node::{client::Shards, sending::RESPONSE_TIMEOUT},
     replica::message::requests,
     store::archive::calls::{ArchiveBacklog, ArchiveCall, ArchiveResponse, RunName},
 };
@@ -47,7 +47,7 @@ impl Shards {
     /// # Errors
     /// `UNAVAILABLE` if the shard has no leader, or cannot write. `INTERNAL` if it cannot read its rows.
     pub async fn archive(&self, shard: ShardId, call: ArchiveCall) -> Result<ArchiveResponse> {
-        self.archive_within(ANSWER_MAX, shard, call).await
+        self.archive_within(RESPONSE_TIMEOUT, shard, call).await
     }
 
     async fn archive_within(
@@ -112,7 +112,7 @@ impl Shards {
                 namespace,
                 run.workflow_id.clone(),
                 call.into_call(),
-                everspan_clock::now() + ANSWER_MAX,
+                everspan_clock::now() + RESPONSE_TIMEOUT,
             );
             match self.call(request).await {
                 Ok(_) | Err(Error::NotFound(_)) if may_be_archived => {

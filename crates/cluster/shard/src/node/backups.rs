@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::{
     backup::change_feed::Changes,
     cluster_view::FreezeOrder,
-    node::{client::Shards, sending::ANSWER_MAX},
+    node::{client::Shards, sending::RESPONSE_TIMEOUT},
     replica::message::{TypedRequest, requests},
     shard::{
         follow::{FollowStep, ShardProgress},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Timeout for one step of filling a shard. It may have to write earlier rows first.
-const FILL_MAX: Duration = Duration::from_secs(30);
+const FILL_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Shards {
     /// Entries that a replica committed after an index, for a copy of its rows. Without an index, a
@@ -37,7 +37,7 @@ impl Shards {
         copy: Uuid,
         after: Option<u64>,
     ) -> Result<Changes> {
-        self.request_on(node, shard, &requests::changes(copy, after), ANSWER_MAX).await
+        self.request_on(node, shard, &requests::changes(copy, after), RESPONSE_TIMEOUT).await
     }
 
     /// A page of a replica's rows, as of this log index or later.
@@ -45,7 +45,7 @@ impl Shards {
     /// # Errors
     /// If the replica cannot be reached, or its rows cannot be read.
     pub async fn page(&self, node: u64, shard: ShardId, index: u64, from: Bytes) -> Result<Page> {
-        self.request_on(node, shard, &requests::rows(index, from), ANSWER_MAX).await
+        self.request_on(node, shard, &requests::rows(index, from), RESPONSE_TIMEOUT).await
     }
 
     /// Writes a cut into a shard's log.
@@ -53,7 +53,7 @@ impl Shards {
     /// # Errors
     /// If it has no leader.
     pub async fn cut(&self, shard: ShardId, number: u64) -> Result<()> {
-        self.request_leader(shard, &requests::cut(number), ANSWER_MAX).await
+        self.request_leader(shard, &requests::cut(number), RESPONSE_TIMEOUT).await
     }
 
     /// Does a step of filling a shard.
@@ -85,8 +85,8 @@ impl Shards {
         self.repeat_step(shard, requests::follow(follower, step)).await
     }
 
-    /// Records in all shards of a standby that it may lack its primary's last changes. Call it before the standby becomes
-    /// the primary: workers must then drop their cached runs.
+    /// Records in all shards of a standby that it may lack its primary's last changes. Call it before the standby
+    /// becomes the primary: workers must then drop their cached runs.
     ///
     /// # Errors
     /// As [`Shards::follow`].
@@ -104,9 +104,9 @@ impl Shards {
 
     /// Sends an idempotent step until the shard takes it.
     async fn repeat_step<T>(&self, shard: ShardId, step: TypedRequest<T>) -> Result<T> {
-        let until = Instant::now() + FILL_MAX;
+        let until = Instant::now() + FILL_STEP_TIMEOUT;
         loop {
-            match self.request_leader(shard, &step, FILL_MAX).await {
+            match self.request_leader(shard, &step, FILL_STEP_TIMEOUT).await {
                 // The shard must write earlier rows first, or is about to start.
                 Err(Error::ResourceExhausted { .. } | Error::Unavailable(_))
                     if Instant::now() < until =>

@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tracing::debug;
 
 /// How often the database checks for free disk space to return, while there are no checkpoints.
-const TIDY_EVERY: Duration = Duration::from_secs(10);
+const TIDY_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause between two steps of returning space.
-const TIDY_REST: Duration = Duration::from_millis(50);
+const TIDY_STEP_DELAY: Duration = Duration::from_millis(50);
 /// Most rows that a checkpoint with time writes at once.
 const STEP_ROWS: usize = 2_000;
 /// Shortest step that is followed by a pause.
@@ -86,7 +86,7 @@ fn run(
     inbox: &mpsc::Receiver<QueuedCheckpoint>,
     report_failure: &watch::Sender<bool>,
 ) {
-    let mut wait = TIDY_EVERY;
+    let mut wait = TIDY_INTERVAL;
     loop {
         let QueuedCheckpoint { checkpoint, written, paced_until } = match inbox.recv_timeout(wait) {
             Ok(job) => job,
@@ -163,11 +163,11 @@ impl StepClock {
 /// Returns some disk space of deleted rows. The result is the delay before the next step.
 fn tidy(store: &dyn Store) -> Duration {
     match store.tidy() {
-        Ok(true) => TIDY_REST,
-        Ok(false) => TIDY_EVERY,
+        Ok(true) => TIDY_STEP_DELAY,
+        Ok(false) => TIDY_INTERVAL,
         Err(error) => {
             debug!(%error, "the database cannot release unused disk space");
-            TIDY_EVERY
+            TIDY_INTERVAL
         }
     }
 }

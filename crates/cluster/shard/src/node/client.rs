@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// How long other nodes may take to see a change that this one already saw.
-const SETTLE: Duration = Duration::from_millis(300);
+const PROPAGATION_DELAY: Duration = Duration::from_millis(300);
 
 /// The shards of the cluster: replicas on this node, and routes to the others. Cloning is cheap;
 /// any thread may use it.
@@ -85,10 +85,10 @@ impl std::fmt::Debug for Shards {
 
 /// Converts a wall-clock time to a tokio instant.
 fn instant(time: Time) -> tokio::time::Instant {
-    const LONG: Duration = Duration::from_secs(24 * 60 * 60);
+    const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
     // With time skipping, `time` may be over although the caller has just begun to wait. The
     // gateway ends the wait then.
-    let left = if can_skip() { LONG } else { time.since(now()).min(LONG) };
+    let left = if can_skip() { TIMEOUT_MAX } else { time.since(now()).min(TIMEOUT_MAX) };
     tokio::time::Instant::now() + left
 }
 
@@ -249,7 +249,7 @@ impl Shards {
         rest_factor: u32,
         record: impl Fn(Option<usize>) + Clone + Send + 'static,
     ) -> bool {
-        const REST_MAX: Duration = Duration::from_secs(2);
+        const PAUSE_MAX: Duration = Duration::from_secs(2);
         loop {
             let (store, began) = (self.store(), tokio::time::Instant::now());
             let record = record.clone();
@@ -263,7 +263,7 @@ impl Shards {
                 }
                 Err(_) => return false,
             }
-            tokio::time::sleep((began.elapsed() * rest_factor).min(REST_MAX)).await;
+            tokio::time::sleep((began.elapsed() * rest_factor).min(PAUSE_MAX)).await;
         }
     }
 
@@ -433,7 +433,7 @@ impl Shards {
         let mut views = self.inner.routes.peers().watch();
         while views.changed().await.is_ok() {
             // Gives brokers time to see the change first.
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(PROPAGATION_DELAY).await;
             views.borrow_and_update();
             for (_, addr) in self.addrs() {
                 addr.do_send(Input::NodesChanged);

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Timeout for committing a mark, and again for applying it on other nodes.
-const MARK_MAX: Duration = Duration::from_secs(5);
+const MARK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to poll a replica that has not applied the mark yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -43,17 +43,17 @@ impl Shards {
                             "the log entry that starts the replica comparison was not committed in time",
                         ))
                     };
-                    return tokio::time::timeout(MARK_MAX, made).await.unwrap_or_else(late);
+                    return tokio::time::timeout(MARK_TIMEOUT, made).await.unwrap_or_else(late);
                 }
-                self.request_on(node, shard, &requests::mark(from), MARK_MAX).await
+                self.request_on(node, shard, &requests::mark(from), MARK_TIMEOUT).await
             }
         };
-        let until = tokio::time::Instant::now() + MARK_MAX * 2;
+        let until = tokio::time::Instant::now() + MARK_TIMEOUT * 2;
         let sum: RowChecksum = routes.find(shard, until, true, send).await?;
         let index = sum.index;
         let poll = move |node: u64| async move {
             loop {
-                match self.request_on(node, shard, &requests::sum(index), MARK_MAX).await {
+                match self.request_on(node, shard, &requests::sum(index), MARK_TIMEOUT).await {
                     Ok(found) => return (node, Some(found)),
                     Err(Error::Damaged(_)) => return (node, None),
                     // The replica applies the mark a little later, or was not running.
@@ -64,7 +64,7 @@ impl Shards {
         let mut others = Vec::new();
         for node in routes.replicas(shard) {
             if !skipped.contains(&node) {
-                others.push(tokio::time::timeout(MARK_MAX, poll(node)));
+                others.push(tokio::time::timeout(MARK_TIMEOUT, poll(node)));
             }
         }
         let (mut found, mut damaged) = (BTreeMap::new(), Vec::new());
@@ -82,7 +82,7 @@ impl Shards {
     pub async fn repair(&self, shard: ShardId, reason: &'static str) {
         let repair =
             self.request_local::<()>(shard, ShardRequest::Repair { reason: reason.into() });
-        let _ = tokio::time::timeout(MARK_MAX, repair).await;
+        let _ = tokio::time::timeout(MARK_TIMEOUT, repair).await;
     }
 
     /// The same for all replicas on this node, to inject a fault.

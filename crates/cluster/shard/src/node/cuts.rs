@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// How long a node may take to answer a report, or the end of a hold. No shard waits meanwhile.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One shard at a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,10 +87,10 @@ impl Shards {
         kept: Vec<(ShardId, u64)>,
     ) -> Option<(u64, NodeLogs)> {
         let logs = if node == self.routes().peers().me() {
-            timeout(ANSWER_MAX, self.local_log_report(kept)).await.ok()
+            timeout(RESPONSE_TIMEOUT, self.local_log_report(kept)).await.ok()
         } else {
             let request = node_requests::ReportLogs { kept };
-            self.routes().request_node(node, request, ANSWER_MAX).await.ok()
+            self.routes().request_node(node, request, RESPONSE_TIMEOUT).await.ok()
         };
         Some((node, logs?))
     }
@@ -119,7 +119,7 @@ impl Shards {
             let index = held.get(&shard).map_or(0, |(at, _)| at.index);
             HoldStep::End { token, index, is_written: false }
         };
-        let ended = self.step_all(log_report, ANSWER_MAX, end).await;
+        let ended = self.step_all(log_report, RESPONSE_TIMEOUT, end).await;
         if let Some(void) = void.or(ended.void) {
             self.hold_pace().lock().record_void(took, HOLD_MAX);
             return Err(void);

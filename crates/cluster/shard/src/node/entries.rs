@@ -4,7 +4,7 @@ use everspan_types::{Result, ShardId};
 
 use crate::{
     backup::entries::{MergedRows, RangeError},
-    node::{client::Shards, sending::ANSWER_MAX, wire::node_requests},
+    node::{client::Shards, sending::RESPONSE_TIMEOUT, wire::node_requests},
 };
 
 /// Most bytes of entries whose rows go to another node in one reply. The last entry may exceed it.
@@ -48,6 +48,6 @@ impl Shards {
             return Ok(self.read_rows(shard, after, last, SENT_BYTES_MAX).await);
         }
         let request = node_requests::LogRows { shard, after, last };
-        self.routes().request_node(node, request, ANSWER_MAX).await
+        self.routes().request_node(node, request, RESPONSE_TIMEOUT).await
     }
 }

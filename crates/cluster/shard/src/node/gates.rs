@@ -15,9 +15,9 @@ use crate::{
         rates::{RateQuery, RateReport},
         reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
     },
-    node::{client::Shards, sending::ANSWER_MAX},
+    node::{client::Shards, sending::RESPONSE_TIMEOUT},
     replica::message::{Input, TypedRequest, requests},
-    routes::slot_search::SLOTS_MOVE,
+    routes::slot_search::SLOT_MOVE_RETRY_DELAY,
     store::replaceable::ReplaceableQuery,
 };
 
@@ -48,9 +48,9 @@ impl Shards {
 
     /// Sends a request to the shard that owns a gate. Other shards answer with none.
     async fn ask_gate<T>(&self, gate: &GateName, request: TypedRequest<Option<T>>) -> Result<T> {
-        let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
+        let send = |shard| self.request_leader(shard, &request, RESPONSE_TIMEOUT);
         let address = GateId { limit: gate.limit, key: gate.key.clone() }.address();
-        let until = Instant::now() + ANSWER_MAX;
+        let until = Instant::now() + RESPONSE_TIMEOUT;
         if let Some(report) = send(self.of(gate.namespace, &address)).await? {
             return Ok(report);
         }
@@ -63,7 +63,7 @@ impl Shards {
             if Instant::now() >= until {
                 return Err(Error::unavailable("a shard split or merge is in progress"));
             }
-            sleep(SLOTS_MOVE).await;
+            sleep(SLOT_MOVE_RETRY_DELAY).await;
         }
     }
 
@@ -78,7 +78,7 @@ impl Shards {
         rows: u32,
     ) -> Result<BusiestGates> {
         let request = requests::busiest_gates(BusiestQuery { namespace, limit, rows });
-        let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
+        let send = |shard| self.request_leader(shard, &request, RESPONSE_TIMEOUT);
         Ok(BusiestGates::merge(self.request_from_all_slots(send).await?.1, rows))
     }
 
@@ -99,7 +99,7 @@ impl Shards {
             loop {
                 let query = ReplaceableQuery { namespace, scope: scope.clone(), after };
                 let request = requests::replaceable_runs(query);
-                let page = self.request_leader(shard, &request, ANSWER_MAX).await?;
+                let page = self.request_leader(shard, &request, RESPONSE_TIMEOUT).await?;
                 count += page.keys.into_iter().map(|key| u64::from(!keys.insert(key))).sum::<u64>();
                 if Instant::now() >= until {
                     return Ok((count, false));
@@ -119,7 +119,7 @@ impl Shards {
     /// If any shard cannot answer.
     pub async fn counted_limits(&self, namespace: NamespaceId) -> Result<u64> {
         let request = requests::counted_limits(namespace);
-        let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
+        let send = |shard| self.request_leader(shard, &request, RESPONSE_TIMEOUT);
         Ok(self.request_from_all_slots(send).await?.1.into_iter().min().unwrap_or(0))
     }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Time limit of a step.
-const STEP_MAX: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Shards {
     /// Does one step of importing a run from another server. Every step is idempotent.
@@ -52,7 +52,7 @@ impl Shards {
             return Ok(());
         }
         let request = requests::is_run_id_taken(run.clone());
-        let send = |shard| self.request_leader(shard, &request, STEP_MAX);
+        let send = |shard| self.request_leader(shard, &request, STEP_TIMEOUT);
         let (_, taken): (_, Vec<bool>) = self.request_from_all_slots(send).await?;
         if taken.contains(&true) { Err(run_id_taken(run.run_id)) } else { Ok(()) }
     }
@@ -103,11 +103,11 @@ impl Shards {
         workflow_id: &str,
         request: TypedRequest<T>,
     ) -> Result<T> {
-        let until = tokio::time::Instant::now() + STEP_MAX;
+        let until = tokio::time::Instant::now() + STEP_TIMEOUT;
         let mut search = SlotSearch::new(until);
         loop {
             let shard = self.of(namespace, workflow_id);
-            let answer = self.request_leader(shard, &request, STEP_MAX).await;
+            let answer = self.request_leader(shard, &request, STEP_TIMEOUT).await;
             let Err(Error::Elsewhere { slots, shard: owner }) = answer else { return answer };
             let now = tokio::time::Instant::now();
             let pause = search.moved(now, self.map(), shard, (slots, owner))?;

@@ -17,16 +17,16 @@ use futures::future::try_join_all;
 use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
-    node::{client::Shards, sending::ANSWER_MAX, wire::node_requests},
+    node::{client::Shards, sending::RESPONSE_TIMEOUT, wire::node_requests},
     replica::{
         message::{ShardRequest, requests},
         request_types::{CountCall, ListCall},
     },
-    routes::slot_search::SLOTS_MOVE,
+    routes::slot_search::SLOT_MOVE_RETRY_DELAY,
 };
 
 /// Timeout of a count on another node, which may read millions of records. A caller that gives up ends it sooner.
-const COUNT_MAX: Duration = Duration::from_secs(3_600);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Long searches of a namespace that may run concurrently through one node.
 const SEARCHES_MAX: usize = 2;
 
@@ -146,11 +146,12 @@ impl<'a> PageSearch<'a> {
                 self.shards.request_local(shard, ShardRequest::List(call)).await
             }
             ListSource::Shard(shard) => {
-                self.shards.request_leader(shard, &requests::list(call), ANSWER_MAX).await
+                self.shards.request_leader(shard, &requests::list(call), RESPONSE_TIMEOUT).await
             }
             ListSource::Node(node, ref shards) => {
                 let request = node_requests::MergedList { shards: shards.clone(), list: call };
-                let reply = self.shards.routes().request_node(node, request, ANSWER_MAX).await;
+                let reply =
+                    self.shards.routes().request_node(node, request, RESPONSE_TIMEOUT).await;
                 return reply.map_err(|_| ListFailure::Node);
             }
         };
@@ -209,10 +210,10 @@ impl Shards {
                 Err(ListFailure::Node) => merges_on_nodes = false,
                 Err(ListFailure::SlotsMoved) => moving_since = None,
                 Err(ListFailure::SlotsMove) => {
-                    if moving_since.get_or_insert_with(Instant::now).elapsed() >= ANSWER_MAX {
+                    if moving_since.get_or_insert_with(Instant::now).elapsed() >= RESPONSE_TIMEOUT {
                         return Err(slots_move());
                     }
-                    tokio::time::sleep(SLOTS_MOVE).await;
+                    tokio::time::sleep(SLOT_MOVE_RETRY_DELAY).await;
                 }
             }
         }
@@ -273,7 +274,7 @@ impl Shards {
     /// If any shard cannot answer.
     pub async fn count(&self, namespace: NamespaceId, query: Arc<Query>) -> Result<Counts> {
         let request = requests::count(CountCall { namespace, query, part: None });
-        let send = |shard| self.request_leader(shard, &request, COUNT_MAX);
+        let send = |shard| self.request_leader(shard, &request, COUNT_TIMEOUT);
         Ok(visibility::merge_counts(self.request_from_all_slots(send).await?.1))
     }
 
@@ -290,7 +291,7 @@ impl Shards {
         &self,
         send: impl Fn(ShardId) -> F,
     ) -> Result<(Vec<(ShardId, Slots)>, Vec<T>)> {
-        let until = Instant::now() + ANSWER_MAX;
+        let until = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let mut replies = BTreeMap::new();
             for shards in self.receivers_first() {
@@ -306,7 +307,7 @@ impl Shards {
             if Instant::now() >= until {
                 return Err(slots_move());
             }
-            tokio::time::sleep(SLOTS_MOVE).await;
+            tokio::time::sleep(SLOT_MOVE_RETRY_DELAY).await;
         }
     }
 

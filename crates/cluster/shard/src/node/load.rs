@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How long a node may take to answer.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Shards {
     /// The load of the shards that this node leads.
@@ -41,7 +41,7 @@ impl Shards {
                 return self.local_loads();
             }
             let request = node_requests::Loads {};
-            let answer = self.routes().request_node(node, request, ANSWER_MAX).await;
+            let answer = self.routes().request_node(node, request, RESPONSE_TIMEOUT).await;
             answer.unwrap_or_default()
         });
         let loads = futures::future::join_all(requests).await;
@@ -80,7 +80,7 @@ impl Shards {
                 return Some((node, self.local_sizes()));
             }
             let request = node_requests::Sizes {};
-            let answer = self.routes().request_node(node, request, ANSWER_MAX).await;
+            let answer = self.routes().request_node(node, request, RESPONSE_TIMEOUT).await;
             Some((node, answer.ok()?))
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()

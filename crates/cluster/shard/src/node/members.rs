@@ -25,12 +25,12 @@ use crate::{
 
 /// How long a replica stays silent before it is removed. No message travels that long, since a
 /// connection that is silent for two seconds ends.
-const SILENCE: Duration = Duration::from_secs(10);
+const SILENT_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout for another node to report the state of its replicas.
-pub(crate) const STANDINGS_MAX: Duration = Duration::from_secs(2);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for a shard to report its slots.
-const SLOTS_WAIT: Duration = Duration::from_millis(500);
+const SLOTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a starting node checks whether its shards have leaders.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -146,7 +146,7 @@ impl Shards {
         let requests = requests.map(|status| async {
             let slots = self.request_local::<Slots>(status.shard, ShardRequest::Slots);
             // A stopping replica may not answer.
-            let slots = tokio::time::timeout(SLOTS_WAIT, slots).await;
+            let slots = tokio::time::timeout(SLOTS_TIMEOUT, slots).await;
             status.slots = slots.ok().and_then(Result::ok);
         });
         futures::future::join_all(requests).await;
@@ -202,10 +202,13 @@ impl Shards {
     async fn statuses_of(&self, node: u64) -> Option<Vec<ReplicaStatus>> {
         let routes = self.routes();
         if !routes.peers().may_send(everspan_types::wire::TAGGED_OPTIONS) {
-            return routes.request_node(node, node_requests::Statuses {}, STANDINGS_MAX).await.ok();
+            return routes
+                .request_node(node, node_requests::Statuses {}, STATUS_TIMEOUT)
+                .await
+                .ok();
         }
         let request = node_requests::DetailedStatuses {};
-        let statuses = routes.request_node(node, request, STANDINGS_MAX).await.ok()?.into_iter();
+        let statuses = routes.request_node(node, request, STATUS_TIMEOUT).await.ok()?.into_iter();
         Some(
             statuses
                 .map(|(status, details)| ReplicaStatus { details: details.0, ..status })
@@ -324,7 +327,7 @@ impl Shards {
         let me = routes.peers().me();
         let given = self.moves().into_iter().map(|SlotMove { slots, from, to }| async move {
             let addr = self.addr(from).filter(|_| routes.leader(from) == me)?;
-            if let Err(error) = self.request_leader(to, &requests::slots(), SLOTS_WAIT).await {
+            if let Err(error) = self.request_leader(to, &requests::slots(), SLOTS_TIMEOUT).await {
                 info!(%from, %to, %error, "a transfer of hash slots is waiting for the target shard");
                 return None;
             }
@@ -342,7 +345,7 @@ impl Shards {
         let group = u64::from(id.0);
         let since = *self.leaving().0.lock().entry(id).or_insert_with(Instant::now);
         self.log().silence(group, true);
-        if since.elapsed() < SILENCE {
+        if since.elapsed() < SILENT_PERIOD {
             return;
         }
         let (tx, rx) = oneshot::channel();

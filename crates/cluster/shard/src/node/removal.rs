@@ -10,7 +10,7 @@ use tracing::info;
 
 use crate::node::client::Shards;
 
-const REST_MAX: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl Shards {
     /// Returns true once the rows are gone. After an error, the next start of the node or of the replica deletes them.
@@ -24,7 +24,7 @@ impl Shards {
             }
             let (store, began) = (self.store(), Instant::now());
             match tokio::task::spawn_blocking(move || remove_some_rows(&*store, id)).await {
-                Ok(Ok(true)) => tokio::time::sleep(began.elapsed().min(REST_MAX)).await,
+                Ok(Ok(true)) => tokio::time::sleep(began.elapsed().min(PAUSE_MAX)).await,
                 Ok(Ok(false)) => return true,
                 Ok(Err(error)) => {
                     info!(shard = %id, %error, "records of a removed replica cannot be deleted");

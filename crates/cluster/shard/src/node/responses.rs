@@ -21,13 +21,13 @@ use crate::{
 };
 
 /// Longest wait for the log's thread, whose disk may hang. The requesting node waits a little longer.
-const NOTE_WAIT: Duration = Duration::from_millis(800);
+const NOTE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Shards {
     /// The task that a poll through another node's broker took from a shard with a replica here, and how long ago.
     pub(crate) async fn locally_started_task(&self, poll: &str) -> Option<(Duration, Offer)> {
         let note = self.log().find_note(Bytes::copy_from_slice(poll.as_bytes()));
-        let note = tokio::time::timeout(NOTE_WAIT, note).await.ok().flatten();
+        let note = tokio::time::timeout(NOTE_LOOKUP_TIMEOUT, note).await.ok().flatten();
         let followed = note.and_then(|(age, offer)| Some((age, wire::from_bytes(&offer).ok()?)));
         let led = self.taken_tasks().lock().get(now(), poll);
         led.into_iter().chain(followed).min_by_key(|(age, _)| *age)

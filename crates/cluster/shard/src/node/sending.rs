@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Timeout of a request without its own.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Routes {
     /// Sends a request to the leader of a shard, and finds the leader if necessary. `send` sends it

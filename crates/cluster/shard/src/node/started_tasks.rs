@@ -8,7 +8,7 @@ use everspan_types::{Offer, Time};
 use foldhash::HashMap;
 
 /// How long a start is remembered. Nodes detect a failed node sooner than that.
-const MEMORY: Duration = Duration::from_secs(15);
+const RETENTION: Duration = Duration::from_secs(15);
 /// Most starts remembered, over all shards that the node leads.
 const TAKEN_MAX: usize = 50_000;
 
@@ -23,7 +23,7 @@ pub(crate) struct StartedTasks {
 impl StartedTasks {
     /// Records a task that is about to be started for a poll.
     pub(crate) fn add(&mut self, now: Time, poll: String, offer: Offer) {
-        let is_old = |(at, _): &(Time, String)| now.since(*at) >= MEMORY;
+        let is_old = |(at, _): &(Time, String)| now.since(*at) >= RETENTION;
         while self.order.len() >= TAKEN_MAX || self.order.front().is_some_and(is_old) {
             let Some((at, poll)) = self.order.pop_front() else { break };
             // The poll may have a newer entry.

@@ -13,14 +13,14 @@ use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
 use crate::{
-    node::{client::Shards, sending::ANSWER_MAX},
+    node::{client::Shards, sending::RESPONSE_TIMEOUT},
     replica::message::{TypedRequest, requests},
     store::{blockers::ObstaclesCall, run_report::RunReportQuery},
     summaries::{queue_totals::BacklogSurvey, stuck::StuckFacts},
 };
 
 /// How long to look for the leader of a shard. Readers want to know that it has none.
-const UNLED_MAX: Duration = Duration::from_secs(1);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Shards {
     /// The stuck runs of a namespace, or of all, by shard. None stands for a shard whose leader does not answer.
@@ -41,7 +41,7 @@ impl Shards {
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if its shard has no leader.
     pub async fn obstacles(&self, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
         let shard = self.of(call.namespace, &call.workflow_id);
-        self.request_leader(shard, &requests::blockers(call), UNLED_MAX).await
+        self.request_leader(shard, &requests::blockers(call), LEADER_SEARCH_TIMEOUT).await
     }
 
     /// What the description of a run lacks; none if there is no such run.
@@ -50,7 +50,7 @@ impl Shards {
     /// As for [`Self::obstacles`].
     pub async fn run_report(&self, query: RunReportQuery) -> Result<Option<RunReport>> {
         let shard = self.of(query.run.namespace, &query.run.workflow_id);
-        self.request_leader(shard, &requests::run_report(query), UNLED_MAX).await
+        self.request_leader(shard, &requests::run_report(query), LEADER_SEARCH_TIMEOUT).await
     }
 
     /// See [`RunDependency::of`].
@@ -59,7 +59,7 @@ impl Shards {
     /// As for [`Self::obstacles`].
     pub async fn dependency(&self, call: ObstaclesCall) -> Result<Option<RunDependency>> {
         let shard = self.of(call.namespace, &call.workflow_id);
-        self.request_leader(shard, &requests::dependency(call), UNLED_MAX).await
+        self.request_leader(shard, &requests::dependency(call), LEADER_SEARCH_TIMEOUT).await
     }
 
     /// The waiting tasks of a namespace, or of all, by shard: see [`crate::Summaries::backlogs`]. None stands for a
@@ -87,9 +87,9 @@ impl Shards {
     ) -> Result<Vec<(ShardId, Option<T>)>> {
         let (routes, request) = (self.routes(), &request);
         let asked = routes.shards().map(|shard| async move {
-            let ask = move |node| self.request_on(node, shard, request, ANSWER_MAX);
-            let until = Instant::now() + ANSWER_MAX;
-            let found = routes.find_within(UNLED_MAX, shard, until, true, ask);
+            let ask = move |node| self.request_on(node, shard, request, RESPONSE_TIMEOUT);
+            let until = Instant::now() + RESPONSE_TIMEOUT;
+            let found = routes.find_within(LEADER_SEARCH_TIMEOUT, shard, until, true, ask);
             let found = match is_of_all {
                 true => timeout_at(until, found).await.unwrap_or(Err(Error::unavailable("slow"))),
                 false => found.await,

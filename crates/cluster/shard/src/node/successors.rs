@@ -10,16 +10,16 @@ use tracing::info;
 use crate::{
     node::{
         client::{Shards, send_request},
-        members::STANDINGS_MAX,
+        members::STATUS_TIMEOUT,
         wire::node_requests,
     },
     replica::message::ShardRequest,
 };
 
 /// Longest wait for other replicas to take over when a node stops.
-const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for another node to take over one shard. It is shorter than a caller waits.
-const LED_MAX: Duration = Duration::from_millis(1_500);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often a node with unwritable rows checks for successors.
 const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -33,7 +33,7 @@ impl Shards {
         let wrong_clocks = routes.peers().nodes_with(NodeProblem::WrongClock);
         let mut ends = Vec::new();
         // A hanging disk never answers.
-        let local = tokio::time::timeout(HAND_OVER_MAX, self.local_statuses()).await;
+        let local = tokio::time::timeout(HAND_OVER_TIMEOUT, self.local_statuses()).await;
         for status in local.unwrap_or_default().into_iter().filter(|s| s.leader == me) {
             let shard = status.shard;
             // Raft silently ignores a transfer to a node without a vote.
@@ -63,7 +63,7 @@ impl Shards {
             }
         };
         // Elections settle the rest.
-        let _ = tokio::time::timeout(HAND_OVER_MAX, all).await;
+        let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, all).await;
     }
 
     /// Hands a shard that this node leads to another node, and waits for the new leader.
@@ -87,7 +87,7 @@ impl Shards {
             }
         };
         let late = |_| Error::Unavailable(format!("node {to} does not lead shard {shard} yet"));
-        tokio::time::timeout(LED_MAX, led).await.map_err(late)
+        tokio::time::timeout(TAKEOVER_TIMEOUT, led).await.map_err(late)
     }
 
     /// Makes a node lead a shard, wherever the leader is now.
@@ -99,7 +99,7 @@ impl Shards {
             return self.hand_over_one(shard, to).await;
         }
         let request = node_requests::HandOver { shard, to };
-        self.routes().request_node(leader, request, STANDINGS_MAX).await
+        self.routes().request_node(leader, request, STATUS_TIMEOUT).await
     }
 
     /// Hands over all shards while this node cannot write its rows. It may be unable to read them,

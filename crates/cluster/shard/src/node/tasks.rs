@@ -17,16 +17,16 @@ use futures::future::{LocalBoxFuture, join, join_all};
 use crate::{
     actors::{Caller, ClusterAccess, ShardActor},
     messages::outbox::{Delivery, Receipt},
-    node::{client::Shards, sending::ANSWER_MAX, wire::node_requests},
+    node::{client::Shards, sending::RESPONSE_TIMEOUT, wire::node_requests},
     replica::message::{FromResponse, Input, ShardRequest, TypedRequest, requests},
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},
 };
 
 /// Delay between the loss of a broker's node and the search on the other nodes for the task that it had
 /// started. The start may still be on its way to their disks.
-const TAKEN_AFTER: Duration = Duration::from_millis(100);
+const TASK_SEARCH_DELAY: Duration = Duration::from_millis(100);
 /// Timeout of that request.
-const TAKEN_WAIT: Duration = Duration::from_secs(1);
+const TASK_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The shards as brokers see them. It exists before the shards do, since each needs the other.
 #[derive(Clone, Debug, Default)]
@@ -91,10 +91,14 @@ impl Shards {
     async fn taken(&self, poll: &str) -> Option<Offer> {
         let routes = self.routes();
         let peers = routes.peers();
-        tokio::time::sleep(TAKEN_AFTER).await;
+        tokio::time::sleep(TASK_SEARCH_DELAY).await;
         let others = peers.statuses().into_keys();
         let requests = others.map(|node| {
-            routes.request_node(node, node_requests::Taken { poll: poll.to_owned() }, TAKEN_WAIT)
+            routes.request_node(
+                node,
+                node_requests::Taken { poll: poll.to_owned() },
+                TASK_SEARCH_TIMEOUT,
+            )
         });
         let (answers, local) = join(join_all(requests), self.locally_started_task(poll)).await;
         let found = answers.into_iter().filter_map(|answer| answer.ok().flatten());
@@ -122,10 +126,10 @@ impl Shards {
             if node == me {
                 return Err(routes.elsewhere(shard));
             }
-            self.request_on(node, shard, typed, ANSWER_MAX).await
+            self.request_on(node, shard, typed, RESPONSE_TIMEOUT).await
         };
         // One reply may take its full timeout before the leader is lost.
-        let until = tokio::time::Instant::now() + ANSWER_MAX + leaderless_max;
+        let until = tokio::time::Instant::now() + RESPONSE_TIMEOUT + leaderless_max;
         routes.find_within(leaderless_max, shard, until, repeats, send).await
     }
 }

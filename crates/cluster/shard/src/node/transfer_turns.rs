@@ -7,13 +7,13 @@ use std::time::Duration;
 /// A shard with fewer bytes of history finishes quickly, and needs no turn.
 const LARGE_BYTES: u64 = 512 << 10;
 /// A turn ends even if its transfer has not, because that one may be blocked.
-const TURN: Duration = Duration::from_secs(30);
+const TURN_LENGTH: Duration = Duration::from_secs(30);
 
 /// Each transfer comes with the bytes of its shard's history.
 pub(super) fn transfers_in_turn<T>(ready: Vec<(u64, T)>, now: Duration) -> Vec<T> {
     let (large, small): (Vec<_>, Vec<_>) =
         ready.into_iter().partition(|(bytes, _)| *bytes >= LARGE_BYTES);
-    let turn = (now.as_secs() / TURN.as_secs()) as usize % large.len().max(1);
+    let turn = (now.as_secs() / TURN_LENGTH.as_secs()) as usize % large.len().max(1);
     small.into_iter().chain(large.into_iter().nth(turn)).map(|(_, transfer)| transfer).collect()
 }
 
@@ -25,7 +25,7 @@ mod tests {
     fn large_shards_take_turns_and_small_ones_never_wait() {
         let ready = || vec![(LARGE_BYTES, 'A'), (0, 'b'), (LARGE_BYTES, 'C'), (9, 'd')];
         let chosen =
-            [0, 1, 2].map(|turn| String::from_iter(transfers_in_turn(ready(), TURN * turn)));
+            [0, 1, 2].map(|turn| String::from_iter(transfers_in_turn(ready(), TURN_LENGTH * turn)));
         assert_eq!(chosen, ["bdA", "bdC", "bdA"]);
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 /// How often a node polls the others for their totals.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of such a request.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Shards {
     /// The usage of namespaces.
@@ -63,7 +63,7 @@ impl Shards {
         }
         let Some(change) = self.tally().totals.lock().exchange.unreported(node) else { return };
         let request = node_requests::UsageChanged { node: peers.me() };
-        if self.routes().request_node(node, request, ANSWER_MAX).await.is_ok() {
+        if self.routes().request_node(node, request, RESPONSE_TIMEOUT).await.is_ok() {
             self.tally().totals.lock().exchange.record_report(node, change);
         }
     }
@@ -73,7 +73,7 @@ impl Shards {
         loop {
             let position = self.tally().totals.lock().position_of(node);
             let request = node_requests::Usage { position };
-            match self.routes().request_node(node, request, ANSWER_MAX).await {
+            match self.routes().request_node(node, request, RESPONSE_TIMEOUT).await {
                 Ok(page) => {
                     let has_more = page.has_more;
                     let is_last =

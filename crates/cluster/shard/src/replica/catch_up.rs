@@ -22,9 +22,9 @@ use crate::replica::{
 /// Most bytes per second that one shard copies, so that the source can keep up with its work.
 const BYTES_PER_SECOND: f64 = 64e6;
 /// Delay before a page is requested again, after a failure or while there is no room for it.
-const AGAIN: Duration = Duration::from_millis(200);
+const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Delay before a page is requested again that could not be stored: the disk is full or damaged.
-const TAKE_AGAIN: Duration = Duration::from_secs(2);
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl<D: Driver> Replica<D> {
     /// Returns a page of rows for another replica.
@@ -69,7 +69,7 @@ impl<D: Driver> Replica<D> {
             || at.driver.fill(Pool::Tables) >= Fill::Full
         {
             self.checkpoint_if_due(at);
-            return self.act(Action::After(AGAIN, SelfMessage::Fetch));
+            return self.act(Action::After(FETCH_RETRY_DELAY, SelfMessage::Fetch));
         }
         self.repair.last_fetch += 1;
         let number = self.repair.last_fetch;
@@ -87,12 +87,12 @@ impl<D: Driver> Replica<D> {
             PageOutcome::Ignored => {}
             PageOutcome::Refused(from, error) => {
                 info!(%shard, from, %error, "data cannot be copied from a node; trying another one");
-                self.act(Action::After(AGAIN, SelfMessage::Fetch));
+                self.act(Action::After(FETCH_RETRY_DELAY, SelfMessage::Fetch));
             }
             PageOutcome::Unstored(error) => {
                 error!(%shard, %error, "copied records cannot be stored; requesting them again");
                 self.act(Action::SendToSelf(SelfMessage::Checkpoint));
-                self.act(Action::After(TAKE_AGAIN, SelfMessage::Fetch));
+                self.act(Action::After(STORE_RETRY_DELAY, SelfMessage::Fetch));
             }
             PageOutcome::More(bytes) => {
                 let pause = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Delay before a failed delivery is tried again.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Waiting messages that are searched for those of one receiver.
 const LOOKAHEAD: usize = 16;
 
@@ -131,7 +131,7 @@ impl<D: Driver> Replica<D> {
             Ok(Some(delivery)) => self.act(Action::Deliver { to, delivery, term }),
             Err(error) => {
                 error!(shard = %self.shard.id, %error, "cannot read the messages for other shards");
-                self.act(Action::After(RETRY, SelfMessage::Send(vec![to])));
+                self.act(Action::After(RETRY_DELAY, SelfMessage::Send(vec![to])));
             }
         }
     }
@@ -479,7 +479,7 @@ impl<D: Driver> Replica<D> {
         self.end_deliveries(at);
         match taken {
             Ok(_) => self.send_messages(to),
-            Err(_) => self.act(Action::After(RETRY, SelfMessage::Send(vec![to]))),
+            Err(_) => self.act(Action::After(RETRY_DELAY, SelfMessage::Send(vec![to]))),
         }
     }
 

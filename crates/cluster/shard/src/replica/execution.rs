@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// How often calls without a caller are dropped.
-const PRUNE_EVERY: Duration = Duration::from_secs(10);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 /// Smallest change of a run's memory that the replica records, in bytes.
 const RESIZE_MIN: usize = 4 << 10;
 
@@ -57,7 +57,7 @@ impl Execution {
         if self.run.is_idle() {
             return if self.timer.take().is_some() { RunTimer::Clear } else { RunTimer::Keep };
         }
-        let prune = now + PRUNE_EVERY;
+        let prune = now + PRUNE_INTERVAL;
         let at = self.run.soft_deadline().map_or(prune, |deadline| deadline.min(prune));
         if self.timer.is_some_and(|armed| armed <= at) {
             return RunTimer::Keep;

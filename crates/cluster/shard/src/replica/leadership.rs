@@ -19,13 +19,13 @@ use crate::{
 };
 
 /// Delay before a shard with unreadable rows tries to lead again.
-const LEAD_AGAIN: Duration = Duration::from_secs(1);
+const LEAD_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Ticks after which a replica with an unwritable log gives up, if another one can lead.
 const STALLED_TICKS_MAX: u32 = 2;
 /// Timeout of a hand-over.
-const TRANSFER_MAX: Duration = Duration::from_secs(2);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a shard that hands over checks whether its work in flight is done.
-const SETTLE: Duration = Duration::from_millis(20);
+const SETTLE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A replica's role in its shard.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ impl<D: Driver> Replica<D> {
             if self.term() != Some(term) {
                 self.leadership.role = Role::NotReady { term };
             }
-            return self.act(Action::After(LEAD_AGAIN, SelfMessage::Lead(term)));
+            return self.act(Action::After(LEAD_RETRY_DELAY, SelfMessage::Lead(term)));
         }
         let counted = if led_before { self.shard.summaries.open_runs() } else { 0 };
         self.shard.load_totals();
@@ -140,7 +140,11 @@ impl<D: Driver> Replica<D> {
         self.act(Action::SetLeader(self.options.me));
         info!(shard = %self.shard.id, term, "this node leads the shard");
         if at.driver.has(ReplicaBug::ForgetTimers) {
-            drop(self.shard.wakes.take_due(&self.shard.store, at.now + LEAD_AGAIN, usize::MAX));
+            drop(self.shard.wakes.take_due(
+                &self.shard.store,
+                at.now + LEAD_RETRY_DELAY,
+                usize::MAX,
+            ));
         }
         self.wake_due(at);
         self.rearm(at);
@@ -192,7 +196,7 @@ impl<D: Driver> Replica<D> {
             Role::Leading { term } => {
                 let (term, callers) = (*term, vec![caller]);
                 self.leadership.role = Role::HandingOver { term, to, callers };
-                self.act(Action::After(SETTLE, SelfMessage::Settle));
+                self.act(Action::After(SETTLE_CHECK_INTERVAL, SelfMessage::Settle));
             }
             Role::HandingOver { to: successor, callers, .. } => {
                 *successor = to;
@@ -217,7 +221,7 @@ impl<D: Driver> Replica<D> {
             if let Role::HandingOver { callers: waiting, .. } = &mut self.leadership.role {
                 *waiting = callers;
             }
-            return self.act(Action::After(SETTLE, SelfMessage::Settle));
+            return self.act(Action::After(SETTLE_CHECK_INTERVAL, SelfMessage::Settle));
         }
         info!(shard = %self.shard.id, to, "transferring the shard's leadership");
         // Nothing is decided yet for calls that still wait.
@@ -227,7 +231,7 @@ impl<D: Driver> Replica<D> {
         for caller in callers {
             self.act(Action::Answer(caller, Ok(ShardResponse::Done(()))));
         }
-        self.act(Action::After(TRANSFER_MAX, SelfMessage::EndHandOver));
+        self.act(Action::After(HAND_OVER_TIMEOUT, SelfMessage::EndHandOver));
     }
 
     /// If no node took the leadership, this replica still leads. The log must announce that in a

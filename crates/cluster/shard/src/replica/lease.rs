@@ -10,11 +10,11 @@ use std::{collections::VecDeque, time::Duration};
 
 /// How long a confirmation is valid, from the moment of the request. Followers wait for ten ticks
 /// of at least 100 ms, and the first tick may be short.
-const LEASE: Duration = Duration::from_millis(700);
+const LEASE_DURATION: Duration = Duration::from_millis(700);
 /// A lease with less time left than this is renewed on use.
-const RENEW: Duration = Duration::from_millis(350);
+const RENEWAL_MARGIN: Duration = Duration::from_millis(350);
 /// Delay before the request is repeated.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The lease of one shard. `H` is what waits for it.
 #[derive(Debug)]
@@ -49,8 +49,8 @@ impl<H> Lease<H> {
 
     /// The token of a new request, if it is time for one.
     pub(crate) fn renew(&mut self, now: Duration) -> Option<u64> {
-        let is_fresh = self.until.is_some_and(|until| now + RENEW <= until);
-        let is_pending = self.pending.back().is_some_and(|(_, at)| now < *at + AGAIN);
+        let is_fresh = self.until.is_some_and(|until| now + RENEWAL_MARGIN <= until);
+        let is_pending = self.pending.back().is_some_and(|(_, at)| now < *at + RETRY_DELAY);
         if self.is_alone || is_fresh || is_pending {
             return None;
         }
@@ -77,7 +77,7 @@ impl<H> Lease<H> {
                 break;
             }
             self.pending.pop_front();
-            self.until = self.until.max(Some(at + LEASE));
+            self.until = self.until.max(Some(at + LEASE_DURATION));
         }
         let mut released = Vec::new();
         while self.held.front().is_some_and(|(at, _)| self.until >= Some(*at)) {
@@ -119,7 +119,9 @@ mod tests {
         lease.hold(t0 + ms(900), "far");
         assert_eq!(lease.renew(t0 + ms(900)), Some(2));
         assert_eq!(lease.confirmed(1), ["near"]);
-        assert!(lease.is_valid(t0 + LEASE) && !lease.is_valid(t0 + LEASE + ms(1)));
+        assert!(
+            lease.is_valid(t0 + LEASE_DURATION) && !lease.is_valid(t0 + LEASE_DURATION + ms(1))
+        );
         assert!(lease.holds());
         lease.hold(t0 + ms(900), "given up");
         assert_eq!(lease.take(|held| *held != "far"), ["given up"]);

@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// Delay before the next step, so that other inputs can run.
-const SOON: Duration = Duration::from_millis(1);
+const STEP_DELAY: Duration = Duration::from_millis(1);
 /// Delay before the next step while messages are in flight.
-const LATER: Duration = Duration::from_millis(3);
+const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Delay before the eviction of runs is retried.
 const EVICT_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a paused transfer checks whether it may continue.
@@ -27,11 +27,11 @@ const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest quiet period before slots are given. Calls wait meanwhile.
 const QUIET_MAX: Duration = Duration::from_millis(200);
 /// How long an order is valid unless it is repeated. The receiver may have failed since.
-const ORDER_MAX: Duration = Duration::from_secs(3);
+const ORDER_TTL: Duration = Duration::from_secs(3);
 /// Delay before the next try after a failure.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often to log that slots wait for messages.
-const REMIND: Duration = Duration::from_secs(10);
+const BLOCKED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The current transfer and the calls that wait for it. All times are from the boot-time clock.
 #[derive(Debug, Default)]
@@ -120,7 +120,7 @@ impl<D: Driver> Replica<D> {
             self.shard.store.slot_record().giving.as_ref().map(|giving| (giving.slots, giving.to));
         // Quiet slots are either given, or return to service here.
         let is_quiet = self.giver.quiet.is_some();
-        let is_fresh = |order: &TransferOrder| at.counted.saturating_sub(order.at) < ORDER_MAX;
+        let is_fresh = |order: &TransferOrder| at.counted.saturating_sub(order.at) < ORDER_TTL;
         let order = self.giver.order.filter(|order| is_quiet || is_fresh(order));
         let (slots, to) = begun.or(order.map(|order| (order.slots, order.to)))?;
         if begun.is_none() && !is_quiet && self.giver.pause.is_active(at.counted) {
@@ -131,15 +131,15 @@ impl<D: Driver> Replica<D> {
                 self.giver.order = None;
                 None
             }
-            Ok(TransferStep::Again) => Some(SOON),
+            Ok(TransferStep::Again) => Some(STEP_DELAY),
             Ok(TransferStep::Wait) => {
                 self.log_blockers(at);
-                Some(LATER)
+                Some(IN_FLIGHT_POLL_INTERVAL)
             }
             Ok(TransferStep::Quiet) => Some(self.be_quiet(at)),
             Ok(TransferStep::Write(outcome)) => {
                 self.submit(at, *outcome);
-                Some(SOON)
+                Some(STEP_DELAY)
             }
             Ok(TransferStep::Given(outcome)) => {
                 self.submit(at, *outcome);
@@ -147,7 +147,7 @@ impl<D: Driver> Replica<D> {
                     self.shard.store.slots.pace.record(runs, at.counted.saturating_sub(since));
                 }
                 self.end_waiting(at);
-                Some(SOON)
+                Some(STEP_DELAY)
             }
             Err(error) => {
                 error!(shard = %self.shard.id, %error, "cannot move hash slots to another shard");
@@ -163,7 +163,7 @@ impl<D: Driver> Replica<D> {
             return;
         }
         let since = self.giver.held_up.get_or_insert(at.counted);
-        if at.counted.saturating_sub(*since) >= REMIND {
+        if at.counted.saturating_sub(*since) >= BLOCKED_LOG_INTERVAL {
             *since = at.counted;
             info!(shard = %self.shard.id, "a shard split or merge is delayed: some executions receive messages continuously");
         }
@@ -194,7 +194,7 @@ impl<D: Driver> Replica<D> {
         }
         self.giver.quiet = Some(quiet);
         if at.counted.saturating_sub(since) < QUIET_MAX {
-            return SOON;
+            return STEP_DELAY;
         }
         info!(shard = %self.shard.id, "a shard split or merge is postponed: pending messages take too long to deliver");
         self.end_quiet(at)
@@ -236,7 +236,7 @@ impl<D: Driver> Replica<D> {
         self.shard.end_quiet();
         self.adopt();
         self.end_waiting(at);
-        TRY_AGAIN
+        RETRY_DELAY
     }
 
     /// Routes the held-back calls again.

@@ -7,7 +7,7 @@ use everspan_types::{Error, Result, ShardId, Slots};
 use crate::slots::ShardMap;
 
 /// Delay before a retry while slots are in transit.
-pub(crate) const SLOTS_MOVE: Duration = Duration::from_millis(5);
+pub(crate) const SLOT_MOVE_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Finds the shard that has a call's workflow. `T` is the time of any clock.
 #[derive(Clone, Copy, Debug)]
@@ -41,9 +41,9 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SlotSearch<T> {
         if !std::mem::replace(&mut self.was_moved, true) {
             return Ok(Duration::ZERO);
         }
-        if now + SLOTS_MOVE >= self.until {
+        if now + SLOT_MOVE_RETRY_DELAY >= self.until {
             return Err(Error::unavailable("the workflow is moving to another shard"));
         }
-        Ok(SLOTS_MOVE)
+        Ok(SLOT_MOVE_RETRY_DELAY)
     }
 }

@@ -10,7 +10,7 @@ use everspan_types::Time;
 use crate::rows::rewind::CleanCaches;
 
 /// How long the tasks of a run wait for one worker's response. A later response still counts.
-const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The evictions of one run.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl Evictions {
 
     /// Makes the run's tasks wait for a worker's response.
     pub(crate) fn hold(&mut self, now: Time) {
-        self.held_until = Some(now + RESPONSE_WAIT);
+        self.held_until = Some(now + RESPONSE_TIMEOUT);
     }
 
     /// Ends that wait. False if there was none.
@@ -45,7 +45,7 @@ impl Evictions {
 
     /// Records that a broker has used up the offer of a task that still waits.
     pub(crate) fn record_spent_offer(&mut self, now: Time) {
-        self.repeat_at = Some(now + RESPONSE_WAIT);
+        self.repeat_at = Some(now + RESPONSE_TIMEOUT);
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {

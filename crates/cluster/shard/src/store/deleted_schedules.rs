@@ -12,7 +12,7 @@ use crate::{rows::keys, store::ShardStore};
 
 const VERSION: u8 = 1;
 /// How long after a schedule's creation its request is known. SDKs give up their retries much sooner.
-const REMEMBERED_FOR: Duration = Duration::from_secs(10 * 60);
+const REQUEST_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// Most requests in the row of a slot. The oldest is forgotten first.
 const REQUESTS_MAX: usize = 8;
 
@@ -39,7 +39,7 @@ impl ShardStore {
 
     /// The row that a schedule's deletion leaves, if it needs one.
     pub(crate) fn deleted_schedule_rows(&self, now: Time, schedule: &Info) -> Result<Batch> {
-        let (until, mut batch) = (schedule.start_time + REMEMBERED_FOR, Batch::default());
+        let (until, mut batch) = (schedule.start_time + REQUEST_RETENTION, Batch::default());
         if now < until
             && !schedule.start_request_id.is_empty()
             && self.view.protocol() >= REQUEST_INDEX

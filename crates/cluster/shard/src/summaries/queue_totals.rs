@@ -34,7 +34,7 @@ pub const TASKS_READ: usize = 256;
 /// Changed queues that one step reads. Calls wait meanwhile.
 const QUEUES_STEP: usize = 32;
 /// How long reports name a queue after its last task. Most tasks come and go between two reports.
-const EMPTY_MAX: Duration = Duration::from_secs(60);
+const EMPTY_QUEUE_RETENTION: Duration = Duration::from_secs(60);
 
 /// The tasks of a shard that wait in one queue.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -236,7 +236,8 @@ impl QueueTotals {
     fn drop_empty(&mut self, now: Time) {
         self.namespaces.retain(|_, totals| {
             totals.named.retain(|_, total| {
-                total.tasks > 0 || now.since(*total.empty_since.get_or_insert(now)) < EMPTY_MAX
+                total.tasks > 0
+                    || now.since(*total.empty_since.get_or_insert(now)) < EMPTY_QUEUE_RETENTION
             });
             !totals.named.is_empty() || !totals.others.is_empty()
         });

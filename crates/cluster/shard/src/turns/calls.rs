@@ -14,12 +14,12 @@ use std::{
 };
 
 /// How long a namespace is active after a request.
-const ACTIVE: Duration = Duration::from_secs(10);
+const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
 /// How long the window stays narrow after a call of a quiet namespace.
-const PROTECTED: Duration = Duration::from_secs(2);
-/// A namespace with more than this many times the floor in progress or waiting is busy, for [`BUSY_FOR`].
+const PROTECTION_PERIOD: Duration = Duration::from_secs(2);
+/// A namespace with more than this many times the floor in progress or waiting is busy, for [`BUSY_PERIOD`].
 const BUSY_FLOORS: usize = 2;
-const BUSY_FOR: Duration = Duration::from_secs(1);
+const BUSY_PERIOD: Duration = Duration::from_secs(1);
 /// Smallest window beside a quiet namespace, as a multiple of the default floor. A batch of the log costs about as much
 /// as six calls, so a narrower one would cost a busy namespace over a tenth of its rate.
 const BATCHING_FLOORS: usize = 12;
@@ -137,7 +137,7 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
 
     /// Records a request. Returns false if its namespace is alone, so that a call needs no turn.
     pub(super) fn record_request(&mut self, now: Duration, namespace: N) -> bool {
-        if let Some((other, until)) = self.latest.replace((namespace, now + ACTIVE))
+        if let Some((other, until)) = self.latest.replace((namespace, now + ACTIVE_PERIOD))
             && other != namespace
         {
             self.shared_until = until;
@@ -158,7 +158,7 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         waiter: W,
     ) -> TurnOffer {
         if now >= self.sweep_at {
-            self.sweep_at = now + ACTIVE;
+            self.sweep_at = now + ACTIVE_PERIOD;
             self.lanes.retain(|_, lane| {
                 lane.in_progress > 0 || !lane.waiting.is_empty() || now < lane.busy_until
             });
@@ -170,9 +170,9 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
             busy_until: Duration::ZERO,
         });
         if lane.in_progress + lane.waiting.len() >= self.floor * BUSY_FLOORS {
-            lane.busy_until = now + BUSY_FOR;
+            lane.busy_until = now + BUSY_PERIOD;
         } else if now >= lane.busy_until {
-            self.narrow_until = now + PROTECTED;
+            self.narrow_until = now + PROTECTION_PERIOD;
         }
         if lane.waiting.is_empty() {
             if has_room || lane.in_progress < self.floor {

@@ -10,9 +10,9 @@ use foldhash::HashMap;
 
 /// How long floors stay after a change of a leader: enough for an election, and for hearing its
 /// winner.
-const STAY: Duration = Duration::from_secs(5);
+const FLOOR_DURATION: Duration = Duration::from_secs(5);
 /// How long they stay if leaders keep changing. Floors also hide that executions have closed.
-const STAY_MAX: Duration = Duration::from_secs(15);
+const FLOOR_DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// The totals of namespaces from before a change of leaders.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl Floors {
     pub(super) fn on_leader_change(&mut self, totals: &HashMap<NamespaceId, Usage>) {
         let Some(now) = self.exchanged.take() else { return };
         let began = self.span.map_or(now, |(began, _)| began);
-        self.span = Some((began, (now + STAY).min(began + STAY_MAX)));
+        self.span = Some((began, (now + FLOOR_DURATION).min(began + FLOOR_DURATION_MAX)));
         for (namespace, floor) in &mut self.totals {
             *floor = higher(*floor, totals.get(namespace).copied().unwrap_or_default());
         }
@@ -81,7 +81,7 @@ mod tests {
         floors.on_exchange(Duration::ZERO);
         floors.on_leader_change(&HashMap::default());
         floors.record_total(NAMESPACE, BEFORE);
-        for second in 1..=STAY_MAX.as_secs() {
+        for second in 1..=FLOOR_DURATION_MAX.as_secs() {
             assert!(has_floor(&floors));
             floors.on_leader_change(&HashMap::default());
             floors.on_exchange(Duration::from_secs(second));

@@ -13,7 +13,7 @@ pub(super) const HORIZON: Duration = Duration::from_secs(3_600);
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = 256;
 /// Delay between two steps.
-const PAUSE: Duration = Duration::from_millis(10);
+const STEP_DELAY: Duration = Duration::from_millis(10);
 
 /// A search in progress.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl WakeSalvage {
         mut found: impl FnMut(Time, RunId),
     ) -> Result<bool> {
         let (row, end) = (State::head_row(), keys::past(b"r"));
-        self.read_at = now + super::READ_AGAIN;
+        self.read_at = now + super::READ_RETRY_DELAY;
         for _ in 0..RUNS_AT_ONCE {
             let key = table.next_key(&self.start, &end)?;
             let Some(run) = key.and_then(|key| keys::parse_run(&key)) else { return Ok(true) };
@@ -48,7 +48,7 @@ impl WakeSalvage {
             }
             self.start = keys::past(&keys::run(run));
         }
-        self.read_at = now + PAUSE;
+        self.read_at = now + STEP_DELAY;
         Ok(false)
     }
 }

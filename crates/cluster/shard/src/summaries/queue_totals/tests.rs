@@ -161,7 +161,7 @@ fn an_emptied_queue_is_surveyed_for_a_while() {
             .queues
             .is_empty()
     );
-    assert!(tasks(&mut shard, LATER + EMPTY_MAX).is_empty());
+    assert!(tasks(&mut shard, LATER + EMPTY_QUEUE_RETENTION).is_empty());
 }
 
 #[test]

@@ -16,9 +16,9 @@ fn a_lone_namespace_needs_no_turns() {
     let mut turns = CallTurns::<u8, ()>::new(FLOOR);
     assert!(!turns.record_request(T0, 1) && !turns.record_request(T0, 1));
     assert!(turns.record_request(T0, 2));
-    assert!(turns.record_request(T0 + ACTIVE / 2, 1));
-    assert!(!turns.record_request(T0 + ACTIVE, 1));
-    assert!(!turns.record_request(T0 + ACTIVE * 2, 2), "the first one has gone");
+    assert!(turns.record_request(T0 + ACTIVE_PERIOD / 2, 1));
+    assert!(!turns.record_request(T0 + ACTIVE_PERIOD, 1));
+    assert!(!turns.record_request(T0 + ACTIVE_PERIOD * 2, 2), "the first one has gone");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn any_calls_keep_their_order_and_all_get_a_turn() {
         let (mut turns, mut now) = (CallTurns::new(1 + below(4)), T0);
         let (mut arrived, mut went, mut running) = ([0; 5], [0; 5], Vec::new());
         for step in 0.. {
-            now += if below(300) == 0 { ACTIVE } else { micros(below(20_000) as u64) };
+            now += if below(300) == 0 { ACTIVE_PERIOD } else { micros(below(20_000) as u64) };
             if step < 2_000 && below(5) < 3 {
                 let (namespace, cost) = (below(5).min(below(5)), 1 + below(4) / 3 * below(100));
                 let number = arrived[namespace];
@@ -75,7 +75,7 @@ fn any_calls_keep_their_order_and_all_get_a_turn() {
             assert!(turns.lanes.values().all(is_served), "seed {seed}");
         }
         assert_eq!((went, turns.in_progress), (arrived, 0), "seed {seed}");
-        turns.arrive(now + ACTIVE * 2, 0, 1, 0);
+        turns.arrive(now + ACTIVE_PERIOD * 2, 0, 1, 0);
         assert_eq!(turns.lanes.len(), 1, "seed {seed}: idle lanes stay");
     }
 }
@@ -97,7 +97,7 @@ const MEASURED: Duration = Duration::from_secs(4);
 /// The sorted latencies of each load, on a node with one thread whose commits take this long.
 fn latencies(loads: &[ModelLoad], commit: Duration) -> Vec<Vec<Duration>> {
     let (mut turns, mut free_at) = (CallTurns::new(FLOOR), T0);
-    let (from, mut all) = (T0 + PROTECTED * 2, vec![Vec::new(); loads.len()]);
+    let (from, mut all) = (T0 + PROTECTION_PERIOD * 2, vec![Vec::new(); loads.len()]);
     // A call arrives; or it ends, and has its arrival, its delay, and whether it has a turn.
     let mut events = BinaryHeap::new();
     for (n, load) in loads.iter().enumerate() {
