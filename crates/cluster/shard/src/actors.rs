@@ -61,7 +61,7 @@ impl fmt::Debug for Caller {
 
 impl Caller {
     /// The same caller, with spans if the current call is traced.
-    pub(crate) fn traced(self) -> Self {
+    pub(crate) fn with_spans(self) -> Self {
         match CallSpans::begin() {
             Some(spans) => Caller::Traced(Box::new(self), spans),
             None => self,

@@ -367,7 +367,8 @@ impl Gates {
         self.posted += effects.filter(|effect| matches!(effect, Effect::Deliver(..))).count();
         self.burst_end = None;
         if self.posted >= BURST {
-            (self.posted, self.burst_end) = (0, Some((messages.sent(), now + BURST_WAIT_MAX)));
+            (self.posted, self.burst_end) =
+                (0, Some((messages.last_sent_sequence(), now + BURST_WAIT_MAX)));
         }
         // One that waits must not slow the others.
         self.idle_steps = if step.has_advanced { 0 } else { self.idle_steps + 1 };

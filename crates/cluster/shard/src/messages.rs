@@ -80,7 +80,7 @@ impl MessageState {
 
     /// Sequence of the last message sent.
     #[must_use]
-    pub fn sent(&self) -> u64 {
+    pub fn last_sent_sequence(&self) -> u64 {
         self.sent
     }
 
@@ -163,7 +163,7 @@ impl MessageState {
     /// If it cannot be read.
     pub fn is_taken(&self, store: &ShardStore, from: ShardId, sequence: u64) -> Result<bool> {
         if from == PARKING {
-            return Ok(store.get(&keys::parked(sequence))?.is_none());
+            return Ok(store.get(&keys::parked_message(sequence))?.is_none());
         }
         Ok(sequence <= store.taken(from)? || self.early.contains(&(from, sequence)))
     }
@@ -172,7 +172,7 @@ impl MessageState {
 /// Records the messages up to this one as taken, in the change that applies it.
 pub fn mark_taken(from: ShardId, sequence: u64, batch: &mut Batch) {
     if from == PARKING {
-        return batch.delete(keys::parked(sequence));
+        return batch.delete(keys::parked_message(sequence));
     }
-    batch.put(keys::taken(from), Bytes::from(sequence.to_be_bytes().to_vec()));
+    batch.put(keys::last_taken(from), Bytes::from(sequence.to_be_bytes().to_vec()));
 }

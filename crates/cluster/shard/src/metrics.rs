@@ -121,7 +121,7 @@ static SIZE_WARNINGS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
 });
 
 /// Counts a warning about a size.
-pub(crate) fn warned(kind: &str) {
+pub(crate) fn count_size_warning(kind: &str) {
     if let Some(counter) = SIZE_WARNINGS.as_ref() {
         counter.with_label_values(&[kind]).inc();
     }

@@ -196,7 +196,7 @@ impl<D: Driver> Replica<D> {
             }
             Input::AuditGates => self.audit_gates(),
             Input::ConcurrencyChanged => self.on_concurrency_changed(at),
-            Input::Delivered { to, term, taken } => self.delivered(at, to, term, taken),
+            Input::Delivered { to, term, taken } => self.on_delivered(at, to, term, taken),
             Input::Fetched { number, page, others } => self.take_rows(number, page, &others),
             Input::CheckpointDone { outcome, took } => self.end_checkpoint(at, outcome, took),
             Input::Stop(caller) => self.stop(at, caller),
@@ -325,7 +325,7 @@ impl<D: Driver> Replica<D> {
             SelfMessage::Send(receivers) => {
                 receivers.into_iter().for_each(|to| self.send_messages(to))
             }
-            SelfMessage::Received(received) => self.received(at, received),
+            SelfMessage::Received(received) => self.on_received(at, received),
             SelfMessage::Rearm => self.rearm(at),
             SelfMessage::Wake => {
                 self.wake_due(at);
@@ -349,7 +349,7 @@ impl<D: Driver> Replica<D> {
     fn handle_log_event(&mut self, at: &ReplicaContext<'_, D>, event: LogEvent) {
         match event {
             LogEvent::Committed { index, seq: Some(seq), data, .. } => {
-                self.committed(at, seq, index, &data);
+                self.on_committed(at, seq, index, &data);
             }
             LogEvent::Committed { index, .. } if index <= self.repair.restored_at => {}
             LogEvent::Committed { index, seq: None, data, .. } => {
@@ -367,7 +367,7 @@ impl<D: Driver> Replica<D> {
             LogEvent::Behind { index, term, from } => {
                 self.begin_copy(at, TableCopy::new(index, term), from);
             }
-            LogEvent::Confirmed { token } => self.confirmed(at, token),
+            LogEvent::Confirmed { token } => self.on_confirmed(at, token),
             LogEvent::DiskLag { synced } => self.set_log_synced(synced),
             LogEvent::Follows { leader } => self.follow(leader),
             other @ (LogEvent::Refused { .. } | LogEvent::Lost) => {

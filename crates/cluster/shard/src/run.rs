@@ -105,7 +105,7 @@ impl Run {
         }
     }
 
-    pub(crate) fn loaded(state: State, head_row: &[u8]) -> Self {
+    pub(crate) fn from_stored(state: State, head_row: &[u8]) -> Self {
         let details = StoredDetails::loaded(head_row, &state.info);
         let record = Some(list_record::record(&state));
         Self { details, record, counted: usage::of_run(&state.info), ..Self::new(state) }
@@ -217,7 +217,7 @@ impl Run {
 
     /// Calls that wait for something to happen.
     #[must_use]
-    pub fn waiting(&self) -> Vec<CallId> {
+    pub fn waiting_calls(&self) -> Vec<CallId> {
         let queries = self.queries.open.values().map(|q| q.call);
         let updates = self.update_waiters.iter().map(|w| w.call);
         let describers = self.describers.iter().map(|d| d.call);

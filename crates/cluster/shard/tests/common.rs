@@ -98,7 +98,7 @@ pub(crate) fn latest() -> Option<WorkflowExecution> {
 }
 
 /// Start parameters of a run.
-pub(crate) fn starting(new_run: RunId) -> StartParams {
+pub(crate) fn start_params(new_run: RunId) -> StartParams {
     StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
 }
 
@@ -127,8 +127,8 @@ impl TestRun {
         let mut shard = set_up(empty_shard());
         let call = with_workflow_id("w", request).into_call();
         let (now, namespace, new_run) = (BEGIN, NAMESPACE, RUN);
-        let starting = StartParams { now, id: CALL, namespace, new_run, deadline: now };
-        let (run, out) = start_run(&mut shard, starting, &call).unwrap();
+        let start_params = StartParams { now, id: CALL, namespace, new_run, deadline: now };
+        let (run, out) = start_run(&mut shard, start_params, &call).unwrap();
         let mut test_run = Self { shard, run, now, offers: Vec::new() };
         test_run.commit(out);
         test_run

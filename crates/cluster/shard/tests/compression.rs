@@ -10,7 +10,7 @@ use everspan_proto::{
     history::{History, HistoryEvent},
     sdk::UserMetadata,
 };
-use everspan_shard::{PlainView, Shard, ShardMap, decompressed, seal, unsealed};
+use everspan_shard::{PlainView, Shard, ShardMap, decompressed, seal, unseal_rows};
 use everspan_storage::{Batch, MemStore, Table};
 use everspan_types::{Limits, RunId, ShardId, golden::RecordKind, wire::COMPRESSED_HISTORIES};
 use prost::Message;
@@ -50,7 +50,7 @@ fn noise(bytes: usize) -> Vec<u8> {
     std::iter::repeat_with(next).take(bytes).collect()
 }
 
-fn stored(shard: &Shard, key: Vec<u8>, row: &Bytes) -> Bytes {
+fn stored_row(shard: &Shard, key: Vec<u8>, row: &Bytes) -> Bytes {
     let mut batch = Batch::default();
     batch.put(key, row.clone());
     shard.store.compress_histories(&mut batch);
@@ -60,7 +60,7 @@ fn stored(shard: &Shard, key: Vec<u8>, row: &Bytes) -> Bytes {
 #[test]
 fn golden_compressed_history() {
     let sample = row(&[event(1, text(3_000)), event(2, Vec::new())]);
-    let rows = vec![(key(1), stored(&shard(), key(1), &sample).to_vec())];
+    let rows = vec![(key(1), stored_row(&shard(), key(1), &sample).to_vec())];
     let manifest_dir = env!("CARGO_MANIFEST_DIR");
     RecordKind { manifest_dir, name: "compressed-history", version: rows[0].1[0] }.check(
         &sample,
@@ -76,21 +76,21 @@ fn golden_sealed_history() {
     let rows = vec![(key(3), seal(sample.iter()).unwrap().to_vec())];
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "sealed-history");
     let kind = RecordKind { manifest_dir, name, version: rows[0].1[0] };
-    kind.check(&sample, &rows, |rows| unsealed(&rows[0].0, &rows[0].1.clone().into()));
+    kind.check(&sample, &rows, |rows| unseal_rows(&rows[0].0, &rows[0].1.clone().into()));
 }
 
 #[test]
 fn only_rows_that_gain_are_compressed() {
     let (shard, large) = (shard(), row(&[event(1, text(20_000))]));
-    let compressed = stored(&shard, key(1), &large);
+    let compressed = stored_row(&shard, key(1), &large);
     assert!(compressed.len() < 100, "{} bytes", compressed.len());
-    assert_eq!(stored(&shard, key(1), &compressed), compressed, "once is enough");
+    assert_eq!(stored_row(&shard, key(1), &compressed), compressed, "once is enough");
     for data in [text(1_500), noise(20_000), noise(1 << 20), text(17 << 20)] {
         let plain = row(&[event(1, data)]);
-        assert!(stored(&shard, key(1), &plain) == plain, "{} bytes", plain.len());
+        assert!(stored_row(&shard, key(1), &plain) == plain, "{} bytes", plain.len());
     }
-    assert_eq!(stored(&shard, key(1), &large), compressed, "failed attempts leave no trace");
-    assert_eq!(stored(&shard, b"r".into(), &large), large, "it is no history");
+    assert_eq!(stored_row(&shard, key(1), &large), compressed, "failed attempts leave no trace");
+    assert_eq!(stored_row(&shard, b"r".into(), &large), large, "it is no history");
     assert_eq!(decompressed(b"r", &compressed), Ok(compressed));
 }
 
@@ -98,8 +98,10 @@ fn only_rows_that_gain_are_compressed() {
 fn rows_stay_plain_while_an_older_release_may_read_them() {
     let large = row(&[event(1, text(20_000))]);
     let refusing = shard().with_view(PlainView { may_compress: false, ..PlainView::default() });
-    for shard in [shard().with_view(PlainView::speaking(|| COMPRESSED_HISTORIES - 1)), refusing] {
-        assert_eq!(stored(&shard, key(1), &large), large);
+    for shard in
+        [shard().with_view(PlainView::with_protocol(|| COMPRESSED_HISTORIES - 1)), refusing]
+    {
+        assert_eq!(stored_row(&shard, key(1), &large), large);
     }
 }
 
@@ -110,7 +112,7 @@ fn a_history_may_have_rows_of_both_forms() {
     let mut batch = Batch::default();
     for (n, pair) in events.chunks(2).enumerate() {
         let (key, plain) = (key(pair[0].event_id), row(pair));
-        batch.put(key.clone(), if n % 2 == 0 { plain } else { stored(&shard, key, &plain) });
+        batch.put(key.clone(), if n % 2 == 0 { plain } else { stored_row(&shard, key, &plain) });
     }
     shard.store.table.apply(1, batch);
     for from in 1..=8 {
@@ -122,7 +124,7 @@ fn a_history_may_have_rows_of_both_forms() {
 
 #[test]
 fn a_damaged_row_is_an_error() {
-    let whole = stored(&shard(), key(1), &row(&[event(1, text(20_000))]));
+    let whole = stored_row(&shard(), key(1), &row(&[event(1, text(20_000))]));
     let cut_off = (1..whole.len()).map(|length| whole[..length].to_vec());
     // Frames with one raw block of one byte, which claim these sizes.
     let claiming = [0, 2, (16 << 20) + 1, 1 << 40].map(|size: u64| {

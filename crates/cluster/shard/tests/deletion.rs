@@ -22,7 +22,7 @@ use everspan_visibility::Query;
 use uuid::Uuid;
 
 use crate::common::{
-    NAMESPACE, NOW, RUN, commit_staged, empty_shard, latest, stage, starting, with_workflow_id,
+    NAMESPACE, NOW, RUN, commit_staged, empty_shard, latest, stage, start_params, with_workflow_id,
 };
 
 const RETENTION: Duration = Duration::from_secs(3_600);
@@ -30,14 +30,14 @@ const MINUTE: Duration = Duration::from_secs(60);
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
 const ON: Archival = Archival::On(1);
 
-fn leading(view: PlainView) -> Shard {
+fn leader_shard(view: PlainView) -> Shard {
     let mut shard = empty_shard().with_view(view);
     shard.load_totals();
     shard
 }
 
-fn retaining() -> Shard {
-    leading(PlainView::retaining(RETENTION))
+fn shard_with_retention() -> Shard {
+    leader_shard(PlainView::with_retention(RETENTION))
 }
 
 fn start(shard: &mut Shard) -> Run {
@@ -46,7 +46,7 @@ fn start(shard: &mut Shard) -> Run {
 
 fn start_as(shard: &mut Shard, request: api::StartWorkflowExecutionRequest) -> Run {
     let call = with_workflow_id("w", request).into_call();
-    let (run, out) = start_run(shard, starting(RUN), &call).unwrap();
+    let (run, out) = start_run(shard, start_params(RUN), &call).unwrap();
     write(shard, out).unwrap();
     run
 }
@@ -91,7 +91,7 @@ fn terminate() -> Call {
 
 #[test]
 fn an_open_run_goes_with_everything() {
-    let mut shard = retaining();
+    let mut shard = shard_with_retention();
     let mut run = start(&mut shard);
     assert!(rows(&shard) > 0);
     handle(&mut shard, &mut run, delete()).unwrap();
@@ -125,7 +125,7 @@ fn skipping_a_year() -> api::StartWorkflowExecutionRequest {
 }
 
 fn goes_when_its_retention_has_passed(request: api::StartWorkflowExecutionRequest) {
-    let mut shard = retaining();
+    let mut shard = shard_with_retention();
     let mut run = start_as(&mut shard, request);
     handle(&mut shard, &mut run, terminate()).unwrap();
     let early = run.wake(&mut shard, NOW + RETENTION / 2);
@@ -142,10 +142,10 @@ fn goes_when_its_retention_has_passed(request: api::StartWorkflowExecutionReques
 
 #[test]
 fn a_longer_retention_counts_though_it_came_after_the_close() {
-    let mut shard = retaining();
+    let mut shard = shard_with_retention();
     let mut run = start(&mut shard);
     handle(&mut shard, &mut run, terminate()).unwrap();
-    shard = shard.with_view(PlainView::retaining(RETENTION * 2));
+    shard = shard.with_view(PlainView::with_retention(RETENTION * 2));
     let out = run.wake(&mut shard, NOW + RETENTION);
     write(&mut shard, out).unwrap();
     assert!(!run.is_deleted());
@@ -183,7 +183,7 @@ fn close(
     request: api::StartWorkflowExecutionRequest,
 ) {
     let call = with_workflow_id(&number.to_string(), request).into_call();
-    let params = StartParams { namespace, ..starting(RunId(Uuid::from_u128(number))) };
+    let params = StartParams { namespace, ..start_params(RunId(Uuid::from_u128(number))) };
     let (mut run, out) = start_run(shard, params, &call).unwrap();
     write(shard, out).unwrap();
     handle(shard, &mut run, terminate()).unwrap();
@@ -201,7 +201,7 @@ fn with_changing_retention() -> (Shard, Arc<AtomicU64>) {
         let own = Duration::from_secs(own.load(Ordering::Relaxed));
         Some(Retention::uniform(if namespace == NAMESPACE { own } else { MONTH }))
     });
-    (leading(PlainView { retention, ..PlainView::default() }), seconds)
+    (leader_shard(PlainView { retention, ..PlainView::default() }), seconds)
 }
 
 #[test]
@@ -243,11 +243,12 @@ fn a_shorter_retention_counts_for_a_run_that_skipped_time() {
 }
 
 /// A closed run in a namespace whose archival the test switches.
-fn archived(from: Archival) -> (Shard, Run, Arc<Mutex<Archival>>) {
+fn closed_run_with_archival(from: Archival) -> (Shard, Run, Arc<Mutex<Archival>>) {
     let archival = Arc::new(Mutex::new(from));
     let state = archival.clone();
     let lookup = Box::new(move |_| *state.lock().unwrap());
-    let mut shard = leading(PlainView { archival: lookup, ..PlainView::retaining(RETENTION) });
+    let mut shard =
+        leader_shard(PlainView { archival: lookup, ..PlainView::with_retention(RETENTION) });
     let mut run = start(&mut shard);
     handle(&mut shard, &mut run, terminate()).unwrap();
     (shard, run, archival)
@@ -260,7 +261,7 @@ fn archive(shard: &mut Shard, now: Time, call: &ArchiveCall) -> (ArchiveResponse
 }
 
 /// The numbers of pending runs and of erasures.
-fn waiting(shard: &mut Shard) -> (u64, u64) {
+fn archive_backlog(shard: &mut Shard) -> (u64, u64) {
     let (ArchiveResponse::Backlogs(found), _) = archive(shard, NOW, &ArchiveCall::Report(None))
     else {
         panic!("no backlogs");
@@ -282,8 +283,8 @@ fn run_name() -> RunName {
 fn retention_waits_for_the_archive() {
     // The second run has no mark: it closed before archival was on, or on a node that lagged.
     for (at_close, marks) in [(ON, 1), (Archival::None, 0)] {
-        let (mut shard, mut run, archival) = archived(at_close);
-        assert_eq!(waiting(&mut shard), (marks, 0));
+        let (mut shard, mut run, archival) = closed_run_with_archival(at_close);
+        assert_eq!(archive_backlog(&mut shard), (marks, 0));
         *archival.lock().unwrap() = ON;
         assert!(outlives(&mut shard, &mut run, NOW + RETENTION));
         assert_eq!(run.state().info.wake_at, Some(NOW + RETENTION + MINUTE));
@@ -293,12 +294,12 @@ fn retention_waits_for_the_archive() {
             "a new leader may not know of the archive"
         );
         *archival.lock().unwrap() = ON;
-        assert_eq!(waiting(&mut shard), (1, 0));
+        assert_eq!(archive_backlog(&mut shard), (1, 0));
 
         let acknowledge = ArchiveCall::Acknowledge(NAMESPACE, 1, vec![(run_name(), NOW)]);
         assert_eq!(archive(&mut shard, NOW + MONTH, &acknowledge).1, [RUN]);
         archive(&mut shard, NOW + MONTH, &ArchiveCall::Mark(NAMESPACE, 1, None));
-        assert_eq!(waiting(&mut shard), (0, 0));
+        assert_eq!(archive_backlog(&mut shard), (0, 0));
         assert!(!outlives(&mut shard, &mut run, NOW + MONTH));
         assert_eq!(rows(&shard), 0);
     }
@@ -306,7 +307,7 @@ fn retention_waits_for_the_archive() {
 
 #[test]
 fn archival_that_is_switched_off_holds_no_run() {
-    let (mut shard, mut run, archival) = archived(ON);
+    let (mut shard, mut run, archival) = closed_run_with_archival(ON);
     *archival.lock().unwrap() = Archival::Off;
     assert!(!outlives(&mut shard, &mut run, NOW + RETENTION));
     assert_eq!(rows(&shard), 0);
@@ -315,9 +316,9 @@ fn archival_that_is_switched_off_holds_no_run() {
 #[test]
 fn a_deleted_run_leaves_only_its_erasure() {
     for at_close in [ON, Archival::Off] {
-        let (mut shard, mut run, _) = archived(at_close);
+        let (mut shard, mut run, _) = closed_run_with_archival(at_close);
         handle(&mut shard, &mut run, delete()).unwrap();
-        assert_eq!((waiting(&mut shard), rows(&shard)), ((0, 1), 1));
+        assert_eq!((archive_backlog(&mut shard), rows(&shard)), ((0, 1), 1));
         // The writer had fetched the run before.
         archive(&mut shard, NOW, &ArchiveCall::Acknowledge(NAMESPACE, 1, vec![(run_name(), NOW)]));
         archive(&mut shard, NOW, &ArchiveCall::Erased(NAMESPACE, vec![run_name()]));
@@ -327,7 +328,7 @@ fn a_deleted_run_leaves_only_its_erasure() {
 
 #[test]
 fn a_receipt_of_an_earlier_generation_is_none() {
-    let (mut shard, mut run, archival) = archived(ON);
+    let (mut shard, mut run, archival) = closed_run_with_archival(ON);
     let acknowledge = |of| ArchiveCall::Acknowledge(NAMESPACE, of, vec![(run_name(), NOW)]);
     archive(&mut shard, NOW, &acknowledge(1));
     let mark = ArchiveCall::Mark(NAMESPACE, 2, None);
@@ -335,9 +336,9 @@ fn a_receipt_of_an_earlier_generation_is_none() {
     *archival.lock().unwrap() = Archival::On(2);
     archive(&mut shard, NOW, &mark);
     archive(&mut shard, NOW, &acknowledge(1));
-    assert_eq!(waiting(&mut shard), (1, 0));
+    assert_eq!(archive_backlog(&mut shard), (1, 0));
     archive(&mut shard, NOW, &acknowledge(2));
-    assert_eq!(waiting(&mut shard), (0, 0));
+    assert_eq!(archive_backlog(&mut shard), (0, 0));
 
     *archival.lock().unwrap() = Archival::On(3);
     assert!(outlives(&mut shard, &mut run, NOW + RETENTION));
@@ -347,7 +348,7 @@ fn a_receipt_of_an_earlier_generation_is_none() {
 
 #[test]
 fn a_run_that_comes_back_waits_for_its_erasure() {
-    let (mut shard, mut run, _) = archived(ON);
+    let (mut shard, mut run, _) = closed_run_with_archival(ON);
     handle(&mut shard, &mut run, delete()).unwrap();
     let mut again = start(&mut shard);
     handle(&mut shard, &mut again, terminate()).unwrap();
@@ -361,7 +362,7 @@ fn a_run_that_comes_back_waits_for_its_erasure() {
         ArchiveResponse::Runs { runs, .. } => runs.len(),
         other => panic!("{other:?}"),
     };
-    assert_eq!((waiting(&mut shard), fetched(&mut shard)), ((1, 1), 0));
+    assert_eq!((archive_backlog(&mut shard), fetched(&mut shard)), ((1, 1), 0));
     for (after, page) in [(None, vec![run_name()]), (Some(run_name()), Vec::new())] {
         let (answer, _) = archive(&mut shard, NOW, &ArchiveCall::Erasures(NAMESPACE, after));
         assert_eq!(answer, ArchiveResponse::Erasures(page));

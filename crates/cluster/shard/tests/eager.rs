@@ -88,7 +88,7 @@ fn activity(is_eager: bool, priority: Option<Priority>) -> ScheduleActivityTaskC
 }
 
 /// The worker's task, and the start event in the history.
-fn given(
+fn task_and_start_event(
     worker: &Worker,
     priority: &Option<Priority>,
     is_eager: bool,
@@ -149,8 +149,10 @@ fn both_ways_tell_a_worker_the_same() {
         [Worker { build_id: "1", has_version: true }, Worker { build_id: "1", has_version: false }]
     {
         for priority in [None, Some(own.clone())] {
-            let (eager, polled) =
-                (given(&worker, &priority, true), given(&worker, &priority, false));
+            let (eager, polled) = (
+                task_and_start_event(&worker, &priority, true),
+                task_and_start_event(&worker, &priority, false),
+            );
             assert_eq!(eager, polled);
             assert_eq!(eager.0.priority.unwrap().priority_key, 2, "as the workflow has it");
         }

@@ -91,7 +91,7 @@ impl Store for WatchedStore {
 }
 
 impl Leader {
-    fn watched() -> (Self, Arc<WatchedStore>) {
+    fn with_watched_store() -> (Self, Arc<WatchedStore>) {
         let store = Arc::<WatchedStore>::default();
         let options = ReplicaOptions {
             checkpoint_every: Duration::from_secs(3),
@@ -102,7 +102,7 @@ impl Leader {
         let leader = Self::on(store.clone(), options, |shard| {
             shard
                 .with_routing(Routing::new(|| true, |_| None))
-                .with_view(PlainView::retaining(Duration::from_secs(86_400)))
+                .with_view(PlainView::with_retention(Duration::from_secs(86_400)))
         });
         (leader, store)
     }
@@ -200,7 +200,7 @@ fn by_kind<'a>(keys: impl Iterator<Item = &'a Bytes>) -> BTreeMap<char, usize> {
 
 #[test]
 fn a_workflow_writes_and_reads_no_more_than_this() {
-    let (mut leader, store) = Leader::watched();
+    let (mut leader, store) = Leader::with_watched_store();
     // The first workflows of a shard write rows that the others find. A checkpoint tells the shard that no other
     // rows are stored.
     leader.echo("first");
@@ -238,7 +238,7 @@ fn a_workflow_writes_and_reads_no_more_than_this() {
 
 #[test]
 fn a_run_that_waited_reads_its_state_and_its_history_once() {
-    let (mut leader, store) = Leader::watched();
+    let (mut leader, store) = Leader::with_watched_store();
     // With the first run, the shard also learns where the stored rows end.
     for workflow_id in ["first", "second"] {
         leader.start_echo(workflow_id);
@@ -252,7 +252,7 @@ fn a_run_that_waited_reads_its_state_and_its_history_once() {
 
 #[test]
 fn a_closed_run_leaves_memory_soon() {
-    let (mut leader, _) = Leader::watched();
+    let (mut leader, _) = Leader::with_watched_store();
     leader.echo("closed");
     leader.start_echo("open");
     leader.tick_and_checkpoint();

@@ -17,7 +17,7 @@ use everspan_storage::{MemStore, Table};
 use everspan_types::{Error, Limits, RunId, SLOTS, ShardId, Slots, slot};
 use uuid::Uuid;
 
-use crate::common::{NAMESPACE, NOW, commit, starting, workflow};
+use crate::common::{NAMESPACE, NOW, commit, start_params, workflow};
 
 struct One {
     shard: Shard,
@@ -39,12 +39,12 @@ impl One {
     fn start(&mut self, workflow_id: &str, run: u128) {
         let call: Call = workflow(workflow_id).into_call();
         let run = RunId(Uuid::from_u128(run));
-        let started = start_run(&mut self.shard, starting(run), &call).unwrap();
+        let started = start_run(&mut self.shard, start_params(run), &call).unwrap();
         self.commit(started.1);
     }
 
     /// Number of open executions, by the totals of namespaces.
-    fn open(&self) -> i64 {
+    fn open_executions(&self) -> i64 {
         let (stored, real) = self.shard.compare_usage().unwrap();
         assert_eq!(stored, real);
         assert!(self.shard.has_counted_all());
@@ -105,7 +105,10 @@ fn all_of_a_run_goes_along_whenever_it_came() {
         // Runs that start there meanwhile move back, too.
         two.start(&format!("round-{round}"), 100 + round);
         let open = 40 + i64::try_from(round).unwrap() + 1;
-        assert_eq!((two.shard.summaries.open_runs(), two.open(), one.open()), (open, open, 0));
+        assert_eq!(
+            (two.shard.summaries.open_runs(), two.open_executions(), one.open_executions()),
+            (open, open, 0)
+        );
         give(&mut two, &mut one, Slots::ALL);
         assert_eq!((two.rows(), one.shard.summaries.open_runs()), (0, open));
         assert!(one.rows() > rows);
@@ -138,7 +141,7 @@ fn a_run_that_cannot_be_read_leaves_the_sums_as_they_are() {
     one.commit(damaged);
     assert!(one.shard.give(Slots::ALL, to).is_err());
     one.commit(mended);
-    assert_eq!(one.open(), 3);
+    assert_eq!(one.open_executions(), 3);
 }
 
 #[test]

@@ -11,11 +11,11 @@ use everspan_storage::Batch;
 use everspan_types::RunId;
 use uuid::Uuid;
 
-use crate::common::{empty_shard, starting, workflow};
+use crate::common::{empty_shard, start_params, workflow};
 
 fn start(shard: &mut Shard, run: u128) -> Outcome {
     let call: Call = workflow(&run.to_string()).into_call();
-    start_run(shard, starting(RunId(Uuid::from_u128(run))), &call).unwrap().1
+    start_run(shard, start_params(RunId(Uuid::from_u128(run))), &call).unwrap().1
 }
 
 #[test]

@@ -108,8 +108,8 @@ impl Family {
         self.settle();
     }
 
-    fn speaking(self, protocol: u8) -> Self {
-        Self { shard: self.shard.with_view(PlainView::speaking(move || protocol)), ..self }
+    fn with_protocol(self, protocol: u8) -> Self {
+        Self { shard: self.shard.with_view(PlainView::with_protocol(move || protocol)), ..self }
     }
 
     /// Commits a change, and takes its messages out of it.
@@ -224,9 +224,9 @@ impl Family {
 
     pub(crate) fn begin(&mut self, call: impl ShardCall) -> Vec<Effect> {
         let (namespace, new_run) = (NAMESPACE, self.new_run());
-        let starting =
+        let start_params =
             StartParams { now: self.now, id: CALL, namespace, new_run, deadline: self.now };
-        let (run, out) = start_run(&mut self.shard, starting, &call.into_call()).unwrap();
+        let (run, out) = start_run(&mut self.shard, start_params, &call.into_call()).unwrap();
         self.runs.push(run);
         self.commit(out)
     }
@@ -295,7 +295,8 @@ impl Family {
 
 #[test]
 fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
-    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    let mut family =
+        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start("parent");
     family.start("waiter");
     family.work("parent", vec![child("between", "Other"), child("idle", "Other")]);
@@ -314,7 +315,8 @@ fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
 
 #[test]
 fn a_child_on_a_lagging_node_takes_messages_and_claims_later() {
-    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    let mut family =
+        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start("parent");
     family.work("parent", vec![child("child", LIMITED)]);
     family.deliver();
@@ -381,14 +383,15 @@ fn a_standalone_activity_is_not_eager_while_the_limits_are_unknown() {
 
 #[test]
 fn a_shared_permit_of_the_previous_protocol_becomes_a_loan() {
-    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    let mut family =
+        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start("parent");
     family.start("old");
     family.work("parent", vec![child("first", LIMITED)]);
     family.deliver();
     family.work("first", Vec::new());
     assert_eq!(family.gate(), ["parent", "old"]);
-    let mut family = family.speaking(PROTOCOL);
+    let mut family = family.with_protocol(PROTOCOL);
     family.start("new");
     for (id, command, gate) in [
         ("parent", child("second", LIMITED), ["first parent", "new old second"]),
@@ -406,10 +409,11 @@ fn a_shared_permit_of_the_previous_protocol_becomes_a_loan() {
 
 #[test]
 fn a_holder_of_the_previous_protocol_yields_after_an_audit() {
-    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    let mut family =
+        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start_on("idle", "without workers");
     family.start("waiter");
-    let mut family = family.speaking(PROTOCOL);
+    let mut family = family.with_protocol(PROTOCOL);
     family.shard.gates.load(&family.shard.store.table).unwrap();
     assert_eq!(family.gate(), ["idle", "waiter"]);
     family.finish_audit();

@@ -204,13 +204,13 @@ impl Leader {
     }
 }
 
-fn repeated(request: &Request) -> Request {
+fn next_attempt(request: &Request) -> Request {
     let lost = Err::<(), _>(Error::unavailable("no answer came"));
     let attempt = request.attempt.map(|attempt| attempt.after(request, &lost));
     Request { attempt, ..request.clone() }
 }
 
-fn prepared(before: Vec<Call>) -> Leader {
+fn leader_after(before: Vec<Call>) -> Leader {
     let mut leader = Leader::new();
     for call in before {
         leader.send(leader.first_attempt(call)).unwrap();
@@ -282,7 +282,7 @@ fn a_repetition_gets_the_first_answer_and_changes_nothing() {
     for (later_runs, fails_over) in [0, 1, 3].into_iter().flat_map(|n| [(n, false), (n, true)]) {
         for (before, call) in cases() {
             let (name, subject) = (call.name(), call.rpc().subject);
-            let mut leader = prepared(before);
+            let mut leader = leader_after(before);
             let request = leader.first_attempt(call);
             let first = leader.attempt(request.clone()).expect(name);
             (0..later_runs).for_each(|_| leader.replace(subject));
@@ -290,7 +290,7 @@ fn a_repetition_gets_the_first_answer_and_changes_nothing() {
                 leader.fail_over();
             }
             let changes = leader.changes;
-            let again = leader.send(repeated(&request));
+            let again = leader.send(next_attempt(&request));
             assert_eq!(leader.changes, changes, "{name} after {later_runs} runs");
             if subject == RpcSubject::Schedule && later_runs > 0 {
                 // The end of a schedule deletes it.
@@ -307,9 +307,9 @@ fn a_repetition_gets_the_first_answer_and_changes_nothing() {
 fn a_repetition_takes_effect_if_the_first_attempt_never_arrived_and_a_late_one_does_not() {
     for (before, call) in cases() {
         let (name, subject) = (call.name(), call.rpc().subject);
-        let mut leader = prepared(before);
+        let mut leader = leader_after(before);
         let (request, changes) = (leader.first_attempt(call), leader.changes);
-        leader.attempt(repeated(&request)).expect(name);
+        leader.attempt(next_attempt(&request)).expect(name);
         assert!(leader.changes > changes, "{name}");
         leader.replace(subject);
         let changes = leader.changes;
@@ -322,13 +322,13 @@ fn a_repetition_takes_effect_if_the_first_attempt_never_arrived_and_a_late_one_d
 fn a_repetition_for_a_deleted_run_is_told_that_its_outcome_is_unknown() {
     for (before, call) in cases() {
         let (name, subject) = (call.name(), call.rpc().subject);
-        let mut leader = prepared(before);
+        let mut leader = leader_after(before);
         let request = leader.first_attempt(call);
         leader.attempt(request.clone()).expect(name);
         let delete = api::DeleteWorkflowExecutionRequest::default().into_call();
         leader.send(leader.first_attempt_on(subject, delete)).expect(name);
         let changes = leader.changes;
-        let again = leader.send(repeated(&request));
+        let again = leader.send(next_attempt(&request));
         assert!(matches!(again, Err(Error::OutcomeUnknown)), "{name}: {again:?}");
         assert_eq!(leader.changes, changes, "{name}");
     }
@@ -339,12 +339,12 @@ fn a_repetition_whose_run_may_have_expired_is_told_that_its_outcome_is_unknown()
     let kept = Duration::from_secs(3_600);
     for (delay, is_unknown) in [(kept / 2, false), (kept, true)] {
         let mut leader = Leader::new();
-        leader.replica.shard = leader.replica.shard.with_view(PlainView::retaining(kept));
+        leader.replica.shard = leader.replica.shard.with_view(PlainView::with_retention(kept));
         let mut request = leader.request("w", start("late").into_call());
         request.deadline = leader.now + kept * 2;
         request.identify(leader.now, PROTOCOL, Uuid::now_v7);
         leader.now = leader.now + delay;
-        let again = leader.send(repeated(&request));
+        let again = leader.send(next_attempt(&request));
         assert_eq!(matches!(again, Err(Error::OutcomeUnknown)), is_unknown, "{again:?}");
         assert_eq!(again.is_ok(), !is_unknown);
     }
@@ -352,29 +352,29 @@ fn a_repetition_whose_run_may_have_expired_is_told_that_its_outcome_is_unknown()
 
 #[test]
 fn a_deletion_long_ago_does_not_keep_a_repetition_from_its_effect() {
-    let mut leader = prepared(vec![start("old").into_call()]);
+    let mut leader = leader_after(vec![start("old").into_call()]);
     leader.call(api::DeleteWorkflowExecutionRequest::default()).unwrap();
     leader.now = leader.now + Duration::from_secs(600);
     let request = leader.first_attempt(start("new").into_call());
-    assert!(leader.send(repeated(&request)).is_ok());
+    assert!(leader.send(next_attempt(&request)).is_ok());
 }
 
 #[test]
 fn a_repeated_termination_does_not_take_that_of_another_caller_for_its_own() {
-    let mut leader = prepared(vec![start("open").into_call()]);
+    let mut leader = leader_after(vec![start("open").into_call()]);
     let call = terminate(RpcSubject::Workflow, "");
     let (own, other) = (leader.first_attempt(call.clone()), leader.first_attempt(call));
     leader.send(other).unwrap();
-    assert!(matches!(leader.send(repeated(&own)), Err(Error::NotFound(_))));
+    assert!(matches!(leader.send(next_attempt(&own)), Err(Error::NotFound(_))));
 }
 
 #[test]
 fn a_repeated_update_does_not_get_the_result_of_an_earlier_run_with_the_same_update_id() {
-    let mut leader = prepared(vec![start("open").into_call()]);
+    let mut leader = leader_after(vec![start("open").into_call()]);
     leader.attempt(leader.first_attempt(update("u").into_call())).unwrap();
     leader.replace(RpcSubject::Workflow);
     let request = leader.first_attempt(update("u").into_call());
-    assert!(matches!(leader.send(repeated(&request)), Err(Error::OutcomeUnknown)));
+    assert!(matches!(leader.send(next_attempt(&request)), Err(Error::OutcomeUnknown)));
 }
 
 #[test]
@@ -383,16 +383,16 @@ fn more_runs_than_a_shard_searches_leave_the_outcome_unknown() {
     let early = leader.first_attempt(start("early").into_call());
     leader.send(early.clone()).unwrap();
     (0..100).for_each(|_| leader.replace(RpcSubject::Workflow));
-    assert!(matches!(leader.send(repeated(&early)), Err(Error::OutcomeUnknown)));
+    assert!(matches!(leader.send(next_attempt(&early)), Err(Error::OutcomeUnknown)));
     let late = leader.first_attempt(api::SignalWorkflowExecutionRequest::default().into_call());
-    assert!(leader.send(repeated(&late)).is_ok(), "those runs closed before it was sent");
+    assert!(leader.send(next_attempt(&late)).is_ok(), "those runs closed before it was sent");
 }
 
 #[test]
 fn a_start_that_its_client_repeats_finds_its_run_among_earlier_ones() {
     for subject in [RpcSubject::Workflow, RpcSubject::Activity, RpcSubject::Operation] {
         for ends_latest in [false, true] {
-            let mut leader = prepared(vec![create(subject, "first")]);
+            let mut leader = leader_after(vec![create(subject, "first")]);
             (0..16).for_each(|_| leader.replace(subject));
             if ends_latest {
                 leader.send(leader.first_attempt(terminate(subject, "last"))).unwrap();

@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use everspan_proto::workflowservice as api;
-use everspan_shard::{CallId, Outcome, PlainView, Shard, call::ShardCall, unsealed};
+use everspan_shard::{CallId, Outcome, PlainView, Shard, call::ShardCall, unseal_rows};
 use everspan_types::wire::SEALED_HISTORIES;
 
 use crate::common::{RUN, TestRun, execution};
 
-fn open(set_up: impl FnOnce(Shard) -> Shard) -> TestRun {
+fn open_run(set_up: impl FnOnce(Shard) -> Shard) -> TestRun {
     let mut test_run = TestRun::begin(Default::default(), set_up);
     for _ in 0..12 {
         test_run.decide(Vec::new());
@@ -41,7 +41,9 @@ fn terminate(test_run: TestRun) -> TestRun {
 
 fn sealed_and_plain() -> [TestRun; 2] {
     [true, false].map(|may_compress| {
-        terminate(open(|shard| shard.with_view(PlainView { may_compress, ..PlainView::default() })))
+        terminate(open_run(|shard| {
+            shard.with_view(PlainView { may_compress, ..PlainView::default() })
+        }))
     })
 }
 
@@ -50,7 +52,7 @@ fn rows(test_run: &TestRun) -> Vec<(Bytes, Bytes)> {
 }
 
 fn original_rows(test_run: &TestRun) -> Vec<(Bytes, Bytes)> {
-    rows(test_run).iter().flat_map(|(key, row)| unsealed(key, row).unwrap()).collect()
+    rows(test_run).iter().flat_map(|(key, row)| unseal_rows(key, row).unwrap()).collect()
 }
 
 #[test]
@@ -88,14 +90,15 @@ fn every_read_and_every_reset_gives_the_same() {
 
 #[test]
 fn nothing_is_sealed_beside_older_nodes() {
-    let test_run =
-        terminate(open(|shard| shard.with_view(PlainView::speaking(|| SEALED_HISTORIES - 1))));
+    let test_run = terminate(open_run(|shard| {
+        shard.with_view(PlainView::with_protocol(|| SEALED_HISTORIES - 1))
+    }));
     assert_eq!(rows(&test_run), original_rows(&test_run));
 }
 
 #[test]
 fn a_deletion_leaves_no_row() {
-    for test_run in [open(|shard| shard), terminate(open(|shard| shard))] {
+    for test_run in [open_run(|shard| shard), terminate(open_run(|shard| shard))] {
         assert!(rows(&close(test_run, api::DeleteWorkflowExecutionRequest::default())).is_empty());
     }
 }
@@ -103,7 +106,7 @@ fn a_deletion_leaves_no_row() {
 #[test]
 fn a_history_with_a_lost_or_damaged_row_stays_as_it_is() {
     for damage in [None, Some(Bytes::from_static(&[0x0a, 0x7f])), Some(Bytes::new())] {
-        let (mut test_run, mut out) = (open(|shard| shard), Outcome::default());
+        let (mut test_run, mut out) = (open_run(|shard| shard), Outcome::default());
         out.batch.set(rows(&test_run)[5].0.clone(), damage);
         test_run.commit(out);
         let before = rows(&test_run);
@@ -113,12 +116,13 @@ fn a_history_with_a_lost_or_damaged_row_stays_as_it_is() {
 
 #[test]
 fn a_damaged_sealed_row_is_an_error() {
-    let (key, row) = rows(&terminate(open(|shard| shard))).remove(1);
+    let (key, row) = rows(&terminate(open_run(|shard| shard))).remove(1);
     for at in 1..row.len() {
         let mut flipped = row.to_vec();
         flipped[at] ^= 1;
         assert!(
-            unsealed(&key, &flipped.into()).is_err() && unsealed(&key, &row.slice(..at)).is_err()
+            unseal_rows(&key, &flipped.into()).is_err()
+                && unseal_rows(&key, &row.slice(..at)).is_err()
         );
     }
 }

@@ -22,7 +22,7 @@ fn begin(memo_bytes: usize, protocol: Arc<AtomicU8>) -> TestRun {
     let memo = Some(Memo { fields: [("note".into(), note)].into() });
     let request = api::StartWorkflowExecutionRequest { memo, ..Default::default() };
     TestRun::begin(request, |shard| {
-        shard.with_view(PlainView::speaking(move || protocol.load(Ordering::Relaxed)))
+        shard.with_view(PlainView::with_protocol(move || protocol.load(Ordering::Relaxed)))
     })
 }
 

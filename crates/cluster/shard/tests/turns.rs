@@ -89,14 +89,14 @@ fn the_runs_of_a_suspended_namespace_are_not_read() {
 }
 
 impl Leader {
-    fn speaking(protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {
+    fn with_protocol(protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {
         let options = ReplicaOptions {
             checkpoint_every: SECOND * 86_400,
             checkpoint_bytes: 1 << 30,
             table_bytes_max: 1 << 30,
             ..OPTIONS
         };
-        let view = PlainView::speaking(protocol);
+        let view = PlainView::with_protocol(protocol);
         Self::on(Arc::<MemStore>::default(), options, |shard| shard.with_view(view))
     }
 
@@ -134,7 +134,7 @@ impl Leader {
 
     /// A leader with a message to each of these namespaces, 1 to 3, in its outbox. Their sequences begin at 1.
     fn with_messages(protocol: u8, namespaces: &[u8]) -> Self {
-        let (mut leader, mut batch) = (Self::speaking(move || protocol), Batch::default());
+        let (mut leader, mut batch) = (Self::with_protocol(move || protocol), Batch::default());
         let runs = [1, 2, 3].map(|of| leader.start_in(of, 3_600));
         for (sequence, of) in (1_u64..).zip(namespaces) {
             let run = runs[usize::from(*of) - 1];
@@ -168,7 +168,7 @@ impl Leader {
 
 #[test]
 fn a_crowd_waits_for_checkpoints_and_its_neighbour_does_not() {
-    let mut leader = Leader::speaking(|| NAMESPACE_TURNS);
+    let mut leader = Leader::with_protocol(|| NAMESPACE_TURNS);
     // More than a lane keeps in memory.
     let crowd: Vec<_> = (0..1_100).map(|_| leader.start_in(1, 1)).collect();
     let neighbour = leader.start_in(2, 3);
@@ -192,7 +192,7 @@ fn wake_ups_of_both_formats_fire_and_leave_no_rows() {
     for has_new_leader in [false, true] {
         let protocol = Arc::new(AtomicU8::new(NAMESPACE_TURNS - 1));
         let spoken = protocol.clone();
-        let mut leader = Leader::speaking(move || spoken.load(Relaxed));
+        let mut leader = Leader::with_protocol(move || spoken.load(Relaxed));
         let [first, third] = [1, 300].map(|timeout| leader.start_in(1, timeout));
         protocol.store(NAMESPACE_TURNS, Relaxed);
         let [second, fourth] = [2, 400].map(|timeout| leader.start_in(1, timeout));

@@ -24,7 +24,7 @@ use everspan_types::{
 };
 use uuid::Uuid;
 
-use crate::common::{NAMESPACE, NOW, RUN, commit, shard_on, stage, starting, workflow};
+use crate::common::{NAMESPACE, NOW, RUN, commit, shard_on, stage, start_params, workflow};
 
 /// A store whose reads fail while a flag is set.
 #[derive(Debug, Default)]
@@ -94,7 +94,7 @@ fn shard() -> (Arc<Unreadable>, Shard) {
         ..workflow("w")
     }
     .into_call();
-    let (_, out) = start_run(&mut shard, starting(RUN), &call).unwrap();
+    let (_, out) = start_run(&mut shard, start_params(RUN), &call).unwrap();
     commit(&mut shard, out.batch);
     (store, shard)
 }

@@ -27,7 +27,9 @@ use everspan_visibility::{CountCursor, Counts, Query};
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use crate::common::{NOW, commit_staged, empty_shard, next_proposal, stage, starting, workflow};
+use crate::common::{
+    NOW, commit_staged, empty_shard, next_proposal, stage, start_params, workflow,
+};
 
 /// A change of the executions of a shard.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +72,8 @@ impl UsageModel {
             move || if is_on.load(Ordering::Relaxed) { PROTOCOL } else { PROTOCOL_OLDEST };
         let spoken = protocol.clone();
         let admission = Admission::new(move || spoken() == PROTOCOL, |_, _, _| Ok(()));
-        let mut shard = shard.with_admission(admission).with_view(PlainView::speaking(protocol));
+        let mut shard =
+            shard.with_admission(admission).with_view(PlainView::with_protocol(protocol));
         shard.load_totals();
         Self { shard, runs: 0, reported: Usage::default(), keeps_totals: true }
     }
@@ -117,8 +120,8 @@ impl UsageModel {
         // Some runs come before others in row order.
         self.runs += 1;
         let new_run = RunId(Uuid::from_u128((self.runs * 7) % 64 * 1_000 + self.runs));
-        let starting = StartParams { namespace, ..starting(new_run) };
-        let (_, outcome) = start_run(&mut self.shard, starting, &call).unwrap();
+        let start_params = StartParams { namespace, ..start_params(new_run) };
+        let (_, outcome) = start_run(&mut self.shard, start_params, &call).unwrap();
         self.write(outcome, is_committed);
     }
 
@@ -304,8 +307,8 @@ fn many_runs_are_counted_while_they_change() {
     let start = |model: &mut UsageModel, n: u128| {
         let call = workflow(&format!("many-{n}")).into_call();
         let (namespace, new_run) = (namespace(1), RunId(Uuid::from_u128(n)));
-        let starting = StartParams { namespace, ..starting(new_run) };
-        let (_, outcome) = start_run(&mut model.shard, starting, &call).unwrap();
+        let start_params = StartParams { namespace, ..start_params(new_run) };
+        let (_, outcome) = start_run(&mut model.shard, start_params, &call).unwrap();
         model.write(outcome, true);
     };
     (1..=1_200).for_each(|n| start(&mut model, n * 10));

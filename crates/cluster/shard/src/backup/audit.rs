@@ -90,7 +90,7 @@ impl BackupAudit {
         }
     }
 
-    fn taken(&self, by: ShardId, from: ShardId) -> u64 {
+    fn last_taken(&self, by: ShardId, from: ShardId) -> u64 {
         self.shards.get(&by).and_then(|by| by.messages.taken.get(&from)).copied().unwrap_or(0)
     }
 
@@ -125,13 +125,13 @@ impl BackupAudit {
             let mut is_last_known = *sent == 0 || waiting.iter().any(|(_, n)| n == sent);
             for (to, last) in &own.acknowledged {
                 is_last_known |= last == sent;
-                if *last > self.taken(*to, *id) {
+                if *last > self.last_taken(*to, *id) {
                     findings
                         .faults
                         .push(format!("message {last} of shard {id} to shard {to} is lost"));
                 }
             }
-            if !is_last_known && !self.shards.keys().any(|to| self.taken(*to, *id) >= *sent) {
+            if !is_last_known && !self.shards.keys().any(|to| self.last_taken(*to, *id) >= *sent) {
                 findings.faults.push(format!("message {sent} of shard {id} is lost"));
             }
         }
@@ -150,7 +150,7 @@ impl BackupAudit {
                 Some(Ok(SlotRecord { slots, giving, .. })) => {
                     owned.push((slots, id));
                     let Some(giving) = giving else { continue };
-                    if giving.last.is_none_or(|last| last > self.taken(giving.to, id)) {
+                    if giving.last.is_none_or(|last| last > self.last_taken(giving.to, id)) {
                         owned.push((giving.slots, id));
                     }
                     // The giver refuses their reads until it has the receipt, even if the receiver has all rows.

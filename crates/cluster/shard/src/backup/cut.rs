@@ -127,7 +127,7 @@ mod tests {
             self.shard.store.table.apply(self.log.len() as u64, outcome.batch);
             for effect in outcome.effects {
                 if let Effect::Deliver(to, sequence) = effect {
-                    self.outbox.committed(to, sequence);
+                    self.outbox.record_committed(to, sequence);
                 }
             }
         }
@@ -210,7 +210,7 @@ mod tests {
                         let cut = node.shard.mail.cut_at(taken.cut);
                         node.submit(cut);
                         let CutNode { shard, outbox, .. } = &mut *node;
-                        let out = outbox.delivered(&shard.store, ShardId(to), Some(taken.last)).unwrap();
+                        let out = outbox.end_delivery(&shard.store, ShardId(to), Some(taken.last)).unwrap();
                         node.submit(Some(out));
                     }
                     CutStep::Cut(first) => {

@@ -31,7 +31,7 @@ fn buffered_for(key: &[u8]) -> Option<RunId> {
     run_row(key).filter(|(_, row)| State::is_buffered_row(row)).map(|(run, _)| run)
 }
 
-fn damaged(error: impl std::fmt::Display) -> Error {
+fn decode_error(error: impl std::fmt::Display) -> Error {
     Error::internal(format!("cannot decode a record of the backup: {error}"))
 }
 
@@ -44,7 +44,7 @@ impl TransitScan {
         if shard == 0 || rows.is_empty() {
             return Ok(());
         }
-        for (key, value) in Batch::decode(rows).map_err(damaged)?.ops {
+        for (key, value) in Batch::decode(rows).map_err(decode_error)?.ops {
             if let Some((run, row)) = run_row(&key) {
                 match State::is_copy_row(row, value.as_deref()) {
                     Some(true) => _ = self.inactive_copies.insert((ShardId(shard), run)),
@@ -80,21 +80,22 @@ impl TransitScan {
         let (mut buffered, mut messages) = (HashMap::<_, Vec<_>>::new(), Vec::new());
         // Parked messages are older than those that their senders still have.
         for (_, value) in self.rows.iter().filter(|((_, key), _)| key.starts_with(keys::PARKED)) {
-            messages.push(Message::from_bytes(value).map_err(damaged)?);
+            messages.push(Message::from_bytes(value).map_err(decode_error)?);
         }
         let mut has_moving_runs = false;
         for ((shard, key), value) in &self.rows {
             if let Some(run) = buffered_for(key) {
-                let event = State::buffered_event(value).map_err(damaged)?;
+                let event = State::buffered_event(value).map_err(decode_error)?;
                 buffered.entry(run).or_default().push(event);
             } else if key == keys::SLOT_RECORD {
-                has_moving_runs |= SlotRecord::from_bytes(value).map_err(damaged)?.giving.is_some();
+                has_moving_runs |=
+                    SlotRecord::from_bytes(value).map_err(decode_error)?.giving.is_some();
             } else if key.starts_with(b"o")
                 && let Some((to, sequence)) = keys::parse_outbox(key)
-                && sequence > self.taken(to, *shard)?
+                && sequence > self.last_taken(to, *shard)?
                 && !self.rows.contains_key(&(to, keys::taken_early(*shard, sequence)))
             {
-                match ShardMessage::from_bytes(value).map_err(damaged)? {
+                match ShardMessage::from_bytes(value).map_err(decode_error)? {
                     ShardMessage::Message(message) | ShardMessage::Forwarded(_, message) => {
                         messages.push(message);
                     }
@@ -111,8 +112,8 @@ impl TransitScan {
     }
 
     /// Sequence of the last message that a shard has taken from another.
-    fn taken(&self, by: ShardId, from: ShardId) -> Result<u64> {
-        let Some(raw) = self.rows.get(&(by, keys::taken(from))) else { return Ok(0) };
-        raw[..].try_into().map(u64::from_be_bytes).map_err(damaged)
+    fn last_taken(&self, by: ShardId, from: ShardId) -> Result<u64> {
+        let Some(raw) = self.rows.get(&(by, keys::last_taken(from))) else { return Ok(0) };
+        raw[..].try_into().map(u64::from_be_bytes).map_err(decode_error)
     }
 }

@@ -131,7 +131,7 @@ pub struct ImportProgress {
 
 impl ImportProgress {
     /// The answer if there is no such run.
-    pub(crate) fn missing() -> Self {
+    pub(crate) fn not_found() -> Self {
         Self { next_event_id: 1, ..Self::default() }
     }
 

@@ -30,7 +30,7 @@ pub struct PlainView {
 impl PlainView {
     /// The default view, with the same retention for every namespace.
     #[must_use]
-    pub fn retaining(retention: Duration) -> Self {
+    pub fn with_retention(retention: Duration) -> Self {
         Self {
             retention: Box::new(move |_| Some(Retention::uniform(retention))),
             ..Self::default()
@@ -39,7 +39,7 @@ impl PlainView {
 
     /// The default view, with another protocol.
     #[must_use]
-    pub fn speaking(protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {
+    pub fn with_protocol(protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {
         Self { protocol: Box::new(protocol), ..Self::default() }
     }
 }

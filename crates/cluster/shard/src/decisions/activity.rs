@@ -139,7 +139,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::ResetActivityExecutionRequest,
     ) -> CallResult {
-        let original = self.scheduled(cx.shard, r.restore_original_options)?;
+        let original = self.scheduled_attributes(cx.shard, r.restore_original_options)?;
         self.change(cx.shard, cx.now, cx.out, |t| t.reset_the_activity(&r, original.as_ref()))?;
         Ok(Some(Reply::ResetActivityExecution(Box::default())))
     }
@@ -149,7 +149,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::UpdateActivityExecutionOptionsRequest,
     ) -> CallResult {
-        let original = self.scheduled(cx.shard, r.restore_original)?;
+        let original = self.scheduled_attributes(cx.shard, r.restore_original)?;
         let options = self
             .change(cx.shard, cx.now, cx.out, |t| t.update_the_activity(&r, original.as_ref()))?;
         let activity_options = Some(options);
@@ -159,7 +159,7 @@ impl Run {
     }
 
     /// The event that scheduled the activity, if `is_requested`.
-    fn scheduled(
+    fn scheduled_attributes(
         &self,
         shard: &Shard,
         is_requested: bool,

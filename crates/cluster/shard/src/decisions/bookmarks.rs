@@ -16,11 +16,11 @@ impl Run {
         if position.is_empty() || shard.store.view.protocol() < BOOKMARKS {
             return Ok(position);
         }
-        Ok(Bookmark { position, seen: Some(self.seen(shard, batch)?) }.to_bytes())
+        Ok(Bookmark { position, seen: Some(self.seen_run(shard, batch)?) }.to_bytes())
     }
 
     /// What a reader sees now.
-    pub(crate) fn seen(&self, shard: &Shard, batch: &Batch) -> Result<SeenRun> {
+    pub(crate) fn seen_run(&self, shard: &Shard, batch: &Batch) -> Result<SeenRun> {
         let state = &self.state;
         let last_event_id = state.info.next_event_id - 1;
         let standalone = state.is_standalone().then(|| {

@@ -73,7 +73,7 @@ impl Run {
         if subject == RpcSubject::Schedule && !is_schedule {
             return Err(match call {
                 Call::CreateSchedule(_) => self.schedule_exists(),
-                _ => schedule::missing(),
+                _ => schedule::schedule_not_found(),
             });
         }
         let (own, requested) = (self.state.kind(), kind_of(subject));

@@ -88,7 +88,7 @@ impl Run {
         self.record = None;
         shard.wakes.move_wake(&shard.store, &mut self.state.info, None, &mut out.batch);
         let missing = self.key().not_found();
-        for call in self.waiting() {
+        for call in self.waiting_calls() {
             out.effects.push(Effect::Reply(call, Err(missing.clone())));
         }
         self.forget(|_| true);

@@ -90,7 +90,7 @@ impl Run {
             self.check_source(call).and_then(|()| self.do_import(shard, now, &call.step, &mut out));
         match done {
             Ok(()) if self.is_deleted => {
-                out.effects.push(Effect::Imported(id, Ok(ImportProgress::missing())));
+                out.effects.push(Effect::Imported(id, Ok(ImportProgress::not_found())));
             }
             Ok(()) => {
                 out.effects.push(Effect::Imported(id, Ok(ImportProgress::of(&self.state))));

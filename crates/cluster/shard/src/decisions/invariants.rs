@@ -64,7 +64,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_000);
 
     /// A stored run that times out after ten seconds.
-    fn started() -> (Shard, Run) {
+    fn shard_with_run() -> (Shard, Run) {
         let table = Table::open(ShardId(1), Arc::<MemStore>::default()).expect("a table");
         let mut shard = Shard::new(ShardId(1), table, Arc::default(), ShardMap::founded(1));
         let request = api::StartWorkflowExecutionRequest {
@@ -95,7 +95,7 @@ mod tests {
             |state| state.info.next_event_id = 2,
         ];
         for defect in defects {
-            let ((mut shard, mut run), mut out) = (started(), Outcome::default());
+            let ((mut shard, mut run), mut out) = (shard_with_run(), Outcome::default());
             defect(&mut run.state);
             assert!(matches!(touch(&mut shard, &mut run, &mut out), Err(Error::Internal(_))));
             assert!(out.batch.is_empty() && out.effects.is_empty());
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_stored_defect_is_tolerated_but_excuses_no_other() {
-        let ((mut shard, mut run), mut out) = (started(), Outcome::default());
+        let ((mut shard, mut run), mut out) = (shard_with_run(), Outcome::default());
         run.state.info.buffered_bytes = 1;
         run.record_rows(&mut shard, &mut out);
         shard.store.table.apply(2, out.batch);
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_decision_that_is_half_recorded_ends_the_term() {
-        let ((mut shard, mut run), mut out) = (started(), Outcome::default());
+        let ((mut shard, mut run), mut out) = (shard_with_run(), Outcome::default());
         assert_eq!(touch(&mut shard, &mut run, &mut out), Ok(()));
         run.state.info.buffered_bytes = 1;
         assert!(touch(&mut shard, &mut run, &mut out).is_err());
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_refused_wake_up_comes_again() {
-        let (mut shard, mut run) = started();
+        let (mut shard, mut run) = shard_with_run();
         let (due, later) = (NOW + Duration::from_secs(10), NOW + Duration::from_secs(20));
         assert_eq!(shard.wakes.take_due(&shard.store, due, 9), Ok(vec![run.id()]));
         shard.store.slots.slot_record.slots = Slots::default();

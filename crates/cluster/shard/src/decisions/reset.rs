@@ -169,7 +169,7 @@ impl Run {
             })?;
             shard.store.index_requests(&self.state, &mut out.batch);
             if continued.last() == Some(&self.id()) {
-                after.extend(self.written(out));
+                after.extend(self.pending_events(out));
             }
         } else if own_to.is_some() {
             self.state.info.reset_to = own_to;
@@ -198,7 +198,7 @@ impl Run {
     }
 
     /// The events that `out` is about to add to this run's history.
-    fn written(&self, out: &Outcome) -> Vec<HistoryEvent> {
+    fn pending_events(&self, out: &Outcome) -> Vec<HistoryEvent> {
         let rows = history::added_rows(&out.batch, self.id());
         rows.filter_map(|(_, raw)| history::decode_batch(raw).ok()).flatten().collect()
     }

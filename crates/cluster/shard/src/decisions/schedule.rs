@@ -28,11 +28,11 @@ const DESCRIBE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Most descriptions that wait. Others return the current state at once.
 const DESCRIBERS_MAX: usize = 1_000;
 
-pub(crate) fn missing() -> Error {
+pub(crate) fn schedule_not_found() -> Error {
     Error::not_found("schedule not found")
 }
 
-fn created() -> Reply {
+fn create_reply() -> Reply {
     let conflict_token = schedule::FIRST_TOKEN.to_be_bytes().to_vec().into();
     Reply::CreateSchedule(Box::new(api::CreateScheduleResponse { conflict_token }))
 }
@@ -56,7 +56,7 @@ pub(crate) fn create_schedule(
         }
         Ok(())
     })?;
-    out.effects.push(Effect::Reply(id, Ok(created())));
+    out.effects.push(Effect::Reply(id, Ok(create_reply())));
     Ok((run, out))
 }
 
@@ -113,7 +113,7 @@ impl Run {
         r: api::CreateScheduleRequest,
     ) -> CallResult {
         if self.state.info.start_request_id == r.request_id {
-            return Ok(Some(created()));
+            return Ok(Some(create_reply()));
         }
         Err(self.schedule_exists())
     }
@@ -148,7 +148,7 @@ impl Run {
         if cx.shard.mode.is_frozen() {
             let token = self.conflict_token();
             ScheduleTransaction::new(&mut self.state, cx.now)
-                .ok_or_else(missing)?
+                .ok_or_else(schedule_not_found)?
                 .pause_without_acting(&r);
             self.skip_lost_tokens(cx.shard, token);
             self.record_rows(cx.shard, cx.out);
@@ -189,7 +189,7 @@ impl Run {
         _: api::DescribeScheduleRequest,
     ) -> CallResult {
         let CallCx { now, id, deadline, .. } = cx;
-        let known = self.state.schedule.as_deref().ok_or_else(missing)?;
+        let known = self.state.schedule.as_deref().ok_or_else(schedule_not_found)?;
         let number = known.last_begun();
         if known.is_starting(number) && self.describers.len() < DESCRIBERS_MAX {
             let until = (now + DESCRIBE_WAIT_MAX).min(deadline - LONG_POLL_MARGIN).max(now);
@@ -238,7 +238,8 @@ impl Run {
         decide: impl FnOnce(&mut ScheduleTransaction<'_>) -> Result<()>,
     ) -> Result<()> {
         let (skipped, token) = (self.state.skipped_starts(), self.conflict_token());
-        let mut tx = ScheduleTransaction::new(&mut self.state, now).ok_or_else(missing)?;
+        let mut tx =
+            ScheduleTransaction::new(&mut self.state, now).ok_or_else(schedule_not_found)?;
         decide(&mut tx)?;
         let mut done = tx.finish();
         self.skip_lost_tokens(shard, token);
@@ -297,7 +298,7 @@ impl Run {
                 Body::ChildClosed { first_run_id, event, .. } => {
                     tx.closed(number, &message.sender.workflow_id, *first_run_id, event);
                 }
-                _ => return Err(missing()),
+                _ => return Err(schedule_not_found()),
             }
             Ok(())
         });

@@ -20,7 +20,7 @@ use crate::{
     shard::Shard,
 };
 
-fn started(kind: StandaloneKind, run: RunId, is_new: bool) -> Reply {
+fn start_reply(kind: StandaloneKind, run: RunId, is_new: bool) -> Reply {
     let run_id = run.to_string();
     match kind {
         StandaloneKind::Activity => {
@@ -53,7 +53,7 @@ pub(crate) fn start_standalone(
     let mut run = Run::new(state);
     shard.record_start(&run.state, &mut out.batch);
     run.record(shard, &transition, &mut out);
-    out.effects.push(Effect::Reply(id, Ok(started(kind, run.id(), true))));
+    out.effects.push(Effect::Reply(id, Ok(start_reply(kind, run.id(), true))));
     Ok((run, out))
 }
 
@@ -108,7 +108,7 @@ impl Run {
         if self.state.info.start_request_id == start.request_id
             || self.state.attached_requests.contains(start.request_id)
         {
-            return Ok(Some(started(start.kind, self.id(), false)));
+            return Ok(Some(start_reply(start.kind, self.id(), false)));
         }
         if !start.uses_existing {
             return Err(self.standalone_already_started(start.kind));
@@ -116,7 +116,7 @@ impl Run {
         self.change(shard, now, out, |tx| {
             tx.attach_to_standalone(start.request_id, start.options, start.links, start.callbacks)
         })?;
-        Ok(Some(started(start.kind, self.id(), false)))
+        Ok(Some(start_reply(start.kind, self.id(), false)))
     }
 
     /// The execution's history, including events that `batch` is about to add.

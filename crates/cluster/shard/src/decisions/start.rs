@@ -22,7 +22,7 @@ use crate::{
         new_run::{StartParams, begin_run, client_start},
         schedule::create_schedule,
         standalone::start_standalone,
-        workflow_task::decoded,
+        workflow_task::decode_task,
     },
     outcome::{Effect, Outcome},
     run::Run,
@@ -34,8 +34,12 @@ use crate::{
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` for invalid settings, or a run that is too large. Nothing changes then.
-pub fn start_run(shard: &mut Shard, starting: StartParams, call: &Call) -> Result<(Run, Outcome)> {
-    let StartParams { now, id, namespace, new_run, .. } = starting;
+pub fn start_run(
+    shard: &mut Shard,
+    start_params: StartParams,
+    call: &Call,
+) -> Result<(Run, Outcome)> {
+    let StartParams { now, id, namespace, new_run, .. } = start_params;
     let mut out = Outcome::default();
     match call {
         Call::StartWorkflowExecution(r) => {
@@ -60,7 +64,7 @@ pub fn start_run(shard: &mut Shard, starting: StartParams, call: &Call) -> Resul
             out.effects.push(Effect::Reply(id, Ok(reply)));
             Ok((run, out))
         }
-        Call::ExecuteMultiOperation(r) => start_multi(shard, starting, r),
+        Call::ExecuteMultiOperation(r) => start_multi(shard, start_params, r),
         Call::CreateSchedule(r) => create_schedule(shard, now, id, namespace, new_run, r),
         Call::StartActivityExecution(r) => {
             let begin = |ctx: Ctx<'_>| activity::start(ctx, namespace, new_run, r);
@@ -102,14 +106,14 @@ impl Run {
             return self.started_eagerly(shard, r, out).map(Some);
         }
         if self.state.attached_requests.contains(&r.request_id) {
-            return Ok(Some(started(self, false)));
+            return Ok(Some(start_reply(self, false)));
         }
         match r.workflow_id_conflict_policy() {
             WorkflowIdConflictPolicy::UseExisting => {
                 if r.on_conflict_options.is_some() {
                     self.change(shard, now, out, |tx| tx.attach_start(r))?;
                 }
-                let mut reply = started(self, false);
+                let mut reply = start_reply(self, false);
                 if let Reply::StartWorkflowExecution(response) = &mut reply {
                     // The run is open, and this reply has no details.
                     response.status = Status::Running as i32;
@@ -136,7 +140,7 @@ impl Run {
         r: &api::StartWorkflowExecutionRequest,
         out: &Outcome,
     ) -> Result<Reply> {
-        let mut reply = started(self, true);
+        let mut reply = start_reply(self, true);
         let is_first = self
             .state
             .started_workflow_task()
@@ -145,7 +149,8 @@ impl Run {
             && is_first
             && let Reply::StartWorkflowExecution(response) = &mut reply
         {
-            response.eager_workflow_task = Some(decoded(self.workflow_task(shard, false, out)?)?);
+            response.eager_workflow_task =
+                Some(decode_task(self.workflow_task(shard, false, out)?)?);
         }
         Ok(reply)
     }
@@ -245,13 +250,13 @@ impl Run {
     pub fn replace(
         &mut self,
         shard: &mut Shard,
-        starting: StartParams,
+        start_params: StartParams,
         call: &Call,
     ) -> Result<(Run, Outcome)> {
-        let (run, started) = start_run(shard, starting, call)?;
+        let (run, started) = start_run(shard, start_params, call)?;
         let mut out = Outcome::default();
-        let text = starting.new_run.to_string();
-        self.change(shard, starting.now, &mut out, |tx| {
+        let text = start_params.new_run.to_string();
+        self.change(shard, start_params.now, &mut out, |tx| {
             tx.terminate_for_new_run(&text);
             Ok(())
         })?;
@@ -262,7 +267,7 @@ impl Run {
     }
 }
 
-fn started(run: &Run, is_new: bool) -> Reply {
+fn start_reply(run: &Run, is_new: bool) -> Reply {
     Reply::StartWorkflowExecution(Box::new(api::StartWorkflowExecutionResponse {
         run_id: run.id().to_string(),
         first_execution_run_id: run.state.info.first_run_id.to_string(),

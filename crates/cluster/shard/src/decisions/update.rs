@@ -205,7 +205,7 @@ impl Run {
         Ok(match status {
             UpdateStatus::Admitted => (Stage::Admitted, None),
             UpdateStatus::Accepted => (Stage::Accepted, None),
-            UpdateStatus::Failed(failure) => (Stage::Completed, Some(failed(failure))),
+            UpdateStatus::Failed(failure) => (Stage::Completed, Some(failure_outcome(failure))),
             UpdateStatus::Aborted(error) => return Err(error),
             UpdateStatus::Completed { event_id } => {
                 let event = shard.store.event_with(&out.batch, self.id(), event_id)?;
@@ -291,7 +291,9 @@ impl Run {
                     continue;
                 }
                 Some(UpdateEvent::Recorded) => self.update_reached(shard, out, &waiter.update_id),
-                Some(UpdateEvent::Rejected(f)) => Ok((Stage::Completed, Some(failed(f.clone())))),
+                Some(UpdateEvent::Rejected(f)) => {
+                    Ok((Stage::Completed, Some(failure_outcome(f.clone()))))
+                }
                 Some(UpdateEvent::Aborted(error)) => Err(error.clone()),
                 Some(UpdateEvent::Continued) => {
                     // The reply says that the workflow is closing.
@@ -366,6 +368,6 @@ fn stage(policy: Option<&WaitPolicy>) -> i32 {
     policy.map_or(0, |p| p.lifecycle_stage)
 }
 
-fn failed(failure: Failure) -> UpdateOutcome {
+fn failure_outcome(failure: Failure) -> UpdateOutcome {
     UpdateOutcome { value: Some(Value::Failure(failure)) }
 }

@@ -17,12 +17,12 @@ pub(crate) fn check(shard: &Shard, info: &Info, t: &Transition) {
     let (namespace_id, run_id) = (info.namespace, info.run_id);
     let workflow_id = info.workflow_id.as_str();
     if passes(events, t.events.len(), limits.history_events_warn) {
-        metrics::warned("history_events");
+        metrics::count_size_warning("history_events");
         warn!(%namespace_id, workflow_id, %run_id, shard = %shard.id, events,
             "a run's history has many events; it should continue as new");
     }
     if passes(info.history_bytes, t.history.len(), limits.history_bytes_warn) {
-        metrics::warned("history_bytes");
+        metrics::count_size_warning("history_bytes");
         warn!(%namespace_id, workflow_id, %run_id, shard = %shard.id, bytes = info.history_bytes,
             "a run's history is large; it should continue as new");
     }
@@ -30,7 +30,7 @@ pub(crate) fn check(shard: &Shard, info: &Info, t: &Transition) {
         for event in &t.events {
             let bytes = event.encoded_len();
             if bytes > limits.blob_size_warn {
-                metrics::warned("blob");
+                metrics::count_size_warning("blob");
                 warn!(%namespace_id, workflow_id, %run_id, shard = %shard.id, bytes,
                     event_id = event.event_id, event_type = event.event_type().as_str_name(),
                     "an event carries a large payload");
@@ -42,7 +42,7 @@ pub(crate) fn check(shard: &Shard, info: &Info, t: &Transition) {
         kind == EventType::WorkflowExecutionStarted || kind == EventType::WorkflowPropertiesModified
     });
     if sets_memo && info.memo.encoded_len() > limits.memo_size_warn {
-        metrics::warned("memo");
+        metrics::count_size_warning("memo");
         warn!(%namespace_id, workflow_id, %run_id, shard = %shard.id,
             bytes = info.memo.encoded_len(), "a run's memo is large");
     }

@@ -80,7 +80,7 @@ impl Run {
         if !self.state.is_running() || self.state.info.transitions != position.transitions {
             return Ok(true);
         }
-        seen.map_or(Ok(false), |seen| Ok(self.seen(shard, batch)? != seen))
+        seen.map_or(Ok(false), |seen| Ok(self.seen_run(shard, batch)? != seen))
     }
 
     /// Answers clients whose event happened or whose wait is over. The latter poll again.

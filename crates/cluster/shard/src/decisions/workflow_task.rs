@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A workflow task as part of another reply.
-pub(crate) fn decoded(task: PolledWorkflowTask) -> Result<api::PollWorkflowTaskQueueResponse> {
+pub(crate) fn decode_task(task: PolledWorkflowTask) -> Result<api::PollWorkflowTaskQueueResponse> {
     task.decode_events().map_err(|e| Error::internal(format!("cannot decode the history: {e}")))
 }
 
@@ -76,7 +76,7 @@ impl Run {
         // The run may have ended, if this change took its history over the limit.
         if done.started_next && self.state.started_workflow_task().is_some() {
             self.queries.shift(QueryStage::Buffered, QueryStage::Attached);
-            let mut task = decoded(self.workflow_task(shard, true, out)?)?;
+            let mut task = decode_task(self.workflow_task(shard, true, out)?)?;
             task.workflow_execution_task_queue =
                 Some(convert::normal_queue(&self.state.info.task_queue));
             response.workflow_task = Some(task);

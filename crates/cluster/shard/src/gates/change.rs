@@ -21,7 +21,7 @@ use everspan_types::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::invariants::{broken, check_head, count_down};
+use super::invariants::{check_head, count_down, invariant_error};
 use crate::rows::{
     ReadRows,
     gate::{
@@ -74,7 +74,7 @@ pub(super) struct GateResult {
 }
 
 pub(super) fn lost_waiter() -> Error {
-    broken("each permit that a gate counts has its rows")
+    invariant_error("each permit that a gate counts has its rows")
 }
 
 impl<'a> GateChange<'a> {

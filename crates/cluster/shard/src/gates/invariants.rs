@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The error for rows and counts that contradict each other.
-pub(super) fn broken(what: &str) -> Error {
+pub(super) fn invariant_error(what: &str) -> Error {
     Error::internal(what)
 }
 
@@ -27,8 +27,9 @@ pub(super) fn count_down(count: &mut u64) -> Result<()> {
 
 /// Updates a count for one thing that did, and does now, belong to it.
 pub(super) fn recount(count: &mut u64, [before, after]: [bool; 2]) -> Result<()> {
-    let others =
-        count.checked_sub(before.into()).ok_or_else(|| broken("a gate counts each of its rows"))?;
+    let others = count
+        .checked_sub(before.into())
+        .ok_or_else(|| invariant_error("a gate counts each of its rows"))?;
     *count = others + u64::from(after);
     Ok(())
 }
@@ -57,7 +58,10 @@ pub(super) fn check_head(head: &GateHead) -> Result<()> {
             queues.is_sorted_by(|a, b| a.front.priority < b.front.priority),
         ),
     ];
-    invariants.iter().find(|(_, holds)| !holds).map_or(Ok(()), |(what, _)| Err(broken(what)))
+    invariants
+        .iter()
+        .find(|(_, holds)| !holds)
+        .map_or(Ok(()), |(what, _)| Err(invariant_error(what)))
 }
 
 impl Gates {
@@ -71,9 +75,9 @@ impl Gates {
         let mut left = [totals.gates, totals.holders, totals.waiters];
         for head in heads {
             for (left, count) in left.iter_mut().zip(head.counts()) {
-                *left = left
-                    .checked_sub(count)
-                    .ok_or_else(|| broken("the sums of a limit include each of its gates"))?;
+                *left = left.checked_sub(count).ok_or_else(|| {
+                    invariant_error("the sums of a limit include each of its gates")
+                })?;
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use everspan_types::Result;
 
 use super::{
     change::{GateChange, lost_waiter},
-    invariants::{broken, count_down, recount},
+    invariants::{count_down, invariant_error, recount},
 };
 use crate::rows::{
     gate::QueuePosition,
@@ -149,7 +149,7 @@ impl GateChange<'_> {
                 None => return Ok(found),
             }
         }
-        Err(broken("the loans of a place form no circle"))
+        Err(invariant_error("the loans of a place form no circle"))
     }
 
     fn links(&self, permit: PermitId) -> Result<Option<LoanLinks>> {

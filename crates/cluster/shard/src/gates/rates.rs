@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     GRANTS_MAX, GateLimit, Gates,
     change::GateChange,
-    invariants::{broken, count_down},
+    invariants::{count_down, invariant_error},
 };
 use crate::{
     rows::gate::{GateKeys, RateWindow},
@@ -187,7 +187,7 @@ impl<'a> GateChange<'a> {
     /// The time of a stored start. The oldest has index 0.
     fn start_time(&self, index: u64) -> Result<Time> {
         let time = self.read(&self.keys.start(self.head.window.first + index))?;
-        time.ok_or_else(|| broken("each start that a gate counts has its row"))
+        time.ok_or_else(|| invariant_error("each start that a gate counts has its row"))
     }
 
     /// The earliest start of the waiter at `position`. Each start follows the one `rate.starts` before it by a period.

@@ -103,7 +103,7 @@ pub(super) fn step(
         {
             return Ok(ScanStep { outcome: Some(outcome), has_advanced: false });
         }
-        ReviewStage::ReachingRuns(_) => ReviewStage::ReachingGates(messages.sent()),
+        ReviewStage::ReachingRuns(_) => ReviewStage::ReachingGates(messages.last_sent_sequence()),
         ReviewStage::ReachingGates(_) => {
             gates.reviews.remove(&namespace);
             let marks = LimitMarks { counted: review.number, ..gates.marks_of(namespace) };
@@ -158,6 +158,6 @@ fn review_runs(
     due.iter().for_each(|message| messages.post(store, message, out));
     Ok(match page.next.filter(|_| open.count() == page.records.len()) {
         Some(next) => ReviewStage::Reading(Some(next)),
-        None => ReviewStage::ReachingRuns(messages.sent()),
+        None => ReviewStage::ReachingRuns(messages.last_sent_sequence()),
     })
 }

@@ -64,7 +64,7 @@ impl GateTimers {
     }
 
     /// The limit whose turn it is, and the time from which to read its timers.
-    fn due(&self, now: Time) -> Option<(LimitId, Time)> {
+    fn next_due_limit(&self, now: Time) -> Option<(LimitId, Time)> {
         let (_, id) = self.turns.first().filter(|(turn, _)| *turn <= now)?;
         Some((*id, self.cursors.get(id)?.first))
     }
@@ -98,7 +98,7 @@ impl Gates {
         alarm: &mut InvariantAlarm,
         now: Time,
     ) -> Result<Option<ScanStep>> {
-        let Some((id, first)) = self.timers.due(now) else { return Ok(None) };
+        let Some((id, first)) = self.timers.next_due_limit(now) else { return Ok(None) };
         let limit = self.gate_limit(id);
         self.timers.set(id, Some(TimerCursor { first, turn: now + RETRY_DELAY }));
         if matches!(limit, GateLimit::Unknown) {

@@ -16,7 +16,7 @@ fn name() -> RunName {
 #[test]
 fn golden_archive_rows() {
     let rows: Rows = vec![
-        (archive::pending(NAMESPACE, AT, RUN), archive::waiting_since(AT)),
+        (archive::pending_key(NAMESPACE, AT, RUN), archive::waiting_since(AT)),
         (archive::receipt(RUN), archive::generation(3)),
         (archive::erasure(NAMESPACE, "order", RUN), archive::waiting_since(AT)),
     ];

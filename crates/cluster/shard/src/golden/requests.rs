@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-fn released() -> impl Iterator<Item = Vec<u8>> {
+fn released_requests() -> impl Iterator<Item = Vec<u8>> {
     let rows = from_text(include_str!("../../tests/golden/shard-questions.v2.hex"));
     rows.expect("a golden file").into_iter().map(|(_, raw)| raw)
 }
@@ -49,7 +49,7 @@ fn guarded_signal() -> Request {
 
 #[test]
 fn released_requests_survive_the_current_encoding() {
-    for raw in released() {
+    for raw in released_requests() {
         let request = decode(&encode(&decode(&raw), PROTOCOL).unwrap());
         let mut encodings =
             (PROTOCOL_OLDEST..TAGGED_OPTIONS).filter_map(|old| encode(&request, old));
@@ -60,7 +60,7 @@ fn released_requests_survive_the_current_encoding() {
 #[test]
 fn golden_shard_requests() {
     let signal = ReceivedRequest::Shard(ShardId(1), ShardRequest::Call(guarded_signal()));
-    let requests: Vec<_> = released().map(|raw| decode(&raw)).chain([signal]).collect();
+    let requests: Vec<_> = released_requests().map(|raw| decode(&raw)).chain([signal]).collect();
     let sent = requests.iter().map(|request| match request {
         ReceivedRequest::Shard(shard, request) => SentRequest::new(*shard, request, Time::ZERO),
         ReceivedRequest::Node(request) => SentRequest::Node(request.clone()),

@@ -52,7 +52,7 @@ fn golden_wait_rows() {
     .concat();
     let mut rows: Rows = vec![
         (keys::WAIT_SWEEP.to_vec(), SweepCause::OwnLoss.to_bytes()),
-        (keys::parked(3), check.to_bytes()),
+        (keys::parked_message(3), check.to_bytes()),
     ];
     rows.extend(shard_messages.iter().map(|message| (Vec::new(), message.to_bytes())));
     kind("wait-rows", 1).check(&(SweepCause::OwnLoss, check, shard_messages), &rows, |rows| {

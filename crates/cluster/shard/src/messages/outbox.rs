@@ -98,7 +98,7 @@ impl Outbox {
     }
 
     /// Messages to `to` up to `sequence` are committed.
-    pub fn committed(&mut self, to: ShardId, sequence: u64) {
+    pub fn record_committed(&mut self, to: ShardId, sequence: u64) {
         let queue = self.queues.entry(to).or_default();
         queue.committed = queue.committed.max(sequence);
     }
@@ -113,7 +113,7 @@ impl Outbox {
         message_state: &MessageState,
         to: ShardId,
     ) -> Result<Option<Delivery>> {
-        let start = self.undelivered(to);
+        let start = self.first_undelivered_key(to);
         let Some(queue) = self.queues.get_mut(&to).filter(|queue| !queue.is_busy) else {
             return Ok(None);
         };
@@ -153,7 +153,7 @@ impl Outbox {
         message_state: &MessageState,
         to: ShardId,
     ) -> Result<Option<Delivery>> {
-        let start = self.undelivered(to);
+        let start = self.first_undelivered_key(to);
         let Some(queue) = self.queues.get_mut(&to) else { return Ok(None) };
         let end = keys::outbox_message(to, queue.committed + 1);
         let Some(key) = store.table.next_key(&start, &end)? else { return Ok(None) };
@@ -178,7 +178,7 @@ impl Outbox {
         Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
     }
 
-    /// Records why a delivery failed. Call [`Outbox::delivered`] next.
+    /// Records why a delivery failed. Call [`Outbox::end_delivery`] next.
     pub(crate) fn record_failure(&mut self, to: ShardId, error: &Error) {
         // An overloaded shard refuses a delivery unread.
         if let Some(queue) = self.queues.get_mut(&to)
@@ -189,7 +189,7 @@ impl Outbox {
     }
 
     /// Ends a delivery. With `taken`, the messages up to that sequence took effect and are deleted.
-    pub fn delivered(
+    pub fn end_delivery(
         &mut self,
         store: &ShardStore,
         to: ShardId,
@@ -204,7 +204,7 @@ impl Outbox {
         }
         if let Some(taken) = taken {
             let end = keys::outbox_message(to, taken + 1);
-            let start = self.undelivered(to).min(end.clone());
+            let start = self.first_undelivered_key(to).min(end.clone());
             match store.scan(&start, &end, usize::MAX) {
                 Ok(rows) => rows.into_iter().for_each(|(key, _)| out.batch.delete(key.to_vec())),
                 // The next delivery repeats the others.
@@ -220,13 +220,13 @@ impl Outbox {
     }
 
     /// The key from which the messages to a shard are not delivered yet.
-    fn undelivered(&self, to: ShardId) -> Vec<u8> {
+    fn first_undelivered_key(&self, to: ShardId) -> Vec<u8> {
         let last = self.postponed.get(&to).and_then(|keys| keys.last());
         last.map_or_else(|| keys::outbox(to), |last| keys::past(last))
     }
 
-    /// Keeps the deletions of [`Outbox::delivered`] for [`Outbox::take_deletions`]. Returns how many wait now. If they
-    /// are lost with the leadership, the receiver ignores the repeated messages.
+    /// Keeps the deletions of [`Outbox::end_delivery`] for [`Outbox::take_deletions`]. Returns how many wait now. If
+    /// they are lost with the leadership, the receiver ignores the repeated messages.
     pub(crate) fn postpone(&mut self, to: ShardId, deletions: Batch) -> usize {
         if !deletions.is_empty() {
             self.postponed.entry(to).or_default().extend(deletions.ops.into_iter().map(|op| op.0));

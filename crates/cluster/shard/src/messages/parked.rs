@@ -78,7 +78,7 @@ impl MessageState {
         let sequence = last.map_or(0, |last| last + 1);
         self.parked.entry(receiver(message)).or_default().push_back(sequence);
         let mut out = Outcome::default();
-        out.batch.put(keys::parked(sequence), message.to_bytes());
+        out.batch.put(keys::parked_message(sequence), message.to_bytes());
         // The unreadable gate of one key must not keep the permits that all keys share.
         if let Some(rest) = message.relay_past_gate() {
             self.post(store, &rest, &mut out);

@@ -62,7 +62,7 @@ impl Checkpoints {
             .name("checkpoint".into())
             .spawn(move || run(&*store, &inbox, &report_failure))
             .map_err(|e| Error::internal(format!("cannot start the checkpoint thread: {e}")))?;
-        Ok(Self { jobs, fail, pacing: (pacing(every), bytes) })
+        Ok(Self { jobs, fail, pacing: (pacing_time(every), bytes) })
     }
 
     /// Queues a checkpoint.
@@ -107,7 +107,7 @@ fn run(
         });
         let is_failing = outcome.is_err();
         report_failure.send_if_modified(|was| std::mem::replace(was, is_failing) != is_failing);
-        written(outcome.map_err(|e| e.to_string()), steps.worked(Instant::now()));
+        written(outcome.map_err(|e| e.to_string()), steps.work_time(Instant::now()));
         wait = wait.min(tidy(store));
         if steps.is_rest_due(Instant::now()) && !is_memory_short() {
             std::thread::sleep(steps.rest(Instant::now()));
@@ -120,7 +120,7 @@ fn is_memory_short() -> bool {
 }
 
 /// For how long a checkpoint may pause, given the interval `every` between checkpoints.
-fn pacing(every: Duration) -> Duration {
+fn pacing_time(every: Duration) -> Duration {
     (every / 2).min(PACING_MAX)
 }
 
@@ -155,7 +155,7 @@ impl StepClock {
     }
 
     /// Time of all steps, without the pauses.
-    fn worked(&self, now: Instant) -> Duration {
+    fn work_time(&self, now: Instant) -> Duration {
         self.earlier + (now - self.began)
     }
 }
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn a_disk_that_hung_earns_no_long_rest() {
         let (start, seconds) = (Instant::now(), Duration::from_secs);
-        let steps = StepClock::new(start, start + pacing(seconds(3_600)));
+        let steps = StepClock::new(start, start + pacing_time(seconds(3_600)));
         assert!(!steps.is_rest_due(start + seconds(60)));
     }
 
@@ -193,7 +193,7 @@ mod tests {
         assert!(!steps.is_rest_due(at(31)) && steps.is_rest_due(at(45)));
         assert_eq!(steps.rest(at(45)), ms(5));
         assert!(!steps.is_rest_due(at(90)));
-        assert_eq!(steps.worked(at(90)), ms(65));
+        assert_eq!(steps.work_time(at(90)), ms(65));
         assert_eq!(steps.rest(at(90)), Duration::ZERO, "its sync may end late");
     }
 }

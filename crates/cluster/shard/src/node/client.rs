@@ -106,7 +106,7 @@ pub(crate) fn send_request(
     what: ShardRequest,
 ) -> oneshot::Receiver<Result<ShardResponse>> {
     let (reply, answer) = oneshot::channel();
-    addr.do_send(Input::Request(what, Caller::Channel(reply).traced()));
+    addr.do_send(Input::Request(what, Caller::Channel(reply).with_spans()));
     answer
 }
 
@@ -287,7 +287,7 @@ impl Shards {
         &self.inner.sent_members
     }
 
-    pub(crate) fn leaving(&self) -> &LeavingReplicas {
+    pub(crate) fn leaving_replicas(&self) -> &LeavingReplicas {
         &self.inner.leaving
     }
 

@@ -290,7 +290,7 @@ impl Shards {
                 self.sent_members().lock().insert(id, desired);
             }
             if is_mine {
-                if self.leaving().0.lock().remove(&id).is_some() {
+                if self.leaving_replicas().0.lock().remove(&id).is_some() {
                     self.log().silence(group, false);
                 }
             } else {
@@ -343,7 +343,7 @@ impl Shards {
     /// Removes a replica after it was silent for a while.
     async fn leave(&self, id: ShardId, committed: u64) {
         let group = u64::from(id.0);
-        let since = *self.leaving().0.lock().entry(id).or_insert_with(Instant::now);
+        let since = *self.leaving_replicas().0.lock().entry(id).or_insert_with(Instant::now);
         self.log().silence(group, true);
         if since.elapsed() < SILENT_PERIOD {
             return;
@@ -353,7 +353,7 @@ impl Shards {
         if !matches!(rx.await, Ok(Ok(()))) {
             return info!(shard = %id, "a replica cannot be removed now; trying again later");
         }
-        self.leaving().0.lock().remove(&id);
+        self.leaving_replicas().0.lock().remove(&id);
         if let Some(addr) = self.take_addr(id) {
             let (tx, rx) = oneshot::channel();
             addr.do_send(Input::Close(Caller::Channel(tx)));

@@ -83,7 +83,7 @@ impl Routes {
             }
             _ => self.peers().request(node, Topic::Shards, raw, wait).await,
         };
-        encoding.decode(request, &response.map_err(|error| unanswered(shard, error))?)
+        encoding.decode(request, &response.map_err(|error| no_response_error(shard, error))?)
     }
 
     /// Sends one request to another node, without retries.
@@ -100,11 +100,11 @@ impl Routes {
         };
         let raw = encode_for_node(request, self.peers().protocol());
         let response = self.peers().request(node, Topic::Shards, raw, wait).await;
-        decode_result(&response.map_err(|error| unanswered(shard, error))?)
+        decode_result(&response.map_err(|error| no_response_error(shard, error))?)
     }
 }
 
-fn unanswered(shard: ShardId, error: PeerRequestError) -> Error {
+fn no_response_error(shard: ShardId, error: PeerRequestError) -> Error {
     match error {
         PeerRequestError::NotSent(_) => Error::Moved { shard, leader: 0 },
         PeerRequestError::Unknown(reason) => Error::unavailable(reason),

@@ -42,7 +42,7 @@ impl ShardTasks {
     }
 
     /// The replica on this node, if it leads as far as this node knows.
-    fn leading(&self, shard: ShardId) -> Option<Addr<ShardActor>> {
+    fn local_leader(&self, shard: ShardId) -> Option<Addr<ShardActor>> {
         let shards = self.shards.get()?;
         shards.routes().leads(shard).then(|| shards.addr(shard)).flatten()
     }
@@ -54,7 +54,7 @@ impl ShardTasks {
         typed: TypedRequest<T>,
         done: impl FnOnce(Result<T>) + Send + 'static,
     ) {
-        if let Some(addr) = self.leading(shard) {
+        if let Some(addr) = self.local_leader(shard) {
             return addr.do_send(Input::Request(typed.request, Caller::callback(done)));
         }
         let Some(shards) = self.shards.get().cloned() else {
@@ -88,7 +88,7 @@ impl Shards {
     }
 
     /// Searches all nodes for the task that a poll took, after its broker failed to answer.
-    async fn taken(&self, poll: &str) -> Option<Offer> {
+    async fn find_started_task(&self, poll: &str) -> Option<Offer> {
         let routes = self.routes();
         let peers = routes.peers();
         tokio::time::sleep(TASK_SEARCH_DELAY).await;
@@ -180,7 +180,7 @@ impl TaskSource for ShardTasks {
         let Some(shards) = self.shards.get().cloned() else {
             return done(Err(StartError::Unavailable("the shard is starting".into())));
         };
-        let Some(addr) = self.leading(offer.shard) else {
+        let Some(addr) = self.local_leader(offer.shard) else {
             return shards.start_far(offer, poller, done);
         };
         if shards.routes().peers().is_alone() {
@@ -202,7 +202,9 @@ impl TaskSource for ShardTasks {
         let Some(shards) = self.shards.get().cloned() else { return done(None) };
         let this = self.clone();
         tokio::spawn(async move {
-            let Some(offer) = shards.taken(&poller.request_id).await else { return done(None) };
+            let Some(offer) = shards.find_started_task(&poller.request_id).await else {
+                return done(None);
+            };
             this.start(offer, poller, Box::new(move |started| done(started.ok())));
         });
     }

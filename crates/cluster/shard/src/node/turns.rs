@@ -32,7 +32,7 @@ pub(super) async fn call_in_turn(
     };
     let (waits, (reply, mut answer)) = (request.call.waits(), oneshot::channel());
     let send = |ticket| {
-        let caller = Caller::InTurn(reply, ticket).traced();
+        let caller = Caller::InTurn(reply, ticket).with_spans();
         addr.do_send(Input::Request(ShardRequest::Call(request), caller));
     };
     if waits {

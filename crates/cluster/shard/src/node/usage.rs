@@ -61,7 +61,9 @@ impl Shards {
         if peers.protocol() < RESTING_PEERS {
             return;
         }
-        let Some(change) = self.tally().totals.lock().exchange.unreported(node) else { return };
+        let Some(change) = self.tally().totals.lock().exchange.unreported_change(node) else {
+            return;
+        };
         let request = node_requests::UsageChanged { node: peers.me() };
         if self.routes().request_node(node, request, RESPONSE_TIMEOUT).await.is_ok() {
             self.tally().totals.lock().exchange.record_report(node, change);

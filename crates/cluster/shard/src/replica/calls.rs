@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Parameters of a run that a call starts now.
-pub(super) fn starting<D: Driver>(
+pub(super) fn start_params<D: Driver>(
     at: &ReplicaContext<'_, D>,
     id: CallId,
     request: &Request,
@@ -149,7 +149,8 @@ impl<D: Driver> Replica<D> {
                 StartEffect::Another,
             )?;
         }
-        let start = |shard: &mut Shard| start_run(shard, starting(at, id, request), &request.call);
+        let start =
+            |shard: &mut Shard| start_run(shard, start_params(at, id, request), &request.call);
         let started =
             self.supervise(|this| this.shard.on_behalf_of(request.principal.clone(), start));
         // At once: at the end of a term, the caller's node would repeat the call on the next leader.

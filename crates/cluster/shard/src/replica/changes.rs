@@ -114,7 +114,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Handles the commit of proposal `seq`: a majority has it on disk.
-    pub(super) fn committed(
+    pub(super) fn on_committed(
         &mut self,
         at: &ReplicaContext<'_, D>,
         seq: u64,
@@ -186,8 +186,8 @@ impl<D: Driver> Replica<D> {
     }
 
     /// A majority confirmed that this replica led when it sent the request with `token`.
-    pub(super) fn confirmed(&mut self, at: &ReplicaContext<'_, D>, token: u64) {
-        for held in self.lease.confirmed(token) {
+    pub(super) fn on_confirmed(&mut self, at: &ReplicaContext<'_, D>, token: u64) {
+        for held in self.lease.confirm(token) {
             match held {
                 LeaseWaiter::Effects(effects) => self.perform(at, effects),
                 LeaseWaiter::Read(PendingRead { caller, answer }) => {
@@ -273,7 +273,7 @@ impl<D: Driver> Replica<D> {
                 Effect::Offer(offer) => offers.push(offer),
                 Effect::CancelAttempt(command) => self.act(Action::CancelAttempt(command)),
                 Effect::Deliver(to, sequence) => {
-                    self.outbox.committed(to, sequence);
+                    self.outbox.record_committed(to, sequence);
                     receivers.insert(to);
                 }
                 Effect::Closed(workflow) => workflow.report(at.now),

@@ -181,7 +181,7 @@ impl<D: Driver> Replica<D> {
         else {
             return false;
         };
-        self.taken(at, from, sequence, Some(outcome));
+        self.finish_message(at, from, sequence, Some(outcome));
         self.resume_scan(BackgroundScan::Parked);
         true
     }
@@ -282,11 +282,11 @@ impl<D: Driver> Replica<D> {
         if let Ok(true) = is_taken {
             let ends_mark =
                 !shard_message.is_early() && self.shard.mail.early.contains(&(from, sequence));
-            return self.taken(at, from, sequence, ends_mark.then(Outcome::default));
+            return self.finish_message(at, from, sequence, ends_mark.then(Outcome::default));
         }
         let taken = is_taken.and_then(|_| self.shard.take_shard_message(from, &shard_message));
         match (taken, shard_message) {
-            (Ok(Some(outcome)), _) => self.taken(at, from, sequence, Some(outcome)),
+            (Ok(Some(outcome)), _) => self.finish_message(at, from, sequence, Some(outcome)),
             (Err(error), _) => {
                 at.driver.suspect(&error);
                 self.not_now(from, error);
@@ -320,7 +320,7 @@ impl<D: Driver> Replica<D> {
         if matches!(message.body, Body::Relay(_)) {
             // An unreadable run must not keep the permits of another.
             let outcome = receive_without_run(&mut self.shard, &message);
-            return self.taken(at, from, sequence, Some(outcome));
+            return self.finish_message(at, from, sequence, Some(outcome));
         }
         if from != PARKING && self.shard.mail.is_behind_parked(&message) {
             if !self.park(at, from) {
@@ -333,7 +333,7 @@ impl<D: Driver> Replica<D> {
         }
         if let Body::ToGate { gate, call } = &message.body {
             return match self.receive_at_gate(at, message.namespace, gate, call) {
-                Ok(outcome) => self.taken(at, from, sequence, Some(outcome)),
+                Ok(outcome) => self.finish_message(at, from, sequence, Some(outcome)),
                 Err(error) => {
                     at.driver.suspect(&error);
                     self.park_or_refuse(at, from, error);
@@ -375,13 +375,13 @@ impl<D: Driver> Replica<D> {
             Err(error) => Err(error),
         };
         match taken {
-            Ok(outcome) => self.taken(at, from, sequence, Some(outcome)),
+            Ok(outcome) => self.finish_message(at, from, sequence, Some(outcome)),
             Err(error) => self.park_or_refuse(at, from, error),
         }
     }
 
     /// Ends the current message. It took effect in `outcome`, or in one that was submitted before.
-    fn taken(
+    fn finish_message(
         &mut self,
         at: &ReplicaContext<'_, D>,
         from: ShardId,
@@ -449,7 +449,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Handles the result of a delivery to `to`.
-    pub(super) fn delivered(
+    pub(super) fn on_delivered(
         &mut self,
         at: &ReplicaContext<'_, D>,
         to: ShardId,
@@ -465,7 +465,7 @@ impl<D: Driver> Replica<D> {
             Err(error) => self.outbox.record_failure(to, error),
         }
         let last = taken.as_ref().ok().map(|taken| taken.last);
-        match self.outbox.delivered(&self.shard.store, to, last) {
+        match self.outbox.end_delivery(&self.shard.store, to, last) {
             Ok(outcome) => {
                 let count = self.outbox.postpone(to, outcome.batch);
                 if count >= DELIVERY_MAX || self.awaits_deletions() {
@@ -503,9 +503,11 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Handles a run's result for the current message.
-    pub(super) fn received(&mut self, at: &ReplicaContext<'_, D>, received: ReceiveOutcome) {
+    pub(super) fn on_received(&mut self, at: &ReplicaContext<'_, D>, received: ReceiveOutcome) {
         match received {
-            ReceiveOutcome::Taken { from, sequence } => self.taken(at, from, sequence, None),
+            ReceiveOutcome::Taken { from, sequence } => {
+                self.finish_message(at, from, sequence, None)
+            }
             ReceiveOutcome::Again => self.inbox.is_busy = false,
             ReceiveOutcome::NotNow { from, error } => self.park_or_refuse(at, from, error),
         }

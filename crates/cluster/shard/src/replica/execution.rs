@@ -11,7 +11,7 @@ use crate::{
     outcome::{Effect, Outcome},
     replica::{
         Replica,
-        calls::starting,
+        calls::start_params,
         loaded_run::Execution,
         loaded_runs::{LoadedRun, RunHandle},
         memory::has_large_tasks,
@@ -102,7 +102,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// The state of a loaded run, if this is its current execution.
-    fn loaded(&mut self, execution: &Execution) -> Option<&mut LoadedRun> {
+    fn loaded_run(&mut self, execution: &Execution) -> Option<&mut LoadedRun> {
         self.runs.of_execution(execution.run.id(), execution.number)
     }
 
@@ -126,7 +126,7 @@ impl<D: Driver> Replica<D> {
                 let is_timer = matches!(input, RunInput::Timer);
                 self.take(at, execution, input);
                 if !execution.run.state.is_running()
-                    && let Some(loaded) = self.loaded(execution)
+                    && let Some(loaded) = self.loaded_run(execution)
                 {
                     loaded.is_closed = true;
                 }
@@ -159,7 +159,7 @@ impl<D: Driver> Replica<D> {
             execution.timer = None;
             self.prune(at, &mut execution.run);
         } else {
-            if let Some(loaded) = self.loaded(execution) {
+            if let Some(loaded) = self.loaded_run(execution) {
                 loaded.pending = loaded.pending.saturating_sub(1);
             } else if let Some(left) = &mut execution.left {
                 *left = left.saturating_sub(1);
@@ -177,7 +177,7 @@ impl<D: Driver> Replica<D> {
         if execution.run.is_deleted() {
             return self.refuse(at, input);
         }
-        if self.shard.mode.freezing.role_number != 0 && self.loaded(execution).is_none() {
+        if self.shard.mode.freezing.role_number != 0 && self.loaded_run(execution).is_none() {
             // The shard dropped the run when it froze, or when a follower changed it.
             return;
         }
@@ -192,7 +192,7 @@ impl<D: Driver> Replica<D> {
         // The events of inputs that already wait should join the task.
         let may_start =
             matches!(input, RunInput::Call(..) | RunInput::Wake | RunInput::Receive { .. })
-                && self.loaded(execution).is_some_and(|loaded| loaded.pending == 0);
+                && self.loaded_run(execution).is_some_and(|loaded| loaded.pending == 0);
         let is_read = reads_own_run(&input);
         if let Some(mut outcome) = self.decide_supervised(at, &mut execution.run, input) {
             if at.driver.has(ReplicaBug::ReleaseAtClose) && !execution.run.state.is_running() {
@@ -223,7 +223,7 @@ impl<D: Driver> Replica<D> {
     /// Drops calls whose callers have disconnected.
     pub(super) fn prune(&mut self, at: &ReplicaContext<'_, D>, run: &mut Run) {
         let gone: Vec<CallId> =
-            run.waiting().into_iter().filter(|id| self.is_gone(at, *id)).collect();
+            run.waiting_calls().into_iter().filter(|id| self.is_gone(at, *id)).collect();
         if !gone.is_empty() {
             run.forget(|id| gone.contains(&id));
             self.drop_callers(&gone);
@@ -339,7 +339,7 @@ impl<D: Driver> Replica<D> {
             StartEffect::Replacement,
         );
         let replace =
-            |shard: &mut Shard| run.replace(shard, starting(at, id, request), &request.call);
+            |shard: &mut Shard| run.replace(shard, start_params(at, id, request), &request.call);
         let replaced =
             admitted.and_then(|()| self.shard.on_behalf_of(request.principal.clone(), replace));
         match replaced {
@@ -365,7 +365,7 @@ impl<D: Driver> Replica<D> {
                 self.submit(at, Outcome { effects, ..Outcome::default() });
             }
             RunInput::Import(id, _) => {
-                let effects = vec![Effect::Imported(id, Ok(ImportProgress::missing()))];
+                let effects = vec![Effect::Imported(id, Ok(ImportProgress::not_found()))];
                 self.submit(at, Outcome { effects, ..Outcome::default() });
             }
             RunInput::ImportSchedule(id, _) => {
@@ -415,7 +415,7 @@ impl<D: Driver> Replica<D> {
         if !execution.run.is_deleted() {
             return false;
         }
-        if let Some(loaded) = self.loaded(execution) {
+        if let Some(loaded) = self.loaded_run(execution) {
             execution.left = Some(loaded.pending);
             self.runs.remove(execution.run.id());
         }
@@ -424,7 +424,7 @@ impl<D: Driver> Replica<D> {
 
     /// True if the run leaves memory because it is idle.
     fn passivate(&mut self, execution: &Execution) -> bool {
-        let Some(loaded) = self.loaded(execution) else { return false };
+        let Some(loaded) = self.loaded_run(execution) else { return false };
         loaded.is_waited_on = !execution.run.is_idle();
         if loaded.pending > 0 || loaded.is_waited_on {
             return false;
@@ -435,7 +435,7 @@ impl<D: Driver> Replica<D> {
 
     /// True if the run leaves memory because its slot is about to leave the shard.
     fn evict(&mut self, at: &ReplicaContext<'_, D>, execution: &mut Execution) -> bool {
-        if self.loaded(execution).is_none_or(|loaded| loaded.pending > 0) {
+        if self.loaded_run(execution).is_none_or(|loaded| loaded.pending > 0) {
             return false;
         }
         let info = &execution.run.state().info;
@@ -443,7 +443,7 @@ impl<D: Driver> Replica<D> {
         // The callers retry on this shard, and wait until the slot has moved.
         let again = Error::Elsewhere { slots, shard: self.shard.id };
         let refuse = |call| Effect::Reply(call, Err(again.clone()));
-        let effects: Vec<Effect> = execution.run.waiting().into_iter().map(refuse).collect();
+        let effects: Vec<Effect> = execution.run.waiting_calls().into_iter().map(refuse).collect();
         execution.run.forget(|_| true);
         self.submit(at, Outcome { effects, ..Outcome::default() });
         self.runs.remove(execution.run.id());

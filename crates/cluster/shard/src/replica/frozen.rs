@@ -81,7 +81,7 @@ impl<D: Driver> Replica<D> {
     /// they do not retry a call that fails after a long wait.
     pub(super) fn end_waits(&mut self, at: &ReplicaContext<'_, D>, run: &mut Run) {
         let is_earlier = |id: CallId| id.0 <= self.callers.frozen_after_call;
-        if self.shard.mode.is_frozen() && run.waiting().into_iter().any(is_earlier) {
+        if self.shard.mode.is_frozen() && run.waiting_calls().into_iter().any(is_earlier) {
             let effects = run.end_waits(&mut self.shard, at.now).effects;
             self.submit(at, Outcome { effects, ..Outcome::default() });
         }

@@ -91,7 +91,7 @@ impl<D: Driver> Replica<D> {
             self.load_run(run);
             return Ok(());
         }
-        let effects = vec![Effect::Imported(id, Ok(ImportProgress::missing()))];
+        let effects = vec![Effect::Imported(id, Ok(ImportProgress::not_found()))];
         self.submit(at, Outcome { effects, ..Outcome::default() });
         Ok(())
     }

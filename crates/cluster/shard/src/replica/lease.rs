@@ -71,7 +71,7 @@ impl<H> Lease<H> {
     }
 
     /// Handles a majority's confirmation of request `token`. Returns what may be answered now.
-    pub(crate) fn confirmed(&mut self, token: u64) -> Vec<H> {
+    pub(crate) fn confirm(&mut self, token: u64) -> Vec<H> {
         while let Some((oldest, at)) = self.pending.front().copied() {
             if oldest > token {
                 break;
@@ -118,20 +118,20 @@ mod tests {
         lease.hold(t0 + ms(10), "near");
         lease.hold(t0 + ms(900), "far");
         assert_eq!(lease.renew(t0 + ms(900)), Some(2));
-        assert_eq!(lease.confirmed(1), ["near"]);
+        assert_eq!(lease.confirm(1), ["near"]);
         assert!(
             lease.is_valid(t0 + LEASE_DURATION) && !lease.is_valid(t0 + LEASE_DURATION + ms(1))
         );
         assert!(lease.holds());
         lease.hold(t0 + ms(900), "given up");
         assert_eq!(lease.take(|held| *held != "far"), ["given up"]);
-        assert_eq!(lease.confirmed(2), ["far"]);
+        assert_eq!(lease.confirm(2), ["far"]);
         assert_eq!(lease.renew(t0 + ms(1_000)), None, "fresh");
         assert_eq!(lease.renew(t0 + ms(1_300)), Some(3));
         lease.hold(t0 + ms(1_300), "late");
         assert_eq!(lease.end(), ["late"]);
         assert!(!lease.is_valid(t0 + ms(1_300)));
-        assert_eq!(lease.confirmed(3), Vec::<&str>::new());
+        assert_eq!(lease.confirm(3), Vec::<&str>::new());
     }
 
     #[test]

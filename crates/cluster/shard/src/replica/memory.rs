@@ -12,7 +12,7 @@ use crate::{
         Replica,
         checkpoint::EARLY_BYTES_MIN,
         message::{Action, Driver, ReplicaContext, RunInput},
-        refusals::overloaded,
+        refusals::overloaded_error,
     },
     run::Run,
     shard::follow::FollowStep,
@@ -30,7 +30,7 @@ const REFUSING_FEED_BYTES: usize = 1 << 20;
 /// The error of a call for which a node has no memory.
 #[must_use]
 pub fn short_of_memory() -> Error {
-    overloaded("the node is short of memory (node.memory_bytes); try again later".into())
+    overloaded_error("the node is short of memory (node.memory_bytes); try again later".into())
 }
 
 /// True if a task of the run may be large.
@@ -59,7 +59,8 @@ impl<D: Driver> Replica<D> {
         self.feeds.bytes()
     }
 
-    /// True if the shard's own work must slow down until a checkpoint has made room. That is long before it refuses calls.
+    /// True if the shard's own work must slow down until a checkpoint has made room. That is long before it refuses
+    /// calls.
     pub(super) fn awaits_checkpoint(&self, at: &ReplicaContext<'_, D>) -> bool {
         let bytes = self.shard.store.table.memory_bytes();
         bytes > self.options.table_bytes_max / 2

@@ -20,7 +20,7 @@ impl ReplicaOptions {
     }
 }
 
-pub(super) fn overloaded(message: String) -> Error {
+pub(super) fn overloaded_error(message: String) -> Error {
     Error::ResourceExhausted {
         cause: ResourceExhaustedCause::SystemOverloaded,
         scope: ResourceExhaustedScope::System,
@@ -39,7 +39,10 @@ impl<D: Driver> Replica<D> {
         self.refusal(at).or_else(|| {
             let is_full = self.shard.store.table.large_bytes() >= self.options.large_bytes_max();
             (is_full && bytes() >= LARGE_ROW_BYTES).then(|| {
-                overloaded(format!("shard {} is overloaded with large payloads", self.shard.id))
+                overloaded_error(format!(
+                    "shard {} is overloaded with large payloads",
+                    self.shard.id
+                ))
             })
         })
     }
@@ -80,7 +83,7 @@ impl<D: Driver> Replica<D> {
             || self.shard.store.table.memory_bytes() >= self.options.table_bytes_max
             || at.is_congested
         {
-            return Some(overloaded(format!("shard {} is overloaded", self.shard.id)));
+            return Some(overloaded_error(format!("shard {} is overloaded", self.shard.id)));
         }
         None
     }

@@ -171,8 +171,11 @@ impl<D: Driver> Replica<D> {
 
     /// Unloads the runs of quiet slots and waits until their messages arrive. Then gives the slots.
     fn be_quiet(&mut self, at: &ReplicaContext<'_, D>) -> Duration {
-        let begin =
-            QuietSlots { since: at.counted, sent: self.shard.mail.sent(), evicted_at: None };
+        let begin = QuietSlots {
+            since: at.counted,
+            sent: self.shard.mail.last_sent_sequence(),
+            evicted_at: None,
+        };
         let mut quiet = self.giver.quiet.take().unwrap_or(begin);
         let (is_ready, since) = (self.is_quiet(at, &mut quiet), quiet.since);
         if is_ready && let Some(TransferOrder { to, .. }) = self.giver.order {
@@ -217,7 +220,7 @@ impl<D: Driver> Replica<D> {
                     self.act(Action::SendToRun { run, number, input: RunInput::Evict });
                 }
             }
-            quiet.sent = self.shard.mail.sent();
+            quiet.sent = self.shard.mail.last_sent_sequence();
             return false;
         }
         match self.shard.store.has_shard_messages_up_to(quiet.sent) {

@@ -159,7 +159,7 @@ impl<D: Driver> Replica<D> {
                 let is_stored = |id: &str| run.state.update_status(id).is_some();
                 run.update_waiters =
                     old.update_waiters.extract_if(.., |w| is_stored(&w.update_id)).collect();
-                old.waiting().into_iter().for_each(|id| self.answer(id, Err(error.clone())));
+                old.waiting_calls().into_iter().for_each(|id| self.answer(id, Err(error.clone())));
             }
             Err(_) => self.shard.alarm.ends_term = true,
         }

@@ -10,8 +10,8 @@ use crate::routes::Routes;
 
 /// How long to search for a leader, after the last one was lost, before the caller gets an error.
 pub const SEARCH_MAX: Duration = Duration::from_secs(8);
-/// The same limit for reading a backlog. It is enough for a few redirects, but not for an election: the task queue holds
-/// the tasks of all other shards meanwhile. The next leader makes the queue read again.
+/// The same limit for reading a backlog. It is enough for a few redirects, but not for an election: the task queue
+/// holds the tasks of all other shards meanwhile. The next leader makes the queue read again.
 pub const BACKLOG_SEARCH_MAX: Duration = Duration::from_millis(100);
 /// Shortest and longest delay before a retry.
 const PAUSES: Backoff = Backoff::from_millis(5, 100);
@@ -142,15 +142,23 @@ mod tests {
         Time::from_millis(millis)
     }
 
-    fn moved(leader: u64) -> Result<()> {
+    fn moved_error(leader: u64) -> Result<()> {
         Err(Error::Moved { shard: SHARD, leader })
     }
 
     #[test]
     fn an_answer_says_who_leads() {
-        assert_eq!(read(&moved(3), Some(2), 2, ME, false), (Some(3), false));
-        assert_eq!(read(&moved(0), Some(2), 2, ME, false), (Some(0), false), "it leads no more");
-        assert_eq!(read(&moved(0), Some(2), 3, ME, false), (None, false), "somebody else may");
+        assert_eq!(read(&moved_error(3), Some(2), 2, ME, false), (Some(3), false));
+        assert_eq!(
+            read(&moved_error(0), Some(2), 2, ME, false),
+            (Some(0), false),
+            "it leads no more"
+        );
+        assert_eq!(
+            read(&moved_error(0), Some(2), 3, ME, false),
+            (None, false),
+            "somebody else may"
+        );
         let damaged = Err::<(), _>(Error::Damaged("a row".into()));
         assert_eq!(read(&damaged, Some(2), 2, ME, false), (None, false), "another is to lead");
         let unknown = Err::<(), _>(Error::unavailable("lost"));
@@ -169,7 +177,7 @@ mod tests {
         let routes = routes();
         loop {
             search.next_node(now, &routes, SHARD);
-            match search.handle_reply(now, &routes, SHARD, moved(0)) {
+            match search.handle_reply(now, &routes, SHARD, moved_error(0)) {
                 SearchStep::Retry(pause) => now = now + pause,
                 SearchStep::Done(answer) => {
                     let error = Error::unavailable("shard 1 has no leader now");
@@ -186,7 +194,7 @@ mod tests {
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
         assert_eq!(search.next_node(at(0), &routes, SHARD), Some(ME));
         routes.learn(SHARD, ME);
-        search.handle_reply(at(1), &routes, SHARD, moved(0));
+        search.handle_reply(at(1), &routes, SHARD, moved_error(0));
         assert_eq!(routes.leader(SHARD), ME);
     }
 
@@ -202,7 +210,7 @@ mod tests {
             assert_eq!(search.next_node(at(0), &routes, SHARD), Some(3));
             routes.learn(SHARD, reported);
             routes.learn_from_reply(SHARD, known, None);
-            let next = search.handle_reply(at(1), &routes, SHARD, moved(ME));
+            let next = search.handle_reply(at(1), &routes, SHARD, moved_error(ME));
             assert_eq!(next, SearchStep::Retry(PAUSES.first));
             assert_eq!(routes.leader(SHARD), expected, "reported {reported}, known {known}");
         }
@@ -215,7 +223,7 @@ mod tests {
         routes.learn(SHARD, 2);
         assert_eq!(search.next_node(at(0), &routes, SHARD), Some(2));
         // The leader had the request for 20 s, then hands over.
-        let next = search.handle_reply(at(20_000), &routes, SHARD, moved(0));
+        let next = search.handle_reply(at(20_000), &routes, SHARD, moved_error(0));
         assert_eq!(next, SearchStep::Retry(PAUSES.first));
         assert_eq!(routes.leader(SHARD), 0);
         // The next leader takes the request and fails.
@@ -258,7 +266,7 @@ mod tests {
         assert!(late(at(0), ended), "{ended:?}");
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
         search.next_node(at(0), &routes(), SHARD);
-        search.handle_reply(at(30_000), &routes(), SHARD, moved(0));
+        search.handle_reply(at(30_000), &routes(), SHARD, moved_error(0));
         let ended = gives_up(&mut search, at(30_000));
         assert!(late(at(30_000), ended), "{ended:?}");
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(1_000), true);

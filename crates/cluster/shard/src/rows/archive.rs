@@ -10,7 +10,7 @@ const RECEIPTS: &[u8] = b"A";
 /// Prefix of the deleted runs that the archive may still have.
 pub(crate) const ERASURES: &[u8] = b"e";
 
-pub(crate) fn pending(namespace: NamespaceId, closed: Time, run: RunId) -> Vec<u8> {
+pub(crate) fn pending_key(namespace: NamespaceId, closed: Time, run: RunId) -> Vec<u8> {
     [PENDING, namespace.0.as_bytes(), &closed.as_nanos().to_be_bytes(), run.0.as_bytes()].concat()
 }
 

@@ -242,24 +242,25 @@ fn events_in(first: i64, raw: &Bytes) -> impl Iterator<Item = Result<(i64, Bytes
 }
 
 pub(crate) fn first_event(key: &[u8]) -> Result<i64> {
-    keys::first_event(key).ok_or_else(|| damaged("its key"))
+    keys::first_event(key).ok_or_else(|| decode_error("its key"))
 }
 
 /// Takes the next encoded event from the rest of a row.
 fn next_event(rest: &mut Bytes) -> Result<Bytes> {
     let tag = rest.get_u8();
-    let length = prost::decode_length_delimiter(&mut *rest).map_err(|e| damaged(&e.to_string()))?;
+    let length =
+        prost::decode_length_delimiter(&mut *rest).map_err(|e| decode_error(&e.to_string()))?;
     if tag != EVENT_TAG || length > rest.len() {
-        return Err(damaged("an event's length"));
+        return Err(decode_error("an event's length"));
     }
     Ok(rest.split_to(length))
 }
 
 fn decode_event(raw: Bytes) -> Result<HistoryEvent> {
-    deep_failures::decode_event(raw).map_err(|e| damaged(&e.to_string()))
+    deep_failures::decode_event(raw).map_err(|e| decode_error(&e.to_string()))
 }
 
-fn damaged(what: &str) -> Error {
+fn decode_error(what: &str) -> Error {
     Error::internal(format!("cannot decode the history: {what}"))
 }
 
@@ -280,7 +281,7 @@ fn batch_of(table: &Table, run: RunId, id: i64) -> Result<Option<(Bytes, Bytes)>
 }
 
 /// One sealed row in place of these rows, which come with their keys. None if it gains too little, or if
-/// [`unsealed`] would not return the same keys and events.
+/// [`unseal_rows`] would not return the same keys and events.
 pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes> {
     let (mut batches, mut stored_bytes, mut next) = (Vec::new(), 0, None);
     for (key, row) in rows {
@@ -299,8 +300,8 @@ pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes>
 ///
 /// # Errors
 /// If the row is damaged.
-pub fn unsealed(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
-    let run = keys::parse_run(key).ok_or_else(|| damaged("its key"))?;
+pub fn unseal_rows(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
+    let run = keys::parse_run(key).ok_or_else(|| decode_error("its key"))?;
     let (mut rows, mut next) = (Vec::new(), first_event(key)?);
     for row in unseal(row)? {
         let (key, batch) = (keys::history(run, next), plain(&row)?);
@@ -310,7 +311,7 @@ pub fn unsealed(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
     Ok(rows)
 }
 
-/// Like [`unsealed`], for a row of any form. `earlier` returns a row of the same run by its key.
+/// Like [`unseal_rows`], for a row of any form. `earlier` returns a row of the same run by its key.
 ///
 /// # Errors
 /// If the row is damaged, or a row that it needs is missing.
@@ -320,7 +321,7 @@ pub fn unpacked(
     earlier: impl Fn(&[u8]) -> Option<Bytes>,
 ) -> Result<Vec<(Bytes, Bytes)>> {
     let Some(run) = keys::parse_run(key).filter(|_| is_chained(row)) else {
-        return unsealed(key, row);
+        return unseal_rows(key, row);
     };
     let mut reader = RowReader::new(|first| Ok(earlier(&keys::history(run, first))));
     Ok(vec![(key.clone(), reader.plain(first_event(key)?, row)?)])
@@ -328,7 +329,8 @@ pub fn unpacked(
 
 /// The ID after the last event of a plain row.
 fn end_of(first: i64, batch: &Bytes) -> Result<i64> {
-    let (last, _) = events_in(first, batch).last().ok_or_else(|| damaged("an empty record"))??;
+    let (last, _) =
+        events_in(first, batch).last().ok_or_else(|| decode_error("an empty record"))??;
     Ok(last + 1)
 }
 
@@ -338,7 +340,7 @@ pub(crate) fn begins_row(table: &Table, run: RunId, id: i64) -> Result<bool> {
     if !sealed::is_sealed(&row) {
         return Ok(keys::first_event(&key) == Some(id));
     }
-    Ok(unsealed(&key, &row)?.iter().any(|(key, _)| keys::first_event(key) == Some(id)))
+    Ok(unseal_rows(&key, &row)?.iter().any(|(key, _)| keys::first_event(key) == Some(id)))
 }
 
 /// The value of any row of a shard, for a cluster without compression. A sealed row stays as it is: one plain row
@@ -514,8 +516,8 @@ mod tests {
         let event_in = |key: &[u8], raw: &Bytes, id| event_in_batch(first_event(key)?, raw, id);
         let raw = History { events: vec![HistoryEvent { event_id: 1, ..Default::default() }] };
         let raw = raw.encode_to_vec();
-        for damaged in [&raw[..raw.len() - 1], &[raw[0] + 8, raw[1]], &[0x0a, 0xff]] {
-            assert!(event_in(&key, &Bytes::copy_from_slice(damaged), 1).is_err(), "{damaged:?}");
+        for row in [&raw[..raw.len() - 1], &[raw[0] + 8, raw[1]], &[0x0a, 0xff]] {
+            assert!(event_in(&key, &Bytes::copy_from_slice(row), 1).is_err(), "{row:?}");
         }
         assert!(event_in(&key[..20], &raw.into(), 1).is_err());
     }

@@ -67,7 +67,7 @@ pub(crate) const OPEN_RUNS: &[u8] = b"n";
 /// Prefix of the totals of namespaces.
 pub(crate) const USAGE: &[u8] = b"u";
 
-/// Key of the extent of these totals; see [`counted`].
+/// Key of the extent of these totals; see [`usage_extent`].
 pub(crate) const COUNTED: &[u8] = b"U";
 
 /// Key of the last mark at which replicas compared their rows.
@@ -91,7 +91,7 @@ pub(crate) const WAIT_SWEEP: &[u8] = b"W";
 /// Prefix of the messages that are set aside.
 pub(crate) const PARKED: &[u8] = b"p";
 
-pub(crate) fn parked(sequence: u64) -> Vec<u8> {
+pub(crate) fn parked_message(sequence: u64) -> Vec<u8> {
     [PARKED, &sequence.to_be_bytes()[..]].concat()
 }
 
@@ -456,7 +456,7 @@ pub(crate) fn usage(namespace: NamespaceId) -> Vec<u8> {
 }
 
 /// Key of the extent of an epoch's totals. In a cluster, the epoch is always nil.
-pub(crate) fn counted(epoch: Uuid) -> Vec<u8> {
+pub(crate) fn usage_extent(epoch: Uuid) -> Vec<u8> {
     let epoch = if epoch.is_nil() { &[][..] } else { epoch.as_bytes() };
     [COUNTED, epoch].concat()
 }
@@ -505,7 +505,7 @@ pub(crate) fn taken_early(from: ShardId, sequence: u64) -> Vec<u8> {
 }
 
 /// Key of the last sequence taken from a shard.
-pub(crate) fn taken(from: ShardId) -> Vec<u8> {
+pub(crate) fn last_taken(from: ShardId) -> Vec<u8> {
     let mut key = vec![b'i'];
     key.extend(from.0.to_be_bytes());
     key

@@ -55,7 +55,7 @@ impl Shard {
                 Err(error) if is_lasting(&error, is_alone) => {
                     error!(shard = %self.id, workflow_id = to.1.as_str(), sequence,
                         "a message between shards is lost: no copy of it is readable");
-                    batch.delete(keys::parked(sequence));
+                    batch.delete(keys::parked_message(sequence));
                     self.wait_checks.begin(&mut self.gates, SweepCause::OwnLoss, batch);
                 }
                 Err(error) => return Err(error),

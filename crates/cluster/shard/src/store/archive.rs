@@ -34,7 +34,7 @@ fn mark_of(state: &State) -> Option<Vec<u8>> {
     let Info { namespace, close_time, run_id, .. } = state.info;
     let is_taken =
         state.schedule.is_none() && !state.is_standalone() && state.mode().rules().advances;
-    close_time.filter(|_| is_taken).map(|closed| archive::pending(namespace, closed, run_id))
+    close_time.filter(|_| is_taken).map(|closed| archive::pending_key(namespace, closed, run_id))
 }
 
 /// The result of an [`ArchiveCall`].
@@ -197,7 +197,7 @@ impl ShardStore {
         }
         let (retention, mut released) = (self.view.retention(namespace), Vec::new());
         let mark =
-            |(run, closed): &(RunName, Time)| archive::pending(namespace, *closed, run.run_id);
+            |(run, closed): &(RunName, Time)| archive::pending_key(namespace, *closed, run.run_id);
         let marks: Vec<Vec<u8>> = runs.iter().map(mark).collect();
         // The writer takes runs in the order of their marks, so one scan finds nearly all.
         let (Some(first), Some(last)) = (marks.iter().min(), marks.iter().max()) else {

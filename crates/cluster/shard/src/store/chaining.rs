@@ -1,5 +1,5 @@
-//! Chains the large history rows of a change to similar earlier ones. Keeps no state between changes, so it works as well
-//! after a restart or a long wait.
+//! Chains the large history rows of a change to similar earlier ones. Keeps no state between changes, so it works as
+//! well after a restart or a long wait.
 
 use bytes::Bytes;
 use everspan_storage::Batch;
@@ -33,7 +33,7 @@ impl ShardStore {
     pub(crate) fn chain_histories(&mut self, batch: &mut Batch) {
         while let Some(run) = self.runs_to_chain.pop() {
             for at in 0..batch.ops.len() {
-                if let Some(chained) = self.chained(run, &batch.ops[..=at]) {
+                if let Some(chained) = self.chained_row(run, &batch.ops[..=at]) {
                     batch.ops[at].1 = Some(chained);
                 }
             }
@@ -41,7 +41,7 @@ impl ShardStore {
     }
 
     /// The chained form of the last of these rows, if it is a large one of this run.
-    fn chained(&self, run: RunId, rows: &[(Bytes, Option<Bytes>)]) -> Option<Bytes> {
+    fn chained_row(&self, run: RunId, rows: &[(Bytes, Option<Bytes>)]) -> Option<Bytes> {
         let ((key, row), pending) = rows.split_last()?;
         let row = row.as_ref().filter(|row| row.len() >= history::CHAINED_BYTES_MIN)?;
         let start = keys::histories(run);

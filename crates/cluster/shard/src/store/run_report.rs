@@ -42,14 +42,14 @@ fn errors_key(run: RunId, scheduled_event_id: i64) -> Vec<u8> {
     keys::run_row(run, &State::attempt_errors_row(scheduled_event_id))
 }
 
-fn decoded(raw: &[u8]) -> Result<ActivityErrors> {
+fn decode_errors(raw: &[u8]) -> Result<ActivityErrors> {
     ActivityErrors::from_bytes(raw).map_err(|e| Error::internal(format!("errors of attempts: {e}")))
 }
 
 impl ShardStore {
     /// The errors of one activity, if it has any.
     pub(crate) fn activity_errors(&self, run: RunId, id: i64) -> Result<Option<ActivityErrors>> {
-        self.get(&errors_key(run, id))?.as_deref().map(decoded).transpose()
+        self.get(&errors_key(run, id))?.as_deref().map(decode_errors).transpose()
     }
 
     /// Adds an error to its activity's row. An unreadable row is replaced, since no decision depends on it.
@@ -100,7 +100,7 @@ impl ShardStore {
         for (_, raw) in
             self.table.scan(&start, &end, REPORTED_MAX, true).map_err(crate::rows::unreadable)?
         {
-            let errors = decoded(&raw)?;
+            let errors = decode_errors(&raw)?;
             all.insert(errors.scheduled_event_id, errors);
         }
         let failing = state.activities.values().filter(|activity| activity.last_failure.is_some());

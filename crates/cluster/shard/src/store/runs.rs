@@ -111,7 +111,7 @@ impl ShardStore {
         let rows = self.scan(&prefix, &end, usize::MAX)?;
         let Some((_, head)) = rows.first() else { return Ok(None) };
         let parts = rows.iter().map(|(key, value)| (&key[prefix.len()..], value.as_ref()));
-        let decode = || State::from_rows(parts).map(|state| Run::loaded(state, head));
+        let decode = || State::from_rows(parts).map(|state| Run::from_stored(state, head));
         let mut run = contain(PanicScope::Run, decode)?
             .map_err(|e| Error::internal(format!("run {run} on shard {}: {e}", self.id)))?;
         run.record.iter_mut().for_each(|record| self.use_stored_doubles(record));

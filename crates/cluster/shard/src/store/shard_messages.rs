@@ -44,7 +44,7 @@ impl ShardStore {
     /// # Errors
     /// If it cannot be read.
     pub fn taken(&self, from: ShardId) -> Result<u64> {
-        self.counter(&keys::taken(from))
+        self.counter(&keys::last_taken(from))
     }
 
     pub(crate) fn counter(&self, key: &[u8]) -> Result<u64> {
@@ -60,7 +60,8 @@ impl ShardStore {
 
     /// None if it was taken.
     pub(crate) fn parked_message(&self, sequence: u64) -> Result<Option<Message>> {
-        let message = self.get(&keys::parked(sequence))?.map(|raw| Message::from_bytes(&raw));
+        let message =
+            self.get(&keys::parked_message(sequence))?.map(|raw| Message::from_bytes(&raw));
         message.transpose().map_err(|e| Error::internal(format!("parked message {sequence}: {e}")))
     }
 }

@@ -133,7 +133,7 @@ struct NamespaceTotals {
 
 impl NamespaceTotals {
     /// The total of the queue with this prefix, if it has one or can get one.
-    fn named(&mut self, prefix: &[u8], is_added: bool) -> Option<&mut QueueTotal> {
+    fn queue_total(&mut self, prefix: &[u8], is_added: bool) -> Option<&mut QueueTotal> {
         // While there are others, some of them may be of this queue, and its own total would lack them.
         if is_added && self.others.is_empty() && !self.named.contains_key(prefix) {
             if self.named.len() >= NAMED_MAX {
@@ -186,7 +186,7 @@ impl QueueTotals {
         let position = keys::parse_backlog(prefix, key)?;
         let change = |tasks: u64| if is_added { tasks + 1 } else { tasks.saturating_sub(1) };
         let namespace = self.namespaces.entry(keys::parse_namespace(key)?).or_default();
-        let Some(total) = namespace.named(prefix, is_added) else {
+        let Some(total) = namespace.queue_total(prefix, is_added) else {
             let kind = keys::parse_queue(key)?.kind;
             let tasks = change(namespace.others.remove(&kind).unwrap_or(0));
             namespace.others.extend((tasks > 0).then_some((kind, tasks)));

@@ -115,7 +115,7 @@ impl Ledger {
     }
 
     fn counted_key(&self) -> Vec<u8> {
-        keys::counted(self.admission.epoch())
+        keys::usage_extent(self.admission.epoch())
     }
 
     /// The stored extent, and whether its row exists.

@@ -57,7 +57,7 @@ impl TotalsExchange {
     }
 
     /// The number of the change to report to a node, if there is one.
-    pub(crate) fn unreported(&self, node: u64) -> Option<u64> {
+    pub(crate) fn unreported_change(&self, node: u64) -> Option<u64> {
         (self.reported.get(&node) != Some(&self.change)).then_some(self.change)
     }
 
@@ -93,16 +93,17 @@ mod tests {
     #[test]
     fn a_node_reports_its_start_and_the_first_change_after_an_empty_reply() {
         let mut exchange = TotalsExchange::default();
-        let start = exchange.unreported(2).expect("others have the sums of an earlier process");
+        let start =
+            exchange.unreported_change(2).expect("others have the sums of an earlier process");
         exchange.record_report(2, start);
         exchange.on_own_change();
         exchange.on_empty_reply();
-        assert_eq!(exchange.unreported(2), None);
+        assert_eq!(exchange.unreported_change(2), None);
         exchange.on_own_change();
-        let change = exchange.unreported(2).expect("node 2 may not poll");
+        let change = exchange.unreported_change(2).expect("node 2 may not poll");
         exchange.on_empty_reply();
         exchange.on_own_change();
         exchange.record_report(2, change);
-        assert!(exchange.unreported(2).is_some(), "a change during the report");
+        assert!(exchange.unreported_change(2).is_some(), "a change during the report");
     }
 }

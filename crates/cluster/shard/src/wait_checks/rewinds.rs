@@ -34,7 +34,7 @@ impl Rewinds {
     }
 }
 
-fn decoded(raw: &[u8]) -> Result<Rewind> {
+fn decode_rewind(raw: &[u8]) -> Result<Rewind> {
     Rewind::from_bytes(raw)
         .map_err(|e| Error::internal(format!("the record of the shard's last rollback: {e}")))
 }
@@ -60,7 +60,7 @@ impl WaitChecks {
 
     /// Reads the row, since a restore or a follower may have written it.
     fn latest_rewind(&self, store: &ShardStore) -> Result<Option<Rewind>> {
-        let stored = store.get(keys::REWIND)?.as_deref().map(decoded).transpose()?;
+        let stored = store.get(keys::REWIND)?.as_deref().map(decode_rewind).transpose()?;
         let unwritten = self.rewinds.last.filter(|_| self.rewinds.is_unwritten);
         Ok(stored.into_iter().chain(unwritten).max_by_key(|rewind| rewind.until))
     }
@@ -105,7 +105,7 @@ impl WaitChecks {
             return Ok(self.rewinds.last);
         };
         let own = self.rewinds.last.unwrap_or_default();
-        let merged = Rewind { until: own.until.max(decoded(raw)?.until), ..own };
+        let merged = Rewind { until: own.until.max(decode_rewind(raw)?.until), ..own };
         *raw = merged.to_bytes().into();
         Ok(Some(merged))
     }

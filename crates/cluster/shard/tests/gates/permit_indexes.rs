@@ -3,7 +3,7 @@
 use super::*;
 
 /// A workflow's declaration. Its chain is its number.
-pub(super) fn declared(
+pub(super) fn declaration(
     number: u64,
     cohort: u64,
     ancestors: &[u64],
@@ -25,9 +25,9 @@ pub(super) fn declared(
 fn a_blocked_cohort_follows_its_limit() {
     let mut gated = Gated::with_permits(1);
     for (number, cohort) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
-        gated.call("a", &declared(number, cohort, &[], PermitIntent::Wait));
+        gated.call("a", &declaration(number, cohort, &[], PermitIntent::Wait));
     }
-    gated.call("a", &declared(1, 1, &[], PermitIntent::Yield));
+    gated.call("a", &declaration(1, 1, &[], PermitIntent::Yield));
     assert_eq!(gated.grants, [1, 4]);
     gated.set(2, Some(2));
     assert_eq!(gated.grants, [1, 4, 2]);
@@ -38,8 +38,8 @@ fn a_blocked_cohort_follows_its_limit() {
 #[test]
 fn a_closed_gate_lends_once_it_opens() {
     let mut gated = Gated::with_permits(0);
-    gated.call("a", &declared(1, 1, &[], PermitIntent::Hold));
-    gated.call("a", &declared(2, 2, &[1], PermitIntent::Wait));
+    gated.call("a", &declaration(1, 1, &[], PermitIntent::Hold));
+    gated.call("a", &declaration(2, 2, &[1], PermitIntent::Wait));
     assert!(gated.grants.is_empty());
     gated.set(2, Some(1));
     assert_eq!((gated.totals(), gated.grants), ((1, 1, 0), vec![2]));
@@ -79,14 +79,14 @@ fn golden_rosters() {
     use PermitIntent::{Hold, Requeue, Standby, Wait, Yield};
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
     let calls = [
-        declared(1, 1, &[], Wait),
-        declared(2, 1, &[], Wait),
-        declared(1, 1, &[], Yield),
-        declared(1, 1, &[], Standby),
-        declared(3, 2, &[], Hold),
-        declared(4, 3, &[3], Wait),
-        declared(5, 3, &[3], Wait),
-        declared(4, 3, &[3], Requeue),
+        declaration(1, 1, &[], Wait),
+        declaration(2, 1, &[], Wait),
+        declaration(1, 1, &[], Yield),
+        declaration(1, 1, &[], Standby),
+        declaration(3, 2, &[], Hold),
+        declaration(4, 3, &[3], Wait),
+        declaration(5, 3, &[3], Wait),
+        declaration(4, 3, &[3], Requeue),
     ];
     let mut gated = Gated::with_permits(1);
     calls.iter().for_each(|call| gated.call("a", call));

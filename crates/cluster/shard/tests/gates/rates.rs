@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_execution::gate::PermitIntent::{Hold, KeepStart, Wait, Yield};
 use everspan_shard::RateQuery;
 
-use super::{permit_indexes::declared, *};
+use super::{permit_indexes::declaration, *};
 
 fn after(seconds: u64) -> Time {
     NOW + Duration::from_secs(seconds)
@@ -70,11 +70,11 @@ fn the_period_begins_at_the_start_and_not_at_the_grant() {
 fn a_yielded_start_goes_only_to_other_cohorts() {
     let mut gated = Gated::with_rate("1/10s");
     for (number, cohort) in [(1, 1), (2, 1), (3, 2)] {
-        gated.call("a", &declared(number, cohort, &[], Wait));
+        gated.call("a", &declaration(number, cohort, &[], Wait));
     }
-    gated.call("a", &declared(1, 1, &[], Yield));
+    gated.call("a", &declaration(1, 1, &[], Yield));
     gated.start("a", 3);
-    gated.call("a", &declared(1, 1, &[], Wait));
+    gated.call("a", &declaration(1, 1, &[], Wait));
     assert_eq!(gated.grants, [1, 3]);
     gated.advance_to(10);
     assert_eq!(gated.grants, [1, 3, 1]);
@@ -84,11 +84,11 @@ fn a_yielded_start_goes_only_to_other_cohorts() {
 fn a_kept_start_goes_to_nobody_else_until_it_is_given_up() {
     for (intent, grants) in [(Wait, [1, 1]), (Yield, [1, 2])] {
         let mut gated = Gated::with_rate("1/10s");
-        (1..=2).for_each(|number| gated.call("a", &declared(number, number, &[], Wait)));
-        gated.call("a", &declared(1, 1, &[], KeepStart));
+        (1..=2).for_each(|number| gated.call("a", &declaration(number, number, &[], Wait)));
+        gated.call("a", &declaration(1, 1, &[], KeepStart));
         gated.advance_to(60);
         assert_eq!(gated.grants, [1]);
-        gated.call("a", &declared(1, 1, &[], intent));
+        gated.call("a", &declaration(1, 1, &[], intent));
         assert_eq!(gated.grants, grants);
         (1..=2).for_each(|number| gated.release("a", number));
         assert_eq!(gated.rows(b'g'), vec![]);
@@ -155,9 +155,9 @@ fn a_start_does_not_expire_before_an_earlier_one() {
 #[test]
 fn a_borrower_waits_its_turn() {
     let mut gated = Gated::with_rate("1/10s");
-    gated.call("a", &declared(1, 1, &[], Hold));
-    (2..=3).for_each(|number| gated.call("a", &declared(number, 1, &[], Wait)));
-    gated.call("a", &declared(4, 2, &[1], Wait));
+    gated.call("a", &declaration(1, 1, &[], Hold));
+    (2..=3).for_each(|number| gated.call("a", &declaration(number, 1, &[], Wait)));
+    gated.call("a", &declaration(4, 2, &[1], Wait));
     for (number, seconds) in [(2, 10), (3, 20)] {
         gated.start("a", number);
         gated.advance_to(seconds);
@@ -256,7 +256,7 @@ fn golden_rates() {
         Message::to_gate(NAMESPACE, "order", gate("a"), GateCall::Started(permit(1))),
     ];
     let kept =
-        vec![Message::to_gate(NAMESPACE, "order", gate("a"), declared(1, 1, &[], KeepStart))];
+        vec![Message::to_gate(NAMESPACE, "order", gate("a"), declaration(1, 1, &[], KeepStart))];
     for (name, messages) in [("rate-messages", messages), ("kept-start-messages", kept)] {
         let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
         kind(name).check(&messages, &rows, |rows| {

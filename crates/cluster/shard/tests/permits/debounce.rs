@@ -4,7 +4,7 @@ use everspan_execution::gate::GateCall;
 
 use super::*;
 
-fn debounced() -> Family {
+fn debounced_family() -> Family {
     let KnownLimits::Some(mut all) = one_permit(ConcurrencyState::Active) else { unreachable!() };
     for limit in Arc::make_mut(&mut all).limits.values_mut() {
         Arc::make_mut(limit).keeps_newest = true;
@@ -30,7 +30,7 @@ fn deliver(family: &mut Family, messages: &[Message]) {
     family.deliver();
 }
 
-fn open(family: &Family) -> Vec<&str> {
+fn open_workflows(family: &Family) -> Vec<&str> {
     family.runs.iter().filter(|run| run.state().is_running()).map(Run::workflow_id).collect()
 }
 
@@ -41,11 +41,11 @@ fn has_gate_rows(family: &Family) -> bool {
 #[test]
 fn the_newest_run_survives_any_order_and_repetition() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let mut family = debounced();
+        let mut family = debounced_family();
         let sent = ["a", "b", "c"].map(|id| start_undelivered(&mut family, id, true));
         for _ in 0..2 {
             order.into_iter().for_each(|at: usize| deliver(&mut family, &sent[at]));
-            assert_eq!(open(&family), ["c"], "{order:?}");
+            assert_eq!(open_workflows(&family), ["c"], "{order:?}");
         }
         family.call("c", api::TerminateWorkflowExecutionRequest::default());
         family.deliver();
@@ -55,7 +55,7 @@ fn the_newest_run_survives_any_order_and_repetition() {
 
 #[test]
 fn a_run_that_begins_before_the_request_arrives_is_not_replaced() {
-    let mut family = debounced();
+    let mut family = debounced_family();
     family.start("a");
     for message in start_undelivered(&mut family, "b", true) {
         family.receive(message);
@@ -63,27 +63,27 @@ fn a_run_that_begins_before_the_request_arrives_is_not_replaced() {
     assert!(matches!(family.messages[0].body, Body::Replace { .. }));
     family.take_task("a");
     family.deliver();
-    assert_eq!(open(&family), ["a", "b"]);
+    assert_eq!(open_workflows(&family), ["a", "b"]);
 }
 
 #[test]
 fn a_late_run_is_replaced_only_once_its_successor_cannot_have_begun() {
-    let mut family = debounced();
+    let mut family = debounced_family();
     let late = start_undelivered(&mut family, "a", true);
     let newer = start_undelivered(&mut family, "b", false);
     deliver(&mut family, &newer);
     deliver(&mut family, &late);
-    assert_eq!(open(&family), ["a", "b"]);
+    assert_eq!(open_workflows(&family), ["a", "b"]);
     // No worker comes, so the newer run yields its permit.
     assert!(family.wake_next(Duration::from_secs(5)));
     family.deliver();
-    assert_eq!(open(&family), ["b"]);
+    assert_eq!(open_workflows(&family), ["b"]);
 }
 
 #[test]
 fn a_retry_never_runs_after_a_newer_run() {
     for is_queued in [true, false] {
-        let mut family = debounced();
+        let mut family = debounced_family();
         family.begin(api::StartWorkflowExecutionRequest {
             workflow_id: "a".into(),
             workflow_type: Some(WorkflowType { name: LIMITED.into() }),
@@ -103,10 +103,10 @@ fn a_retry_never_runs_after_a_newer_run() {
         family.work("a", vec![command(CommandType::FailWorkflowExecution, fail)]);
         family.deliver();
         if !is_queued {
-            assert_eq!(open(&family), ["a"]);
+            assert_eq!(open_workflows(&family), ["a"]);
             family.start("b");
         }
-        assert_eq!(open(&family), ["b"]);
+        assert_eq!(open_workflows(&family), ["b"]);
         let retry = family.runs[family.latest("a")].state();
         assert!(retry.info.attempt == 2 && retry.is_replaced());
     }
@@ -114,18 +114,18 @@ fn a_retry_never_runs_after_a_newer_run() {
 
 #[test]
 fn a_terminated_run_does_not_replace_a_late_one() {
-    let mut family = debounced();
+    let mut family = debounced_family();
     let late = start_undelivered(&mut family, "a", true);
     let newer = start_undelivered(&mut family, "b", true);
     deliver(&mut family, &newer);
     family.call("b", api::TerminateWorkflowExecutionRequest::default());
     deliver(&mut family, &late);
-    assert_eq!(open(&family), ["a"]);
+    assert_eq!(open_workflows(&family), ["a"]);
 }
 
 #[test]
 fn a_removed_limit_replaces_nothing_and_leaves_no_rows() {
-    let mut family = debounced();
+    let mut family = debounced_family();
     let first = start_undelivered(&mut family, "a", true);
     deliver(&mut family, &first);
     let second = start_undelivered(&mut family, "b", true);
@@ -134,6 +134,6 @@ fn a_removed_limit_replaces_nothing_and_leaves_no_rows() {
     let none =
         ConcurrencyLimits { last_number: 1, revision: 2, ..ConcurrencyLimits::new(NAMESPACE) };
     family.set_limits(KnownLimits::Some(Arc::new(none)));
-    assert_eq!(open(&family), ["a", "b"]);
+    assert_eq!(open_workflows(&family), ["a", "b"]);
     assert!(!has_gate_rows(&family));
 }

@@ -17,7 +17,7 @@ struct TwoLimits {
 impl TwoLimits {
     /// `per_key` is a rate, or the seconds for which other work holds the key's only permit. The two limits are never
     /// free at the same moment. Only the workflow "both" needs both.
-    fn exhausted(per_key: &str, shared: &str) -> Self {
+    fn with_both_exhausted(per_key: &str, shared: &str) -> Self {
         let seconds = per_key.parse().unwrap_or(0);
         let (permits, per_key) = if seconds > 0 {
             (PermitCount::AtMost(1), "unlimited")
@@ -116,7 +116,7 @@ impl TwoLimits {
 
 #[test]
 fn work_under_two_exhausted_rates_keeps_its_turn() {
-    let mut two = TwoLimits::exhausted("1/10s", "1/10s");
+    let mut two = TwoLimits::with_both_exhausted("1/10s", "1/10s");
     two.run_until(45);
     assert_eq!(two.times("both"), [20]);
     assert_eq!(two.times("key"), [0, 10, 30, 40]);
@@ -125,14 +125,14 @@ fn work_under_two_exhausted_rates_keeps_its_turn() {
 
 #[test]
 fn a_much_slower_shared_rate_does_not_stop_the_other_work_of_a_key() {
-    let mut two = TwoLimits::exhausted("1/10s", "1/2m");
+    let mut two = TwoLimits::with_both_exhausted("1/10s", "1/2m");
     two.run_until(200);
     assert_eq!((two.times("both"), two.longest_gap(["key", "both"])), (vec![130], 10));
 }
 
 #[test]
 fn a_much_slower_rate_of_a_key_delays_a_shared_rate_by_one_period() {
-    let mut two = TwoLimits::exhausted("1/2m", "1/10s");
+    let mut two = TwoLimits::with_both_exhausted("1/2m", "1/10s");
     two.run_until(280);
     assert_eq!(two.times("both").len(), 1);
     assert!(two.longest_gap(["shared", "both"]) <= 22, "{:?}", two.begun);
@@ -140,7 +140,7 @@ fn a_much_slower_rate_of_a_key_delays_a_shared_rate_by_one_period() {
 
 #[test]
 fn work_that_waits_for_a_rate_holds_no_permit() {
-    let mut two = TwoLimits::exhausted("7", "1/1m");
+    let mut two = TwoLimits::with_both_exhausted("7", "1/1m");
     two.run_until(100);
     assert_eq!(two.times("both").len(), 1);
     assert!(two.longest_gap(["key", "both"]) <= 8, "{:?}", two.begun);
@@ -148,7 +148,7 @@ fn work_that_waits_for_a_rate_holds_no_permit() {
 
 #[test]
 fn work_behind_long_holders_waits_one_period_with_its_permit() {
-    let mut two = TwoLimits::exhausted("43", "1/10s");
+    let mut two = TwoLimits::with_both_exhausted("43", "1/10s");
     two.run_until(160);
     assert_eq!(two.times("both").len(), 1, "{:?}", two.begun);
     assert!(two.longest_gap(["key", "both"]) <= 43 + 11, "{:?}", two.begun);

@@ -166,7 +166,7 @@ pub trait FromResponse: Sized {
     fn from_response(answer: ShardResponse) -> Result<Self>;
 }
 
-fn unexpected(answer: &ShardResponse) -> Error {
+fn unexpected_response(answer: &ShardResponse) -> Error {
     Error::internal(format!("the shard responded with {answer:?}"))
 }
 

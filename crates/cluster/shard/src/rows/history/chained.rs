@@ -13,7 +13,7 @@ use memchr::memmem;
 use serde::{Deserialize, Serialize};
 use zstd::zstd_safe::{CCtx, CParameter};
 
-use super::{EVENT_TAG, compression, damaged, decode_event, events_in, sealed};
+use super::{EVENT_TAG, compression, decode_error, decode_event, events_in, sealed};
 
 /// The first byte of a chained row, which no other form has.
 const CHAINED: u8 = 4;
@@ -48,7 +48,7 @@ impl ChainedRow {
     /// None for a row of another form.
     pub(super) fn of(row: &[u8]) -> Result<Option<Self>> {
         let chained = is_chained(row).then(|| decode(CHAINED, row));
-        chained.transpose().map_err(|e| damaged(&format!("a chained record: {e}")))
+        chained.transpose().map_err(|e| decode_error(&format!("a chained record: {e}")))
     }
 
     pub(super) fn plain_len(&self) -> Result<usize> {
@@ -112,7 +112,7 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
 
     fn base_row(&self, id: i64, base: i64) -> Result<Bytes> {
         let row = if base < id { (self.stored)(base)? } else { None };
-        row.ok_or_else(|| damaged(&format!("event {id} needs event {base}, which is missing")))
+        row.ok_or_else(|| decode_error(&format!("event {id} needs event {base}, which is missing")))
     }
 
     /// The chained form of a plain row. `earlier` are the run's stored rows, newest first. None if the row should stay

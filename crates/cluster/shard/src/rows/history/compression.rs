@@ -15,7 +15,7 @@ use bytes::Bytes;
 use everspan_types::Result;
 use zstd::zstd_safe::{self, CCtx, DCtx};
 
-use super::{EVENT_TAG, damaged};
+use super::{EVENT_TAG, decode_error};
 
 /// The first byte of a compressed row.
 const COMPRESSED: u8 = 2;
@@ -74,7 +74,7 @@ pub(super) fn decompress(frame: &[u8], prefix: &[u8], bytes_max: usize) -> Resul
     // Zstandard checks that the content has the size that the frame names.
     let read = |zstd: &mut DCtx<'_>| zstd.decompress_using_dict(&mut plain, frame, prefix);
     DECOMPRESSOR.with_borrow_mut(read).map_err(|code| {
-        damaged(&format!("a compressed record: {}", zstd_safe::get_error_name(code)))
+        decode_error(&format!("a compressed record: {}", zstd_safe::get_error_name(code)))
     })?;
     Ok(plain.into())
 }
@@ -94,5 +94,5 @@ pub(super) fn content_size(frame: &[u8], bytes_max: usize) -> Result<usize> {
     let size = zstd_safe::get_frame_content_size(frame).ok().flatten();
     size.and_then(|size| usize::try_from(size).ok())
         .filter(|size| (1..=bytes_max).contains(size))
-        .ok_or_else(|| damaged("a compressed record: its size is missing or out of range"))
+        .ok_or_else(|| decode_error("a compressed record: its size is missing or out of range"))
 }

@@ -1,5 +1,5 @@
-//! Decodes first events whose `continued_failure` has more causes than any client can decode. Releases up to 0.6.0 stored
-//! such events.
+//! Decodes first events whose `continued_failure` has more causes than any client can decode. Releases up to 0.6.0
+//! stored such events.
 
 use bytes::{Buf, Bytes};
 use everspan_execution::convert::{CAUSES_MAX, cut_causes};
@@ -51,7 +51,7 @@ mod tests {
 
     use super::*;
 
-    fn started(causes: usize) -> HistoryEvent {
+    fn started_event(causes: usize) -> HistoryEvent {
         let failure = |cause| Failure { message: "no".into(), cause, ..Failure::default() };
         let attributes = WorkflowExecutionStartedEventAttributes {
             continued_failure: Some(
@@ -68,8 +68,8 @@ mod tests {
     #[test]
     fn only_excess_causes_are_lost() {
         for causes in [0, CAUSES_MAX, 96, 99] {
-            let decoded = decode_event(started(causes).encode_to_vec().into());
-            assert_eq!(decoded, Ok(started(causes.min(CAUSES_MAX))), "{causes}");
+            let decoded = decode_event(started_event(causes).encode_to_vec().into());
+            assert_eq!(decoded, Ok(started_event(causes.min(CAUSES_MAX))), "{causes}");
         }
         assert!(decode_event(Bytes::from_static(&[0x32, 9, 1])).is_err());
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use everspan_types::{Result, decode, encode};
 use serde::{Deserialize, Serialize};
 
-use super::{compression, damaged};
+use super::{compression, decode_error};
 
 /// The first byte of a sealed row, which no other form has.
 const SEALED: u8 = 3;
@@ -26,7 +26,7 @@ impl SealedRow {
     /// None for a row of another form.
     fn of(row: &[u8]) -> Result<Option<Self>> {
         let sealed = is_sealed(row).then(|| decode(SEALED, row));
-        sealed.transpose().map_err(|e| damaged(&format!("a sealed record: {e}")))
+        sealed.transpose().map_err(|e| decode_error(&format!("a sealed record: {e}")))
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn unseal(row: &Bytes) -> Result<Vec<Bytes>> {
     let next = |length: usize| (1..=rest.len()).contains(&length).then(|| rest.split_to(length));
     let rows: Option<Vec<Bytes>> = lengths.into_iter().map(next).collect();
     rows.filter(|_| rest.is_empty())
-        .ok_or_else(|| damaged("a sealed record: its lengths are invalid"))
+        .ok_or_else(|| decode_error("a sealed record: its lengths are invalid"))
 }
 
 /// The encoded `History` in a row that is not chained.

@@ -48,7 +48,7 @@ macro_rules! shard_requests {
             pub fn [<$read:snake>](query: $query) -> TypedRequest<$result> {
                 let unwrap = |answer| match answer {
                     ShardResponse::$read(value) => Ok(value),
-                    other => Err(unexpected(&other)),
+                    other => Err(unexpected_response(&other)),
                 };
                 TypedRequest { request: ShardRequest::Read(ShardRead::$read(query)), unwrap }
             })*
@@ -111,7 +111,7 @@ macro_rules! from_response {
             fn from_response(answer: ShardResponse) -> Result<Self> {
                 match answer {
                     ShardResponse::$variant(value) => Ok(value),
-                    other => Err(unexpected(&other)),
+                    other => Err(unexpected_response(&other)),
                 }
             }
         }
