@@ -18,7 +18,7 @@ impl InvariantAlarm {
     #[cold]
     pub(crate) fn raise(&mut self, subject: &str, invariant: &str) -> Error {
         tracing::error!(subject, invariant, "a change would break an invariant, and is rejected");
-        metrics::broke_invariant();
+        metrics::count_broken_invariant();
         let text = format!("a change of {subject} would break an invariant: {invariant}");
         self.last = Some(text.clone());
         Error::internal(text)

@@ -212,7 +212,7 @@ impl Call {
             // Its answer has the options of that moment, which a later call may have changed.
             Call::UpdateActivityExecutionOptions(_) => return false,
             // Its start and its update have an ID each.
-            Call::ExecuteMultiOperation(r) => return multi_operation::is_known_again(r),
+            Call::ExecuteMultiOperation(r) => return multi_operation::is_idempotent(r),
             _ => {}
         }
         let rpc = self.rpc();

@@ -38,7 +38,7 @@ static TURN_WAIT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
 });
 
 /// Records a call that had to wait for its turn.
-pub(crate) fn waited_for_turn(wait: Duration) {
+pub(crate) fn record_turn_wait(wait: Duration) {
     if let Some(histogram) = TURN_WAIT_SECONDS.as_ref() {
         histogram.observe(wait.as_secs_f64());
     }
@@ -90,7 +90,7 @@ static DAMAGED_ROWS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
 });
 
 /// Counts a damaged row.
-pub(crate) fn met_damage() {
+pub(crate) fn count_damaged_row() {
     if let Some(counter) = DAMAGED_ROWS.as_ref() {
         counter.inc();
     }
@@ -109,7 +109,7 @@ static BROKEN_INVARIANTS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
 });
 
 /// Counts a change that would break an invariant.
-pub(crate) fn broke_invariant() {
+pub(crate) fn count_broken_invariant() {
     if let Some(counter) = BROKEN_INVARIANTS.as_ref() {
         counter.inc();
     }
@@ -134,7 +134,7 @@ static EVICTION_TASKS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
 });
 
 /// Counts an eviction task.
-pub(crate) fn sent_eviction() {
+pub(crate) fn count_eviction() {
     if let Some(counter) = EVICTION_TASKS.as_ref() {
         counter.inc();
     }

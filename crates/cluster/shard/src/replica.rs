@@ -216,7 +216,7 @@ impl<D: Driver> Replica<D> {
         caller: D::Caller,
     ) {
         if !self.repair.is_damaged {
-            self.see_to_damage(at);
+            self.continue_repair(at);
         }
         let answer = match shard_request {
             ShardRequest::Call(request) => return self.call(at, request, caller),
@@ -278,7 +278,7 @@ impl<D: Driver> Replica<D> {
             }
             ShardRequest::Repair { reason } => {
                 self.record_damage(&reason);
-                self.see_to_damage(at);
+                self.continue_repair(at);
                 Ok(ShardResponse::Done(()))
             }
             ShardRequest::Slots => match self.readable(at) {
@@ -353,7 +353,7 @@ impl<D: Driver> Replica<D> {
             }
             LogEvent::Committed { index, .. } if index <= self.repair.restored_at => {}
             LogEvent::Committed { index, seq: None, data, .. } => {
-                self.pass_backup_on(at);
+                self.drop_feeds_if_short(at);
                 if let Err(error) = self.replay(index, &data) {
                     // The replica stops here, since later entries would leave a gap in its state.
                     let shard = self.shard.id;
@@ -425,9 +425,9 @@ impl<D: Driver> Replica<D> {
 
     fn tick(&mut self, at: &ReplicaContext<'_, D>) {
         self.is_ticking = false;
-        self.sign_of_copy();
+        self.report_copy_progress();
         self.end_copy();
-        self.see_to_damage(at);
+        self.continue_repair(at);
         self.give_up_if_stalled(at);
         self.fail_deferred_checkpoint(at);
         self.forget_gone(at);

@@ -172,7 +172,7 @@ impl PostingMap {
     }
 
     /// True if messages still go through a shard that gave their slots away.
-    pub(crate) fn leads_by(&self, receiver: ShardId) -> bool {
+    pub(crate) fn routes_through(&self, receiver: ShardId) -> bool {
         self.draining.iter().any(|(_, old, _)| *old == receiver)
     }
 

@@ -70,7 +70,7 @@ impl Turns {
                 let turn = receiver
                     .await
                     .map_err(|_| Error::internal("a queued call was dropped before it could run"));
-                metrics::waited_for_turn(counted().saturating_sub(arrived));
+                metrics::record_turn_wait(counted().saturating_sub(arrived));
                 turn
             }
             TurnOffer::Refused => Err(Error::ResourceExhausted {

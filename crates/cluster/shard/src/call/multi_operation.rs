@@ -64,7 +64,7 @@ pub(crate) fn update_id(r: &ExecuteMultiOperationRequest) -> &str {
 }
 
 /// True if a run recognizes the call when it is repeated.
-pub(crate) fn is_known_again(r: &ExecuteMultiOperationRequest) -> bool {
+pub(crate) fn is_idempotent(r: &ExecuteMultiOperationRequest) -> bool {
     let is_known =
         |start: &StartWorkflowExecutionRequest| !start.request_id.is_empty() && !terminates(start);
     start_of(r).is_ok_and(is_known) && !update_id(r).is_empty()

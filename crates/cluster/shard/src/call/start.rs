@@ -7,10 +7,10 @@ use everspan_proto::{
 
 /// True if a start terminates the open run that it finds.
 pub(crate) fn terminates(r: &api::StartWorkflowExecutionRequest) -> bool {
-    ends_open_one(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy)
+    terminates_open_run(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy)
 }
 
-pub(crate) fn ends_open_one(conflict: WorkflowIdConflictPolicy, reuse: i32) -> bool {
+pub(crate) fn terminates_open_run(conflict: WorkflowIdConflictPolicy, reuse: i32) -> bool {
     conflict == WorkflowIdConflictPolicy::TerminateExisting || reuse == TERMINATE_IF_RUNNING
 }
 

@@ -39,11 +39,11 @@ impl Run {
         decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
     ) -> Result<T> {
         let started = self.started_event(shard, false)?;
-        self.change_knowing(shard, now, out, started, decide)
+        self.change_with_first_event(shard, now, out, started, decide)
     }
 
     /// Like [`Run::change`], with the run's first event at hand.
-    pub(crate) fn change_knowing<T>(
+    pub(crate) fn change_with_first_event<T>(
         &mut self,
         shard: &mut Shard,
         now: Time,

@@ -95,7 +95,7 @@ impl Run {
         }
         evictions.hold(now);
         evictions.record_spent_offer(now);
-        metrics::sent_eviction();
+        metrics::count_eviction();
         Ok(Some(StartedTask::Workflow(Box::new(self.eviction_task(now, rewind, cache).into()))))
     }
 

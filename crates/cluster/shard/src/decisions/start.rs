@@ -15,7 +15,7 @@ use crate::{
     call::{
         Call, Reply, multi_operation,
         named_run::reset_base,
-        start::{ends_open_one, terminates},
+        start::{terminates, terminates_open_run},
     },
     decisions::{
         multi_operation::start_multi,
@@ -45,7 +45,7 @@ pub fn start_run(
         Call::StartWorkflowExecution(r) => {
             let start = client_start(namespace, new_run, r, None);
             let mut run = begin_run(shard, now, start, &mut out)?;
-            let reply = run.started_eagerly(shard, r, &out)?;
+            let reply = run.start_reply_with_eager_task(shard, r, &out)?;
             out.effects.push(Effect::Reply(id, Ok(reply)));
             Ok((run, out))
         }
@@ -103,7 +103,7 @@ impl Run {
     ) -> Result<Option<Reply>> {
         let info = &self.state.info;
         if info.start_request_id == r.request_id {
-            return self.started_eagerly(shard, r, out).map(Some);
+            return self.start_reply_with_eager_task(shard, r, out).map(Some);
         }
         if self.state.attached_requests.contains(&r.request_id) {
             return Ok(Some(start_reply(self, false)));
@@ -134,7 +134,7 @@ impl Run {
 
     /// Answers the start of this run. If the caller wants the first workflow task, the reply
     /// contains it, and a repeated start gets it again while the worker still has it.
-    fn started_eagerly(
+    fn start_reply_with_eager_task(
         &mut self,
         shard: &Shard,
         r: &api::StartWorkflowExecutionRequest,
@@ -234,7 +234,7 @@ impl Run {
             Call::SignalWithStartWorkflowExecution(r) => {
                 let (conflict, reuse) =
                     (r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy);
-                !self.is_started_by(call) && ends_open_one(conflict, reuse)
+                !self.is_started_by(call) && terminates_open_run(conflict, reuse)
             }
             Call::ExecuteMultiOperation(r) => {
                 !self.is_for(r) && multi_operation::start_of(r).is_ok_and(terminates)

@@ -95,11 +95,11 @@ impl Run {
         let started = match task {
             TaskRef::Workflow { stamp, .. } => {
                 let started = self.start_workflow_task(&mut taking, *stamp);
-                self.unless_misplaced(taking, started, task)
+                self.reoffer_if_wrong_version(taking, started, task)
             }
             TaskRef::Activity { scheduled_event_id, stamp } => {
                 let started = self.start_activity(&mut taking, *scheduled_event_id, *stamp);
-                self.unless_misplaced(taking, started, task)
+                self.reoffer_if_wrong_version(taking, started, task)
             }
             TaskRef::Query { query_id } => self.take_query(taking.shard, *query_id, poller),
             TaskRef::Nexus { scheduled_event_id, stamp, .. } => {

@@ -29,7 +29,7 @@ impl Run {
 
     /// The result of a fast-forward that was to end at `target` when the client began to wait; none
     /// while it is in progress.
-    pub(crate) fn fast_forwarded(
+    pub(crate) fn fast_forward_result(
         &self,
         r: &api::PollWorkflowExecutionTimeSkippingRequest,
         target: Option<Time>,
@@ -52,7 +52,7 @@ impl Run {
     }
 
     /// The reply to a client whose wait timed out.
-    pub(crate) fn fast_forwards_still(&self) -> Reply {
+    pub(crate) fn fast_forward_timeout_reply(&self) -> Reply {
         self.fast_forward_reply(Result::PollTimeout, "")
     }
 

@@ -33,7 +33,7 @@ impl Run {
 
     /// Handles a worker that was refused a waiting task. If the task is for another version now,
     /// offers it there.
-    pub(crate) fn unless_misplaced(
+    pub(crate) fn reoffer_if_wrong_version(
         &mut self,
         taking: TaskCx<'_>,
         started: Result<StartedTask>,

@@ -61,7 +61,7 @@ impl Run {
             }
             Call::PollActivityExecution(_) => self.outcome_of_activity(shard, batch),
             Call::PollNexusOperationExecution(r) => self.stage_of_operation(shard, batch, r),
-            Call::PollWorkflowExecutionTimeSkipping(r) => Ok(self.fast_forwarded(r, target)),
+            Call::PollWorkflowExecutionTimeSkipping(r) => Ok(self.fast_forward_result(r, target)),
             _ => Ok(None),
         }
     }
@@ -99,14 +99,14 @@ impl Run {
                     self.watchers.push(watcher);
                     continue;
                 }
-                None => self.nothing_yet(&watcher.watched_call),
+                None => self.timeout_reply(&watcher.watched_call),
             };
             out.effects.push(Effect::Reply(watcher.call, answer));
         }
     }
 
     /// The reply to a client whose wait timed out.
-    fn nothing_yet(&self, watched_call: &Call) -> Result<Reply> {
+    fn timeout_reply(&self, watched_call: &Call) -> Result<Reply> {
         Ok(match watched_call {
             Call::DescribeActivityExecution(_) => Reply::DescribeActivityExecution(Box::default()),
             Call::PollActivityExecution(_) => Reply::PollActivityExecution(Box::default()),
@@ -116,7 +116,7 @@ impl Run {
             Call::PollNexusOperationExecution(_) => {
                 Reply::PollNexusOperationExecution(Box::default())
             }
-            Call::PollWorkflowExecutionTimeSkipping(_) => self.fast_forwards_still(),
+            Call::PollWorkflowExecutionTimeSkipping(_) => self.fast_forward_timeout_reply(),
             other => {
                 return Err(Error::internal(format!(
                     "{} does not support long polling",

@@ -40,8 +40,9 @@ impl Run {
             .iter()
             .any(|c| c.command_type() == CommandType::ContinueAsNewWorkflowExecution);
         let started = self.started_event(shard, continues)?;
-        let done =
-            self.change_knowing(shard, now, out, started, |t| t.complete_workflow_task(&token, r))?;
+        let done = self.change_with_first_event(shard, now, out, started, |t| {
+            t.complete_workflow_task(&token, r)
+        })?;
         // Maps have no fixed order, but decisions must be deterministic.
         let mut answers: Vec<_> = r.query_results.iter().collect();
         if done.reply.is_err() && !r.messages.is_empty() {

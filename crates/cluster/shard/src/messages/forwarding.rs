@@ -62,7 +62,7 @@ impl MessageState {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn forwards_of(&mut self, store: &ShardStore, from: ShardId) -> Result<bool> {
+    pub fn has_forwarded_in_flight(&mut self, store: &ShardStore, from: ShardId) -> Result<bool> {
         let of_it = (from, ShardId(0))..=(from, ShardId(u32::MAX));
         while let Some(((_, to), sequence)) = self.forwarded.range(of_it.clone()).next() {
             let to = *to;

@@ -36,7 +36,7 @@ impl MessageState {
         let draining = posting.draining.iter().position(|(slots, ..)| slots.has(slot));
         if let Some(at) = draining {
             let (_, receiver, last) = posting.draining[at];
-            if Self::is_under_way(table, receiver, last, out) {
+            if Self::has_undelivered(table, receiver, last, out) {
                 posting.draining[at].2 = self.sent + 1;
             } else {
                 posting.draining.remove(at);
@@ -55,7 +55,7 @@ impl MessageState {
     /// slots are given to `to`: it acknowledges forwarded messages only once they arrive. They may
     /// wait behind messages for the leaving slots, which in turn wait for the acknowledgement.
     /// Returns none if no messages go that way.
-    pub(crate) fn end_ways(
+    pub(crate) fn stop_routing_through(
         &mut self,
         table: &Table,
         map: &ShardMap,
@@ -72,11 +72,13 @@ impl MessageState {
             posting.follow(&latest, self.sent);
         }
         let none = Outcome::default();
-        if posting.leads_by(to) && !Self::is_under_way(table, to, self.checked_sequence, &none) {
+        if posting.routes_through(to)
+            && !Self::has_undelivered(table, to, self.checked_sequence, &none)
+        {
             for (slots, receiver, last) in std::mem::take(&mut posting.draining) {
                 if receiver != to {
                     posting.draining.push((slots, receiver, last));
-                } else if Self::is_under_way(table, to, last, &none) {
+                } else if Self::has_undelivered(table, to, last, &none) {
                     // Under constant traffic the range may never be empty. Half of it may be by the
                     // next check.
                     let middle = slots.start + slots.len() / 2;
@@ -96,14 +98,14 @@ impl MessageState {
                 out.batch.put(keys::POSTING, posting.to_bytes());
                 Some(TransferStep::Write(Box::new(out)))
             }
-            false => posting.leads_by(to).then_some(TransferStep::Wait),
+            false => posting.routes_through(to).then_some(TransferStep::Wait),
         };
         self.posting = Some(posting);
         step
     }
 
     /// True if messages to a shard, up to `last`, are not delivered yet.
-    fn is_under_way(table: &Table, receiver: ShardId, last: u64, out: &Outcome) -> bool {
+    fn has_undelivered(table: &Table, receiver: ShardId, last: u64, out: &Outcome) -> bool {
         let (start, end) = (keys::outbox(receiver), keys::outbox_message(receiver, last + 1));
         let is_new = out.batch.ops.iter().any(|(key, value)| {
             value.is_some() && key.as_ref() >= start.as_slice() && key.as_ref() < end.as_slice()
@@ -124,9 +126,10 @@ mod tests {
     use crate::{rows::shard_message::ShardMessage, shard::Shard};
 
     /// Checks the paths through shard 1, as giving slots there does. Returns true if some are left.
-    fn ends_ways(shard: &mut Shard) -> bool {
+    fn has_no_routes_left(shard: &mut Shard) -> bool {
         loop {
-            match shard.mail.end_ways(&shard.store.table, &shard.store.map, ShardId(1)) {
+            match shard.mail.stop_routing_through(&shard.store.table, &shard.store.map, ShardId(1))
+            {
                 Some(TransferStep::Write(outcome)) => shard.store.table.apply(1, outcome.batch),
                 other => return other.is_none(),
             }
@@ -140,12 +143,12 @@ mod tests {
         let table = Table::open(ShardId(2), Arc::new(MemStore::default())).expect("a table");
         let limits = Arc::new(everspan_types::Limits::default());
         let mut shard = Shard::new(ShardId(2), table, limits, map.clone());
-        assert!(ends_ways(&mut shard), "nothing ever moved");
+        assert!(has_no_routes_left(&mut shard), "nothing ever moved");
         let mut newer = SlotMap::founded(1);
         let order = SlotMove { slots: Slots::ALL, from: ShardId(1), to: ShardId(2) };
         newer.give(order).expect("all of them");
         map.set(&newer);
-        assert!(ends_ways(&mut shard), "nothing is under way");
+        assert!(has_no_routes_left(&mut shard), "nothing is under way");
 
         // An execution gets messages all the time, at first through its slot's former shard.
         let mut posting = PostingMap::new(SlotMap::founded(1));
@@ -173,7 +176,7 @@ mod tests {
         let mut now = send(&mut shard, ShardId(1));
         shard.mail.posting.as_mut().expect("posting").draining[0].2 = now;
         for _ in 0..16 {
-            assert!(!ends_ways(&mut shard));
+            assert!(!has_no_routes_left(&mut shard));
             let receiver = receiver_of_a(&mut shard);
             assert_eq!(receiver, ShardId(1), "what was sent before is not there yet");
             let before = std::mem::replace(&mut now, send(&mut shard, receiver));
@@ -189,7 +192,7 @@ mod tests {
         let mut taken = Batch::default();
         taken.delete(keys::outbox_message(ShardId(1), now));
         shard.store.table.apply(1, taken);
-        assert!(ends_ways(&mut shard));
+        assert!(has_no_routes_left(&mut shard));
         assert_eq!(receiver_of_a(&mut shard), ShardId(2));
     }
 }

@@ -301,7 +301,7 @@ impl Shards {
         if elsewhere.is_empty() {
             return is_done;
         }
-        self.hand_over_to_stay(&elsewhere).await;
+        self.hand_over_removed_replicas(&elsewhere).await;
         let nodes: BTreeSet<u64> = elsewhere.iter().flat_map(|id| routes.wanted(*id)).collect();
         let statuses = self.statuses(nodes).await;
         for id in elsewhere {

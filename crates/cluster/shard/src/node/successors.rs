@@ -174,7 +174,7 @@ impl Shards {
     }
 
     /// Hands over shards that this node leads but must give up, once their new nodes have them.
-    pub(crate) async fn hand_over_to_stay(&self, shards: &[ShardId]) {
+    pub(crate) async fn hand_over_removed_replicas(&self, shards: &[ShardId]) {
         let me = self.routes().peers().me();
         for status in self.local_statuses().await {
             let id = status.shard;

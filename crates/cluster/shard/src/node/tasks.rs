@@ -72,7 +72,7 @@ impl ShardTasks {
 
 impl Shards {
     /// Starts a task of a shard with a remote leader.
-    fn start_far(
+    fn start_on_remote_leader(
         self,
         offer: Offer,
         poller: Poller,
@@ -181,7 +181,7 @@ impl TaskSource for ShardTasks {
             return done(Err(StartError::Unavailable("the shard is starting".into())));
         };
         let Some(addr) = self.local_leader(offer.shard) else {
-            return shards.start_far(offer, poller, done);
+            return shards.start_on_remote_leader(offer, poller, done);
         };
         if shards.routes().peers().is_alone() {
             return addr.do_send(Input::Request(
@@ -192,7 +192,9 @@ impl TaskSource for ShardTasks {
         let again = (offer.clone(), poller.clone());
         let done = Box::new(move |started| match started {
             // The start may be committed although the shard lost its leader. The next leader knows.
-            Err(StartError::Unavailable(_)) => shards.start_far(again.0, again.1, done),
+            Err(StartError::Unavailable(_)) => {
+                shards.start_on_remote_leader(again.0, again.1, done)
+            }
             started => done(started),
         });
         addr.do_send(Input::Request(ShardRequest::Start { offer, poller }, Caller::starts(done)));

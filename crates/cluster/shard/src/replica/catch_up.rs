@@ -53,7 +53,7 @@ impl<D: Driver> Replica<D> {
 
     /// Reports to the replica that offered the copy that the copy is still running. Nobody offered a copy over
     /// damage: its signs would keep the leader from repeating a lost offer.
-    pub(super) fn sign_of_copy(&mut self) {
+    pub(super) fn report_copy_progress(&mut self) {
         if let Some(copy) = self.repair.copy.as_ref().filter(|copy| copy.index() > 0) {
             let from = copy.from();
             self.log(LogAction::Fetching(from));

@@ -48,7 +48,7 @@ impl<C> RowRepair<C> {
 
 impl<D: Driver> Replica<D> {
     /// Does the next step of the repair, if rows are damaged.
-    pub(super) fn see_to_damage(&mut self, at: &ReplicaContext<'_, D>) {
+    pub(super) fn continue_repair(&mut self, at: &ReplicaContext<'_, D>) {
         if let Some(row) = self.shard.store.table.take_damage() {
             self.record_damage(&row);
         }
@@ -65,7 +65,7 @@ impl<D: Driver> Replica<D> {
 
     pub(super) fn record_damage(&mut self, row: &str) {
         error!(shard = %self.shard.id, row, "a record is damaged; see docs/operations/repair.md");
-        metrics::met_damage();
+        metrics::count_damaged_row();
         if !mem::replace(&mut self.repair.is_damaged, true) {
             self.log(LogAction::SetDamaged(true));
         }

@@ -193,12 +193,12 @@ impl<D: Driver> Replica<D> {
         if let Error::ResourceExhausted { message, .. } = error {
             // The run is closing. Its sender's messages to other runs must not wait for that.
             if !self.park(at, from) {
-                self.not_now(from, Error::Unavailable(message));
+                self.refuse_message(from, Error::Unavailable(message));
             }
         } else if is_lasting(&error, self.options.is_alone) && self.park(at, from) {
             error!(shard = %self.shard.id, %from, %error, "a message between shards is postponed: its target execution cannot be read");
         } else {
-            self.not_now(from, error);
+            self.refuse_message(from, error);
         }
     }
 
@@ -242,7 +242,7 @@ impl<D: Driver> Replica<D> {
         while !self.inbox.is_busy {
             let Some(first) = self.inbox.waiting.front() else { return };
             if !first.messages.is_empty() {
-                self.take_up(at);
+                self.handle_next_message(at);
             } else if let Some(first) = self.inbox.waiting.pop_front() {
                 let Some(caller) = first.caller else {
                     self.queue_parked(at);
@@ -257,7 +257,10 @@ impl<D: Driver> Replica<D> {
     /// Sends receipts to senders whose forwarded messages have arrived.
     fn end_deliveries(&mut self, at: &ReplicaContext<'_, D>) {
         for (from, last, caller) in std::mem::take(&mut self.inbox.forwarded) {
-            if !matches!(self.shard.mail.forwards_of(&self.shard.store, from), Ok(false)) {
+            if !matches!(
+                self.shard.mail.has_forwarded_in_flight(&self.shard.store, from),
+                Ok(false)
+            ) {
                 self.inbox.forwarded.push((from, last, caller));
                 continue;
             }
@@ -268,7 +271,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn take_up(&mut self, at: &ReplicaContext<'_, D>) {
+    fn handle_next_message(&mut self, at: &ReplicaContext<'_, D>) {
         let Some(first) = self.inbox.waiting.front() else { return };
         let Some((sequence, shard_message)) = first.messages.front() else { return };
         let (from, sequence, shard_message) = (first.from, *sequence, shard_message.clone());
@@ -289,7 +292,7 @@ impl<D: Driver> Replica<D> {
             (Ok(Some(outcome)), _) => self.finish_message(at, from, sequence, Some(outcome)),
             (Err(error), _) => {
                 at.driver.suspect(&error);
-                self.not_now(from, error);
+                self.refuse_message(from, error);
             }
             (
                 Ok(None),
@@ -297,7 +300,7 @@ impl<D: Driver> Replica<D> {
                 | ShardMessage::Forwarded(_, message)
                 | ShardMessage::Early { message, .. },
             ) => {
-                self.take_up_message(at, from, sequence, message);
+                self.apply_message(at, from, sequence, message);
             }
             (
                 Ok(None),
@@ -310,7 +313,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn take_up_message(
+    fn apply_message(
         &mut self,
         at: &ReplicaContext<'_, D>,
         from: ShardId,
@@ -324,7 +327,7 @@ impl<D: Driver> Replica<D> {
         }
         if from != PARKING && self.shard.mail.is_behind_parked(&message) {
             if !self.park(at, from) {
-                self.not_now(
+                self.refuse_message(
                     from,
                     Error::internal("too many messages between shards are postponed"),
                 );
@@ -425,7 +428,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Refuses the current message. Its sender must retry from this message on.
-    fn not_now(&mut self, from: ShardId, error: Error) {
+    fn refuse_message(&mut self, from: ShardId, error: Error) {
         self.inbox.is_busy = false;
         let is_first = self.inbox.waiting.front().is_some_and(|first| first.from == from);
         if let Some(Incoming { caller, messages, .. }) =

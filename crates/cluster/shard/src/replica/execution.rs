@@ -47,7 +47,7 @@ impl Execution {
 
     /// Shifts deadlines by skipped time, so that callers wait as long as they asked to.
     pub(crate) fn skip(&mut self, time: Duration) {
-        self.run.wait_on(time);
+        self.run.extend_deadlines(time);
         self.timer = self.timer.map(|at| at + time);
     }
 

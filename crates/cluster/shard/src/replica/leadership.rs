@@ -149,7 +149,7 @@ impl<D: Driver> Replica<D> {
         self.wake_due(at);
         self.rearm(at);
         // Continue what the last leader began.
-        self.go_on_giving(at);
+        self.continue_giving(at);
         self.resume_scan(BackgroundScan::Gates);
         self.resume_scan(BackgroundScan::Orphans);
         self.resume_scan(BackgroundScan::Parked);

@@ -76,7 +76,7 @@ impl<D: Driver> Replica<D> {
 
     /// A follower cannot slow the changes that it keeps for a backup, so it drops them when memory runs out. The backup
     /// then copies the shard from the next replica, and from the leader last.
-    pub(super) fn pass_backup_on(&mut self, at: &ReplicaContext<'_, D>) {
+    pub(super) fn drop_feeds_if_short(&mut self, at: &ReplicaContext<'_, D>) {
         if self.awaits_backup(at) {
             self.feeds.clear();
         }

@@ -92,11 +92,11 @@ impl<D: Driver> Replica<D> {
     /// Orders the shard to give another one those of `slots` that it owns.
     pub(super) fn order_giving(&mut self, at: &ReplicaContext<'_, D>, slots: Slots, to: ShardId) {
         self.giver.order = Some(TransferOrder { slots, to, at: at.counted });
-        self.go_on_giving(at);
+        self.continue_giving(at);
     }
 
     /// Continues the transfer, unless it is running.
-    pub(super) fn go_on_giving(&mut self, at: &ReplicaContext<'_, D>) {
+    pub(super) fn continue_giving(&mut self, at: &ReplicaContext<'_, D>) {
         if !std::mem::replace(&mut self.giver.is_running, true) {
             self.delete_delivered(at);
             self.give(at);
@@ -136,7 +136,7 @@ impl<D: Driver> Replica<D> {
                 self.log_blockers(at);
                 Some(IN_FLIGHT_POLL_INTERVAL)
             }
-            Ok(TransferStep::Quiet) => Some(self.be_quiet(at)),
+            Ok(TransferStep::Quiet) => Some(self.continue_quiet_period(at)),
             Ok(TransferStep::Write(outcome)) => {
                 self.submit(at, *outcome);
                 Some(STEP_DELAY)
@@ -170,7 +170,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Unloads the runs of quiet slots and waits until their messages arrive. Then gives the slots.
-    fn be_quiet(&mut self, at: &ReplicaContext<'_, D>) -> Duration {
+    fn continue_quiet_period(&mut self, at: &ReplicaContext<'_, D>) -> Duration {
         let begin = QuietSlots {
             since: at.counted,
             sent: self.shard.mail.last_sent_sequence(),
@@ -224,7 +224,7 @@ impl<D: Driver> Replica<D> {
             return false;
         }
         match self.shard.store.has_shard_messages_up_to(quiet.sent) {
-            Ok(is_under_way) => !is_under_way,
+            Ok(has_undelivered) => !has_undelivered,
             Err(error) => {
                 warn!(shard = %self.shard.id, %error, "cannot read the messages for other shards");
                 false

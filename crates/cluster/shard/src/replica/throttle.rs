@@ -16,7 +16,7 @@ use crate::{
     call::{
         Call, CallId, Request,
         named_run::reset_base,
-        start::{ends_open_one, terminates},
+        start::{terminates, terminates_open_run},
     },
     replica::{
         Replica,
@@ -115,7 +115,7 @@ impl<D: Driver> Replica<D> {
             Call::TerminateWorkflowExecution(_) | Call::ResetWorkflowExecution(_) => true,
             Call::StartWorkflowExecution(r) => terminates(r),
             Call::SignalWithStartWorkflowExecution(r) => {
-                ends_open_one(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy)
+                terminates_open_run(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy)
             }
             _ => false,
         };

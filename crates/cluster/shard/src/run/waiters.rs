@@ -97,7 +97,7 @@ impl Run {
     }
 
     /// Extends the deadlines of waiting calls by skipped time.
-    pub(crate) fn wait_on(&mut self, skipped: Duration) {
+    pub(crate) fn extend_deadlines(&mut self, skipped: Duration) {
         let later = |at: &mut Time| *at = *at + skipped;
         self.waiters.iter_mut().for_each(|w| later(&mut w.deadline));
         self.describers.iter_mut().for_each(|d| later(&mut d.until));

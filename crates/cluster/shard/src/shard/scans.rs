@@ -31,7 +31,7 @@ impl Shard {
         if let Some(step) = self.summaries.usage.step(&self.store.table)? {
             return Ok(Some(step));
         }
-        self.store.derive_on(|store, records, out| {
+        self.store.continue_deriving(|store, records, out| {
             check_records(store, &self.mode, &mut self.mail, records, out)
         })
     }

@@ -40,7 +40,7 @@ impl Shard {
     /// If rows cannot be read, or the slots are not at an end of the shard's range.
     pub fn give(&mut self, slots: Slots, to: ShardId) -> Result<TransferStep> {
         if let Some(giving) = self.store.slots.slot_record.giving.clone() {
-            return self.go_on_giving(giving);
+            return self.continue_giving(giving);
         }
         if !self.store.slots.quiet.is_empty() {
             return Ok(TransferStep::Quiet);
@@ -65,7 +65,7 @@ impl Shard {
         if self.mail.has_parked(left) {
             return Ok(TransferStep::Wait);
         }
-        if let Some(step) = self.mail.end_ways(&self.store.table, &self.store.map, to) {
+        if let Some(step) = self.mail.stop_routing_through(&self.store.table, &self.store.map, to) {
             return Ok(step);
         }
         self.store.choose_quiet_slots(left, is_from_end)
@@ -77,7 +77,7 @@ impl Shard {
         self.wakes.read_again();
     }
 
-    fn go_on_giving(&mut self, mut giving: SlotTransfer) -> Result<TransferStep> {
+    fn continue_giving(&mut self, mut giving: SlotTransfer) -> Result<TransferStep> {
         let to = giving.to;
         let mut out = Outcome::default();
         if let Some(last) = giving.last {

@@ -189,7 +189,7 @@ impl ShardStore {
     fn load_extent(&mut self, kind: DerivedKind) {
         match self.stored_extent(kind) {
             Ok(extent) => *self.lists.extent(kind) = extent,
-            Err(error) => self.give_derived_rows_up(kind, &error),
+            Err(error) => self.discard_derived_rows(kind, &error),
         }
     }
 
@@ -212,7 +212,7 @@ impl ShardStore {
 
     /// Drops rows that cannot be read. The next change records that, and the shard derives them
     /// again.
-    fn give_derived_rows_up(&mut self, kind: DerivedKind, error: &Error) {
+    fn discard_derived_rows(&mut self, kind: DerivedKind, error: &Error) {
         match kind {
             DerivedKind::Sums => {
                 error!(shard = %self.id, %error, "cannot read the visibility counts; the shard is recomputing them");
@@ -235,7 +235,7 @@ impl ShardStore {
         }
         batch.ops.append(&mut self.lists.index_changes);
         if let Err(error) = self.lists.totals.write_changes(&self.table, batch) {
-            self.give_derived_rows_up(DerivedKind::Sums, &error);
+            self.discard_derived_rows(DerivedKind::Sums, &error);
         }
         for kind in DerivedKind::ALL {
             let extent = self.lists.extent(kind);
@@ -255,7 +255,7 @@ impl ShardStore {
     /// Does the next step of deriving rows from the records.
     ///
     /// `check` sees the records that enter the value index. If it returns false, the step waits.
-    pub(crate) fn derive_on(
+    pub(crate) fn continue_deriving(
         &mut self,
         mut check: impl FnMut(&mut Self, &[Record], &mut Outcome) -> Result<bool>,
     ) -> Result<Option<ScanStep>> {

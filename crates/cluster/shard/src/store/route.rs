@@ -9,7 +9,7 @@ use crate::{
     call::{
         Call, multi_operation,
         named_run::{base_of, named_run},
-        start::{ends_open_one, terminates},
+        start::{terminates, terminates_open_run},
     },
     rows::{keys::Current, request::RequestKey},
     run_key::RunKey,
@@ -119,7 +119,7 @@ impl ShardStore {
         let Some(run) = self.find_request(latest, current.first_run_id, &key)? else {
             let starts_run = matches!(call, Call::SignalWithStartWorkflowExecution(r)
                 if !current.is_running()
-                    || ends_open_one(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy));
+                    || terminates_open_run(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy));
             return if starts_run { self.find_unindexed_request(latest, &key) } else { Ok(None) };
         };
         // The start took effect, but an open run may still accept the update.
