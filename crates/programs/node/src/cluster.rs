@@ -134,17 +134,15 @@ impl Service for NodeServices {
         }
     }
 
-    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawResponse> {
+    fn answer(&self, topic: Topic, request: Bytes) -> BoxFuture<'static, RawResponse> {
         match topic {
             // The sender then tries another node.
             Topic::Shards | Topic::Brokers if self.is_isolated() => {
                 future::err(ResponseError::Starting).boxed()
             }
-            Topic::Shards => {
-                answer(&self.shards, |part| async move { part.answer(question).await })
-            }
+            Topic::Shards => answer(&self.shards, |part| async move { part.answer(request).await }),
             Topic::Brokers => {
-                answer(&self.brokers, |part| async move { part.answer(question).await })
+                answer(&self.brokers, |part| async move { part.answer(request).await })
             }
             Topic::Meta => {
                 let placement = self.placement.clone();
@@ -155,14 +153,12 @@ impl Service for NodeServices {
                     }
                     .boxed()
                 };
-                answer(&self.meta, |part| async move { part.answer(question, check_spare).await })
+                answer(&self.meta, |part| async move { part.answer(request, check_spare).await })
             }
-            Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&question) }),
-            Topic::Page => answer(&self.page, |part| async move { part.answer(question).await }),
-            Topic::Backup => {
-                answer(&self.backup, |part| async move { part.answer(question).await })
-            }
-            Topic::Drills => answer(&self.drills, |part| async move { part.answer(&question) }),
+            Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&request) }),
+            Topic::Page => answer(&self.page, |part| async move { part.answer(request).await }),
+            Topic::Backup => answer(&self.backup, |part| async move { part.answer(request).await }),
+            Topic::Drills => answer(&self.drills, |part| async move { part.answer(&request) }),
         }
     }
 }

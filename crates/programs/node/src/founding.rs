@@ -8,7 +8,7 @@ use tracing::warn;
 
 use crate::{DataDir, data_dir};
 
-/// Interval between a new node's questions for an existing cluster.
+/// Interval between a new node's attempts to find an existing cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The text by which the nodes of a cluster recognise each other, in every release.

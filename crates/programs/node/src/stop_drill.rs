@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use crate::{DataDir, cluster, disk_drill, restart};
 use everspan_config::Config;
 
-/// Interval between questions whether the drill is still on.
+/// Interval between checks whether the drill is still on.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the drill is over: its time is up, or another node reports its end.
@@ -29,8 +29,8 @@ pub(crate) async fn wait_for_end(config: &Config, data: &DataDir, drill: &Drill)
         loop {
             sleep(POLL_INTERVAL).await;
             for node in peers.statuses().into_keys() {
-                let question = wire::to_bytes(&DrillPeerRequest::Describe(drill.id));
-                let answer = peers.request(node, Topic::Drills, question, POLL_INTERVAL).await;
+                let request = wire::to_bytes(&DrillPeerRequest::Describe(drill.id));
+                let answer = peers.request(node, Topic::Drills, request, POLL_INTERVAL).await;
                 let reply =
                     answer.ok().and_then(|raw| wire::from_bytes::<DrillPeerResponse>(&raw).ok());
                 if reply == Some(DrillPeerResponse::Over) {

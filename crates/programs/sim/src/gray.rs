@@ -30,7 +30,7 @@ pub(crate) struct GrayFaults {
     pub(crate) links: BTreeMap<(u64, u64), TroubledLink>,
     /// True if the next broker that has started an activity for another node's poll dies before it replies.
     pub(crate) kills_broker: bool,
-    /// The node and the number of that poll's question, and then the poll itself.
+    /// The node and the number of that poll's request, and then the poll itself.
     pub(crate) lost_reply: Option<(u64, u64)>,
     pub(crate) owed_poll: Option<PollId>,
 }

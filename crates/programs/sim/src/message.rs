@@ -58,12 +58,12 @@ pub(crate) enum PeerMessage {
     Drop(PeerRequestId),
 }
 
-/// Identifies a question and the process that sent it.
+/// Identifies a request and the process that sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PeerRequestId {
     pub(crate) at: NodeLife,
     pub(crate) number: u64,
-    /// The client's call that caused the question.
+    /// The client's call that caused the request.
     pub(crate) attempt: Option<Attempt>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) type ReplyResult = Result<NodeReply>;
 /// The caller of a replica, if there is one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardCaller {
-    pub(crate) question_id: Option<PeerRequestId>,
+    pub(crate) peer_request_id: Option<PeerRequestId>,
     /// True if the caller wants to start a task.
     pub(crate) is_start: bool,
     /// The number of a cut's step, if the backup's coordinator waits for it.
@@ -102,14 +102,14 @@ pub(crate) struct ShardCaller {
 }
 
 impl ShardCaller {
-    pub(crate) fn new(question_id: PeerRequestId, request: &ShardRequest) -> Self {
+    pub(crate) fn new(peer_request_id: PeerRequestId, request: &ShardRequest) -> Self {
         Self {
-            question_id: Some(question_id),
+            peer_request_id: Some(peer_request_id),
             is_start: matches!(request, ShardRequest::Start { .. }),
             ..Self::NOBODY
         }
     }
 
     pub(crate) const NOBODY: Self =
-        Self { question_id: None, is_start: false, hold_step: None, proposal: None };
+        Self { peer_request_id: None, is_start: false, hold_step: None, proposal: None };
 }

@@ -160,12 +160,12 @@ impl NodeProcess {
                     (
                         Some(MailboxMessage::Shard(Input::Request(
                             _,
-                            ShardCaller { question_id: Some(question_id), .. },
+                            ShardCaller { peer_request_id: Some(peer_request_id), .. },
                         ))),
                         None,
                     ) => {
                         let error = Error::unavailable(format!("shard {id} is not here"));
-                        self.post.answer(cx, question_id, Err(error));
+                        self.post.answer(cx, peer_request_id, Err(error));
                     }
                     _ => {}
                 }

@@ -53,7 +53,7 @@ pub enum ScaleError {
 #[derive(Clone, Debug)]
 pub struct ScaleReport {
     pub nodes: u32,
-    /// For a workflow with one activity, by kind. A question's kind includes its answer.
+    /// For a workflow with one activity, by kind. A request's kind includes its answer.
     pub workflow_by_kind: BTreeMap<&'static str, Traffic>,
     /// What idle nodes send in a second: on average.
     pub idle_mean: Traffic,

@@ -44,14 +44,14 @@ pub(crate) enum NodeEvent {
     Measure,
     /// A tick of Raft.
     LogTick,
-    /// A question gets no answer. `was_sent` is false if it never arrived.
+    /// A request gets no answer. `was_sent` is false if it never arrived.
     Broken {
         number: u64,
         was_sent: bool,
     },
     /// The connection to a node broke.
     Gone(u64),
-    /// A question is repeated.
+    /// A request is repeated.
     Retry(u64),
     /// Shards offer their tasks again, because brokers came or went with their nodes.
     OfferSoft,
@@ -101,7 +101,7 @@ pub(crate) enum SimEvent {
     },
     /// A node probes which other nodes are reachable.
     Probe(u64),
-    /// A node searches the task of a poll: the number of its question, and its request ID.
+    /// A node searches the task of a poll: the number of its request, and its request ID.
     FindTask(NodeLife, u64, String),
     /// Decisions of the meta group are carried out.
     Place,

@@ -141,7 +141,7 @@ checks! {
     WakeUps,
     /// A closed run stays until its retention ends, and no longer.
     Retention,
-    /// A node of the previous release gets no row and no question that it does not know.
+    /// A node of the previous release gets no row and no request that it does not know.
     Compatibility,
     /// No node panics, reports an internal error, or fails to start.
     NodeFailures,

@@ -414,10 +414,11 @@ impl Simulation {
         match &mut machine.up {
             Some(up) => up.post.receive(&mut cx, from, wire),
             None => {
-                if let PeerMessage::PeerRequest(question_id, _) = wire {
-                    let refused = NodeEvent::Broken { number: question_id.number, was_sent: false };
+                if let PeerMessage::PeerRequest(peer_request_id, _) = wire {
+                    let refused =
+                        NodeEvent::Broken { number: peer_request_id.number, was_sent: false };
                     let wait = cx.sched.rng.micros(50, 2_000);
-                    cx.sched.after(wait, SimEvent::Node(question_id.at, refused));
+                    cx.sched.after(wait, SimEvent::Node(peer_request_id.at, refused));
                 }
             }
         }

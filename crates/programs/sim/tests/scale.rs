@@ -4,9 +4,9 @@
 
 use everspan_sim::{ScaleReport, Traffic, measure_idle_workers, measure_scale};
 
-/// On nine nodes, a ninth of all questions stay on their node. On a hundred, hardly any do.
+/// On nine nodes, a ninth of all requests stay on their node. On a hundred, hardly any do.
 const GROWTH_MAX: f64 = 1.15;
-/// Seven entries take 28 messages of the log, and the questions 26. A message for each commit would add 28.
+/// Seven entries take 28 messages of the log, and the requests 26. A message for each commit would add 28.
 const WORKFLOW_MESSAGES_MAX: f64 = 70.0;
 /// In a second: beats to seven nodes, which share shards with the node or lead the meta group.
 const IDLE_MAX: Traffic = Traffic { messages: 24.0, bytes: 800.0 };

@@ -70,7 +70,7 @@ pub(super) struct NodeThreads {
     pub(super) counts: ThreadCounts,
     /// For the meta group, which must not wait for a shard.
     pub(super) grpc: Handle,
-    /// For the calls of clients, and the questions of other nodes. Unless a shard thread has them, this is `grpc`.
+    /// For the calls of clients, and the requests of other nodes. Unless a shard thread has them, this is `grpc`.
     pub(super) calls: Handle,
     /// For heartbeats. Behind a burst of calls, they would be so late that all other nodes seem gone.
     pub(super) peers: Handle,

@@ -135,7 +135,7 @@ impl BrokerShell {
         action: Action<PeerRequestId>,
     ) {
         match action {
-            Action::Answer(question_id, polled) => post.end_poll(cx, question_id, polled),
+            Action::Answer(peer_request_id, polled) => post.end_poll(cx, peer_request_id, polled),
             Action::Start { partition, match_id, offer, poller } => {
                 let (shard, purpose) = (offer.shard, Purpose::Task { partition, match_id });
                 post.request_shard(cx, shard, ShardRequest::Start { offer, poller }, purpose);

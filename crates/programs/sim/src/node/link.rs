@@ -16,9 +16,9 @@ impl NodeContext<'_> {
     pub(crate) fn send(&mut self, to: u64, wire: PeerMessage) {
         let (from, now) = (self.at.node, self.sched.now);
         let wire = self.transmit(wire);
-        if let PeerMessage::PeerRequest(_, question) = &wire
+        if let PeerMessage::PeerRequest(_, peer_request) = &wire
             && self.record.old_nodes.contains(&to)
-            && let Some(name) = new_request(question, self.record.old_protocol)
+            && let Some(name) = new_request(peer_request, self.record.old_protocol)
         {
             self.record
                 .fail(Check::Compatibility, format!("node {to} gets the new question {name}"));
@@ -27,7 +27,7 @@ impl NodeContext<'_> {
         let (loss, duplication) = (network.loss, network.duplication);
         let late = network.delay(from, to, now);
         let loss = match &wire {
-            PeerMessage::Answer(question_id, _) if question_id.attempt.is_some() => {
+            PeerMessage::Answer(peer_request_id, _) if peer_request_id.attempt.is_some() => {
                 loss + 10 * network.answer_loss
             }
             _ => loss,
@@ -35,11 +35,11 @@ impl NodeContext<'_> {
         if network.is_cut(from, to, now) || self.sched.rng.below(1_000) < loss as usize {
             // The node that waits for the answer notices later that the connection broke.
             let wait = self.sched.rng.millis(1, NOTICED_MAX_MS);
-            if let PeerMessage::PeerRequest(question_id, _) | PeerMessage::Answer(question_id, _) =
-                wire
+            if let PeerMessage::PeerRequest(peer_request_id, _)
+            | PeerMessage::Answer(peer_request_id, _) = wire
             {
-                let broken = NodeEvent::Broken { number: question_id.number, was_sent: true };
-                self.sched.after(wait, SimEvent::Node(question_id.at, broken));
+                let broken = NodeEvent::Broken { number: peer_request_id.number, was_sent: true };
+                self.sched.after(wait, SimEvent::Node(peer_request_id.at, broken));
             }
             return;
         }

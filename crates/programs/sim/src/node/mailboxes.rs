@@ -58,7 +58,7 @@ pub(crate) enum LogMessage {
 #[derive(Debug)]
 pub(crate) struct Mailboxes {
     boxes: BTreeMap<Addr, VecDeque<MailboxMessage>>,
-    pub(crate) questions: OpenRequests,
+    pub(crate) requests: OpenRequests,
     pub(crate) nodes: SimNodes,
     pub(crate) routes: Routes<SimNodes>,
     pub(crate) owners: Owners<SimNodes>,
@@ -82,7 +82,7 @@ impl Mailboxes {
         let nodes = SimNodes::new(me, setup);
         Self {
             boxes: BTreeMap::new(),
-            questions: OpenRequests::default(),
+            requests: OpenRequests::default(),
             routes: Routes::new(nodes.clone(), setup.nodes(), setup.all_shards()),
             owners: Owners::new(nodes.clone()),
             broker,

@@ -131,8 +131,8 @@ impl MetaShell {
         let me = cx.at.node;
         for action in actions {
             match action {
-                MetaAction::Answer(question_id, answer) => {
-                    post.answer(cx, question_id, answer.map(NodeReply::Meta));
+                MetaAction::Answer(peer_request_id, answer) => {
+                    post.answer(cx, peer_request_id, answer.map(NodeReply::Meta));
                 }
                 MetaAction::Log(LogAction::Fetching(from)) => {
                     let leader = post.meta.leader;
@@ -249,22 +249,22 @@ impl Mailboxes {
     pub(crate) fn request_local_meta(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: PeerRequestId,
+        peer_request_id: PeerRequestId,
         request: MetaRequest,
     ) {
-        self.send_to_meta(cx, Input::Request(request, question_id));
+        self.send_to_meta(cx, Input::Request(request, peer_request_id));
     }
 
     fn fetch_meta(&mut self, cx: &mut NodeContext<'_>, Fetch { node, index, from, number }: Fetch) {
-        let question_id = self.open(cx, PendingRequest::MetaRows { node, number }, None);
+        let peer_request_id = self.open(cx, PendingRequest::MetaRows { node, number }, None);
         if node == 0 {
-            let nobody = NodeEvent::Broken { number: question_id.number, was_sent: false };
+            let nobody = NodeEvent::Broken { number: peer_request_id.number, was_sent: false };
             return cx.after(AGAIN, nobody);
         }
         self.request_node(
             cx,
             node,
-            question_id,
+            peer_request_id,
             PeerRequest::Meta(MetaRequest::Rows(index, from)),
             ANSWER_MAX,
         );
@@ -297,15 +297,15 @@ impl Mailboxes {
         let is_local = leader == cx.at.node || self.nodes.is_alone();
         changing.search_limit.record_attempt(cx.sched.now);
         changing.target = Some(leader).filter(|leader| *leader != 0 && !is_local);
-        let question_id = self.open(cx, PendingRequest::Change(changing), None);
-        let number = question_id.number;
+        let peer_request_id = self.open(cx, PendingRequest::Change(changing), None);
+        let number = peer_request_id.number;
         if is_local {
-            self.request_local_meta(cx, question_id, request);
+            self.request_local_meta(cx, peer_request_id, request);
             cx.after(ANSWER_MAX, NodeEvent::Broken { number, was_sent: true });
         } else if leader == 0 {
             cx.after(AGAIN, NodeEvent::Broken { number, was_sent: false });
         } else {
-            self.request_node(cx, leader, question_id, PeerRequest::Meta(request), ANSWER_MAX);
+            self.request_node(cx, leader, peer_request_id, PeerRequest::Meta(request), ANSWER_MAX);
         }
     }
 
@@ -331,8 +331,8 @@ impl Mailboxes {
             }
             Ok(other) => Error::internal(format!("no change: {other:?}")),
             Err(Error::Moved { .. }) if now < changing.search_limit.refused(now) => {
-                let question_id = self.open(cx, PendingRequest::Change(changing), None);
-                return cx.after(AGAIN, NodeEvent::Retry(question_id.number));
+                let peer_request_id = self.open(cx, PendingRequest::Change(changing), None);
+                return cx.after(AGAIN, NodeEvent::Retry(peer_request_id.number));
             }
             Err(Error::Moved { .. }) => Error::unavailable("the meta group has no leader now"),
             Err(error) => error,

@@ -58,7 +58,7 @@ pub(crate) enum Purpose {
     Nobody,
 }
 
-/// A question to the leader of a shard.
+/// A request to the leader of a shard.
 #[derive(Debug)]
 pub(crate) struct LeaderRequest {
     shard: ShardId,
@@ -133,7 +133,7 @@ struct PendingList {
     answers: Vec<(Slots, ListPage)>,
 }
 
-/// The open questions of a node.
+/// The open requests of a node.
 #[derive(Debug, Default)]
 pub(crate) struct OpenRequests {
     lists: BTreeMap<u64, PendingList>,
@@ -144,8 +144,8 @@ pub(crate) struct OpenRequests {
 }
 
 /// Converts a deadline for another node's clock. On the wire it is the remaining time.
-fn travel(question: &mut PeerRequest, to_other: impl Fn(Time) -> Time) {
-    if let PeerRequest::Shard(_, ShardRequest::Call(request)) = question {
+fn travel(peer_request: &mut PeerRequest, to_other: impl Fn(Time) -> Time) {
+    if let PeerRequest::Shard(_, ShardRequest::Call(request)) = peer_request {
         request.deadline = to_other(request.deadline);
     }
 }
@@ -165,9 +165,9 @@ impl Mailboxes {
         open: PendingRequest,
         attempt: Option<Attempt>,
     ) -> PeerRequestId {
-        self.questions.next += 1;
-        let number = self.questions.next;
-        self.questions.open.insert(number, open);
+        self.requests.next += 1;
+        let number = self.requests.next;
+        self.requests.open.insert(number, open);
         PeerRequestId { at: cx.at, number, attempt }
     }
 
@@ -175,32 +175,32 @@ impl Mailboxes {
         &mut self,
         cx: &mut NodeContext<'_>,
         node: u64,
-        question_id: PeerRequestId,
-        mut question: PeerRequest,
+        peer_request_id: PeerRequestId,
+        mut peer_request: PeerRequest,
         wait: Duration,
     ) {
         let now = cx.now();
-        travel(&mut question, |time| Time::ZERO + time.since(now));
-        cx.after(wait, NodeEvent::Broken { number: question_id.number, was_sent: true });
-        cx.send(node, PeerMessage::PeerRequest(question_id, Box::new(question)));
+        travel(&mut peer_request, |time| Time::ZERO + time.since(now));
+        cx.after(wait, NodeEvent::Broken { number: peer_request_id.number, was_sent: true });
+        cx.send(node, PeerMessage::PeerRequest(peer_request_id, Box::new(peer_request)));
     }
 
     fn request_local(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: PeerRequestId,
+        peer_request_id: PeerRequestId,
         shard: ShardId,
         shard_request: ShardRequest,
     ) {
         if self.local_shards.contains(&shard.0) {
             let message = Input::Request(
                 shard_request.clone(),
-                ShardCaller::new(question_id, &shard_request),
+                ShardCaller::new(peer_request_id, &shard_request),
             );
             self.send(cx, Addr::Shard(shard.0), MailboxMessage::Shard(message));
         } else {
             let error = self.routes.elsewhere(shard);
-            self.answer(cx, question_id, Err(error));
+            self.answer(cx, peer_request_id, Err(error));
         }
     }
 
@@ -208,13 +208,16 @@ impl Mailboxes {
     pub(crate) fn answer(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: PeerRequestId,
+        peer_request_id: PeerRequestId,
         outcome: ReplyResult,
     ) {
-        if question_id.at == cx.at {
-            self.answered(cx, question_id.number, outcome);
-        } else if question_id.at.node != cx.at.node {
-            cx.send(question_id.at.node, PeerMessage::Answer(question_id, Box::new(outcome)));
+        if peer_request_id.at == cx.at {
+            self.answered(cx, peer_request_id.number, outcome);
+        } else if peer_request_id.at.node != cx.at.node {
+            cx.send(
+                peer_request_id.at.node,
+                PeerMessage::Answer(peer_request_id, Box::new(outcome)),
+            );
         }
     }
 
@@ -226,41 +229,41 @@ impl Mailboxes {
             PeerMessage::Compactable(group, index) => LogMessage::Compactable(group, index),
             PeerMessage::Fetching(group) => LogMessage::Fetching(group, from),
             PeerMessage::Beat(beat) => LogMessage::Beat(from, beat),
-            PeerMessage::PeerRequest(question_id, question) => {
-                return self.handle_peer_request(cx, question_id, *question);
+            PeerMessage::PeerRequest(peer_request_id, peer_request) => {
+                return self.handle_peer_request(cx, peer_request_id, *peer_request);
             }
-            PeerMessage::Answer(question_id, outcome) => {
-                if question_id.at == cx.at {
-                    self.answered(cx, question_id.number, *outcome);
+            PeerMessage::Answer(peer_request_id, outcome) => {
+                if peer_request_id.at == cx.at {
+                    self.answered(cx, peer_request_id.number, *outcome);
                 }
                 return;
             }
-            PeerMessage::Drop(question_id) => return self.drop_poll(cx, question_id),
+            PeerMessage::Drop(peer_request_id) => return self.drop_poll(cx, peer_request_id),
         };
         self.send(cx, Addr::Log, MailboxMessage::Log(message));
     }
 
-    /// Handles another node's question.
+    /// Handles another node's request.
     fn handle_peer_request(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: PeerRequestId,
-        mut question: PeerRequest,
+        peer_request_id: PeerRequestId,
+        mut peer_request: PeerRequest,
     ) {
         let now = cx.now();
-        travel(&mut question, |time| now + time.since(Time::ZERO));
-        match question {
+        travel(&mut peer_request, |time| now + time.since(Time::ZERO));
+        match peer_request {
             PeerRequest::Shard(shard, shard_request) => {
-                self.request_local(cx, question_id, shard, shard_request)
+                self.request_local(cx, peer_request_id, shard, shard_request)
             }
-            PeerRequest::Meta(request) => self.request_local_meta(cx, question_id, request),
-            PeerRequest::Broker(question) => self.request_local_broker(cx, question_id, question),
+            PeerRequest::Meta(request) => self.request_local_meta(cx, peer_request_id, request),
+            PeerRequest::Broker(request) => self.request_local_broker(cx, peer_request_id, request),
         }
     }
 
-    /// Ends a question with its answer or an error.
+    /// Ends a request with its answer or an error.
     fn answered(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
-        match self.questions.open.remove(&number) {
+        match self.requests.open.remove(&number) {
             Some(PendingRequest::ToLeader(pending) | PendingRequest::Moving(pending)) => {
                 self.found(cx, pending, outcome)
             }
@@ -291,9 +294,9 @@ impl Mailboxes {
         }
     }
 
-    /// Ends a question that gets no answer. `was_sent` is false if the question never arrived.
+    /// Ends a request that gets no answer. `was_sent` is false if the request never arrived.
     pub(crate) fn broken(&mut self, cx: &mut NodeContext<'_>, number: u64, was_sent: bool) {
-        let error = match self.questions.open.get(&number) {
+        let error = match self.requests.open.get(&number) {
             Some(PendingRequest::ToLeader(pending)) if !was_sent => {
                 Error::Moved { shard: pending.shard, leader: 0 }
             }
@@ -305,9 +308,9 @@ impl Mailboxes {
         self.answered(cx, number, Err(error));
     }
 
-    /// The connection to a node broke, so questions to it get no answer.
+    /// The connection to a node broke, so requests to it get no answer.
     pub(crate) fn gone(&mut self, cx: &mut NodeContext<'_>, node: u64) {
-        let open = self.questions.open.iter();
+        let open = self.requests.open.iter();
         let lost: Vec<u64> =
             open.filter(|(_, open)| open.target() == Some(node)).map(|(n, _)| *n).collect();
         for number in lost {
@@ -315,9 +318,9 @@ impl Mailboxes {
         }
     }
 
-    /// Repeats a question after a pause.
+    /// Repeats a request after a pause.
     pub(crate) fn retry_request(&mut self, cx: &mut NodeContext<'_>, number: u64) {
-        match self.questions.open.remove(&number) {
+        match self.requests.open.remove(&number) {
             None
             | Some(
                 PendingRequest::ForwardedPoll { .. }
@@ -354,9 +357,9 @@ impl Mailboxes {
         shard: ShardId,
         Fetch { node, index, from, number }: Fetch,
     ) {
-        let question_id = self.open(cx, PendingRequest::Rows { shard, node, number }, None);
-        let question = PeerRequest::Shard(shard, ShardRequest::Rows { index, from });
-        self.request_node(cx, node, question_id, question, ANSWER_MAX);
+        let peer_request_id = self.open(cx, PendingRequest::Rows { shard, node, number }, None);
+        let peer_request = PeerRequest::Shard(shard, ShardRequest::Rows { index, from });
+        self.request_node(cx, node, peer_request_id, peer_request, ANSWER_MAX);
     }
 
     /// Updates the reachable nodes, and notifies brokers and shards.

@@ -53,7 +53,7 @@ impl Driver for SimReplicaDriver {
     type Caller = ShardCaller;
 
     fn is_gone(&self, caller: &ShardCaller) -> bool {
-        let attempt = caller.question_id.and_then(|question_id| question_id.attempt);
+        let attempt = caller.peer_request_id.and_then(|peer_request_id| peer_request_id.attempt);
         attempt.is_some_and(|attempt| !self.waiting.has(attempt))
     }
 
@@ -474,14 +474,14 @@ impl ShardShell {
             let event = BackupEvent::ShardResponse { step, shard, held };
             return cx.sched.after(wait, SimEvent::Backup(event));
         }
-        let Some(question_id) = waiter.question_id else { return };
+        let Some(peer_request_id) = waiter.peer_request_id else { return };
         let answer = if waiter.is_start {
             let started = answer.and_then(FromResponse::from_response);
             post.routes.started(self.replica.shard.id, started).map(ShardResponse::Started)
         } else {
             answer
         };
-        post.answer(cx, question_id, answer.map(|answer| NodeReply::Shard(Box::new(answer))));
+        post.answer(cx, peer_request_id, answer.map(|answer| NodeReply::Shard(Box::new(answer))));
     }
 
     fn send_to_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, mut action: LogAction) {

@@ -50,12 +50,12 @@ fn new_variant(value: &dyn Debug, released: VariantNames, protocol: u8) -> Optio
     lists.flat_map(|(_, names)| names.split(' ')).all(|known| known != name).then_some(name)
 }
 
-/// The name of a question that the release does not know.
-pub(crate) fn new_request(question: &PeerRequest, protocol: u8) -> Option<String> {
-    match question {
+/// The name of a request that the release does not know.
+pub(crate) fn new_request(peer_request: &PeerRequest, protocol: u8) -> Option<String> {
+    match peer_request {
         // Their encoding checks the protocol: see `node::encoding`.
         PeerRequest::Shard(..) => None,
-        PeerRequest::Broker(question) => new_variant(question, BROKER_REQUESTS, protocol),
+        PeerRequest::Broker(request) => new_variant(request, BROKER_REQUESTS, protocol),
         // Only the simulated operator requests changes.
         PeerRequest::Meta(_) => None,
     }

@@ -39,7 +39,7 @@ impl Traffic {
 pub(super) struct TrafficCounter {
     pub(super) by_kind: BTreeMap<&'static str, Traffic>,
     pub(super) by_sender: BTreeMap<u64, Traffic>,
-    /// An answer counts with the kind of its question.
+    /// An answer counts with the kind of its request.
     open: BTreeMap<PeerRequestId, &'static str>,
 }
 
@@ -64,8 +64,8 @@ impl TrafficCounter {
             PeerMessage::Compactable(..) | PeerMessage::Fetching(_) => {
                 self.add(from, "log: without entries", Some(NOTICE_BYTES));
             }
-            PeerMessage::PeerRequest(id, question) => {
-                let (kind, bytes) = describe(question);
+            PeerMessage::PeerRequest(id, peer_request) => {
+                let (kind, bytes) = describe(peer_request);
                 self.open.insert(*id, kind);
                 self.add(from, kind, bytes);
             }
@@ -91,9 +91,9 @@ impl TrafficCounter {
     }
 }
 
-/// The kind of a question, and its size.
-fn describe(question: &PeerRequest) -> (&'static str, Option<usize>) {
-    match question {
+/// The kind of a request, and its size.
+fn describe(peer_request: &PeerRequest) -> (&'static str, Option<usize>) {
+    match peer_request {
         PeerRequest::Shard(shard, request @ ShardRequest::Start { .. }) => {
             ("starts of tasks", request_len(*shard, request))
         }
@@ -101,13 +101,13 @@ fn describe(question: &PeerRequest) -> (&'static str, Option<usize>) {
             (BACKLOG_READS, request_len(*shard, request))
         }
         PeerRequest::Shard(shard, request) => ("forwarded calls", request_len(*shard, request)),
-        PeerRequest::Broker(question) => {
-            let kind = match question {
+        PeerRequest::Broker(request) => {
+            let kind = match request {
                 BrokerRequest::Poll(_) => POLLS,
                 BrokerRequest::Offers { .. } => "offers",
                 _ => "between brokers",
             };
-            (kind, Some(to_bytes(question).len()))
+            (kind, Some(to_bytes(request).len()))
         }
         PeerRequest::Meta(_) => (OTHER, None),
     }

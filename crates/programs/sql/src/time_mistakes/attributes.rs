@@ -41,9 +41,9 @@ impl TimeUses<'_> {
         };
         let path = self.tokens.get(path).filter(|path| path.kind == TokenKind::Text)?;
         let value = format!("search_attributes ->> {}", &self.statement[path.span.clone()]);
-        let question =
+        let query =
             format!("SELECT {value} GLOB '????-??-??T*Z' FROM workflows WHERE {value} NOTNULL");
-        let is_time: bool = self.connection.query_row(&question, [], |row| row.get(0)).ok()?;
+        let is_time: bool = self.connection.query_row(&query, [], |row| row.get(0)).ok()?;
         is_time.then_some(range)
     }
 

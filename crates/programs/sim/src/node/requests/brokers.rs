@@ -22,8 +22,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Extra time that another node has for its answer to a poll.
 const POLL_GRACE: Duration = Duration::from_secs(1);
 
-/// A poll as a question to another node.
-fn question(
+/// A poll as a request to another node.
+fn poll_request(
     partition: PartitionKey,
     poller: Poller,
     wait: Duration,
@@ -77,39 +77,39 @@ impl Mailboxes {
         {
             return;
         }
-        let (node, question) = (letter.node, PeerRequest::Broker(letter.question.clone()));
-        let question_id = self.open(cx, PendingRequest::OutgoingRequest(letter), None);
-        self.request_node(cx, node, question_id, question, ANSWER_MAX);
+        let (node, peer_request) = (letter.node, PeerRequest::Broker(letter.question.clone()));
+        let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(letter), None);
+        self.request_node(cx, node, peer_request_id, peer_request, ANSWER_MAX);
     }
 
     /// Sends a letter again later, because it did not arrive.
     pub(super) fn retry_later(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingRequest) {
-        let question_id = self.open(cx, PendingRequest::OutgoingRequest(letter), None);
-        cx.after(RETRY_PAUSE, NodeEvent::Retry(question_id.number));
+        let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(letter), None);
+        cx.after(RETRY_PAUSE, NodeEvent::Retry(peer_request_id.number));
     }
 
-    /// Handles another node's question to the broker here.
+    /// Handles another node's request to the broker here.
     pub(super) fn request_local_broker(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: PeerRequestId,
+        peer_request_id: PeerRequestId,
         sent: BrokerRequest,
     ) {
         match self.owners.receive(cx.now(), sent) {
             IncomingRequest::Poll { owner: Some(node), partition, poller, wait } => {
-                let poll = question(partition, poller, wait, true);
-                let pending = PendingRequest::ForwardedPoll { origin: question_id, node };
+                let poll = poll_request(partition, poller, wait, true);
+                let pending = PendingRequest::ForwardedPoll { origin: peer_request_id, node };
                 let own = self.open(cx, pending, None);
                 cx.sched.log(|| format!("node {} forwards a poll to {node}", own.at.node));
                 self.request_node(cx, node, own, poll, wait + POLL_GRACE);
             }
             IncomingRequest::Poll { owner: None, partition, poller, wait } => {
-                self.poll_locally(cx, question_id, partition, poller, wait);
+                self.poll_locally(cx, peer_request_id, partition, poller, wait);
             }
             // The simulation never describes queues.
             IncomingRequest::Describe(_) | IncomingRequest::Polled(_) => {}
             IncomingRequest::Messages(messages) => {
-                self.answer(cx, question_id, Ok(NodeReply::Done));
+                self.answer(cx, peer_request_id, Ok(NodeReply::Done));
                 self.send_each(cx, messages);
             }
         }
@@ -133,13 +133,13 @@ impl Mailboxes {
         let wait = poll.search.until().since(cx.sched.now);
         let (poller, target) = (poll.poller.clone(), self.owners.elsewhere(&partition));
         poll.target = target;
-        let question_id = self.open(cx, PendingRequest::Poll(poll), None);
+        let peer_request_id = self.open(cx, PendingRequest::Poll(poll), None);
         match target {
             Some(node) => {
-                let question = question(partition, poller, wait, false);
-                self.request_node(cx, node, question_id, question, wait + POLL_GRACE);
+                let peer_request = poll_request(partition, poller, wait, false);
+                self.request_node(cx, node, peer_request_id, peer_request, wait + POLL_GRACE);
             }
-            None => self.poll_locally(cx, question_id, partition, poller, wait),
+            None => self.poll_locally(cx, peer_request_id, partition, poller, wait),
         }
     }
 
@@ -159,8 +159,8 @@ impl Mailboxes {
             PollStep::PollAgain(pause) if pause.is_zero() => self.go_on_polling(cx, poll),
             PollStep::PollAgain(pause) => {
                 poll.target = None;
-                let question_id = self.open(cx, PendingRequest::Poll(poll), None);
-                cx.after(pause, NodeEvent::Retry(question_id.number));
+                let peer_request_id = self.open(cx, PendingRequest::Poll(poll), None);
+                cx.after(pause, NodeEvent::Retry(peer_request_id.number));
             }
         }
     }
@@ -169,17 +169,17 @@ impl Mailboxes {
     fn poll_locally(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: PeerRequestId,
+        peer_request_id: PeerRequestId,
         partition: PartitionKey,
         poller: Poller,
         wait: Duration,
     ) {
-        self.questions.next += 1;
-        let poll_id = self.questions.next;
-        self.questions
+        self.requests.next += 1;
+        let poll_id = self.requests.next;
+        self.requests
             .polls
-            .insert((question_id.at, question_id.number), (partition.clone(), poll_id));
-        let poll = Input::Poll { partition, poll_id, poller, wait, caller: question_id };
+            .insert((peer_request_id.at, peer_request_id.number), (partition.clone(), poll_id));
+        let poll = Input::Poll { partition, poll_id, poller, wait, caller: peer_request_id };
         self.send(cx, Addr::Broker, MailboxMessage::Broker(poll));
     }
 
@@ -187,26 +187,26 @@ impl Mailboxes {
     pub(crate) fn end_poll(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: PeerRequestId,
+        peer_request_id: PeerRequestId,
         polled: PollReply,
     ) {
-        self.questions.polls.remove(&(question_id.at, question_id.number));
-        if super::lost_tasks::dies_before(cx, question_id, &polled) {
+        self.requests.polls.remove(&(peer_request_id.at, peer_request_id.number));
+        if super::lost_tasks::dies_before(cx, peer_request_id, &polled) {
             return;
         }
-        self.answer(cx, question_id, Ok(NodeReply::PollReply(Box::new(polled))));
+        self.answer(cx, peer_request_id, Ok(NodeReply::PollReply(Box::new(polled))));
     }
 
     /// Cancels a poll that this node holds or has forwarded.
-    pub(super) fn drop_poll(&mut self, cx: &mut NodeContext<'_>, question_id: PeerRequestId) {
-        let found = self.questions.polls.remove(&(question_id.at, question_id.number));
+    pub(super) fn drop_poll(&mut self, cx: &mut NodeContext<'_>, peer_request_id: PeerRequestId) {
+        let found = self.requests.polls.remove(&(peer_request_id.at, peer_request_id.number));
         if let Some((partition, poll_id)) = found {
             let cancel = Input::Cancel { partition, poll_id };
             self.send(cx, Addr::Broker, MailboxMessage::Broker(cancel));
         } else {
             self.cancel_request(cx, |open| match open {
                 PendingRequest::ForwardedPoll { origin, .. } => {
-                    (origin.at, origin.number) == (question_id.at, question_id.number)
+                    (origin.at, origin.number) == (peer_request_id.at, peer_request_id.number)
                 }
                 _ => false,
             });
@@ -225,12 +225,12 @@ impl Mailboxes {
         cx: &mut NodeContext<'_>,
         is_it: impl Fn(&PendingRequest) -> bool,
     ) {
-        let found = self.questions.open.iter().find(|(_, open)| is_it(open)).map(|(n, _)| *n);
+        let found = self.requests.open.iter().find(|(_, open)| is_it(open)).map(|(n, _)| *n);
         let Some(number) = found else { return };
-        let question_id = PeerRequestId { at: cx.at, number, attempt: None };
-        match self.questions.open.remove(&number).and_then(|open| open.target()) {
-            Some(node) => cx.send(node, PeerMessage::Drop(question_id)),
-            None => self.drop_poll(cx, question_id),
+        let peer_request_id = PeerRequestId { at: cx.at, number, attempt: None };
+        match self.requests.open.remove(&number).and_then(|open| open.target()) {
+            Some(node) => cx.send(node, PeerMessage::Drop(peer_request_id)),
+            None => self.drop_poll(cx, peer_request_id),
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn dies_before(cx: &mut NodeContext<'_>, to: PeerRequestId, reply: &P
 }
 
 impl Mailboxes {
-    /// The poll's question with this number got no answer.
+    /// The poll's request with this number got no answer.
     pub(super) fn search_task(&mut self, cx: &mut NodeContext<'_>, number: u64, poll: PendingPoll) {
         let gray = &mut cx.sched.network.gray;
         if gray.lost_reply == Some((cx.at.node, number)) {
@@ -49,7 +49,7 @@ impl Mailboxes {
         number: u64,
         offer: Option<Offer>,
     ) {
-        let Some(PendingRequest::Poll(poll)) = self.questions.open.remove(&number) else { return };
+        let Some(PendingRequest::Poll(poll)) = self.requests.open.remove(&number) else { return };
         let Some(offer) = offer else { return self.started_again(cx, poll, None) };
         let (shard, poller) = (offer.shard, poll.poller.clone());
         self.request_shard(

@@ -21,7 +21,7 @@ pub(crate) struct PollReservations {
     broker: SimBroker,
     owners: Owners<SimNodes>,
     now: Time,
-    /// The node's last question before the input.
+    /// The node's last request before the input.
     last: PeerRequestId,
     made: RefCell<Vec<(Offer, ReservedPoll)>>,
 }
@@ -33,7 +33,7 @@ impl PollReservations {
             broker: post.broker.clone(),
             owners: post.owners.clone(),
             now: cx.now(),
-            last: PeerRequestId { at: cx.at, number: post.questions.next, attempt: None },
+            last: PeerRequestId { at: cx.at, number: post.requests.next, attempt: None },
             made: RefCell::default(),
         })
     }
@@ -43,12 +43,12 @@ impl PollReservations {
         let reserved = self.broker.borrow_mut().reserve(self.now, partition, offer)?;
         let (poller, mut made) = (reserved.poller.clone(), self.made.borrow_mut());
         made.push((offer.clone(), reserved));
-        let question_id =
+        let peer_request_id =
             Some(PeerRequestId { number: self.last.number + made.len() as u64, ..self.last });
-        Some((poller, ShardCaller { question_id, is_start: true, ..ShardCaller::NOBODY }))
+        Some((poller, ShardCaller { peer_request_id, is_start: true, ..ShardCaller::NOBODY }))
     }
 
-    /// Opens the questions that the callers name. Call it before the node opens any other.
+    /// Opens the requests that the callers name. Call it before the node opens any other.
     pub(crate) fn open(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>) {
         for (offer, ReservedPoll { partition, match_id, poller }) in self.made.take() {
             cx.sched

@@ -71,8 +71,8 @@ impl Mailboxes {
     }
 
     fn list_since(&mut self, cx: &mut NodeContext<'_>, query: Arc<Query>, requested_at: Time) {
-        self.questions.next += 1;
-        let number = self.questions.next;
+        self.requests.next += 1;
+        let number = self.requests.next;
         let shards = cx.setup.all_shards();
         let listing = PendingList {
             query: query.clone(),
@@ -80,7 +80,7 @@ impl Mailboxes {
             left: shards as usize,
             answers: Vec::new(),
         };
-        self.questions.lists.insert(number, listing);
+        self.requests.lists.insert(number, listing);
         for shard in (1..=shards).map(ShardId) {
             let now = cx.sched.now;
             let pending = LeaderRequest {
@@ -103,9 +103,9 @@ impl Mailboxes {
 
     /// Adds a shard's part to a list. Drops the list if the shard did not answer.
     fn listed(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
-        let Some(listing) = self.questions.lists.get_mut(&number) else { return };
+        let Some(listing) = self.requests.lists.get_mut(&number) else { return };
         let Ok(part) = answer_of(outcome) else {
-            self.questions.lists.remove(&number);
+            self.requests.lists.remove(&number);
             return;
         };
         listing.left -= 1;
@@ -114,7 +114,7 @@ impl Mailboxes {
             return;
         }
         let Some(PendingList { query, requested_at, answers, .. }) =
-            self.questions.lists.remove(&number)
+            self.requests.lists.remove(&number)
         else {
             return;
         };
@@ -172,19 +172,19 @@ impl Mailboxes {
             _ => (None, ANSWER_MAX),
         };
         let is_of_client = matches!(pending.purpose, Purpose::Call(..) | Purpose::List(_));
-        let question_id = self.open(cx, PendingRequest::ToLeader(pending), attempt);
+        let peer_request_id = self.open(cx, PendingRequest::ToLeader(pending), attempt);
         let failed = match target {
             None => Error::Moved { shard, leader: 0 },
             Some(node) if node != me => {
-                let question = PeerRequest::Shard(shard, shard_request);
-                return self.request_node(cx, node, question_id, question, wait);
+                let peer_request = PeerRequest::Shard(shard, shard_request);
+                return self.request_node(cx, node, peer_request_id, peer_request, wait);
             }
             Some(_) if is_direct || is_of_client || self.routes.leads(shard) => {
-                return self.request_local(cx, question_id, shard, shard_request);
+                return self.request_local(cx, peer_request_id, shard, shard_request);
             }
             Some(_) => self.routes.elsewhere(shard),
         };
-        self.answered(cx, question_id.number, Err(failed));
+        self.answered(cx, peer_request_id.number, Err(failed));
     }
 
     /// Handles the answer of a shard's leader, or of a replica that does not lead.
@@ -220,8 +220,8 @@ impl Mailboxes {
                 self.end(cx, pending, outcome);
             }
             SearchStep::Retry(pause) => {
-                let question_id = self.open(cx, PendingRequest::ToLeader(pending), None);
-                cx.after(pause, NodeEvent::Retry(question_id.number));
+                let peer_request_id = self.open(cx, PendingRequest::ToLeader(pending), None);
+                cx.after(pause, NodeEvent::Retry(peer_request_id.number));
             }
         }
     }
@@ -246,9 +246,9 @@ impl Mailboxes {
                         match slots.moved(cx.sched.now, &self.map, shard, (moved, owner)) {
                             Ok(pause) => {
                                 pending.purpose = Purpose::Call(attempt, slots);
-                                let question_id =
+                                let peer_request_id =
                                     self.open(cx, PendingRequest::Moving(pending), Some(attempt));
-                                return cx.after(pause, NodeEvent::Retry(question_id.number));
+                                return cx.after(pause, NodeEvent::Retry(peer_request_id.number));
                             }
                             Err(error) => Err(error),
                         }
