@@ -115,7 +115,7 @@ impl PendingRequest {
             }
             PendingRequest::Poll(poll) => poll.target,
             PendingRequest::Change(changing) => changing.target,
-            PendingRequest::OutgoingRequest(letter) => Some(letter.node),
+            PendingRequest::OutgoingRequest(outgoing) => Some(outgoing.node),
             PendingRequest::ForwardedPoll { node, .. }
             | PendingRequest::Rows { node, .. }
             | PendingRequest::MetaRows { node, .. } => Some(*node),
@@ -279,8 +279,8 @@ impl Mailboxes {
                     self.answer(cx, origin, outcome);
                 }
             }
-            Some(PendingRequest::OutgoingRequest(letter)) if outcome.is_err() => {
-                self.retry_later(cx, letter)
+            Some(PendingRequest::OutgoingRequest(outgoing)) if outcome.is_err() => {
+                self.retry_later(cx, outgoing)
             }
             None | Some(PendingRequest::OutgoingRequest(_)) => {}
             Some(PendingRequest::Change(changing)) => self.changed(cx, changing, outcome),
@@ -343,8 +343,8 @@ impl Mailboxes {
                 }
             }
             Some(PendingRequest::Poll(poll)) => self.go_on_polling(cx, poll),
-            Some(PendingRequest::OutgoingRequest(letter)) => {
-                let messages = self.owners.retry(letter);
+            Some(PendingRequest::OutgoingRequest(outgoing)) => {
+                let messages = self.owners.retry(outgoing);
                 self.send_each(cx, messages);
             }
         }
@@ -377,8 +377,8 @@ impl Mailboxes {
         let is_notified = !cx.mutated(Mutation::ForgetAbsence);
         for node in came_back(&before, &view, me).into_iter().filter(|_| is_notified) {
             for shard in (1..=cx.setup.all_shards()).map(ShardId) {
-                let letter = OutgoingRequest::to(node, BrokerRequest::Refresh { shard });
-                self.send_to_broker(cx, BrokerMessage::Remote(letter));
+                let outgoing = OutgoingRequest::to(node, BrokerRequest::Refresh { shard });
+                self.send_to_broker(cx, BrokerMessage::Remote(outgoing));
             }
         }
         cx.after(SETTLE, NodeEvent::OfferSoft);

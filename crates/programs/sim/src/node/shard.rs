@@ -384,7 +384,7 @@ impl ShardShell {
                     cx.tamper_with_requests(&mut delivery);
                     cx.sched.log(|| {
                         let name =
-                            |(n, letter): &(u64, ShardMessage)| format!(" {n}:{}", letter.name());
+                            |(n, message): &(u64, ShardMessage)| format!(" {n}:{}", message.name());
                         let all: String = delivery.messages.iter().map(name).collect();
                         format!("shard {shard} to shard {to}:{all}")
                     });

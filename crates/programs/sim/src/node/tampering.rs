@@ -16,8 +16,8 @@ impl NodeContext<'_> {
     /// Falsifies what the gates get.
     pub(super) fn tamper_with_requests(&self, delivery: &mut Delivery) {
         let Some(bug) = self.setup.mutation else { return };
-        for (_, letter) in &mut delivery.messages {
-            let ShardMessage::Message(message) = letter else { continue };
+        for (_, shard_message) in &mut delivery.messages {
+            let ShardMessage::Message(message) = shard_message else { continue };
             let Body::ToGate { gate, call } = &mut message.body else { continue };
             if let (Mutation::KeepOldest, GateCall::Announce(run)) = (bug, &mut *call) {
                 run.start_time = Time::from_nanos(u64::MAX / 4 - run.start_time.as_nanos());

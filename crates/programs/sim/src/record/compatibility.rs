@@ -103,8 +103,9 @@ fn is_row_of_15(key: &[u8], row: &[u8]) -> bool {
     }
 }
 
-fn new_message(letter: &ShardMessage, protocol: u8) -> Option<String> {
-    let (ShardMessage::Message(message) | ShardMessage::Forwarded(_, message)) = letter else {
+fn new_message(shard_message: &ShardMessage, protocol: u8) -> Option<String> {
+    let (ShardMessage::Message(message) | ShardMessage::Forwarded(_, message)) = shard_message
+    else {
         return None;
     };
     let name = match &message.body {

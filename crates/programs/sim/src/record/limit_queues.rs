@@ -50,8 +50,10 @@ impl QueueLedger {
     pub(super) fn record(&mut self, shard: &Shard, batch: &Batch) -> Result<Vec<GrantingGate>> {
         let mut granting = BTreeSet::new();
         let sent = batch.ops.iter().filter(|(key, _)| key.starts_with(b"o"));
-        for letter in sent.filter_map(|(_, row)| ShardMessage::from_bytes(row.as_ref()?).ok()) {
-            let ShardMessage::Message(message) = letter else { continue };
+        for shard_message in
+            sent.filter_map(|(_, row)| ShardMessage::from_bytes(row.as_ref()?).ok())
+        {
+            let ShardMessage::Message(message) = shard_message else { continue };
             match message.body {
                 Body::ToGate { gate, call } => self.record_call(gate, &call),
                 Body::Grant { gate, .. } | Body::RatedGrant { gate, .. } => {

@@ -66,25 +66,25 @@ impl Mailboxes {
             BrokerMessage::Offer(node, offer) => {
                 self.post(cx, OutgoingRequest::offers(node, vec![offer]))
             }
-            BrokerMessage::Remote(letter) => self.post(cx, letter),
+            BrokerMessage::Remote(outgoing) => self.post(cx, outgoing),
         }
     }
 
-    fn post(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingRequest) {
+    fn post(&mut self, cx: &mut NodeContext<'_>, outgoing: OutgoingRequest) {
         // The node that had the queue meanwhile notifies its owner too.
         if cx.mutated(Mutation::ForgetAbsence)
-            && matches!(letter.question, BrokerRequest::ToPartition { .. })
+            && matches!(outgoing.question, BrokerRequest::ToPartition { .. })
         {
             return;
         }
-        let (node, peer_request) = (letter.node, PeerRequest::Broker(letter.question.clone()));
-        let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(letter), None);
+        let (node, peer_request) = (outgoing.node, PeerRequest::Broker(outgoing.question.clone()));
+        let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(outgoing), None);
         self.request_node(cx, node, peer_request_id, peer_request, ANSWER_MAX);
     }
 
-    /// Sends a letter again later, because it did not arrive.
-    pub(super) fn retry_later(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingRequest) {
-        let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(letter), None);
+    /// Sends a message again later, because it did not arrive.
+    pub(super) fn retry_later(&mut self, cx: &mut NodeContext<'_>, outgoing: OutgoingRequest) {
+        let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(outgoing), None);
         cx.after(RETRY_PAUSE, NodeEvent::Retry(peer_request_id.number));
     }
 
