@@ -129,8 +129,8 @@ impl QueueMember {
         let precedes = |own: &QueueRequest, other: &QueueRequest| {
             let (first, second) = (&own.request, &other.request);
             let is_alike = own.cohort.is_some() && own.cohort == other.cohort;
-            // "An ancestor with a permit of the same limit and key lends it", and a reset run "joins the line, unless a
-            // descendant has kept its permit".
+            // "An ancestor with a permit of the same limit and key lends it", and a reset run "joins the queue, unless
+            // a descendant has kept its permit".
             let may_borrow =
                 other.is_reset || other.ancestors.iter().any(|id| !own.ancestors.contains(id));
             let is_held_up = !is_alike && own.cohort.is_some_and(|id| held_up.contains(&id));

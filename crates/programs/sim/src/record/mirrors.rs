@@ -26,7 +26,7 @@ pub(crate) struct Mirrors {
     retained: BTreeMap<RunId, Time>,
     /// The wake-up of each run, and the true time of its commit.
     wakes: BTreeMap<RunId, (Time, Time)>,
-    lines: QueueLedger,
+    queues: QueueLedger,
 }
 
 impl Mirrors {
@@ -110,10 +110,10 @@ impl Observations {
         self.cuts.record_sent(id, MessageProgress::sent_in(&batch));
         let (cut, was_frozen) = (cut_of(&batch), shard.mode.is_frozen());
         let was_giving = shard.store.slot_record().giving.is_some();
-        let granting = self.mirrors.lines.record(shard, &batch)?;
+        let granting = self.mirrors.queues.record(shard, &batch)?;
         shard.store.table.apply(index, batch);
         for gate in &granting {
-            for fault in self.mirrors.lines.check(shard, gate)? {
+            for fault in self.mirrors.queues.check(shard, gate)? {
                 self.fail(Check::WaiterOrder, fault);
             }
         }

@@ -131,15 +131,15 @@ mutations! {
     /// Gates give all waiters the same priority.
     IgnorePriorities: [WaiterOrder], |s| s.changing_keys();
     /// Gates serve their latest waiters first.
-    ServeLatest: [WaiterOrder], |s| s.long_lines();
+    ServeLatest: [WaiterOrder], |s| s.long_queues();
     /// Gates keep the oldest run instead of the newest.
-    KeepOldest: [Debounce], |s| s.long_lines().with(|s| s.debounces = true);
+    KeepOldest: [Debounce], |s| s.long_queues().with(|s| s.debounces = true);
     /// A running workflow whose key changes loses its place.
     ReleaseFormerKeys: [Concurrency], |s| s.changing_keys().with(|s| s.limits_by_key = true);
     /// Gates lose some releases.
     IgnoreReleases: [Permits], |s| s.concurrency();
     /// A gate cancels a reserved start instead of counting it.
-    ForgetRatedStarts: [Rates], |s| s.long_lines().with(|s| s.has_rates = true);
+    ForgetRatedStarts: [Rates], |s| s.long_queues().with(|s| s.has_rates = true);
 
     // Queues.
     /// Brokers are not notified that a shard has a new leader.

@@ -272,12 +272,12 @@ impl Setup {
         self.seconds(20).calls(&["start"])
     }
 
-    pub(super) fn long_lines(&mut self) -> &mut Self {
+    pub(super) fn long_queues(&mut self) -> &mut Self {
         self.families().with(|s| (s.workflow_ids, s.think_ms) = (10, 1_000))
     }
 
     pub(super) fn changing_keys(&mut self) -> &mut Self {
-        self.long_lines().calls(&["start", "workflow-options"]).favor(&["workflow-options"])
+        self.long_queues().calls(&["start", "workflow-options"]).favor(&["workflow-options"])
     }
 
     pub(super) fn long_attempts(&mut self) -> &mut Self {

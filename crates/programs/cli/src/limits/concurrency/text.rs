@@ -192,7 +192,7 @@ fn members(head: &str, members: &[GateMember], count: u64) -> String {
         let [workflow, activity] = [&member.workflow_id, &member.activity_id]
             .map(|id| if id.is_empty() { "-" } else { id.as_str() });
         let age = rough(Duration::from_secs(member.seconds));
-        // A holder that claimed its place never stood in line.
+        // A holder that claimed its place was never queued.
         let priority = if member.priority == 0 { "-".into() } else { member.priority.to_string() };
         cells([&age, workflow, activity, &priority, &member.run_id])
     }));
