@@ -65,8 +65,8 @@ impl Concurrency {
     }
 
     /// Limits the workflows of each fairness key.
-    fn set_permits(&self, server: &Server, places: u32) -> Result {
-        self.change_limit(server, &["set", "--places", &places.to_string()])
+    fn set_permits(&self, server: &Server, permits: u32) -> Result {
+        self.change_limit(server, &["set", "--places", &permits.to_string()])
     }
 
     fn change_limit(&self, server: &Server, words: &[&str]) -> Result {
@@ -113,7 +113,7 @@ impl Concurrency {
         Ok(())
     }
 
-    /// Starts a workflow for each key, which waits for a place or only for a worker.
+    /// Starts a workflow for each key, which waits for a permit or only for a worker.
     async fn keep_keys(&self, is_limited: bool) -> Result {
         let server = self.start(1)?;
         if is_limited {

@@ -40,8 +40,8 @@ struct MovingRun {
 }
 
 impl MovingRun {
-    /// True if the workflow or one of its activities may request a place once the run begins.
-    fn may_request_place(&self) -> bool {
+    /// True if the workflow or one of its activities may request a permit once the run begins.
+    fn may_request_permit(&self) -> bool {
         let activities = &self.member.description.pending_activities;
         self.member.on_source == SourceStatus::Ended
             && !(self.has_completed_task && activities.iter().all(is_started))
@@ -375,9 +375,9 @@ impl Migration {
         self.join(runs, children).await
     }
 
-    /// True if a run of the family could take a place whose holder has yet to arrive.
+    /// True if a run of the family could take a permit whose holder has yet to arrive.
     async fn must_begin_last(&self, runs: &[MovingRun]) -> Result<bool> {
-        Ok(ready(runs).any(MovingRun::may_request_place)
+        Ok(ready(runs).any(MovingRun::may_request_permit)
             && self.target().has_concurrency_limits().await?)
     }
 

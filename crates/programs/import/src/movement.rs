@@ -130,7 +130,7 @@ impl Migration {
         Ok(Report { closed_left, ..movement.report.into_inner() })
     }
 
-    /// Begins the runs that may request places, oldest first, once the gates have counted all holders.
+    /// Begins the runs that may request permits, oldest first, once the gates have counted all holders.
     async fn begin_ready(&self, movement: &Movement) -> Result<()> {
         let mut ready = std::mem::take(&mut *movement.ready.lock());
         ready.sort_by_key(|(start_time, _)| *start_time);

@@ -42,7 +42,7 @@ pub(crate) struct MovedFamily {
     pub(crate) top: Option<WorkflowExecution>,
     /// Runs that began here, or are in `ready`.
     pub(crate) runs: u64,
-    /// The runs that the caller has to begin, with their start times. They may request places of concurrency limits,
+    /// The runs that the caller has to begin, with their start times. They may request permits of concurrency limits,
     /// whose holders must arrive first.
     pub(crate) ready: Vec<(Time, WorkflowExecution)>,
     pub(crate) events: u64,

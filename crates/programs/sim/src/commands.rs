@@ -245,7 +245,7 @@ pub(crate) fn family(rng: &mut Rng, view: &RunView, name: &str) -> Vec<Command> 
     (0..count).filter_map(draft).collect()
 }
 
-/// More activities for a run that has few, so that some wait for the places of concurrency limits.
+/// More activities for a run that has few, so that some wait for the permits of concurrency limits.
 pub(crate) fn crowd(rng: &mut Rng, view: &RunView, name: &str) -> Vec<Command> {
     let count = if view.activities.len() < 3 { rng.below(4) } else { 0 };
     let draft = |n| activity(&mut CommandDraft { rng, view, name: format!("{name}.{n}.crowd") });

@@ -129,7 +129,7 @@ fn main() -> ExitCode {
         counts.crashes,
         counts.cuts,
         counts.restores,
-        counts.last_places
+        counts.last_permits
     );
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -185,7 +185,7 @@ pub(crate) struct Observations {
     pub(crate) cuts: BackupCuts,
     /// Kept only in seeds with a continuous backup.
     pub(crate) ledger: Ledger,
-    pub(crate) places: PermitLedger,
+    pub(crate) permits: PermitLedger,
     /// True time of the latest answer.
     now: Time,
     /// Attempts of activities that workers received, by run ID.

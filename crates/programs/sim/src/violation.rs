@@ -93,7 +93,7 @@ checks! {
     Debounce,
     /// Gates have exactly the permits of the runs.
     Permits,
-    /// No workflow waits beside a place that it could get or borrow.
+    /// No workflow waits beside a permit that it could get or borrow.
     IdlePlaces,
     /// Gates grant by priority and time.
     WaiterOrder,

@@ -102,8 +102,8 @@ pub struct Counts {
     pub cuts: u64,
     /// Moments that were restored, and compared with the shards' rows.
     pub restores: u64,
-    /// Starts that took the last place of a concurrency limit.
-    pub last_places: u64,
+    /// Starts that took the last permit of a concurrency limit.
+    pub last_permits: u64,
 }
 
 impl Counts {
@@ -116,7 +116,7 @@ impl Counts {
         self.activities += other.activities;
         self.cuts += other.cuts;
         self.restores += other.restores;
-        self.last_places += other.last_places;
+        self.last_permits += other.last_permits;
     }
 }
 
@@ -578,7 +578,7 @@ impl Simulation {
             activities: self.record.attempts.values().flatten().count() as u64,
             cuts: self.backup.cuts,
             restores: self.backup.timeline.restores,
-            last_places: self.record.places.last_places,
+            last_permits: self.record.permits.last_permits,
         };
         let digest = self.sched.trace.digest();
         let lines = self.sched.trace.take_lines();

@@ -228,15 +228,15 @@ impl<T: FromStr<Err = everspan_types::Error>> FromStr for OverrideFlag<T> {
 fn add_overrides(
     request: &mut SetConcurrencyLimitRequest,
     keys: &[String],
-    places: Option<&OverrideFlag<PermitCount>>,
+    permits: Option<&OverrideFlag<PermitCount>>,
     rates: &[OverrideFlag<StartRates>],
 ) -> Result<(), String> {
-    match places {
+    match permits {
         None => {}
         Some(OverrideFlag(None)) => request.remove_overrides = keys.to_vec(),
-        Some(OverrideFlag(Some(places))) => {
+        Some(OverrideFlag(Some(permits))) => {
             let own =
-                |key: &String| ConcurrencyOverride { key: key.clone(), places: places.count() };
+                |key: &String| ConcurrencyOverride { key: key.clone(), places: permits.count() };
             request.overrides = keys.iter().map(own).collect();
         }
     }

@@ -93,7 +93,7 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
     close.map_or(Ok(()), |close| out.line("").and_then(|()| outcome::print_card(out, &close)))
 }
 
-/// What of a run waits for a place of a concurrency limit.
+/// What of a run waits for a permit of a concurrency limit.
 struct Waiters {
     all: Vec<serde_json::Value>,
     /// The flags with which a suggested command reaches the run's namespace.
@@ -113,8 +113,8 @@ impl Waiters {
         Self { all, flags: session.target_flags() }
     }
 
-    /// The place for which an activity waits, or else the workflow. Empty if it waits for none.
-    fn place_of(&self, activity_id: Option<&str>) -> String {
+    /// The permit for which an activity waits, or else the workflow. Empty if it waits for none.
+    fn awaited_permit(&self, activity_id: Option<&str>) -> String {
         let found = self.all.iter().find(|waiter| waiter["activity"].as_str() == activity_id);
         let Some(waiter) = found else { return String::new() };
         let of = match waiter["key"].as_str().unwrap_or_default() {
@@ -236,7 +236,7 @@ fn print_pending(
     if let Some(task) = &reply.pending_workflow_task {
         let fields = [
             ("State", text::enum_name(task.state().as_str_name(), "PENDING_WORKFLOW_TASK_STATE_")),
-            ("Waits for", waiters.place_of(None)),
+            ("Waits for", waiters.awaited_permit(None)),
             ("Attempt", task.attempt.to_string()),
             ("Scheduled", out.time(task.scheduled_time)),
             ("Started", out.time(task.started_time)),
@@ -277,7 +277,7 @@ fn print_activity(out: &Printer, activity: &PendingActivityInfo, waiters: &Waite
         ("Activity ID", activity.activity_id.clone()),
         ("Type", activity.activity_type.clone().unwrap_or_default().name),
         ("State", text::enum_name(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_")),
-        ("Waits for", waiters.place_of(Some(&activity.activity_id))),
+        ("Waits for", waiters.awaited_permit(Some(&activity.activity_id))),
         ("Attempt", attempt),
         ("Scheduled", out.time(activity.scheduled_time)),
         ("Last started", out.time(activity.last_started_time)),

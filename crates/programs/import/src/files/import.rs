@@ -47,7 +47,7 @@ struct SurveyedFile<'p> {
     path: &'p Path,
     identity: RunIdentity,
     length: usize,
-    /// True if its workflow requests places of concurrency limits when it begins, instead of claiming them.
+    /// True if its workflow requests permits of concurrency limits when it begins, instead of claiming them.
     is_waiter: bool,
     history: Option<FileHistory>,
 }

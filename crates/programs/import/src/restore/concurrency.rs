@@ -40,7 +40,7 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// Gives the limits their places and overrides. Call it once all runs have begun.
+    /// Gives the limits their permits and overrides. Call it once all runs have begun.
     pub(super) async fn copy_permits(&self) -> Result<()> {
         let limits = self.original_limits().await?;
         if !limits.is_empty()

@@ -178,7 +178,7 @@ impl MetaShell {
                 cx.after(wait, NodeEvent::ConcurrencyChanged);
             }
             if let Some(limits) = snapshot.concurrency.get(&NAMESPACE) {
-                cx.record.places.record_shown(cx.sched.now, cx.at.node, limits.clone());
+                cx.record.permits.record_shown(cx.sched.now, cx.at.node, limits.clone());
             }
             let queues = self.known.learn(snapshot, applied);
             if !queues.is_empty() {

@@ -240,12 +240,12 @@ impl ShardShell {
                 if let (LogEvent::Committed { index, .. }, Some(batch)) = (event, change_of(event))
                 {
                     if post.protocol(cx.setup) < everspan_types::wire::PROVISIONAL_PERMITS {
-                        cx.record.places.record_old_protocol(cx.sched.now);
+                        cx.record.permits.record_old_protocol(cx.sched.now);
                     }
                     let faults =
-                        cx.record.places.record_commit(cx.sched.now, self.id, *index, &batch);
+                        cx.record.permits.record_commit(cx.sched.now, self.id, *index, &batch);
                     faults.into_iter().for_each(|fault| cx.record.fail(Check::Concurrency, fault));
-                    for fault in cx.record.places.rates.check(cx.setup.skew) {
+                    for fault in cx.record.permits.rates.check(cx.setup.skew) {
                         cx.record.fail(Check::Rates, fault);
                     }
                 }
@@ -257,10 +257,10 @@ impl ShardShell {
             }
         }
         if let Input::Request(ShardRequest::Call(request), _) = &input {
-            cx.record.places.attempts.record_call(cx.sched.now, request);
+            cx.record.permits.attempts.record_call(cx.sched.now, request);
         }
         let player = self.player(post, cx, false);
-        cx.record.places.attempts.record_clock(player.now);
+        cx.record.permits.attempts.record_clock(player.now);
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
         self.act(post, cx, &player, actions);
@@ -293,7 +293,7 @@ impl ShardShell {
             }
         }
         let player = self.player(post, cx, matches!(input, RunInput::Wake | RunInput::Timer));
-        cx.record.places.attempts.record_clock(player.now);
+        cx.record.permits.attempts.record_clock(player.now);
         let at = self.moment(post, cx, &player);
         let output = self.replica.handle_run(&at, &mut loaded.execution, input);
         if !output.is_over {

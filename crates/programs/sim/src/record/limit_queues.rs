@@ -88,7 +88,7 @@ impl QueueLedger {
     }
 
     fn held_up(&self, shard: &Shard, gate: &GateId) -> Result<BTreeSet<u64>> {
-        // No report has a permit that has lost its place, but the key of its row ends with its ID.
+        // No report has a permit that was taken away, but the key of its row ends with its ID.
         let rows = shard.store.table.scan(b"g", b"h", usize::MAX, false);
         let rows = rows.map_err(|e| Error::internal(e.to_string()))?;
         let is_there = |permit: &PermitId| {
@@ -105,7 +105,7 @@ impl QueueLedger {
         let GrantingGate { gate, before, held_up } = granting;
         let (after, mut faults) = (report(shard, gate)?, Vec::new());
         let members = self.gates.entry(gate.clone()).or_default();
-        // A holder without a priority has claimed its place.
+        // A holder without a priority has claimed its permit.
         for holder in after.holders.iter().filter(|h| h.priority > 0 && !before.holders.contains(h))
         {
             let Some(granted) = members.get(&holder.owner.permit) else { continue };

@@ -41,12 +41,12 @@ struct LimitedWork {
     chain: Option<RunId>,
     /// The first runs of its pending children.
     children: Vec<String>,
-    /// When an entry first had it. It got its places later, unless it inherits them.
+    /// When an entry first had it. It got its permits later, unless it inherits them.
     seen: Time,
     is_running: bool,
     /// The time and the stamp of an attempt's start. A reset changes the number of a running attempt, but not these.
     start: Option<(Time, u32)>,
-    /// True if it may have the place of an ancestor, of the previous run, or of its own earlier task.
+    /// True if it may have the permit of an ancestor, of the previous run, or of its own earlier task.
     may_inherit: bool,
 }
 
@@ -75,9 +75,9 @@ pub(crate) struct PermitLedger {
     counting: BTreeMap<u64, RangeInclusive<Time>>,
     /// The keys of open runs that were reset, by the new run.
     passed_keys: BTreeMap<RunId, KeyHistory>,
-    /// Families from before this time may share one place among all children, as the previous protocol does.
+    /// Families from before this time may share one permit among all children, as the previous protocol does.
     upgraded: Time,
-    /// The closed runs whose attempts hold places, with their shards.
+    /// The closed runs whose attempts hold permits, with their shards.
     pub(crate) lingering: BTreeSet<(u32, RunId)>,
     pub(crate) attempts: AttemptLedger,
     pub(crate) rates: RateLedger,
@@ -86,8 +86,8 @@ pub(crate) struct PermitLedger {
     shown: BTreeMap<u64, Arc<ConcurrencyLimits>>,
     /// What nodes showed earlier, and until when.
     replaced: Vec<(Time, Arc<ConcurrencyLimits>)>,
-    /// Starts that took the last place of a limit.
-    pub(crate) last_places: u64,
+    /// Starts that took the last permit of a limit.
+    pub(crate) last_permits: u64,
 }
 
 impl PermitLedger {
@@ -249,7 +249,7 @@ impl PermitLedger {
         }
         let parent =
             info.parent.as_ref().and_then(|parent| self.chain_of.get(&parent.run_id)).copied();
-        // A reset to another chain takes over the places of the latest run, with their loans.
+        // A reset to another chain takes over the permits of the latest run, with their loans.
         let replaced = self.latest_chains.insert(info.workflow_id.clone(), id);
         let replaced = replaced.filter(|other| *other != id && info.original_start_time.is_some());
         let mut chain = WorkflowChain { ancestors: parent.into_iter().collect(), origin: now };
@@ -311,7 +311,7 @@ impl PermitLedger {
         counted.count()
     }
 
-    /// True if running workflows have all places that this one could get or borrow under a limit.
+    /// True if running workflows have all permits that this one could get or borrow under a limit.
     pub(crate) fn holds_back(&self, limit: &ConcurrencyLimit, run: RunId) -> bool {
         let work =
             self.work.get(&run).and_then(|all| all.get(&(0, 0))).filter(|work| !work.is_running);
@@ -336,7 +336,7 @@ impl PermitLedger {
             if origin.is_some_and(|at| at < self.upgraded) {
                 continue;
             }
-            let PermitCount::AtMost(places) =
+            let PermitCount::AtMost(permits) =
                 self.most_permits(limit.number, key, origin.unwrap_or(work.seen))
             else {
                 continue;
@@ -344,16 +344,16 @@ impl PermitLedger {
             let count =
                 self.running(limit, key).1.iter().filter(|other| !self.is_old_child(other)).count()
                     + self.running_without_run(limit, key);
-            self.last_places += u64::from(count == places as usize);
-            // What ran before a limit has claimed its place, even beyond the limit, and passes it on.
+            self.last_permits += u64::from(count == permits as usize);
+            // What ran before a limit has claimed its permit, even beyond the limit, and passes it on.
             let activation = self
                 .activated
                 .get(&limit.number)
                 .filter(|(at, _)| origin.is_some_and(|origin| origin <= *at));
             let claimed = activation.map_or(0, |(_, workflows)| *workflows);
-            if count > claimed.max(places as usize) {
+            if count > claimed.max(permits as usize) {
                 faults.push(format!(
-                    "{count} run at a time, but limit {} ({}) has {places} places for {key:?}: {id:?} of run {run} started",
+                    "{count} run at a time, but limit {} ({}) has {permits} places for {key:?}: {id:?} of run {run} started",
                     limit.number, limit.scope
                 ));
             }
@@ -361,16 +361,16 @@ impl PermitLedger {
         faults
     }
 
-    /// The most places that any node has shown for a gate since a time.
+    /// The most permits that any node has shown for a gate since a time.
     fn most_permits(&self, number: u64, key: &str, since: Time) -> PermitCount {
         let earlier = self.replaced.iter().filter(|(until, _)| *until >= since);
         let all = earlier.map(|(_, limits)| limits).chain(self.shown.values());
-        let places = all.filter_map(|limits| match limits.status(number) {
+        let permits = all.filter_map(|limits| match limits.status(number) {
             LimitStatus::Exists(limit) => Some(limit.permits_of(key)),
             LimitStatus::Removed => Some(PermitCount::Unlimited),
             LimitStatus::NotYetKnown => None,
         });
-        places.max().unwrap_or(PermitCount::Unlimited)
+        permits.max().unwrap_or(PermitCount::Unlimited)
     }
 }
 

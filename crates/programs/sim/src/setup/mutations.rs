@@ -122,11 +122,11 @@ mutations! {
     ForgetGates: [Permits], |s| s.concurrency().moving_slots();
     /// A new concurrency limit does not count what runs already.
     IgnoreClaims: [Permits], |s| s.concurrency();
-    /// All children run within their parent's place.
+    /// All children run within their parent's permit.
     LendToAll: [Concurrency], |s| s.families();
-    /// A child waits for the place of its parent, which waits for the child.
+    /// A child waits for the permit of its parent, which waits for the child.
     LendToNone: [IdlePlaces], |s| s.families();
-    /// A closed run frees the places of its running attempts.
+    /// A closed run frees the permits of its running attempts.
     ReleaseAtClose: [Concurrency], |s| s.long_attempts();
     /// Gates give all waiters the same priority.
     IgnorePriorities: [WaiterOrder], |s| s.changing_keys();
@@ -134,7 +134,7 @@ mutations! {
     ServeLatest: [WaiterOrder], |s| s.long_queues();
     /// Gates keep the oldest run instead of the newest.
     KeepOldest: [Debounce], |s| s.long_queues().with(|s| s.debounces = true);
-    /// A running workflow whose key changes loses its place.
+    /// A running workflow whose key changes loses its permit.
     ReleaseFormerKeys: [Concurrency], |s| s.changing_keys().with(|s| s.limits_by_key = true);
     /// Gates lose some releases.
     IgnoreReleases: [Permits], |s| s.concurrency();

@@ -30,7 +30,7 @@ const ALL_ROWS: u32 = 1_000;
 /// The rate of every limit in a seed with rates. The check relies on a limit having it from its creation.
 const RATE: StartRate = StartRate { starts: 3, period_ms: 2_000 };
 
-/// A permit: its limit and key, its ID, and whether it holds its place.
+/// A permit: its limit and key, its ID, and whether it is held.
 type PermitFact = (u64, String, PermitId, bool);
 
 impl Simulation {
@@ -156,7 +156,7 @@ impl Simulation {
         }
     }
 
-    /// The limit under which the workload has made a circle, such as a holder whose Nexus operation needs its place.
+    /// The limit under which the workload has made a circle, such as a holder whose Nexus operation needs its permit.
     /// No change or message may be on its way. Fails the seed if a workflow waits although no limit holds it back.
     fn limit_with_circle(&mut self, open: &[(u32, RunId)]) -> Option<ConcurrencyScope> {
         let limits = self
@@ -168,7 +168,7 @@ impl Simulation {
             let has_task = state.info.workflow_task.is_some() || state.info.first_task_at.is_some();
             let waits = state.awaited_permit(WORKFLOW).is_some();
             if state.permit_deadline().is_some() || state.is_paused() || (has_task && !waits) {
-                // It may have a place that it does not use yet.
+                // It may have a permit that it does not use yet.
                 return None;
             }
             waiters.extend(waits.then_some(run));
@@ -178,7 +178,7 @@ impl Simulation {
         }
         let mut scope = None;
         for run in waiters {
-            match limits.limits.values().find(|limit| self.record.places.holds_back(limit, run)) {
+            match limits.limits.values().find(|limit| self.record.permits.holds_back(limit, run)) {
                 Some(limit) => scope = Some(limit.scope.clone()),
                 None => self
                     .record
@@ -204,7 +204,7 @@ impl Simulation {
                 .values()
                 .all(|limit| limit.state == ConcurrencyState::Active && !is_closed(limit))
         };
-        self.sched.now.since(self.record.places.changed_at()) > NOTICED_AFTER
+        self.sched.now.since(self.record.permits.changed_at()) > NOTICED_AFTER
             && self.concurrency_limits().is_none_or(is_active)
             && self
                 .leaders()
@@ -222,7 +222,7 @@ impl Simulation {
         }
         self.limits_are_noticed()
             && self.rates_are_idle()
-            && self.record.places.lingering.is_empty()
+            && self.record.permits.lingering.is_empty()
             && self.orphans().is_some_and(|all| all.is_empty())
     }
 
@@ -255,9 +255,9 @@ impl Simulation {
             at_gates.extend(permits);
         }
         let mut of_runs = BTreeSet::new();
-        for (shard, run_id) in open.iter().chain(&self.record.places.lingering).copied() {
+        for (shard, run_id) in open.iter().chain(&self.record.permits.lingering).copied() {
             let Some(state) = self.state_of(shard, run_id) else { return };
-            // A permit that has yielded counts as a holder until another needs its place.
+            // A permit that has yielded counts as a holder until another request needs it.
             for p in state.permits.values().flat_map(|own| &own.standing.yielded) {
                 at_gates.remove(&(
                     p.gate.limit,
@@ -298,7 +298,7 @@ impl Simulation {
 }
 
 fn is_closed(limit: &ConcurrencyLimit) -> bool {
-    limit.overrides.values().chain([&limit.places]).any(|places| !places.admits(0))
+    limit.overrides.values().chain([&limit.places]).any(|permits| !permits.admits(0))
 }
 
 fn permits_at_gates(shard: &Shard, limit: u64) -> Result<Vec<PermitFact>> {

@@ -18,7 +18,7 @@ pub(super) fn change(
     let Some(old) = old else { return format!("Created limit {}\n", new.number) };
     let settings = |limit: &ConcurrencyLimit| {
         let mut all = vec![
-            ("permits".to_owned(), places(limit.places)),
+            ("permits".to_owned(), format_permits(limit.places)),
             ("rate".to_owned(), limit.start_rates().to_string()),
             ("keep".to_owned(), keep(limit).to_owned()),
         ];
@@ -44,7 +44,7 @@ fn keep(limit: &ConcurrencyLimit) -> &'static str {
     if limit.keep_newest { "newest" } else { "all" }
 }
 
-fn places(count: Option<u32>) -> String {
+fn format_permits(count: Option<u32>) -> String {
     PermitCount::from(count).to_string()
 }
 
@@ -61,7 +61,7 @@ pub(super) fn listed(namespace: &str, limits: &[ConcurrencyLimit]) -> String {
         cells([
             &limit.number.to_string(),
             &limit.description,
-            &places(limit.places),
+            &format_permits(limit.places),
             &limit.overridden_keys().len().to_string(),
             &holders,
             &waiters,
@@ -144,7 +144,7 @@ pub(super) fn described(found: &ConcurrencyLimitDescription) -> String {
         let mut rows = vec![cells(["KEY", "PERMITS", "ADMITTED", "QUEUED"])];
         rows.extend(found.busiest.iter().map(|gate| {
             let [holders, waiters] = [gate.holder_count, gate.waiter_count].map(|n| n.to_string());
-            cells([&gate.key, &places(gate.places), &holders, &waiters])
+            cells([&gate.key, &format_permits(gate.places), &holders, &waiters])
         }));
         if limit.has_rates() {
             let recent = found
@@ -175,7 +175,7 @@ fn gate_text(gate: &Gate) -> String {
     let rate = rate.unwrap_or_default();
     format!(
         "{start}: {}, admitted: {}, queued: {}\n{rate}{}{}",
-        places(gate.places),
+        format_permits(gate.places),
         gate.holder_count,
         gate.waiter_count,
         members("HOLDS FOR", &gate.holders, gate.holder_count),
@@ -192,7 +192,7 @@ fn members(head: &str, members: &[GateMember], count: u64) -> String {
         let [workflow, activity] = [&member.workflow_id, &member.activity_id]
             .map(|id| if id.is_empty() { "-" } else { id.as_str() });
         let age = rough(Duration::from_secs(member.seconds));
-        // A holder that claimed its place was never queued.
+        // A holder that claimed its permit was never queued.
         let priority = if member.priority == 0 { "-".into() } else { member.priority.to_string() };
         cells([&age, workflow, activity, &priority, &member.run_id])
     }));
