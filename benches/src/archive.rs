@@ -210,9 +210,9 @@ impl Archive {
                 (number..runs.end.min(number + FILE_RUNS)).map(|n| self.record(n)).collect();
             let mut histories = HistoriesWriter::new(number);
             records.iter().try_for_each(|record| histories.push(&[history(record)]))?;
-            let (object, places) = histories.finish()?;
+            let (object, locations) = histories.finish()?;
             let mut table = TableWriter::new(Table::Workflows)?;
-            for (record, place) in records.iter().zip(places) {
+            for (record, location) in records.iter().zip(locations) {
                 let described = DescribeWorkflowExecutionResponse {
                     workflow_execution_info: Some(record.to_info()),
                     ..Default::default()
@@ -220,7 +220,7 @@ impl Archive {
                 table.push(workflow_row(
                     record,
                     Some(encode_description(described)),
-                    Some(place),
+                    Some(location),
                 ))?;
                 entries.extend(
                     RunKey::of(record).map(|key| IndexEntry::new(&record.workflow_id, key)),

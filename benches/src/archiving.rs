@@ -13,7 +13,7 @@ use crate::{
     Result,
     load::{Load, Scenario, connect},
     nodes::line,
-    server::{self, Place, Server, bytes_in, scratch},
+    server::{self, DataLocation, Server, bytes_in, scratch},
 };
 
 /// Time limit for the writer to catch up.
@@ -62,17 +62,17 @@ impl Archiving {
 
     /// The cost of one echo, until the archive has it.
     async fn cost(&self, has_archive: bool) -> Result<f64> {
-        let (options, store) = (&self.server, scratch(&self.server, Place::Disk)?);
+        let (options, store) = (&self.server, scratch(&self.server, DataLocation::Disk)?);
         let (path, interval) = (std::path::absolute(store.path())?, self.interval_ms.to_string());
         let settings = [
             ("EVERSPAN_ARCHIVE_STORES", &*path.to_string_lossy()),
             ("EVERSPAN_ARCHIVE_INTERVAL_MS", &interval),
         ];
         let server = match self.instructions {
-            true => Server::start_counted_with(options, Place::Disk, &settings)?,
+            true => Server::start_counted_with(options, DataLocation::Disk, &settings)?,
             false => Server::start_nodes_with(
                 options,
-                Place::Disk,
+                DataLocation::Disk,
                 options.shards,
                 self.nodes,
                 &settings,

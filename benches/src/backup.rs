@@ -17,7 +17,7 @@ use crate::{
     load::{Load, Scenario},
     nodes::line,
     report::Report,
-    server::{self, Place, Server, binary, scratch, value},
+    server::{self, DataLocation, Server, binary, scratch, value},
 };
 
 /// Interval at which the age of the newest moment is read.
@@ -92,7 +92,7 @@ impl Backup {
     }
 
     async fn with_backup(&self, nodes: u16, idles: bool) -> Result<Backed> {
-        let store = scratch(&self.server, Place::Disk)?;
+        let store = scratch(&self.server, DataLocation::Disk)?;
         let server = start_with_store(&self.server, nodes, "EVERSPAN_BACKUP_TO", store.path())?;
         await_moment(&self.server, &server).await?;
         let (objects, bytes) = (total(&server, OBJECTS)?, total(&server, BYTES)?);
@@ -124,7 +124,8 @@ impl Backup {
 
     /// Counts the processor time of `tail` after the load too, as the run with a backup does.
     async fn without_backup(&self, nodes: u16, tail: Duration) -> Result<Report> {
-        let server = Server::start_nodes(&self.server, Place::Disk, self.server.shards, nodes)?;
+        let server =
+            Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, nodes)?;
         let (mut report, _) = self.echo(&server).await?;
         tokio::time::sleep(tail).await;
         report.after = server.usage()?;
@@ -174,7 +175,7 @@ pub(crate) fn start_with_store(
     let store = std::path::absolute(store)?;
     let store = store.to_string_lossy();
     let settings = [(variable, &*store)];
-    Server::start_nodes_with(options, Place::Disk, options.shards, nodes, &settings)
+    Server::start_nodes_with(options, DataLocation::Disk, options.shards, nodes, &settings)
 }
 
 /// Sum of a metric over all its labels and all nodes.

@@ -8,7 +8,7 @@ use crate::{
     LoadArgs, Result,
     load::{Load, Scenario},
     report::mib,
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Options of `churn`.
@@ -31,7 +31,7 @@ pub(crate) struct Churn {
 
 impl Churn {
     pub(crate) async fn run(&self) -> Result {
-        let server = Server::start(&self.server, Place::Disk, self.server.shards)?;
+        let server = Server::start(&self.server, DataLocation::Disk, self.server.shards)?;
         let load = Load {
             n: self.step,
             starters: self.c,

@@ -17,7 +17,7 @@ use crate::{
     load::{Client, Load, NAMESPACE, Scenario, Shared, connect, polling},
     neighbour::{QUIET, fill, quiet_starts},
     report::{Latencies, mib},
-    server::{self, Place, Server, binary},
+    server::{self, DataLocation, Server, binary},
 };
 
 /// Number of concurrent starters.
@@ -61,7 +61,13 @@ impl Concurrency {
 
     fn start(&self, nodes: u16) -> Result<Server> {
         let unlimited = [("EVERSPAN_LIMITS_REQUESTS_PER_SECOND_MAX", "0")];
-        Server::start_nodes_with(&self.server, Place::Disk, self.server.shards, nodes, &unlimited)
+        Server::start_nodes_with(
+            &self.server,
+            DataLocation::Disk,
+            self.server.shards,
+            nodes,
+            &unlimited,
+        )
     }
 
     /// Limits the workflows of each fairness key.

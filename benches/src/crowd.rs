@@ -25,7 +25,7 @@ use crate::{
     load::NAMESPACE,
     neighbour::{self, QUIET},
     report::{Latencies, mib},
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 const CUSTOMER: &str = "Customer";
@@ -63,7 +63,7 @@ pub(crate) struct Crowd {
 
 impl Crowd {
     pub(crate) async fn run(&self) -> Result {
-        let server = Server::start(&self.server, Place::Disk, self.server.shards)?;
+        let server = Server::start(&self.server, DataLocation::Disk, self.server.shards)?;
         let connection = Connection::open(server.grpc[0]).await?;
         neighbour::fill(&connection, QUIET, 0, 0).await?;
         let types = [(CUSTOMER, IndexedValueType::Keyword), (NUMBER, IndexedValueType::Int)];

@@ -24,7 +24,7 @@ use tonic::transport::Endpoint;
 use crate::{
     Result,
     report::Latencies,
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
     whole::{self, Whole},
 };
 
@@ -74,7 +74,8 @@ impl Failover {
     }
 
     pub(crate) async fn run(&self) -> Result {
-        let mut server = Server::start_nodes(&self.server, Place::Disk, self.server.shards, 3)?;
+        let mut server =
+            Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, 3)?;
         let (mut waits, mut quiet, mut errors) = (Latencies::default(), Latencies::default(), 0);
         let (mut whole_waits, mut whole) = (Latencies::default(), Whole::default());
         let mut restarted: Vec<Child> = Vec::new();

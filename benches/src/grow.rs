@@ -7,7 +7,7 @@ use clap::Args;
 use crate::{
     Result,
     failover::watch,
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// How long calls are measured, before and after the node joins.
@@ -25,7 +25,8 @@ pub(crate) struct Grow {
 
 impl Grow {
     pub(crate) async fn run(&self) -> Result {
-        let mut server = Server::start_nodes(&self.server, Place::Disk, self.server.shards, 3)?;
+        let mut server =
+            Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, 3)?;
         let filled = watch(&server, 1, Duration::from_secs(self.fill), || Ok(())).await?;
         let quiet = watch(&server, 1, WATCHED, || Ok(())).await?;
         let mut fourth = None;

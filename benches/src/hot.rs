@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use crate::{
     Result, Run,
     load::{Load, Scenario},
-    server::{Place, Server},
+    server::{DataLocation, Server},
 };
 
 /// Number of echoes before the measurement, so that the queue is divided.
@@ -31,7 +31,8 @@ pub(crate) async fn print(run: &Run) -> Result {
             ("EVERSPAN_QUEUES_PARTITION_TASKS_PER_SECOND", "1"),
         ];
         let (shards, nodes) = (run.server.shards, run.load.nodes);
-        let server = Server::start_nodes_with(&run.server, Place::Disk, shards, nodes, &settings)?;
+        let server =
+            Server::start_nodes_with(&run.server, DataLocation::Disk, shards, nodes, &settings)?;
         let queue = format!("hot-{}", uuid::Uuid::now_v7().simple());
         let load = Load { is_spread: true, queue: Some(queue), ..run.load(Scenario::Echo) };
         Load { n: WARM_UP, ..load.clone() }.run(&server).await?;

@@ -12,7 +12,7 @@ use crate::{
     Result,
     failover::start_of,
     report::Latencies,
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Number of first calls. Each goes to a different shard, if there are enough.
@@ -45,7 +45,7 @@ impl Idle {
     async fn measure(&self, what: &str, settings: &[(&str, &str)]) -> Result<(f64, f64)> {
         let (options, shards) = (&self.server, self.server.shards);
         let began = Instant::now();
-        let server = Server::start_nodes_with(options, Place::Disk, shards, 3, settings)?;
+        let server = Server::start_nodes_with(options, DataLocation::Disk, shards, 3, settings)?;
         let started = began.elapsed();
         let sleeps = settings.is_empty();
         let is_settled = || {

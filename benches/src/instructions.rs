@@ -6,7 +6,7 @@ use clap::Args;
 use crate::{
     Result,
     load::{Load, Scenario},
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// What is counted: the scenario, its size, and the most instructions that one of it may take, in millions.
@@ -29,7 +29,7 @@ impl Instructions {
         let mut excess = Vec::new();
         for (scenario, n, limit) in LIMITS {
             let load = Load { n, ..Load::of(scenario) };
-            let server = Server::start_counted(&self.server, Place::Disk)?;
+            let server = Server::start_counted(&self.server, DataLocation::Disk)?;
             let report = load.run(&server).await?;
             if report.done < n {
                 return Err(format!("the server under valgrind did not finish: {report}").into());

@@ -10,7 +10,7 @@ use crate::{
     connection::{Caller, Connection},
     neighbour::fill,
     report::Latencies,
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 const NAMESPACE: &str = "listed";
@@ -43,7 +43,7 @@ pub(crate) struct ListShards {
 impl ListShards {
     /// Prints the times of the first page on a new server, and returns their median.
     async fn measure(&self, shards: u32) -> Result<f64> {
-        let server = Server::start_nodes(&self.server, Place::Disk, shards, self.nodes)?;
+        let server = Server::start_nodes(&self.server, DataLocation::Disk, shards, self.nodes)?;
         let connection = Connection::open(server.grpc[0]).await?;
         fill(&connection, NAMESPACE, self.n, STARTERS).await?;
         tokio::time::sleep(SETTLE).await;

@@ -24,7 +24,7 @@ use crate::{
     load::{Client, NAMESPACE, connect, polling},
     page,
     report::{Latencies, mib},
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Executions that share a value of the indexed keyword.
@@ -150,7 +150,7 @@ impl Lists {
     }
 
     pub(crate) async fn run(&self) -> Result {
-        let server = Server::start(&self.server, Place::Disk, self.server.shards)?;
+        let server = Server::start(&self.server, DataLocation::Disk, self.server.shards)?;
         let client = connect(server.grpc[0]).await?;
         let types = (0..ATTRIBUTES.into_iter().max().unwrap_or(0))
             .map(|number| (name(number), IndexedValueType::Keyword as i32));

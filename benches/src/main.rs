@@ -79,7 +79,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::{
     load::{Load, Scenario},
-    server::{Place, Server},
+    server::{DataLocation, Server},
 };
 
 /// The server shares the machine with these clients, so they should cost little.
@@ -237,8 +237,8 @@ impl Run {
     async fn one(&self, scenario: Scenario) -> Result {
         let shards = self.server.shards;
         let server = match self.load.nodes {
-            1 => Server::start(&self.server, Place::Disk, shards)?,
-            nodes => Server::start_nodes(&self.server, Place::Disk, shards, nodes)?,
+            1 => Server::start(&self.server, DataLocation::Disk, shards)?,
+            nodes => Server::start_nodes(&self.server, DataLocation::Disk, shards, nodes)?,
         };
         println!("{}", self.load(scenario).run(&server).await?);
         Ok(())

@@ -31,7 +31,7 @@ use crate::{
     Result,
     connection::{Caller, Connection},
     load::{self, NAMESPACE},
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Timeout of a call.
@@ -89,7 +89,8 @@ impl Memory {
         let mut is_within = true;
         for flood in &self.floods {
             let (options, shards) = (&self.server, self.server.shards);
-            let server = Server::start_nodes_with(options, Place::Disk, shards, 1, &settings)?;
+            let server =
+                Server::start_nodes_with(options, DataLocation::Disk, shards, 1, &settings)?;
             let (refusals, began) = (Arc::<AtomicU64>::default(), Instant::now());
             let parts = match flood {
                 Flood::All => vec![Flood::Readers, Flood::Payloads, Flood::Queues, Flood::Starts],

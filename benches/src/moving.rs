@@ -12,7 +12,7 @@ use crate::{
     Result,
     load::{Load, NAMESPACE, Scenario, connect},
     report::mib,
-    server::{self, Place, Server, binary, memory},
+    server::{self, DataLocation, Server, binary, memory},
 };
 
 /// Interval at which the command's memory is read.
@@ -32,8 +32,8 @@ pub(crate) struct Moving {
 impl Moving {
     pub(crate) async fn run(&self) -> Result {
         let (options, shards) = (&self.server, self.server.shards);
-        let old = Server::start(options, Place::Disk, shards)?;
-        let new = Server::start(&options.own(), Place::Disk, shards)?;
+        let old = Server::start(options, DataLocation::Disk, shards)?;
+        let new = Server::start(&options.own(), DataLocation::Disk, shards)?;
         let load =
             Load { n: self.n, starters: 16, pollers: 16, size: 100, ..Load::of(Scenario::Timer) };
         println!("{}", load.run(&old).await?);

@@ -27,7 +27,7 @@ use crate::{
     Result,
     connection::{Caller, Connection},
     report::Latencies,
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// The namespace whose starts are measured.
@@ -231,7 +231,7 @@ impl Neighbour {
     }
 
     pub(crate) async fn run(&self) -> Result {
-        let server = Server::start(&self.server, Place::Disk, self.server.shards)?;
+        let server = Server::start(&self.server, DataLocation::Disk, self.server.shards)?;
         let connection = Connection::open(server.grpc[0]).await?;
         fill(&connection, QUIET, 0, 0).await?;
         fill(&connection, NOISY, self.n, self.c).await?;

@@ -7,7 +7,7 @@ use crate::{
     Result,
     load::{Load, Scenario},
     report::Report,
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Options of `nodes`.
@@ -26,7 +26,8 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Runs echoes on this many nodes.
     async fn measure(&self, nodes: u16) -> Result<Report> {
-        let server = Server::start_nodes(&self.server, Place::Disk, self.server.shards, nodes)?;
+        let server =
+            Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, nodes)?;
         // The defaults of `echo`.
         let load =
             Load { n: self.n, starters: 64, pollers: 32, size: 100, ..Load::of(Scenario::Echo) };

@@ -4,29 +4,34 @@ use crate::{
     Result, Run,
     load::Scenario,
     report::Report,
-    server::{Place, Server},
+    server::{DataLocation, Server},
 };
 
 /// Calls of a worker and a client for one echo: a start, three polls, three answers.
 const ECHO_CALLS: f64 = 7.0;
 
-async fn measure(run: &Run, scenario: Scenario, place: Place, shards: u32) -> Result<Report> {
-    let server = Server::start(&run.server, place, shards)?;
+async fn measure(
+    run: &Run,
+    scenario: Scenario,
+    location: DataLocation,
+    shards: u32,
+) -> Result<Report> {
+    let server = Server::start(&run.server, location, shards)?;
     let report = run.load(scenario).run(&server).await?;
-    let place = if place == Place::Disk { "disk" } else { "memory" };
-    println!("[{place}, {shards} shards] {report}");
+    let location = if location == DataLocation::Disk { "disk" } else { "memory" };
+    println!("[{location}, {shards} shards] {report}");
     Ok(report)
 }
 
 /// Runs the measurements one after the other, and prints their ratios.
 pub(crate) async fn print(run: &Run) -> Result {
     let many = run.server.shards;
-    let bare = measure(run, Scenario::Bare, Place::Disk, many).await?;
-    let echo = measure(run, Scenario::Echo, Place::Disk, many).await?;
-    let echo_memory = measure(run, Scenario::Echo, Place::Memory, many).await?;
-    let echo_one = measure(run, Scenario::Echo, Place::Disk, 1).await?;
-    let timer = measure(run, Scenario::Timer, Place::Disk, many).await?;
-    let signal = measure(run, Scenario::Signal, Place::Disk, many).await?;
+    let bare = measure(run, Scenario::Bare, DataLocation::Disk, many).await?;
+    let echo = measure(run, Scenario::Echo, DataLocation::Disk, many).await?;
+    let echo_memory = measure(run, Scenario::Echo, DataLocation::Memory, many).await?;
+    let echo_one = measure(run, Scenario::Echo, DataLocation::Disk, 1).await?;
+    let timer = measure(run, Scenario::Timer, DataLocation::Disk, many).await?;
+    let signal = measure(run, Scenario::Signal, DataLocation::Disk, many).await?;
     println!();
     let line = |what: &str, value: f64| println!("{value:8.2}  {what}");
     line("CPU of an echo / CPU of a bare call", echo.cpu_ms() / bare.cpu_ms());

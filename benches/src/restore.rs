@@ -15,7 +15,7 @@ use crate::{
     backup::{await_moment, await_status, start_with_store},
     load::{Load, NAMESPACE, Scenario, connect},
     report::mib,
-    server::{self, Place, Server, binary, bytes_in, memory, scratch},
+    server::{self, DataLocation, Server, binary, bytes_in, memory, scratch},
 };
 
 /// Interval at which the command's memory is read.
@@ -37,7 +37,7 @@ pub(crate) struct Restore {
 impl Restore {
     /// Only one server runs at a time.
     pub(crate) async fn run(&self) -> Result {
-        let store = scratch(&self.server, Place::Disk)?;
+        let store = scratch(&self.server, DataLocation::Disk)?;
         self.back_up(store.path()).await?;
         self.restore(store.path()).await?;
         self.fill_standby(store.path()).await
@@ -68,7 +68,7 @@ impl Restore {
 
     async fn restore(&self, store: &Path) -> Result {
         let server =
-            Server::start_nodes(&self.server, Place::Disk, self.server.shards, self.nodes)?;
+            Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, self.nodes)?;
         let mut command = Command::new(binary(&self.server)?);
         command.args(["cluster", "restore", "--address", &server.grpc[0].to_string(), "--from"]);
         let began = Instant::now();

@@ -11,7 +11,7 @@ use clap::Args;
 use crate::{
     Result,
     load::{Load, Scenario},
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Time after the start in which shards fall asleep, and unused connections close.
@@ -78,7 +78,8 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 impl Scale {
     async fn measure(&self, nodes: u16) -> Result<Figures> {
-        let server = Server::start_nodes(&self.server, Place::Disk, self.server.shards, nodes)?;
+        let server =
+            Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, nodes)?;
         let mut idle = Figures::new();
         if self.idle_seconds > 0 {
             tokio::time::sleep(SETTLE).await;

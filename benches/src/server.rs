@@ -59,7 +59,7 @@ impl Options {
 
 /// Where a server keeps its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum DataLocation {
     /// On a disk, with a real fsync.
     Disk,
     /// In memory, where fsync costs nothing.
@@ -105,7 +105,7 @@ pub(crate) struct Usage {
 
 impl Server {
     /// Starts a server with an empty data directory, and waits until it is ready.
-    pub(crate) fn start(options: &Options, place: Place, shards: u32) -> Result<Self> {
+    pub(crate) fn start(options: &Options, location: DataLocation, shards: u32) -> Result<Self> {
         if let (Some(grpc), Some(pid)) = (options.address, options.pid) {
             let (grpc, pids) = (vec![grpc], vec![pid]);
             return Ok(Self {
@@ -117,7 +117,7 @@ impl Server {
                 stops_gently: false,
             });
         }
-        Self::start_nodes(options, place, shards, 1)
+        Self::start_nodes(options, location, shards, 1)
     }
 
     /// gRPC URL of the first node.
@@ -128,25 +128,25 @@ impl Server {
     /// Starts a cluster with this many nodes, all on this machine and one disk.
     pub(crate) fn start_nodes(
         options: &Options,
-        place: Place,
+        location: DataLocation,
         shards: u32,
         nodes: u16,
     ) -> Result<Self> {
-        Self::start_nodes_with(options, place, shards, nodes, &[])
+        Self::start_nodes_with(options, location, shards, nodes, &[])
     }
 
     /// Starts a single node with one shard under valgrind, which counts its instructions.
-    pub(crate) fn start_counted(options: &Options, place: Place) -> Result<Self> {
-        Self::start_counted_with(options, place, &[])
+    pub(crate) fn start_counted(options: &Options, location: DataLocation) -> Result<Self> {
+        Self::start_counted_with(options, location, &[])
     }
 
     /// Like [`Server::start_counted`], with additional environment variables.
     pub(crate) fn start_counted_with(
         options: &Options,
-        place: Place,
+        location: DataLocation,
         settings: &[(&str, &str)],
     ) -> Result<Self> {
-        Self::launch(options, place, 1, 1, settings, |binary, data| {
+        Self::launch(options, location, 1, 1, settings, |binary, data| {
             let mut valgrind = Command::new("valgrind");
             valgrind
                 .args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"])
@@ -171,18 +171,18 @@ impl Server {
     /// Like [`Server::start_nodes`], with additional environment variables.
     pub(crate) fn start_nodes_with(
         options: &Options,
-        place: Place,
+        location: DataLocation,
         shards: u32,
         nodes: u16,
         settings: &[(&str, &str)],
     ) -> Result<Self> {
-        Self::launch(options, place, shards, nodes, settings, |binary, _| Command::new(binary))
+        Self::launch(options, location, shards, nodes, settings, |binary, _| Command::new(binary))
     }
 
     /// Starts nodes with the command that `program` makes of the binary and of the folder for data.
     fn launch(
         options: &Options,
-        place: Place,
+        location: DataLocation,
         shards: u32,
         nodes: u16,
         settings: &[(&str, &str)],
@@ -194,7 +194,7 @@ impl Server {
             );
         }
         let binary = binary(options)?;
-        let data = scratch_beside(&binary, options, place)?;
+        let data = scratch_beside(&binary, options, location)?;
         let mut grpc = free(3 * nodes)?;
         let mut http = grpc.split_off(nodes.into());
         let peers = http.split_off(nodes.into());
@@ -376,15 +376,15 @@ impl Server {
 }
 
 /// A new temporary directory, where servers keep their data.
-pub(crate) fn scratch(options: &Options, place: Place) -> Result<TempDir> {
-    scratch_beside(&binary(options)?, options, place)
+pub(crate) fn scratch(options: &Options, location: DataLocation) -> Result<TempDir> {
+    scratch_beside(&binary(options)?, options, location)
 }
 
-fn scratch_beside(binary: &Path, options: &Options, place: Place) -> Result<TempDir> {
+fn scratch_beside(binary: &Path, options: &Options, location: DataLocation) -> Result<TempDir> {
     let beside = binary.parent().unwrap_or(Path::new("."));
-    let dir = match place {
-        Place::Disk => options.dir.as_deref().unwrap_or(beside),
-        Place::Memory => &options.memory,
+    let dir = match location {
+        DataLocation::Disk => options.dir.as_deref().unwrap_or(beside),
+        DataLocation::Memory => &options.memory,
     };
     let made = tempfile::Builder::new().prefix("everspan-bench-").tempdir_in(dir);
     Ok(made.map_err(|e| format!("{}: {e}", dir.display()))?)

@@ -12,7 +12,7 @@ use crate::{
     Result,
     failover::{Seen, watch},
     load::{Load, Scenario},
-    server::{self, Place, Server, binary},
+    server::{self, DataLocation, Server, binary},
 };
 
 /// How long calls are measured before slots move, and at least while they move.
@@ -30,7 +30,7 @@ pub(crate) struct Split {
 
 impl Split {
     pub(crate) async fn run(&self) -> Result {
-        let server = Server::start_nodes(&self.server, Place::Disk, self.server.shards, 3)?;
+        let server = Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, 3)?;
         let fill =
             Load { n: self.n, starters: 64, pollers: 16, size: 100, ..Load::of(Scenario::Timer) };
         fill.run(&server).await?;

@@ -15,7 +15,7 @@ use crate::{
     Result,
     connection::{Caller, Connection},
     load::{Load, NAMESPACE, Scenario},
-    server::{self, Place, Server, binary, scratch},
+    server::{self, DataLocation, Server, binary, scratch},
 };
 
 /// Longest wait for the archive, and the interval of its checks.
@@ -39,14 +39,19 @@ pub(crate) struct Sql {
 
 impl Sql {
     pub(crate) async fn run(&self) -> Result {
-        let store = scratch(&self.server, Place::Disk)?;
+        let store = scratch(&self.server, DataLocation::Disk)?;
         let stores = store.path().display().to_string();
         let settings = [
             ("EVERSPAN_ARCHIVE_STORES", stores.as_str()),
             ("EVERSPAN_ARCHIVE_INTERVAL_MS", "1000"),
         ];
-        let server =
-            Server::start_nodes_with(&self.server, Place::Disk, self.server.shards, 1, &settings)?;
+        let server = Server::start_nodes_with(
+            &self.server,
+            DataLocation::Disk,
+            self.server.shards,
+            1,
+            &settings,
+        )?;
         let load = Load {
             n: self.n,
             starters: 64,

@@ -25,7 +25,7 @@ use crate::{
     Result,
     load::{Client, Load, NAMESPACE, Scenario, Shared, connect, polling},
     report::{Latencies, Report},
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Options of `updates`.
@@ -49,7 +49,7 @@ impl Updates {
             ("EVERSPAN_LIMITS_UPDATES_IN_FLIGHT_MAX", c.as_str()),
         ];
         let (options, shards) = (&self.server, self.server.shards);
-        let server = Server::start_nodes_with(options, Place::Disk, shards, 1, &limits)?;
+        let server = Server::start_nodes_with(options, DataLocation::Disk, shards, 1, &limits)?;
         let mut client = connect(server.grpc[0]).await?;
         let shared = Shared::new(Load::of(Scenario::Signal));
         let start = shared.start_of(shared.name.clone());

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use crate::{
     Result,
     load::{Client, Load, NAMESPACE, Scenario, Shared, await_close, connect},
-    server::{self, Place, Server},
+    server::{self, DataLocation, Server},
 };
 
 /// Number of callers for each workflow.
@@ -49,7 +49,7 @@ pub(crate) struct Waiting {
 impl Waiting {
     pub(crate) async fn run(&self) -> Result {
         let (options, shards) = (&self.server, self.server.shards);
-        let server = Server::start_nodes_with(options, Place::Disk, shards, 1, &UNLIMITED)?;
+        let server = Server::start_nodes_with(options, DataLocation::Disk, shards, 1, &UNLIMITED)?;
         let mut clients = Vec::new();
         for _ in 0..self.c.max(1) {
             clients.push(connect(server.grpc[0]).await?);

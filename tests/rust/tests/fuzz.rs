@@ -24,7 +24,7 @@ enum Damage {
 
 impl Damage {
     fn to(&self, bytes: &mut Vec<u8>) {
-        let place = |at: usize, bytes: &[u8]| at % (bytes.len() + 1);
+        let position = |at: usize, bytes: &[u8]| at % (bytes.len() + 1);
         match self {
             Damage::Flip(at, bit) => {
                 if let Some(n) = at.checked_rem(bytes.len()) {
@@ -37,21 +37,21 @@ impl Damage {
                 }
             }
             Damage::Remove(at, length) => {
-                let at = place(*at, bytes);
+                let at = position(*at, bytes);
                 let end = (at + length % 16).min(bytes.len());
                 bytes.drain(at..end);
             }
             Damage::Insert(at, new) => {
-                let at = place(*at, bytes);
+                let at = position(*at, bytes);
                 bytes.splice(at..at, new.iter().copied());
             }
             Damage::Repeat(at, length) => {
-                let at = place(*at, bytes);
+                let at = position(*at, bytes);
                 let end = (at + length % 64).min(bytes.len());
                 let copy = bytes[at..end].to_vec();
                 bytes.splice(at..at, copy);
             }
-            Damage::Cut(at) => bytes.truncate(place(*at, bytes)),
+            Damage::Cut(at) => bytes.truncate(position(*at, bytes)),
         }
     }
 }

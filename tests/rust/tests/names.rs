@@ -73,21 +73,21 @@ fn every_public_item_has_a_comment() {
 
 #[test]
 fn no_name_is_given_to_three_types() {
-    let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut locations: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (path, text) in sources() {
         for (at, line) in text.lines().enumerate() {
             if let Some(("struct" | "enum" | "trait" | "union", name, _)) = item(line) {
-                let place = format!("{}:{}", path.display(), at + 1);
-                places.entry(name.to_owned()).or_default().push(place);
+                let location = format!("{}:{}", path.display(), at + 1);
+                locations.entry(name.to_owned()).or_default().push(location);
             }
         }
     }
-    places.retain(|_, places| places.len() > 2);
+    locations.retain(|_, locations| locations.len() > 2);
     let known: BTreeSet<&str> = SHARED.iter().copied().collect();
-    for (name, places) in &places {
-        assert!(known.contains(name.as_str()), "{name} is the name of {places:#?}");
+    for (name, locations) in &locations {
+        assert!(known.contains(name.as_str()), "{name} is the name of {locations:#?}");
     }
-    let gone = known.iter().filter(|name| !places.contains_key(**name));
+    let gone = known.iter().filter(|name| !locations.contains_key(**name));
     let gone: Vec<_> = gone.collect();
     assert!(gone.is_empty(), "take these out of SHARED, so that they stay rare: {gone:?}");
 }

@@ -329,7 +329,7 @@ impl Simulation {
     }
 
     /// The node on which an event happens, if it has one.
-    fn place_of(event: &SimEvent) -> Option<u64> {
+    fn node_of(event: &SimEvent) -> Option<u64> {
         match event {
             SimEvent::Node(at, _) | SimEvent::FindTask(at, ..) => Some(at.node),
             SimEvent::Arrive(node, _) | SimEvent::Probe(node) => Some(*node),
@@ -339,7 +339,7 @@ impl Simulation {
     }
 
     pub(crate) fn handle(&mut self, event: SimEvent) {
-        if let Some(node) = Self::place_of(&event) {
+        if let Some(node) = Self::node_of(&event) {
             let (machine, cx) = self.at(node);
             if machine.paused_until > cx.sched.now {
                 let wait = machine.paused_until.since(cx.sched.now);

@@ -38,8 +38,8 @@ fn lines(groups: &[RunGroup], line: fn(&RunGroup) -> String) -> String {
 fn problem_line(group: &RunGroup) -> String {
     let RunGroup { workflow_type, reason, event_id, .. } = group;
     let kind = if workflow_type.is_empty() { String::new() } else { format!("{workflow_type}, ") };
-    let place = event_id.map(|id| format!("at event {id} ")).unwrap_or_default();
-    format!("  {}{}: {place}{}\n", escape(&kind), subject(group), escape(reason))
+    let position = event_id.map(|id| format!("at event {id} ")).unwrap_or_default();
+    format!("  {}{}: {position}{}\n", escape(&kind), subject(group), escape(reason))
 }
 
 fn problem_with_trace(group: &RunGroup) -> String {

@@ -16,7 +16,7 @@ use super::{
 
 const DAMAGED: &str = "everspan.json.damaged";
 
-/// A node's place in its cluster.
+/// A node's membership in its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// Name of the cluster.
@@ -45,7 +45,7 @@ pub struct Identity {
     pub shards: u32,
     /// Release that created the directory.
     pub created_by: String,
-    /// The node's place in its cluster; `None` for a single node.
+    /// The node's membership in its cluster; `None` for a single node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<Membership>,
     /// How often the node had returned without its log when this log began.

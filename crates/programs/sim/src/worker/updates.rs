@@ -31,7 +31,7 @@ impl UpdateDecisions {
     fn send(&mut self, update_id: &str, kind: &str, type_name: &str, body: Vec<u8>, named: bool) {
         let id = format!("{update_id}/{kind}");
         if named {
-            // This command gives the message its place among the commands.
+            // This command gives the message its position among the commands.
             let attributes = ProtocolMessageCommandAttributes { message_id: id.clone() };
             self.commands.extend(command(
                 CommandType::ProtocolMessage,

@@ -86,8 +86,9 @@ impl Simulation {
             let placed = self.placed(id);
             let others: Vec<u64> =
                 self.setup.nodes().into_iter().filter(|n| !placed.wanted.contains(n)).collect();
-            let place = placed.wanted.iter().position(|n| *n == node);
-            let (Some(place), Some(to)) = (place, self.sched.rng.pick(&others).copied()) else {
+            let position = placed.wanted.iter().position(|n| *n == node);
+            let (Some(position), Some(to)) = (position, self.sched.rng.pick(&others).copied())
+            else {
                 continue;
             };
             if !placed.before.is_empty() {
@@ -95,7 +96,7 @@ impl Simulation {
                 continue;
             }
             let mut wanted = placed.wanted.clone();
-            wanted[place] = to;
+            wanted[position] = to;
             self.request_change(node, None, Change::Place(id, placed.wanted, wanted));
             if !is_drained {
                 return;
