@@ -20,7 +20,7 @@ use crate::{
     server::{self, DataLocation, Server, binary, scratch, value},
 };
 
-/// Interval at which the age of the newest moment is read.
+/// Interval at which the age of the newest restore point is read.
 const SAMPLE: Duration = Duration::from_millis(250);
 /// Time limit for a backup or a standby to catch up.
 const CATCH_UP: Duration = Duration::from_secs(900);
@@ -52,7 +52,7 @@ pub(crate) struct Backup {
 /// The results of a run with a backup.
 struct Backed {
     report: Report,
-    /// Time from the end of the load until a moment had all of it.
+    /// Time from the end of the load until a restore point had all of it.
     tail: Duration,
     objects: f64,
     bytes: f64,
@@ -94,12 +94,12 @@ impl Backup {
     async fn with_backup(&self, nodes: u16, idles: bool) -> Result<Backed> {
         let store = scratch(&self.server, DataLocation::Disk)?;
         let server = start_with_store(&self.server, nodes, "EVERSPAN_BACKUP_TO", store.path())?;
-        await_moment(&self.server, &server).await?;
+        await_restore_point(&self.server, &server).await?;
         let (objects, bytes) = (total(&server, OBJECTS)?, total(&server, BYTES)?);
         let (mut report, age_s_max) = self.echo(&server).await?;
         let ended = Instant::now();
         // The last echoes cost their share only when they are shipped.
-        await_moment(&self.server, &server).await?;
+        await_restore_point(&self.server, &server).await?;
         let tail = ended.elapsed();
         report.after = server.usage()?;
         println!("[nodes: {nodes}, backup] {report}");
@@ -133,8 +133,8 @@ impl Backup {
         Ok(report)
     }
 
-    /// Runs the echoes. Also returns the highest age of the newest moment, in seconds. Reading it costs the server
-    /// time, so runs without a backup read it too.
+    /// Runs the echoes. Also returns the highest age of the newest restore point, in seconds. Reading it costs the
+    /// server time, so runs without a backup read it too.
     async fn echo(&self, server: &Server) -> Result<(Report, f64)> {
         let load = Load {
             n: self.n,
@@ -184,8 +184,8 @@ fn total(server: &Server, metric: &str) -> Result<f64> {
     Ok(server.scrape()?.iter().flat_map(|text| text.lines()).filter_map(sample).sum())
 }
 
-/// Waits until a moment has all that was acknowledged before this call.
-pub(crate) async fn await_moment(options: &server::Options, server: &Server) -> Result {
+/// Waits until a restore point has all that was acknowledged before this call.
+pub(crate) async fn await_restore_point(options: &server::Options, server: &Server) -> Result {
     let since = Instant::now();
     await_status(options, server, |json, requested| {
         let age = json.split_once("\"age_ms\":").and_then(|(_, rest)| {

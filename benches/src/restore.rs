@@ -12,7 +12,7 @@ use everspan_proto::workflowservice::CountWorkflowExecutionsRequest;
 
 use crate::{
     Result,
-    backup::{await_moment, await_status, start_with_store},
+    backup::{await_restore_point, await_status, start_with_store},
     load::{Load, NAMESPACE, Scenario, connect},
     report::mib,
     server::{self, DataLocation, Server, binary, bytes_in, memory, scratch},
@@ -54,7 +54,7 @@ impl Restore {
             ..Load::of(Scenario::Timer)
         };
         println!("{}", load.run(&server).await?);
-        await_moment(&self.server, &server).await?;
+        await_restore_point(&self.server, &server).await?;
         self.check_count(&server).await?;
         let bytes = bytes_in(store);
         println!(

@@ -82,7 +82,7 @@ struct Copying<'a> {
     transit: Transit,
     /// Run IDs, as in the backup.
     erased: HashSet<String>,
-    moment: Time,
+    restore_point_time: Time,
     retention: Retention,
     /// Runs that have expired by this time are not copied.
     now: Time,
@@ -187,7 +187,7 @@ impl NamespaceRestore {
             renaming: Renaming::new(&order.namespace, &order.new_name, claim, needed),
             old_id,
             transit: Transit::of(transit, old_id),
-            moment: order.moment,
+            restore_point_time: order.restore_point_time,
             retention: Retention::described(&original),
             now,
             is_resumed: earlier.is_some(),

@@ -127,7 +127,7 @@ checks! {
     Surveys,
     /// A log drops entries that the backup needs only for a cause.
     KeptEntries,
-    /// A moment restores its cut.
+    /// A restore point restores its cut.
     Restores,
     /// A frozen shard changes only its bookkeeping.
     Frozen,

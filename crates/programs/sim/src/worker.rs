@@ -194,8 +194,8 @@ impl Workers {
         let task_token = task.task_token.clone();
         debug_assert!(QueryToken::from_bytes(&task_token).is_ok());
         if task.history.as_ref().is_none_or(|history| history.events.is_empty()) {
-            let moment = (execution.run_id, task.previous_started_event_id);
-            self.sticky_queries.insert(task_token.clone(), moment);
+            let history_position = (execution.run_id, task.previous_started_event_id);
+            self.sticky_queries.insert(task_token.clone(), history_position);
         }
         let id = execution.workflow_id;
         cx.respond(self.by(worker), &calls::ANSWER_QUERY, &id, wait + cx.setup.query_delay, |_| {

@@ -100,7 +100,7 @@ pub struct Counts {
     pub activities: u64,
     /// Valid cuts by holding.
     pub cuts: u64,
-    /// Moments that were restored, and compared with the shards' rows.
+    /// Restore points that were restored, and compared with the shards' rows.
     pub restores: u64,
     /// Starts that took the last permit of a concurrency limit.
     pub last_permits: u64,

@@ -143,7 +143,7 @@ fn predicate(table: Table) -> impl Strategy<Value = String> {
         "@type",
         "'WORKFLOW_EXECUTION_STATUS_FAILED'",
     ];
-    let moments: &[&str] = &[
+    let time_values: &[&str] = &[
         "'2026-12-01'",
         "'2026-11-30'",
         "'2026-12'",
@@ -179,7 +179,7 @@ fn predicate(table: Table) -> impl Strategy<Value = String> {
             _ => format!("{column} {operator} {a}"),
         })
     };
-    prop_oneof![tests(texts, words), tests(times, moments)]
+    prop_oneof![tests(texts, words), tests(times, time_values)]
 }
 
 fn condition(leaf: impl Strategy<Value = String> + 'static) -> impl Strategy<Value = String> {

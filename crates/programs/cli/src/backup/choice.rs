@@ -13,7 +13,7 @@ use super::{
 /// The most faults that a message names.
 const FAULTS_SHOWN: usize = 10;
 
-/// Finds moments of one timeline for a person.
+/// Finds restore points of one timeline for a person.
 pub(super) struct RestorePointChoice<'a> {
     pub(super) timeline: &'a Timeline,
     pub(super) zone: &'a LocalZone,
@@ -46,7 +46,7 @@ impl RestorePointChoice<'_> {
         format!("{} of {}", manifest.number, self.zone.show(manifest.taken_at))
     }
 
-    /// The moment that `at` names.
+    /// The restore point that `at` names.
     pub(super) async fn choose(&self, at: Option<&str>) -> Result<Manifest, String> {
         let now = everspan_clock::now();
         let when = at.map(|at| when::parse(at, now, self.zone)).transpose()?;
@@ -64,7 +64,7 @@ impl RestorePointChoice<'_> {
         Ok(manifest)
     }
 
-    /// The plan of a moment, after a check of all its objects, and their size.
+    /// The plan of a restore point, after a check of all its objects, and their size.
     pub(super) async fn checked(&self, manifest: Manifest) -> Result<(RestorePlan, u64), String> {
         let error = match self.check(manifest.clone()).await {
             Ok(checked) => return Ok(checked),
@@ -146,16 +146,16 @@ impl RestorePointChoice<'_> {
         }
     }
 
-    /// Warns if the cluster may have changed for long between the moment and the time asked for.
-    async fn warn_of_gap(&self, moment: &Manifest, time: Time) -> Result<(), String> {
-        let next = match self.timeline.try_manifest(moment.number + 1).await {
+    /// Warns if the cluster may have changed for long between the restore point and the time asked for.
+    async fn warn_of_gap(&self, restore_point: &Manifest, time: Time) -> Result<(), String> {
+        let next = match self.timeline.try_manifest(restore_point.number + 1).await {
             Err(RestorePointError::Fault(_)) => None,
             other => other.map_err(|e| self.failure(e))?,
         };
-        let early = time.since(moment.taken_at);
+        let early = time.since(restore_point.taken_at);
         let reason = match next {
             Some(next) if !next.is_moment() => "it needed new snapshots",
-            Some(next) if next.epoch != moment.epoch && early.as_secs() > 15 => {
+            Some(next) if next.epoch != restore_point.epoch && early.as_secs() > 15 => {
                 "another cluster took it over"
             }
             Some(_) if early > GAP_MIN => "nothing reached the backup storage",
@@ -165,14 +165,14 @@ impl RestorePointChoice<'_> {
         inform(&format!(
             "warning: the backup has a gap after restore point {}: {reason}. The restore point lacks all changes \
              of the {} until {}",
-            self.named(moment),
+            self.named(restore_point),
             rough(early),
             self.zone.show(time)
         ));
         Ok(())
     }
 
-    /// Names the faults, and offers the newest whole moment at or before `earlier`.
+    /// Names the faults, and offers the newest whole restore point at or before `earlier`.
     async fn offer(&self, faults: &[Fault], earlier: Option<Manifest>) -> String {
         let whole = match earlier {
             Some(earlier) => {

@@ -44,7 +44,7 @@ struct BackupListing {
     refused: Vec<ListedRefusal>,
 }
 
-/// Moments that do not restore with these keys and flags.
+/// Restore points that do not restore with these keys and flags.
 #[derive(Serialize)]
 struct ListedRefusal {
     first: u64,
@@ -63,7 +63,7 @@ impl ListedRefusal {
     }
 }
 
-/// Moments of one writer without a gap.
+/// Restore points of one writer without a gap.
 #[derive(Serialize)]
 struct ListedRange {
     first: u64,
@@ -77,7 +77,7 @@ struct ListedRange {
     version: String,
 }
 
-/// A time without moments.
+/// A time without restore points.
 #[derive(Serialize)]
 struct ListedGap {
     from: String,
@@ -197,7 +197,7 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
         let refusals: String = listing.refused.iter().map(ListedRefusal::warning).collect();
         format!("{}: {how}\n{body}{refusals}{faults}", listing.from)
     })?;
-    // Earlier moments never expire without their key, so they must not fail the command for ever.
+    // Earlier restore points never expire without their key, so they must not fail the command for ever.
     if survey.has_refused_between(newest.map_or(0, |newest| newest.last), u64::MAX) {
         return Err("the newest restore points cannot be restored".into());
     }

@@ -10,7 +10,7 @@ use everspan_backup::{
 use everspan_backup_format::Manifest;
 use futures::TryStreamExt;
 
-/// Such a moment near `number`, and earlier if possible. The distance doubles with each try.
+/// Such a restore point near `number`, and earlier if possible. The distance doubles with each try.
 pub(super) async fn restore_point_near(
     timeline: &Timeline,
     number: u64,
@@ -33,14 +33,14 @@ async fn settled_restore_point(
     timeline: &Timeline,
     number: u64,
 ) -> Result<Option<Manifest>, RestorePointError> {
-    let moment = timeline.restore_point_up_to(number).await?.manifest;
-    timeline.meta_rows(&moment).await?;
-    let plan = Arc::new(timeline.plan(moment.clone(), None).await?);
+    let restore_point = timeline.restore_point_up_to(number).await?.manifest;
+    timeline.meta_rows(&restore_point).await?;
+    let plan = Arc::new(timeline.plan(restore_point.clone(), None).await?);
     let (mut parts, mut scan) = (std::pin::pin!(timeline.rows(plan)), TransitScan::default());
     while let Some(part) = parts.try_next().await? {
         if scan.record(part.shard.0, &part.batch.encode()).is_err() {
             return Ok(None);
         }
     }
-    Ok(scan.finish().is_ok_and(|transit| !transit.has_moving_runs).then_some(moment))
+    Ok(scan.finish().is_ok_and(|transit| !transit.has_moving_runs).then_some(restore_point))
 }

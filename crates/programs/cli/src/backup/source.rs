@@ -83,7 +83,7 @@ pub(super) fn timeline(store: ObjectStore) -> Timeline {
 
 enum SourceRows {
     OneTime(Arc<BackupReader>),
-    Moment(Timeline, Arc<RestorePlan>),
+    RestorePoint(Timeline, Arc<RestorePlan>),
 }
 
 /// A backup all of whose files or objects were read and found whole.
@@ -104,7 +104,8 @@ pub(crate) struct SourceSummary {
     /// The path or URL.
     from: String,
     /// None for a one-time backup.
-    moment: Option<u64>,
+    #[serde(rename = "moment")]
+    restore_point: Option<u64>,
     bytes: u64,
 }
 
@@ -121,12 +122,12 @@ fn info_of(manifest: &Manifest) -> BackupInfo {
     }
 }
 
-async fn place_pin(store: ObjectStore, moment: u64) -> Option<RestorePointPin> {
-    let pin = RestorePointPin::place(store, moment).await.ok();
+async fn place_pin(store: ObjectStore, restore_point: u64) -> Option<RestorePointPin> {
+    let pin = RestorePointPin::place(store, restore_point).await.ok();
     if pin.is_none() {
         inform(&format!(
             "warning: this command cannot write to the backup storage, so a cluster that still writes there may \
-             delete restore point {moment} once it is older than backup.keep"
+             delete restore point {restore_point} once it is older than backup.keep"
         ));
     }
     pin
@@ -141,12 +142,12 @@ impl BackupSource {
     /// Finds the backup, and reads all of it.
     ///
     /// # Errors
-    /// The message for the user. After damage it offers an earlier moment.
+    /// The message for the user. After damage it offers an earlier restore point.
     pub(crate) async fn open(args: &SourceArgs, is_json: bool) -> Result<Self, String> {
         Self::read(args, is_json, false).await
     }
 
-    /// Like [`Self::open`], and keeps the moment from expiry until it is restored.
+    /// Like [`Self::open`], and keeps the restore point from expiry until it is restored.
     pub(crate) async fn open_pinned(args: &SourceArgs, is_json: bool) -> Result<Self, String> {
         Self::read(args, is_json, true).await
     }
@@ -169,7 +170,7 @@ impl BackupSource {
                     ));
                 }
                 reader.check().map_err(|e| e.to_string())?;
-                let summary = SourceSummary { info, from, moment: None, bytes };
+                let summary = SourceSummary { info, from, restore_point: None, bytes };
                 Ok(Self {
                     rows: SourceRows::OneTime(Arc::new(reader)),
                     summary,
@@ -180,17 +181,19 @@ impl BackupSource {
             Origin::Store(store) => {
                 let (timeline, zone) = (timeline(store.clone()), LocalZone::of_machine());
                 let choice = RestorePointChoice { timeline: &timeline, zone: &zone, is_json };
-                let moment = choice.choose(args.at.as_deref()).await?;
-                let mut pin = if pins { place_pin(store, moment.number).await } else { None };
-                let checked = choice.checked(moment).await;
+                let restore_point = choice.choose(args.at.as_deref()).await?;
+                let mut pin =
+                    if pins { place_pin(store, restore_point.number).await } else { None };
+                let checked = choice.checked(restore_point).await;
                 if let Some(pin) = pin.take_if(|_| checked.is_err()) {
                     pin.release().await;
                 }
                 let (plan, bytes) = checked?;
-                let (info, moment) = (info_of(&plan.target), Some(plan.target.number));
-                let summary = SourceSummary { info, from: timeline.url().into(), moment, bytes };
+                let (info, restore_point) = (info_of(&plan.target), Some(plan.target.number));
+                let summary =
+                    SourceSummary { info, from: timeline.url().into(), restore_point, bytes };
                 Ok(Self {
-                    rows: SourceRows::Moment(timeline, Arc::new(plan)),
+                    rows: SourceRows::RestorePoint(timeline, Arc::new(plan)),
                     summary,
                     pin: pin.into(),
                     checked_meta: OnceLock::new(),
@@ -199,14 +202,14 @@ impl BackupSource {
         }
     }
 
-    /// Its ID is the same for the same moment.
+    /// Its ID is the same for the same restore point.
     pub(crate) fn info(&self) -> &BackupInfo {
         &self.summary.info
     }
 
-    /// The value of `--at` that names this moment; None for a one-time backup.
+    /// The value of `--at` that names this restore point; None for a one-time backup.
     pub(crate) fn number(&self) -> Option<u64> {
-        self.summary.moment
+        self.summary.restore_point
     }
 
     pub(crate) fn summary(&self) -> &SourceSummary {
@@ -219,8 +222,8 @@ impl BackupSource {
 
     /// Describes the backup in one line.
     pub(crate) fn described(&self) -> String {
-        let SourceSummary { info, from, moment, bytes } = &self.summary;
-        let time = match (moment, self.taken_at()) {
+        let SourceSummary { info, from, restore_point, bytes } = &self.summary;
+        let time = match (restore_point, self.taken_at()) {
             (Some(number), Some(time)) => {
                 format!("{}, restore point {number}", LocalZone::of_machine().show(time))
             }
@@ -230,7 +233,7 @@ impl BackupSource {
         format!("{from}: {name} as of {time}, {}, {size}\n", counted(info.shards, "shard"))
     }
 
-    /// Prints the moment, and the command that repeats this restore whatever `--at` means later.
+    /// Prints the restore point, and the command that repeats this restore whatever `--at` means later.
     pub(crate) fn announce(&self) {
         if let Some(number) = self.number() {
             let (what, again) = (self.described(), choice::command_at(number));
@@ -238,12 +241,12 @@ impl BackupSource {
         }
     }
 
-    /// Checks that a continuous backup still has all erasures after the moment, of one namespace or of all.
+    /// Checks that a continuous backup still has all erasures after the restore point, of one namespace or of all.
     ///
     /// # Errors
     /// The message for the user.
     pub(crate) async fn check_erasures(&self, namespace: Option<&str>) -> Result<(), String> {
-        let SourceRows::Moment(timeline, plan) = &self.rows else { return Ok(()) };
+        let SourceRows::RestorePoint(timeline, plan) = &self.rows else { return Ok(()) };
         let refusal = match lasting_rows(timeline, &plan.target, wire::ERASURES).await {
             Ok(LastingRows { unreadable: Some(error), .. }) => format!(
                 "erased runs may return and repeat their work, since the newest record of erasures is unreadable: \
@@ -271,9 +274,9 @@ impl BackupSource {
         Err(refusal)
     }
 
-    /// Tells what to restore instead of this moment, which is within a split or a merge.
+    /// Tells what to restore instead of this restore point, which is within a split or a merge.
     pub(crate) async fn offer_settled_restore_point(&self) -> String {
-        let SourceRows::Moment(timeline, plan) = &self.rows else {
+        let SourceRows::RestorePoint(timeline, plan) = &self.rows else {
             return "Restore another backup, or the whole cluster.".into();
         };
         inform("searching for a restore point outside the split or merge");
@@ -329,7 +332,7 @@ impl BackupSource {
     ) -> Result<bool, String> {
         let (parts, sent) = mpsc::channel(PARTS_MAX);
         let mut info = self.info().clone();
-        // Runs of a moment before an upgrade may have been erased after it.
+        // Runs of a restore point before an upgrade may have been erased after it.
         let erasures = u32::from(wire::ERASURES);
         if info.protocol < erasures && common_protocol(&mut client).await >= Some(erasures) {
             info.protocol = erasures;
@@ -401,7 +404,7 @@ impl BackupSource {
         let progress = BackupProgress::new(is_json);
         match &self.rows {
             SourceRows::OneTime(reader) => file_parts(reader.clone(), progress),
-            SourceRows::Moment(timeline, plan) => {
+            SourceRows::RestorePoint(timeline, plan) => {
                 let meta = self.checked_meta.get().filter(|_| protocol >= wire::ERASURES).cloned();
                 restore_point_parts(timeline, plan, meta, protocol, progress)
             }
@@ -444,11 +447,11 @@ fn file_parts(
 
 async fn lasting_rows(
     timeline: &Timeline,
-    moment: &Manifest,
+    restore_point: &Manifest,
     protocol: u8,
 ) -> Result<LastingRows, RestorePointError> {
-    let rows = timeline.meta_rows(moment).await?;
-    let changed = timeline.with_lasting_changes(moment, rows.clone(), protocol).await;
+    let rows = timeline.meta_rows(restore_point).await?;
+    let changed = timeline.with_lasting_changes(restore_point, rows.clone(), protocol).await;
     Ok(changed.unwrap_or_else(|error| LastingRows {
         rows,
         incomplete: Default::default(),

@@ -60,12 +60,12 @@ fn state(status: &BackupStatus) -> String {
     }
 }
 
-fn standby_state(standby: &StandbyStatus, moment: &str) -> String {
+fn standby_state(standby: &StandbyStatus, restore_point: &str) -> String {
     let position = match (standby.manifest, standby.lag_seconds) {
         (0, _) => "has no complete restore point yet".to_owned(),
-        (_, None) => format!("has the restore point {moment}"),
+        (_, None) => format!("has the restore point {restore_point}"),
         (_, Some(lag)) => {
-            format!("has the restore point {moment}, {lag} s behind the backup storage")
+            format!("has the restore point {restore_point}, {lag} s behind the backup storage")
         }
     };
     match standby.problem.as_str() {

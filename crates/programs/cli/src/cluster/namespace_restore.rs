@@ -101,7 +101,7 @@ pub(crate) async fn restore(
         new_name: args.new_name.clone().unwrap_or_default(),
         query: args.query.clone().unwrap_or_default(),
         backup_id: source.info().id.clone(),
-        moment: source.taken_at().unwrap_or_else(now),
+        restore_point_time: source.taken_at().unwrap_or_else(now),
         keeps_run_ids: args.keep_run_ids,
         accepts_erased_runs,
     };

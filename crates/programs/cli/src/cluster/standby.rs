@@ -62,11 +62,11 @@ fn whole_seconds(text: &str) -> Result<u32, String> {
 #[derive(Debug, Args)]
 pub(crate) struct UnshippedArgs {
     /// List changes after this time, which `promote` printed [default: read from the backup storage]
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<Time>,
 }
 
-fn moment(text: &str) -> Result<Time, &'static str> {
+fn parse_time(text: &str) -> Result<Time, &'static str> {
     from_rfc3339(text).ok_or("expected a time such as 2026-12-28T13:03:00.25Z")
 }
 
@@ -75,7 +75,7 @@ fn moment(text: &str) -> Result<Time, &'static str> {
 pub(super) struct PromotionReport {
     #[serde(flatten)]
     pub(super) reply: Promoted,
-    /// What the store has beyond the cluster's moment.
+    /// What the store has beyond the cluster's restore point.
     pub(super) lost: Option<LostWork>,
 }
 

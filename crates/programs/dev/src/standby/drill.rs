@@ -120,7 +120,7 @@ async fn await_calls(log: &RefCell<CallLog>) -> Result<(), DrillError> {
     Ok(())
 }
 
-/// Waits until the primary knows a standby that has a whole moment.
+/// Waits until the primary knows a standby that has a whole restore point.
 async fn await_standby(primary: &NodeClient) -> Result<(), DrillError> {
     let mut admin = primary.admin.clone();
     loop {

@@ -57,9 +57,9 @@ pub struct RestoreOrder {
     pub new_name: String,
     /// A list filter; empty for the whole namespace.
     pub query: String,
-    /// Identifies the backup and its moment.
+    /// Identifies the backup and its restore point.
     pub backup_id: String,
-    pub moment: Time,
+    pub restore_point_time: Time,
     /// True if the restore must fail rather than change a run ID.
     pub keeps_run_ids: bool,
     /// Restore even if erased runs may return.
@@ -79,7 +79,7 @@ impl RestoreOrder {
             namespace: self.namespace.clone(),
             query: self.query.trim().to_owned(),
             backup_id: self.backup_id.clone(),
-            taken_at: self.moment.to_proto().to_string(),
+            taken_at: self.restore_point_time.to_proto().to_string(),
             stage,
             left_out,
         }
@@ -91,7 +91,7 @@ impl NamespaceReport {
         Self {
             namespace: order.namespace.clone(),
             restored_as: order.new_name.clone(),
-            taken_at: order.moment.to_proto().to_string(),
+            taken_at: order.restore_point_time.to_proto().to_string(),
             ..Self::default()
         }
     }

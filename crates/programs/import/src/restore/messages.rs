@@ -96,13 +96,13 @@ impl Arrivals<'_> {
     }
 
     /// The events that follow the history, from which `state` was folded.
-    pub(super) fn events(&self, state: State, moment: Time) -> Vec<HistoryEvent> {
+    pub(super) fn events(&self, state: State, restore_point_time: Time) -> Vec<HistoryEvent> {
         let is_for_run = |reply: &&Message| {
             let id = reply.sender.initiated_event_id;
             self.addressees.iter().any(|(run, end)| reply.run_id == Some(*run) && id < *end)
         };
         let replies: Vec<&Message> = self.replies.iter().filter(is_for_run).collect();
-        state.events_in_transit(moment, self.buffered, &replies)
+        state.events_in_transit(restore_point_time, self.buffered, &replies)
     }
 }
 

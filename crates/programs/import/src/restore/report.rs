@@ -45,7 +45,7 @@ impl ReportItem {
 pub struct NamespaceReport {
     pub namespace: String,
     pub restored_as: String,
-    /// The moment of the backup, in RFC 3339 format.
+    /// The restore point of the backup, in RFC 3339 format.
     pub taken_at: String,
     pub stage: RestoreStage,
     /// True if an earlier command completed the restore, and this one did nothing.
@@ -62,7 +62,7 @@ pub struct NamespaceReport {
     pub keeps_run_ids: bool,
     /// Workflows that the query did not match: they are parents or children of those that it matched.
     pub relatives: u64,
-    /// Attempts that were running at the moment. They time out.
+    /// Attempts that were running at the restore point. They time out.
     pub started_activities: u64,
     /// Open activities without a workflow.
     pub standalone_activities: u64,

@@ -266,7 +266,9 @@ impl Copying<'_> {
                 }
                 (Some(page), None) => page,
                 (None, arrivals) => match (state.take(), arrivals) {
-                    (Some(state), Some(arrivals)) => arrivals.events(state, self.moment),
+                    (Some(state), Some(arrivals)) => {
+                        arrivals.events(state, self.restore_point_time)
+                    }
                     _ => return Ok(queues),
                 },
             };

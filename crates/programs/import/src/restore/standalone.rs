@@ -258,7 +258,7 @@ impl Copying<'_> {
         }
         match (listed.earlier, &on_target) {
             (EarlierCopy::Recorded, None) => return Err(Error::Invalid(MAY_HAVE_RUN.into())),
-            (EarlierCopy::Uncertain, None) => pause(&mut exported, self.moment)?,
+            (EarlierCopy::Uncertain, None) => pause(&mut exported, self.restore_point_time)?,
             _ => {}
         }
         let is_held = state_of(on_target.as_ref().unwrap_or(&exported))?

@@ -73,7 +73,7 @@ pub(crate) struct MetaShell {
     pub(super) known: SharedSnapshot,
 }
 
-fn moment(post: &Mailboxes) -> NodeStatus {
+fn node_status(post: &Mailboxes) -> NodeStatus {
     NodeStatus { stalled: post.stalled.clone(), has_others: !post.nodes.is_alone() }
 }
 
@@ -96,7 +96,7 @@ impl MetaShell {
             cluster_id: Uuid::from_u128(u128::from(cx.sched.rng.next()) + 1),
             is_system: |_| false,
         };
-        let replica = Replica::open(table, options, &moment(post))
+        let replica = Replica::open(table, options, &node_status(post))
             .map_err(|e| OpenError::Rows(META, e.to_string()))?;
         log.add_replica(GROUP, rows, &founders)?;
         Ok(Self { replica, known })
@@ -117,7 +117,7 @@ impl MetaShell {
         if matches!(input, Input::Fetched { page: Ok(_), .. }) && self.replica.is_copying() {
             cx.record.copied.insert((cx.at.node, META), cx.record.meta_applied);
         }
-        let actions = self.replica.handle(&moment(post), input);
+        let actions = self.replica.handle(&node_status(post), input);
         cx.record.meta_applied = self.replica.table().applied().max(cx.record.meta_applied);
         self.act(post, cx, actions);
     }

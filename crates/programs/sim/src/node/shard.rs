@@ -199,7 +199,7 @@ impl ShardShell {
         }
     }
 
-    fn moment<'a>(
+    fn replica_context<'a>(
         &self,
         post: &Mailboxes,
         cx: &NodeContext<'_>,
@@ -261,7 +261,7 @@ impl ShardShell {
         }
         let player = self.player(post, cx, false);
         cx.record.permits.attempts.record_clock(player.now);
-        let at = self.moment(post, cx, &player);
+        let at = self.replica_context(post, cx, &player);
         let actions = self.replica.handle(&at, input);
         self.act(post, cx, &player, actions);
         if cx.setup.has_backup() && self.replica.term().is_some() {
@@ -294,7 +294,7 @@ impl ShardShell {
         }
         let player = self.player(post, cx, matches!(input, RunInput::Wake | RunInput::Timer));
         cx.record.permits.attempts.record_clock(player.now);
-        let at = self.moment(post, cx, &player);
+        let at = self.replica_context(post, cx, &player);
         let output = self.replica.handle_run(&at, &mut loaded.execution, input);
         if !output.is_over {
             self.arm(cx, &mut loaded, output.timer);

@@ -39,9 +39,9 @@ impl Mirrors {
         self.shard(id).map_or(0, |shard| shard.store.table.applied())
     }
 
-    /// A wake-up that was both committed and due at a moment, given in true time and by the clocks.
-    pub(crate) fn overdue(&self, moment: Time, clock: Time) -> Option<(RunId, Time)> {
-        let found = self.wakes.iter().find(|(_, (at, since))| *at < clock && *since < moment);
+    /// A wake-up that was both committed and due at an instant, given in true time and by the clocks.
+    pub(crate) fn overdue(&self, true_time: Time, clock: Time) -> Option<(RunId, Time)> {
+        let found = self.wakes.iter().find(|(_, (at, since))| *at < clock && *since < true_time);
         found.map(|(run, (at, _))| (*run, *at))
     }
 

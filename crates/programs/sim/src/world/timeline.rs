@@ -38,7 +38,7 @@ pub(super) struct SimTimeline {
     copies: BTreeMap<u32, SnapshotCopy>,
     /// The store takes nothing until then.
     away_until: Time,
-    /// Number of moments that were restored and compared.
+    /// Number of restore points that were restored and compared.
     pub(super) restores: u64,
 }
 
@@ -80,7 +80,7 @@ impl SimTimeline {
         shards.map(|at| (u64::from(at.shard.0), at.index)).collect()
     }
 
-    /// The rows of all shards at a moment.
+    /// The rows of all shards at a restore point.
     fn restore(&self, target: &Manifest) -> Result<BTreeMap<ShardId, Rows>> {
         let missing = |name: &str| wrong(format!("the store lacks {name}"));
         let mut planner = Planner::new(target.clone(), None).map_err(wrong)?;
@@ -159,7 +159,7 @@ impl Simulation {
         timeline.manifests.push(manifest.clone());
         self.begin_bases();
         if manifest.is_moment() && self.sched.rng.chance(if has_new_base { 50 } else { 5 }) {
-            self.compare_moment(&manifest)?;
+            self.compare_restore_point(&manifest)?;
         }
         Ok(())
     }
@@ -265,7 +265,7 @@ impl Simulation {
     }
 
     /// Restores the newest manifest, and compares the result with the shards' rows at its cut.
-    fn compare_moment(&mut self, manifest: &Manifest) -> Result<()> {
+    fn compare_restore_point(&mut self, manifest: &Manifest) -> Result<()> {
         self.backup.timeline.restores += 1;
         let mut restored = self.backup.timeline.restore(manifest)?;
         for shard in &self.backup.shards {
