@@ -82,7 +82,7 @@ pub(crate) enum BackupEvent {
     Timeout(u64),
     /// The cut with these indices is shipped.
     Ship(BTreeMap<u32, u64>),
-    /// The next part of this shard's base is copied.
+    /// The next part of this shard's snapshot is copied.
     Page(u32),
 }
 

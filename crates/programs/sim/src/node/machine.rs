@@ -55,14 +55,15 @@ pub(crate) enum OpenError {
 }
 
 /// Directory for the files of simulated machines, which are empty.
-fn base() -> std::path::PathBuf {
+fn scratch_parent_dir() -> std::path::PathBuf {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
 }
 
 impl Machine {
     pub(crate) fn new(id: u64, setup: &Setup) -> Result<Self, String> {
-        let made = tempfile::Builder::new().prefix("everspan-sim-").tempdir_in(base());
+        let made =
+            tempfile::Builder::new().prefix("everspan-sim-").tempdir_in(scratch_parent_dir());
         let made = made.or_else(|_| tempfile::tempdir());
         Ok(Self {
             id,

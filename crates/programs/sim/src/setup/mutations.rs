@@ -207,7 +207,7 @@ mutations! {
     ReleaseWithoutLease: [HeldCuts], |s| s.backup().hanging_logs().with(|s| s.backup_pauses = 100);
     /// A cut counts although a shard went on before all were held.
     TrustBrokenHolds: [HeldCuts], |s| s.backup();
-    /// A base counts at a cut that is older than some of its rows.
+    /// A snapshot counts at a cut that is older than some of its rows.
     EarlyBases: [Restores], |s| s.backup().seconds(20).with(|s| s.think_ms = 100);
     /// A segment lacks the first entry of its range.
     SkipEntries: [Restores], |s| s.backup();

@@ -127,7 +127,7 @@ impl Simulation {
                         .fail(Check::Surveys, format!("a survey misses entry {index}: {led:?}"));
                 }
             }
-            self.finish_bases(&survey);
+            self.finish_snapshots(&survey);
             self.backup.survey = Some(survey);
         }
         let pause = if self.sched.rng.chance(self.setup.backup_pauses) { 4_000 } else { 5 };

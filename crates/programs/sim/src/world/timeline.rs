@@ -20,9 +20,9 @@ use crate::{
     setup::Mutation,
 };
 
-/// Stands for `backup.keep`. It is short, so that bases are replaced.
+/// Stands for `backup.keep`. It is short, so that snapshots are replaced.
 const KEEP: Duration = Duration::from_secs(20);
-/// Size of a part of a base in bytes, small so that rows change between parts.
+/// Size of a part of a snapshot in bytes, small so that rows change between parts.
 const PART_BYTES: usize = 4 << 10;
 
 type Rows = BTreeMap<Bytes, Bytes>;
@@ -34,7 +34,7 @@ pub(super) struct SimTimeline {
     /// In order from number 1.
     manifests: Vec<Manifest>,
     segments: BTreeMap<String, SegmentPart>,
-    base_parts: BTreeMap<String, Vec<(Bytes, Bytes)>>,
+    snapshot_parts: BTreeMap<String, Vec<(Bytes, Bytes)>>,
     copies: BTreeMap<u32, SnapshotCopy>,
     /// The store takes nothing until then.
     away_until: Time,
@@ -65,7 +65,7 @@ impl Default for SimTimeline {
             progress: Progress::begin(Uuid::nil(), writer()),
             manifests: Vec::new(),
             segments: BTreeMap::new(),
-            base_parts: BTreeMap::new(),
+            snapshot_parts: BTreeMap::new(),
             copies: BTreeMap::new(),
             away_until: Time::ZERO,
             restores: 0,
@@ -89,9 +89,9 @@ impl SimTimeline {
         }
         let plan = planner.finish().map_err(wrong)?;
         let mut shards: BTreeMap<ShardId, Rows> = BTreeMap::new();
-        for (shard, base) in plan.bases() {
-            for name in (0..base.parts).map(|part| names::snapshot_part(&base.name, part)) {
-                let rows = self.base_parts.get(&name).ok_or_else(|| missing(&name))?;
+        for (shard, snapshot) in plan.bases() {
+            for name in (0..snapshot.parts).map(|part| names::snapshot_part(&snapshot.name, part)) {
+                let rows = self.snapshot_parts.get(&name).ok_or_else(|| missing(&name))?;
                 shards.entry(shard).or_default().extend(rows.iter().cloned());
             }
         }
@@ -151,14 +151,15 @@ impl Simulation {
         let cut = CutSummary { taken_at: now, protocol: 0, founded_shards, meta, shards };
         let timeline = &mut self.backup.timeline;
         let manifest = timeline.progress.manifest(ManifestKind::Cut, &cut);
-        let base_names = |manifest: &Manifest| -> Vec<String> {
+        let snapshot_names = |manifest: &Manifest| -> Vec<String> {
             manifest.shards.iter().filter_map(|at| Some(at.base.as_ref()?.name.clone())).collect()
         };
-        let has_new_base = timeline.manifests.last().map(base_names) != Some(base_names(&manifest));
+        let has_new_snapshot =
+            timeline.manifests.last().map(snapshot_names) != Some(snapshot_names(&manifest));
         timeline.progress.commit(manifest.clone());
         timeline.manifests.push(manifest.clone());
-        self.begin_bases();
-        if manifest.is_moment() && self.sched.rng.chance(if has_new_base { 50 } else { 5 }) {
+        self.begin_snapshots();
+        if manifest.is_moment() && self.sched.rng.chance(if has_new_snapshot { 50 } else { 5 }) {
             self.compare_restore_point(&manifest)?;
         }
         Ok(())
@@ -213,7 +214,7 @@ impl Simulation {
         Ok(true)
     }
 
-    fn begin_bases(&mut self) {
+    fn begin_snapshots(&mut self) {
         let now = self.sched.now;
         for shard in self.backup.timeline.progress.wanted_snapshots(now, KEEP) {
             let id = self.fresh_id();
@@ -227,7 +228,7 @@ impl Simulation {
         }
     }
 
-    /// Stores the next part of a base, from a random replica.
+    /// Stores the next part of a snapshot, from a random replica.
     pub(super) fn copy_page(&mut self, shard: u32) {
         let node = self.pick_node();
         let timeline = &mut self.backup.timeline;
@@ -238,7 +239,9 @@ impl Simulation {
         if let Some(Ok(page)) = table.map(|table| table.page(from, PART_BYTES)) {
             let (mut rows, next) = page.into_rows();
             rows.retain(|(key, _)| !is_local_row(key));
-            timeline.base_parts.insert(names::snapshot_part(&copy.order.name, copy.parts), rows);
+            timeline
+                .snapshot_parts
+                .insert(names::snapshot_part(&copy.order.name, copy.parts), rows);
             (copy.next, copy.parts) = (next, copy.parts + 1);
         }
         if copy.next.is_some() {
@@ -251,9 +254,9 @@ impl Simulation {
         }
     }
 
-    /// Records the bases that were copied before a survey. Only the leader's index bounds their rows: a replica may
+    /// Records the snapshots that were copied before a survey. Only the leader's index bounds their rows: a replica may
     /// have rows of entries that it has not applied, after a crash or a copy.
-    pub(super) fn finish_bases(&mut self, survey: &LogSurvey) {
+    pub(super) fn finish_snapshots(&mut self, survey: &LogSurvey) {
         let SimTimeline { progress, copies, .. } = &mut self.backup.timeline;
         for led in &survey.shards {
             if let Some(copy) = copies.get(&led.shard.0).filter(|copy| copy.next.is_none()) {
