@@ -28,10 +28,10 @@ pub(crate) struct PollId {
 
 /// A process on a machine: the machine's number, and how often it crashed before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NodeLife {
+pub(crate) struct NodeProcessId {
     /// Its number, from 1.
     pub(crate) node: u64,
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
 }
 
 /// A packet from a client or a worker to a node.
@@ -61,7 +61,7 @@ pub(crate) enum PeerMessage {
 /// Identifies a request and the process that sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PeerRequestId {
-    pub(crate) at: NodeLife,
+    pub(crate) at: NodeProcessId,
     pub(crate) number: u64,
     /// The client's call that caused the request.
     pub(crate) attempt: Option<Attempt>,

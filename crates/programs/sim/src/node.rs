@@ -37,7 +37,7 @@ pub(crate) use self::{
     mailboxes::{LogMessage, MailboxMessage, Mailboxes},
 };
 use crate::{
-    message::{NodeLife, Packet, ShardCaller},
+    message::{NodeProcessId, Packet, ShardCaller},
     record::Observations,
     sched::{Addr, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
@@ -54,7 +54,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) sched: &'a mut Scheduler,
     pub(crate) record: &'a mut Observations,
     pub(crate) setup: &'a Setup,
-    pub(crate) at: NodeLife,
+    pub(crate) at: NodeProcessId,
     /// By how much the node's clock is ahead of true time.
     pub(crate) clock_ahead: Duration,
 }

@@ -6,7 +6,7 @@ use everspan_shard::{HeldAt, HoldStep, call::Reply, message::SelfMessage};
 use everspan_types::{Error, QueueKey, Result, StartedTask, Time};
 
 use crate::{
-    message::{Attempt, NodeLife, Packet, PeerMessage, PollId, ShardCaller},
+    message::{Attempt, NodeProcessId, Packet, PeerMessage, PollId, ShardCaller},
     network::Network,
     rng::Rng,
     trace::SeedTrace,
@@ -90,7 +90,7 @@ pub(crate) enum BackupEvent {
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     /// An event within a node, if this process still runs.
-    Node(NodeLife, NodeEvent),
+    Node(NodeProcessId, NodeEvent),
     /// A packet reaches a node.
     Arrive(u64, Box<Packet>),
     /// A message reaches another node.
@@ -102,7 +102,7 @@ pub(crate) enum SimEvent {
     /// A node probes which other nodes are reachable.
     Probe(u64),
     /// A node searches the task of a poll: the number of its request, and its request ID.
-    FindTask(NodeLife, u64, String),
+    FindTask(NodeProcessId, u64, String),
     /// Decisions of the meta group are carried out.
     Place,
     /// A client lists all runs.
@@ -130,9 +130,9 @@ pub(crate) enum SimEvent {
     /// A machine's disks are repaired.
     Repair(u64),
     /// A machine restarts, if it has not done so since this crash.
-    Restart(NodeLife),
+    Restart(NodeProcessId),
     /// The power fails, if this process still runs.
-    PowerOff(NodeLife),
+    PowerOff(NodeProcessId),
     /// The faults stop, or the next step of the settlement begins.
     Settle(u32),
 }

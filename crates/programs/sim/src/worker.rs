@@ -51,7 +51,7 @@ pub(crate) struct PollLoop {
 #[derive(Debug, Default)]
 pub(crate) struct Worker {
     /// Number of restarts so far.
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     pub(crate) is_sticky: bool,
     /// Cached runs, by run ID.
     views: BTreeMap<String, RunView>,
@@ -99,7 +99,7 @@ impl Workers {
     }
 
     pub(crate) fn identity(&self, worker: usize) -> String {
-        format!("worker{worker}.{}", self.workers[worker].life)
+        format!("worker{worker}.{}", self.workers[worker].generation)
     }
 
     /// The queue that a loop polls.
@@ -114,7 +114,7 @@ impl Workers {
     /// Restarts a worker. Its cache is empty then.
     pub(crate) fn restart(&mut self, worker: usize) {
         if let Some(worker) = self.workers.get_mut(worker) {
-            worker.life += 1;
+            worker.generation += 1;
             worker.views.clear();
         }
     }
@@ -176,7 +176,7 @@ impl Workers {
     }
 
     pub(crate) fn by(&self, worker: usize) -> Issuer {
-        Issuer::Worker(worker, self.workers[worker].life)
+        Issuer::Worker(worker, self.workers[worker].generation)
     }
 
     fn take_query(

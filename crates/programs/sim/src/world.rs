@@ -287,8 +287,8 @@ impl Simulation {
         if machine.up.is_some() {
             return;
         }
-        let life = machine.life;
-        cx.sched.log(|| format!("life {life} of node {node} begins"));
+        let generation = machine.generation;
+        cx.sched.log(|| format!("life {generation} of node {node} begins"));
         match machine.start(&mut cx, placing) {
             Ok(()) => {}
             Err(error) if machine.is_broken => {
@@ -574,7 +574,7 @@ impl Simulation {
             runs: runs as u64,
             calls: ops.iter().filter(|op| op.attempts > 0).count() as u64,
             acknowledged: ops.iter().filter(|op| op.acknowledged().next().is_some()).count() as u64,
-            crashes: self.machines.iter().map(|m| m.life).sum(),
+            crashes: self.machines.iter().map(|m| m.generation).sum(),
             activities: self.record.attempts.values().flatten().count() as u64,
             cuts: self.backup.cuts,
             restores: self.backup.timeline.restores,

@@ -177,7 +177,7 @@ fn effect(op: &CallRecord) -> Option<Time> {
 
 impl ScheduleTimeline {
     fn new(ops: &[&CallRecord], record: &Observations) -> Self {
-        let mut life = Self { skew: record.skew, ..Self::default() };
+        let mut timeline = Self { skew: record.skew, ..Self::default() };
         for op in ops {
             let Some(first_sent) = op.first_sent else { continue };
             let deletes = matches!(op.request.call, Call::DeleteSchedule(_));
@@ -186,9 +186,9 @@ impl ScheduleTimeline {
             let last = op.left.last().map(|left| left.sent);
             let by = if deletes { last } else { effect(op) };
             let by = by.map_or(Time::MAX, |at| record.clock(at) + record.skew);
-            life.take(op, from, by);
+            timeline.take(op, from, by);
         }
-        life
+        timeline
     }
 
     fn rule(&self) -> Option<&ScheduleRule> {

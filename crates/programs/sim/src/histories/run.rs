@@ -217,8 +217,9 @@ impl Run {
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "history of {}/{}", self.workflow_id, self.id)?;
-        let life = [("created", self.created), ("closed", self.closed), ("deleted", self.deleted)];
-        for (what, commit) in life.iter().filter(|(_, commit)| *commit != Commit::NEVER) {
+        let milestones =
+            [("created", self.created), ("closed", self.closed), ("deleted", self.deleted)];
+        for (what, commit) in milestones.iter().filter(|(_, commit)| *commit != Commit::NEVER) {
             write!(f, ", {what} at {:?}", commit.at)?;
         }
         if let Some(ResetOrigin { by, base }) = &self.reset {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     gray::WrongClock,
-    message::NodeLife,
+    message::NodeProcessId,
     sched::{Addr, NodeEvent, Scheduler},
     setup::{Mutation, Setup},
     store::SimStore,
@@ -35,7 +35,7 @@ pub(crate) struct Machine {
     pub(crate) wrong_clock: Option<WrongClock>,
     pub(crate) versions: SharedSnapshot,
     /// Number of crashes so far. It identifies the current process.
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     pub(crate) up: Option<NodeProcess>,
     /// Nothing happens on the machine until then.
     pub(crate) paused_until: Time,
@@ -73,7 +73,7 @@ impl Machine {
             clock_ahead: setup.skew * (id as u32 - 1) / setup.nodes,
             versions: SharedSnapshot::default(),
             wrong_clock: None,
-            life: 0,
+            generation: 0,
             identity: DiskIdentity::default(),
             up: None,
             paused_until: Time::ZERO,
@@ -82,8 +82,8 @@ impl Machine {
         })
     }
 
-    pub(crate) fn at(&self) -> NodeLife {
-        NodeLife { node: self.id, life: self.life }
+    pub(crate) fn at(&self) -> NodeProcessId {
+        NodeProcessId { node: self.id, generation: self.generation }
     }
 
     /// Directory of the machine's files.
@@ -176,11 +176,11 @@ impl Machine {
         self.up = None;
         self.paused_until = Time::ZERO;
         (self.dies_on_error, self.is_broken) = (false, false);
-        self.life += 1;
+        self.generation += 1;
         self.fs.crash(sched.rng.next());
         let kept = sched.rng.below(self.store.unflushed() + 1);
         self.store.crash_keeping(kept);
-        let NodeLife { node, life } = self.at();
-        sched.log(|| format!("node {node} is down; life {life} is to come"));
+        let NodeProcessId { node, generation } = self.at();
+        sched.log(|| format!("node {node} is down; life {generation} is to come"));
     }
 }

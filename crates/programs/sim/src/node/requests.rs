@@ -26,8 +26,8 @@ use everspan_visibility::{ListPage, Query};
 use super::{MailboxMessage, Mailboxes, NodeContext, meta::PendingChange};
 use crate::{
     message::{
-        Attempt, NodeLife, NodeReply, PeerMessage, PeerRequest, PeerRequestId, PollId, ReplyResult,
-        ShardCaller,
+        Attempt, NodeProcessId, NodeReply, PeerMessage, PeerRequest, PeerRequestId, PollId,
+        ReplyResult, ShardCaller,
     },
     sched::{Addr, NodeEvent},
     setup::Mutation,
@@ -140,7 +140,7 @@ pub(crate) struct OpenRequests {
     next: u64,
     open: BTreeMap<u64, PendingRequest>,
     /// Polls that wait at this node's broker: their partition and poll ID.
-    polls: BTreeMap<(NodeLife, u64), (PartitionKey, u64)>,
+    polls: BTreeMap<(NodeProcessId, u64), (PartitionKey, u64)>,
 }
 
 /// Converts a deadline for another node's clock. On the wire it is the remaining time.

@@ -43,8 +43,8 @@ impl Simulation {
         let node = self.pick_node();
         let clock_ahead = self.at(node).0.clock_ahead;
         let op = &mut self.record.ops[number];
-        if let Issuer::Worker(worker, life) = op.issuer
-            && self.workers.workers[worker].life != life
+        if let Issuer::Worker(worker, generation) = op.issuer
+            && self.workers.workers[worker].generation != generation
         {
             // The worker process that had the task is gone.
             return;
@@ -92,8 +92,8 @@ impl Simulation {
             ) => self.again(attempt.op),
             Err(_) => self.finished(attempt.op),
             Ok(reply) => {
-                if let Issuer::Worker(worker, life) = op.issuer
-                    && self.workers.workers[worker].life == life
+                if let Issuer::Worker(worker, generation) = op.issuer
+                    && self.workers.workers[worker].generation == generation
                 {
                     let call = op.request.call.clone();
                     let Self { sched, record, setup, workers, is_calm, .. } = self;

@@ -8,7 +8,7 @@ use everspan_peers::{DelaySample, Health, Nodes, PeerHealth, RouteChoice, SlowCa
 use everspan_types::{Offer, ShardId, Time, wire};
 
 use super::Simulation;
-use crate::{gray::TroubledLink, message::NodeLife, setup::Mutation, violation::Check};
+use crate::{gray::TroubledLink, message::NodeProcessId, setup::Mutation, violation::Check};
 
 /// Time after which callers must be back to normal.
 const HEALED_AFTER: Duration = Duration::from_secs(15);
@@ -169,7 +169,7 @@ impl Simulation {
     }
 
     /// Searches the logs of all reachable nodes for the task that a poll took, like `Shards::taken`.
-    pub(super) fn find_task(&mut self, at: NodeLife, number: u64, poll: &str) {
+    pub(super) fn find_task(&mut self, at: NodeProcessId, number: u64, poll: &str) {
         let there = self
             .machines
             .iter()

@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 use everspan_replication::LogExtent;
 
 use super::Simulation;
-use crate::{message::NodeLife, node::meta::META, violation::Check};
+use crate::{message::NodeProcessId, node::meta::META, violation::Check};
 
 /// What a log counts for an entry besides its data, in bytes.
 const ENTRY_OVERHEAD: usize = 128;
 
 /// Where each log began at its node's last survey, by process and shard.
-pub(super) type LogStarts = BTreeMap<(NodeLife, u32), u64>;
+pub(super) type LogStarts = BTreeMap<(NodeProcessId, u32), u64>;
 
 impl Simulation {
     /// Checks what a node's logs have dropped since its last survey.
-    pub(super) fn check_kept_entries(&mut self, at: NodeLife, extents: &[LogExtent]) {
+    pub(super) fn check_kept_entries(&mut self, at: NodeProcessId, extents: &[LogExtent]) {
         let needed: BTreeMap<u64, u64> = self.backup.timeline.kept().into_iter().collect();
         let bytes_of = |shard: u32| {
             let first = self.backup.log_starts.get(&(at, shard)).copied().unwrap_or(0);
