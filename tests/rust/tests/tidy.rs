@@ -260,12 +260,12 @@ fn golden_the_access_page_has_the_roles() {
     let (before, rest) = page.split_once(MARKS[0]).unwrap();
     let (_, after) = rest.split_once(MARKS[1]).unwrap();
     let table = everspan_admin::roles::table();
-    let wanted = format!("{before}{}{table}{}{after}", MARKS[0], MARKS[1]);
+    let expected = format!("{before}{}{table}{}{after}", MARKS[0], MARKS[1]);
     if std::env::var("EVERSPAN_GOLDEN").is_ok_and(|what| what == "write") {
-        std::fs::write(root().join("docs/reference/access.md"), &wanted).unwrap();
+        std::fs::write(root().join("docs/reference/access.md"), &expected).unwrap();
     } else {
         assert!(
-            page == wanted,
+            page == expected,
             "docs/reference/access.md has other roles than the code: cargo xtask golden"
         );
     }

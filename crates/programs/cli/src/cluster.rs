@@ -349,14 +349,14 @@ async fn drained(
     loop {
         let cluster = fetch_cluster(client).await?;
         leaderless.check(cluster.shards.iter().filter(|s| s.needs(node)))?;
-        let wanted = cluster.shards.iter().filter(|s| s.needs(node)).count();
+        let desired = cluster.shards.iter().filter(|s| s.needs(node)).count();
         let found = cluster.nodes.iter().find(|n| n.id == node);
         if let Some(new) = found.filter(|n| n.state == "up" && n.address != address) {
             progress.say(format!("the machine at {} has replaced node {node}\n", new.address));
             return Ok(());
         }
         let (replicas, leads) = found.map_or((0, 0), |n| (n.replicas, n.leads));
-        if wanted == 0 && replicas == 0 {
+        if desired == 0 && replicas == 0 {
             let (is_spare, all_answer) = can_spare(&cluster, node);
             if !is_spare {
                 polls = if all_answer { 0 } else { polls + 1 };
@@ -391,12 +391,12 @@ async fn drained(
                  nodes for {} of each shard. Add a node, and the drain continues by \
                  itself{other_way}",
                 counted(leads, "shard"),
-                counted(wanted, "replica"),
+                counted(desired, "replica"),
                 counted(count, "replica")
             ));
         }
         // A node that is lost reports no replicas.
-        let left = wanted.max(replicas as usize);
+        let left = desired.max(replicas as usize);
         let line = format!(
             "node {node} still has {}, and leads {}\n",
             counted(left, "replica"),
@@ -461,8 +461,8 @@ mod tests {
 
     #[test]
     fn a_shard_needs_a_node_until_it_votes_without_it() {
-        let shard = |wanted: &[u64], voters: &[u64]| Shard {
-            wanted: wanted.to_vec(),
+        let shard = |desired: &[u64], voters: &[u64]| Shard {
+            wanted: desired.to_vec(),
             voters: voters.to_vec(),
             ..Shard::default()
         };

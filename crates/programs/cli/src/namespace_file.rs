@@ -81,15 +81,15 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<ExitCode> {
         text.map_err(|e| ClientError::Input(format!("cannot read {}: {e}", args.file.display())))?;
     // Git changes line ends on Windows, also within strings of several lines.
     let text = text.replace("\r\n", "\n");
-    let (wanted, flag) = (read(&args.file, &text, None)?, &args.common.namespace);
-    let name = flag.typed().or(wanted.name.clone()).unwrap_or_else(|| flag.name_or_exit());
+    let (desired, flag) = (read(&args.file, &text, None)?, &args.common.namespace);
+    let name = flag.typed().or(desired.name.clone()).unwrap_or_else(|| flag.name_or_exit());
     api_client::run_in(&args.common, name, async |session| {
-        let scope = FetchScope { wanted: Some(&wanted), is_whole: args.prune };
+        let scope = FetchScope { desired: Some(&desired), is_whole: args.prune };
         let current = current::fetch(session, scope).await?;
         let existing =
             ServerAttributes { types: &current.definition.attributes, are_kept: !args.prune };
-        let wanted = read(&args.file, &text, Some(&existing))?;
-        let mut plan = ApplyPlan::new(&session.namespace(), &wanted, &current, args.prune)
+        let desired = read(&args.file, &text, Some(&existing))?;
+        let mut plan = ApplyPlan::new(&session.namespace(), &desired, &current, args.prune)
             .map_err(ClientError::Input)?;
         effects::add(session, &mut plan, args.dry_run).await?;
         follow(session, &plan, args).await
@@ -138,7 +138,7 @@ async fn follow(session: &Session<'_>, plan: &ApplyPlan, args: &ApplyArgs) -> Re
 /// Runs `everspan namespace export`.
 pub(crate) fn export(flags: &CommonFlags, name: String) -> Result<()> {
     api_client::run_in(flags, name, async |session| {
-        let current = current::fetch(session, FetchScope { wanted: None, is_whole: true }).await?;
+        let current = current::fetch(session, FetchScope { desired: None, is_whole: true }).await?;
         if current.is_archived {
             printer::warn("the file omits the archive: set it up with `everspan namespace update`");
         }

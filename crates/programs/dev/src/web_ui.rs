@@ -129,7 +129,7 @@ impl WebUiArgs {
         Ok(Some(url(address, "")))
     }
 
-    /// Starts the Web UI if it is wanted and its program is in the same folder as this one.
+    /// Starts the Web UI if it is requested and its program is in the same folder as this one.
     ///
     /// `listens` is the configured address of the gRPC API with its real port. `reached` is the address at
     /// which it can be reached.

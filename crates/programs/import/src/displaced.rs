@@ -18,8 +18,8 @@ impl Migration {
     /// The signals of such a twin that no run of its workflow ID has on the old server.
     pub(crate) async fn displaced_signals(&self, twin: &Member) -> Result<Vec<HistoryEvent>> {
         let (from, namespace) = (&self.from, &self.namespace);
-        let is_wanted = |event: &HistoryEvent| event.event_id == 1 || is_signal(event);
-        let mut missing = histories::filtered(from, namespace, &twin.execution, is_wanted).await?;
+        let is_match = |event: &HistoryEvent| event.event_id == 1 || is_signal(event);
+        let mut missing = histories::filtered(from, namespace, &twin.execution, is_match).await?;
         let started = histories::started(&missing);
         if started.is_none_or(|a| a.original_execution_run_id != twin.execution.run_id) {
             // Another undo began it, so the same reset has brought its signals back.

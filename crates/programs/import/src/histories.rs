@@ -83,16 +83,16 @@ async fn read_page(
     Ok(page)
 }
 
-/// The events of a history that `is_wanted` accepts.
+/// The events of a history that `is_match` accepts.
 pub(crate) async fn filtered(
     remote: &Remote,
     namespace: &str,
     execution: &WorkflowExecution,
-    is_wanted: impl Fn(&HistoryEvent) -> bool,
+    is_match: impl Fn(&HistoryEvent) -> bool,
 ) -> Result<Vec<HistoryEvent>> {
     let (mut reader, mut events) = (HistoryReader::new(remote, namespace, execution), Vec::new());
     while let Some(page) = reader.next().await? {
-        events.extend(page.into_iter().filter(&is_wanted));
+        events.extend(page.into_iter().filter(&is_match));
     }
     Ok(events)
 }

@@ -95,11 +95,11 @@ impl Migration {
     }
 
     /// True if the old server lists a terminated run of a workflow ID that meets a condition.
-    async fn is_listed(&self, id: &str, is_wanted: impl Fn(&Member) -> bool) -> Result<bool> {
+    async fn is_listed(&self, id: &str, is_match: impl Fn(&Member) -> bool) -> Result<bool> {
         let query = lists::with_status(&runs_of(id), "Terminated");
         for run in lists::all(&self.from, &self.namespace, &query).await? {
             let run = run.execution.unwrap_or_default();
-            if found(self.source().inspect(&run, None).await)?.as_ref().is_some_and(&is_wanted) {
+            if found(self.source().inspect(&run, None).await)?.as_ref().is_some_and(&is_match) {
                 return Ok(true);
             }
         }

@@ -256,20 +256,20 @@ impl Migration {
         exists_on_target: bool,
         made: &mut Vec<String>,
     ) -> Result<()> {
-        let wanted = match self.search_attributes(&self.from).await {
+        let desired = match self.search_attributes(&self.from).await {
             // Some services have no operator API.
             Err(error) if error.is_unsupported() => {
                 made.push(self.unlisted("search attributes"));
                 return Ok(());
             }
-            wanted => wanted?,
+            desired => desired?,
         };
         let known = match exists_on_target || !is_plan {
             true => self.search_attributes(&self.to).await?,
             false => BTreeMap::new(),
         };
         let mut missing = BTreeMap::new();
-        for (name, kind) in wanted {
+        for (name, kind) in desired {
             match known.get(&name) {
                 None => drop(missing.insert(name, kind)),
                 Some(other) if *other == kind => {}
@@ -317,14 +317,14 @@ impl Migration {
                 }
             }
         };
-        let wanted = match list(&self.from).await {
+        let desired = match list(&self.from).await {
             Err(Error::Call { code: Code::PermissionDenied, .. }) => {
                 report.settings.push(self.unlisted("Nexus endpoints"));
                 return Ok(());
             }
             // Older servers have no endpoints.
             Err(error) if error.is_unsupported() => return Ok(()),
-            wanted => wanted?,
+            desired => desired?,
         };
         let is_own = |spec: &EndpointSpec| match spec
             .target
@@ -335,12 +335,12 @@ impl Migration {
             Some(Variant::External(_)) => true,
             None => false,
         };
-        let wanted: Vec<EndpointSpec> = wanted.into_iter().filter(is_own).collect();
-        if wanted.is_empty() {
+        let desired: Vec<EndpointSpec> = desired.into_iter().filter(is_own).collect();
+        if desired.is_empty() {
             return Ok(());
         }
         let known = list(&self.to).await?;
-        for spec in wanted {
+        for spec in desired {
             if let Some(other) = known.iter().find(|other| other.name == spec.name) {
                 if other.target != spec.target {
                     let line = format!(

@@ -69,7 +69,7 @@ pub enum Step {
 /// Decides the next step of a family, whose parents come before their children.
 #[must_use]
 pub fn next_step(family: &[MoveStatus], checks: Checks) -> Step {
-    let find = |wanted: &dyn Fn(&MoveStatus) -> bool| family.iter().position(wanted);
+    let find = |is_match: &dyn Fn(&MoveStatus) -> bool| family.iter().position(is_match);
     let is_pending =
         |run: &MoveStatus| matches!(run.on_target, TargetStatus::Arriving | TargetStatus::Ready);
     // A run that began here, closed and was deleted is missing, too. It must not begin again.

@@ -222,7 +222,7 @@ impl DataDir {
             return Err(Error::Other {
                 dir: self.path.clone(),
                 stored: name(stored.as_ref()),
-                wanted: name(membership),
+                requested: name(membership),
             });
         }
         self.identity.membership = membership.cloned();
@@ -418,7 +418,7 @@ mod tests {
         assert_eq!(*DataDir::open(&path, None).unwrap().identity(), identity);
         assert_eq!(*DataDir::open(&path, Some(3)).unwrap().identity(), identity);
         let refused = DataDir::open(&path, Some(4)).unwrap_err();
-        assert_eq!(refused, Error::Shards { dir: path.clone(), stored: 3, wanted: 4 });
+        assert_eq!(refused, Error::Shards { dir: path.clone(), stored: 3, requested: 4 });
     }
 
     #[test]

@@ -275,12 +275,12 @@ mod tests {
 
     #[test]
     fn a_collector_may_be_named_with_the_path_or_without() {
-        for (url, wanted) in [
+        for (url, expected) in [
             ("http://127.0.0.1:4318", "http://127.0.0.1:4318/v1/traces"),
             ("http://127.0.0.1:4318/otlp/", "http://127.0.0.1:4318/otlp/v1/traces"),
             ("http://127.0.0.1:4318/v1/traces", "http://127.0.0.1:4318/v1/traces"),
         ] {
-            assert_eq!(endpoint(&url.parse().unwrap()), wanted);
+            assert_eq!(endpoint(&url.parse().unwrap()), expected);
         }
     }
 }

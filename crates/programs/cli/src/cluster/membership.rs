@@ -19,12 +19,12 @@ pub(super) struct MembershipPlan {
     pub(super) awaited: Vec<u64>,
 }
 
-/// The steps after which only the `wanted` nodes are needed. Some of them may not have joined yet.
-pub(super) fn plan(cluster: &Cluster, wanted: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
+/// The steps after which only the `desired` nodes are needed. Some of them may not have joined yet.
+pub(super) fn plan(cluster: &Cluster, desired: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
     let ids = |is_one: &dyn Fn(&Node) -> bool| -> Vec<u64> {
         cluster.nodes.iter().filter(|node| is_one(node)).map(|node| node.id).collect()
     };
-    let stays = |node: &Node| wanted.contains(&node.id);
+    let stays = |node: &Node| desired.contains(&node.id);
     let leaves = |node: &Node| !stays(node) && node.state != "removed";
     if let Some(node) = ids(&|node| stays(node) && node.state == "removed").first() {
         return Err(format!("node {node} was removed permanently"));
@@ -41,7 +41,7 @@ pub(super) fn plan(cluster: &Cluster, wanted: &BTreeSet<u64>) -> Result<Membersh
     // An even number of replicas may shrink by one, since it survives no more losses.
     let replicas = replicas.saturating_sub(1) | 1;
     let needed = if members < META_VOTERS_MIN { replicas } else { replicas.max(META_VOTERS_MIN) };
-    if wanted.len() < needed {
+    if desired.len() < needed {
         return Err(format!(
             "the cluster keeps {needed} replicas of its data, so it needs {needed} nodes or more"
         ));
@@ -54,11 +54,11 @@ pub(super) fn plan(cluster: &Cluster, wanted: &BTreeSet<u64>) -> Result<Membersh
         return Ok(MembershipPlan { undrain, drain, awaited });
     }
     // New nodes replace dead ones. They may start only after this command, and no running node stops.
-    let new = wanted.len() - ids(&stays).len();
+    let new = desired.len() - ids(&stays).len();
     if answering.len() + new >= needed && ids(&|node| leaves(node) && node.is_there).is_empty() {
         return Ok(MembershipPlan { undrain, drain, awaited: Vec::new() });
     }
-    let silent: Vec<u64> = wanted.iter().copied().filter(|id| !answering.contains(id)).collect();
+    let silent: Vec<u64> = desired.iter().copied().filter(|id| !answering.contains(id)).collect();
     Err(format!(
         "{} to take the replicas, but these do not respond: {}",
         counted_as(needed, "node has", "nodes have"),
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     /// A letter for each node: up, down (`x`), draining or removed.
-    fn decide(nodes: &str, replicas: &[u64], wanted: &[u64]) -> String {
+    fn decide(nodes: &str, replicas: &[u64], desired: &[u64]) -> String {
         let node = |(id, letter)| {
             let state = match letter {
                 'd' => "draining",
@@ -87,7 +87,7 @@ mod tests {
             shards: vec![Shard { leader: 1, wanted: replicas.into(), ..Shard::default() }],
             ..Cluster::default()
         };
-        match plan(&cluster, &wanted.iter().copied().collect()) {
+        match plan(&cluster, &desired.iter().copied().collect()) {
             Ok(plan) => format!("+{:?} -{:?} {:?}", plan.undrain, plan.drain, plan.awaited),
             Err(reason) => reason,
         }

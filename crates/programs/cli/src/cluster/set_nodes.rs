@@ -34,7 +34,7 @@ impl SetNodesArgs {
 }
 
 pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), String> {
-    let wanted: BTreeSet<u64> = flags.nodes.iter().copied().collect();
+    let desired: BTreeSet<u64> = flags.nodes.iter().copied().collect();
     let mut progress = ProgressLog::of(args);
     let (mut client, cluster) = match connect(args).await {
         Err(reason) if flags.keeps_previous()? => {
@@ -43,9 +43,9 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
         }
         connected => connected?,
     };
-    plan(&cluster, &wanted).map_err(|e| format!("{e}; nothing was changed"))?;
-    let mut next = match store(&mut client, &wanted).await {
-        Err(reason) if flags.keeps_previous()? && !has_others(&mut client, &wanted).await => {
+    plan(&cluster, &desired).map_err(|e| format!("{e}; nothing was changed"))?;
+    let mut next = match store(&mut client, &desired).await {
+        Err(reason) if flags.keeps_previous()? && !has_others(&mut client, &desired).await => {
             progress.say(format!(
                 "no node is being removed, but new ones may wait a minute to join: {reason}\n"
             ));
@@ -59,7 +59,7 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
             let leaving = list(&next.awaited);
             progress.say(format!("waiting for these nodes to drain: {leaving}\n"));
         }
-        match step(&mut client, &next, &wanted, &mut stored_at).await {
+        match step(&mut client, &next, &desired, &mut stored_at).await {
             // Otherwise two commands would undo each other's changes for ever.
             Ok(after) if !after.drain.is_empty() || !after.undrain.is_empty() => {
                 return Err("another command changed the nodes meanwhile, or a node joined".into());
@@ -79,7 +79,7 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
     }
     progress.say(format!("the cluster now needs only these nodes: {}\n", list(&flags.nodes)));
     // No error: the caller's rollout may be what starts them.
-    for node in cluster.nodes.iter().filter(|node| wanted.contains(&node.id) && !node.is_there) {
+    for node in cluster.nodes.iter().filter(|node| desired.contains(&node.id) && !node.is_there) {
         eprintln!("warning: node {} did not respond at {}", node.id, node.address);
     }
     changed(args, &mut client).await
@@ -99,43 +99,43 @@ async fn fetch_led(client: &mut Client) -> Result<Cluster, String> {
 }
 
 /// True if the cluster reports a node that has to leave, or is still needed.
-async fn has_others(client: &mut Client, wanted: &BTreeSet<u64>) -> bool {
+async fn has_others(client: &mut Client, desired: &BTreeSet<u64>) -> bool {
     fetch_cluster(client).await.is_ok_and(|cluster| {
-        let mut others = cluster.nodes.iter().filter(|node| !wanted.contains(&node.id));
+        let mut others = cluster.nodes.iter().filter(|node| !desired.contains(&node.id));
         others.any(|node| node.state == "up" || cluster.needs(node))
     })
 }
 
 /// Has the cluster keep out all other nodes, and returns what is left to do. It checks again if one has just joined.
-async fn store(client: &mut Client, wanted: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
+async fn store(client: &mut Client, desired: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
     for _ in 0..POLLS_MAX {
-        if let Ok(next) = try_store(client, wanted).await {
+        if let Ok(next) = try_store(client, desired).await {
             return Ok(next);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    try_store(client, wanted).await
+    try_store(client, desired).await
 }
 
-async fn try_store(client: &mut Client, wanted: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
+async fn try_store(client: &mut Client, desired: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
     let cluster = fetch_led(client).await?;
-    let next = plan(&cluster, wanted)?;
+    let next = plan(&cluster, desired)?;
     if cluster.protocol < u32::from(wire::INCARNATIONS) {
         return Ok(next);
     }
     let request = SetNodesRequest {
-        wanted: wanted.iter().copied().collect(),
+        wanted: desired.iter().copied().collect(),
         known: cluster.nodes.iter().map(|node| node.id).collect(),
     };
     client.set_nodes(request).await.map_err(user_message)?;
-    plan(&fetch_led(client).await?, wanted)
+    plan(&fetch_led(client).await?, desired)
 }
 
 /// Applies a plan, and returns what is left to do.
 async fn step(
     client: &mut Client,
     next: &MembershipPlan,
-    wanted: &BTreeSet<u64>,
+    desired: &BTreeSet<u64>,
     stored_at: &mut Instant,
 ) -> Result<MembershipPlan, String> {
     for (nodes, undo) in [(&next.undrain, true), (&next.drain, false)] {
@@ -143,10 +143,10 @@ async fn step(
             client.drain_node(DrainNodeRequest { node, undo }).await.map_err(user_message)?;
         }
     }
-    let mut after = plan(&fetch_led(client).await?, wanted)?;
+    let mut after = plan(&fetch_led(client).await?, desired)?;
     if after.drain.is_empty() && after.undrain.is_empty() && stored_at.elapsed() >= RENEWAL_INTERVAL
     {
-        after = try_store(client, wanted).await?;
+        after = try_store(client, desired).await?;
         *stored_at = Instant::now();
     }
     Ok(after)

@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn a_shard_without_a_leader_lacks_the_replicas_of_silent_nodes() {
         let node = |id, is_there| Node { id, state: "up".into(), is_there, ..Node::default() };
-        let shard = |wanted: &[u64]| Shard { wanted: wanted.into(), ..Shard::default() };
+        let shard = |desired: &[u64]| Shard { wanted: desired.into(), ..Shard::default() };
         let cluster = Cluster {
             nodes: vec![node(1, true), node(2, false), node(3, false)],
             shards: vec![shard(&[1, 2, 3]), shard(&[1])],

@@ -32,7 +32,7 @@ pub(super) const CALLS_AT_ONCE: usize = 16;
 #[derive(Clone, Copy)]
 pub(super) struct FetchScope<'s> {
     /// The file to compare with. With one, the namespace need not exist.
-    pub(super) wanted: Option<&'s Definition>,
+    pub(super) desired: Option<&'s Definition>,
     /// True if a part that cannot be read deserves a warning, although the file lacks it.
     pub(super) is_whole: bool,
 }
@@ -52,12 +52,12 @@ impl FetchScope<'_> {
         self,
         reply: std::result::Result<tonic::Response<T>, tonic::Status>,
         part: &str,
-        is_wanted: fn(&Definition) -> bool,
+        is_declared: fn(&Definition) -> bool,
     ) -> Result<Option<T>> {
         match reply {
             Err(status)
                 if status.code() == Code::PermissionDenied
-                    && !self.wanted.is_some_and(is_wanted) =>
+                    && !self.desired.is_some_and(is_declared) =>
             {
                 if self.is_whole {
                     printer::warn(&format!("skipped {part}, which these credentials may not read"));
@@ -78,7 +78,7 @@ pub(super) async fn fetch(
         .call(&DescribeNamespaceRequest { namespace: namespace(), ..Default::default() })
         .await
     {
-        Err(error) if error.has_code(Code::NotFound) && scope.wanted.is_some() => {
+        Err(error) if error.has_code(Code::NotFound) && scope.desired.is_some() => {
             return Ok(CurrentNamespace::default());
         }
         described => described?,
@@ -104,13 +104,13 @@ pub(super) async fn fetch(
     let schedule_ids: BTreeSet<String> =
         listed.into_iter().map(|entry| entry.schedule_id).collect();
     let ids: Vec<&String> =
-        scope.wanted.map_or(schedule_ids.iter().collect(), |file| file.schedules.keys().collect());
+        scope.desired.map_or(schedule_ids.iter().collect(), |file| file.schedules.keys().collect());
     let describe =
         async |id: &String| Ok::<_, ClientError>((id.clone(), session.find_schedule(id).await?));
     let mut found = stream::iter(ids).map(describe).buffer_unordered(CALLS_AT_ONCE);
     while let Some((id, described)) = found.try_next().await? {
         match described.map(ScheduleDefinition::of) {
-            Some(empty) if !empty.has_workflow() && scope.wanted.is_none() => {
+            Some(empty) if !empty.has_workflow() && scope.desired.is_none() => {
                 printer::warn(&format!("skipped the schedule {id}, which starts no workflow"));
             }
             schedule => definition.schedules.extend(schedule.map(|schedule| (id, schedule))),

@@ -39,10 +39,10 @@ pub(super) fn read_quotas(section: Section<'_>) -> FileResult<BTreeMap<String, u
             return Ok(0);
         }
         let number = if is_size { amount::size(&text) } else { amount::count(&text) };
-        let wanted = if is_size { "a size such as \"10GB\"" } else { "a whole number above 0" };
+        let expected = if is_size { "a size such as \"10GB\"" } else { "a whole number above 0" };
         let or_none = if is_quota { ", or \"none\"" } else { "" };
         let number =
-            number.filter(|number| *number > 0).ok_or(format!("must be {wanted}{or_none}"))?;
+            number.filter(|number| *number > 0).ok_or(format!("must be {expected}{or_none}"))?;
         let own = |field| Some(number).filter(|_| name == field);
         let sizes = SizeOverrides {
             payload_bytes: own("payload_bytes"),

@@ -83,14 +83,14 @@ fn single(name: &str, value: impl Into<Value>) -> TomlEntry {
 impl ApplyPlan {
     pub(super) fn new(
         name: &str,
-        wanted: &Definition,
+        desired: &Definition,
         current: &CurrentNamespace,
         prunes: bool,
     ) -> Result<Self, String> {
         let (mut plan, old) = (Self { prunes, ..Self::default() }, &current.definition);
-        plan.settings(name, &wanted.settings, current)?;
+        plan.settings(name, &desired.settings, current)?;
         for (name, kind) in
-            wanted.attributes.iter().filter(|(name, _)| !old.attributes.contains_key(*name))
+            desired.attributes.iter().filter(|(name, _)| !old.attributes.contains_key(*name))
         {
             let entry = single("type", type_name(*kind));
             plan.put(
@@ -100,7 +100,7 @@ impl ApplyPlan {
                 PlannedAction::AddAttribute(name.clone(), *kind),
             );
         }
-        for (name, limit) in &wanted.quotas {
+        for (name, limit) in &desired.quotas {
             let entry = |limit: &u64| single(name, quota_value(name, *limit));
             let action = PlannedAction::SetQuota(name.clone(), Some(*limit));
             plan.put(
@@ -110,8 +110,8 @@ impl ApplyPlan {
                 action,
             );
         }
-        plan.limits(wanted, old);
-        for (name, new) in &wanted.notifications {
+        plan.limits(desired, old);
+        for (name, new) in &desired.notifications {
             let old = old.notifications.get(name);
             let mut new = new.clone();
             new.origin = new.origin.or(old.and_then(|old| old.origin.clone()));
@@ -124,7 +124,7 @@ impl ApplyPlan {
                 action,
             );
         }
-        for (id, new) in &wanted.schedules {
+        for (id, new) in &desired.schedules {
             let subject = format!("schedule {id}");
             match old.schedules.get(id) {
                 Some(old) => {
@@ -139,7 +139,7 @@ impl ApplyPlan {
                 ),
             }
         }
-        plan.deletions(wanted, current);
+        plan.deletions(desired, current);
         Ok(plan)
     }
 
@@ -175,13 +175,13 @@ impl ApplyPlan {
     fn settings(
         &mut self,
         name: &str,
-        wanted: &Settings,
+        desired: &Settings,
         current: &CurrentNamespace,
     ) -> Result<(), String> {
         let fresh = Settings { retention: Some(RETENTION_DEFAULT), ..Settings::default() };
         let old = if current.exists { &current.definition.settings } else { &fresh };
-        let mut new = wanted.over(old);
-        if wanted.retention_completed.is_none() && old.retention_completed.is_some() {
+        let mut new = desired.over(old);
+        if desired.retention_completed.is_none() && old.retention_completed.is_some() {
             match self.prunes {
                 true => new.retention_completed = Some(None),
                 false => self.omitted.push("retention_completed".into()),
@@ -197,8 +197,8 @@ impl ApplyPlan {
         Ok(())
     }
 
-    fn limits(&mut self, wanted: &Definition, current: &Definition) {
-        for (scope, new) in &wanted.limits {
+    fn limits(&mut self, desired: &Definition, current: &Definition) {
+        for (scope, new) in &desired.limits {
             let (old, mut new) = (current.limits.get(scope), new.clone());
             for (key, own) in old.iter().flat_map(|old| &old.overrides) {
                 if !self.prunes && !new.overrides.contains_key(key) {
@@ -216,26 +216,26 @@ impl ApplyPlan {
         }
     }
 
-    fn deletions(&mut self, wanted: &Definition, current: &CurrentNamespace) {
+    fn deletions(&mut self, desired: &Definition, current: &CurrentNamespace) {
         let old = &current.definition;
-        for id in current.schedule_ids.iter().filter(|id| !wanted.schedules.contains_key(*id)) {
+        for id in current.schedule_ids.iter().filter(|id| !desired.schedules.contains_key(*id)) {
             self.delete(format!("schedule {id}"), PlannedAction::DeleteSchedule(id.clone()));
         }
         for name in
-            old.notifications.keys().filter(|name| !wanted.notifications.contains_key(*name))
+            old.notifications.keys().filter(|name| !desired.notifications.contains_key(*name))
         {
             self.delete(
                 format!("notification {name}"),
                 PlannedAction::DeleteNotification(name.clone()),
             );
         }
-        for scope in old.limits.keys().filter(|scope| !wanted.limits.contains_key(*scope)) {
+        for scope in old.limits.keys().filter(|scope| !desired.limits.contains_key(*scope)) {
             self.delete(format!("limit on {scope}"), PlannedAction::DeleteLimit(scope.clone()));
         }
-        for name in old.quotas.keys().filter(|name| !wanted.quotas.contains_key(*name)) {
+        for name in old.quotas.keys().filter(|name| !desired.quotas.contains_key(*name)) {
             self.delete(format!("limit {name}"), PlannedAction::SetQuota(name.clone(), None));
         }
-        for name in old.attributes.keys().filter(|name| !wanted.attributes.contains_key(*name)) {
+        for name in old.attributes.keys().filter(|name| !desired.attributes.contains_key(*name)) {
             self.delete(
                 format!("search attribute {name}"),
                 PlannedAction::DeleteAttribute(name.clone()),

@@ -52,13 +52,13 @@ impl<'s> HistoryPages<'s> {
         }
     }
 
-    /// The first event that `is_wanted`.
+    /// The first event that `is_match`.
     pub(super) async fn find(
         mut self,
-        is_wanted: &mut dyn FnMut(&HistoryEvent) -> bool,
+        is_match: &mut dyn FnMut(&HistoryEvent) -> bool,
     ) -> Result<Option<HistoryEvent>> {
         while let Some(events) = self.next().await? {
-            if let Some(event) = events.into_iter().find(|event| is_wanted(event)) {
+            if let Some(event) = events.into_iter().find(|event| is_match(event)) {
                 return Ok(Some(event));
             }
         }

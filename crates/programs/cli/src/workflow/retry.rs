@@ -105,8 +105,8 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
         None => session.announce(&action),
     }
     let outcome = retry_all(session, flags, &mut entries).await;
-    let wanted = if flags.dry_run { RetryStatus::Planned } else { RetryStatus::Retried };
-    let done = entries.iter().filter(|entry| entry.status == wanted).count();
+    let expected = if flags.dry_run { RetryStatus::Planned } else { RetryStatus::Retried };
+    let done = entries.iter().filter(|entry| entry.status == expected).count();
     // A single run that was named is expected to be retried.
     let obsolete =
         entries.iter().filter(|entry| entry.is_obsolete && flags.query.is_some()).count();

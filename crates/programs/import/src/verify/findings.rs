@@ -126,9 +126,9 @@ impl<T> Verification<'_, T> {
     async fn source_events(
         &self,
         run: &WorkflowExecution,
-        is_wanted: impl Fn(&HistoryEvent) -> bool,
+        is_match: impl Fn(&HistoryEvent) -> bool,
     ) -> Result<Vec<HistoryEvent>> {
-        histories::filtered(&self.migration.from, &self.migration.namespace, run, is_wanted).await
+        histories::filtered(&self.migration.from, &self.migration.namespace, run, is_match).await
     }
 
     async fn compare_open(&self, member: &Member) -> Result<Finding> {

@@ -68,7 +68,7 @@ pub enum Error {
     Format { dir: PathBuf, found: u32 },
     /// The number of shards cannot change.
     #[error(
-        "the data directory {} was created with {stored} shards, not {wanted}; \
+        "the data directory {} was created with {stored} shards, not {requested}; \
          the number of shards is fixed when the directory is created",
         dir.display()
     )]
@@ -77,11 +77,11 @@ pub enum Error {
         /// Number of shards in the directory.
         stored: u32,
         /// Requested number of shards.
-        wanted: u32,
+        requested: u32,
     },
     /// The directory belongs to another node or cluster.
     #[error(
-        "the data directory {} belongs to {stored}, but this is {wanted}; \
+        "the data directory {} belongs to {stored}, but this is {requested}; \
          use this node's own directory",
         dir.display()
     )]
@@ -89,7 +89,7 @@ pub enum Error {
         dir: PathBuf,
         /// The owner.
         stored: String,
-        wanted: String,
+        requested: String,
     },
 }
 

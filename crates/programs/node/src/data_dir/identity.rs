@@ -83,9 +83,9 @@ pub(super) fn read_identity(
     }
     let identity: Identity = serde_json::from_slice(raw).map_err(damaged)?;
     match shards {
-        Some(wanted) if wanted != identity.shards => {
+        Some(requested) if requested != identity.shards => {
             let stored = identity.shards;
-            Err(Error::Shards { dir: path.to_owned(), stored, wanted })
+            Err(Error::Shards { dir: path.to_owned(), stored, requested })
         }
         _ => Ok(identity),
     }

@@ -60,8 +60,8 @@ pub fn requested_shards(config: &Config) -> Option<u32> {
         !config.cluster.is_set() && stored_identity(&config.node.data_dir).is_none();
     let memory = MemoryPlan::of(config, everspan_memory::machine::limit());
     let threads = ThreadCounts::of(&config.threads, machine_cores().min(memory.cores_max));
-    let wanted = u32::try_from(2 * threads.shards).unwrap_or(SHARDS_MAX);
-    config.chosen_shards().or(is_new_single.then_some(wanted.clamp(SHARDS_DEFAULT, SHARDS_MAX)))
+    let desired = u32::try_from(2 * threads.shards).unwrap_or(SHARDS_MAX);
+    config.chosen_shards().or(is_new_single.then_some(desired.clamp(SHARDS_DEFAULT, SHARDS_MAX)))
 }
 
 /// Running threads. Dropping them ends them, and all of their tasks.

@@ -101,12 +101,12 @@ impl NodeProcess {
             }
             LogAction::Restored(index) => self.log.restored(group, index),
             LogAction::SetDamaged(is_damaged) => self.log.set_damaged(group, is_damaged),
-            LogAction::SetMembers(wanted) => {
+            LogAction::SetMembers(desired) => {
                 // The meta group sets its members with each state that it publishes.
                 if self.post.protocol(cx.setup) >= INCARNATIONS {
                     self.log.set_incarnations(&self.meta.known.snapshot().returned_ids());
                 }
-                self.log.set_members(group, wanted);
+                self.log.set_members(group, desired);
             }
             // This goes over the network; see `ShardShell`.
             LogAction::Fetching(_) => {}

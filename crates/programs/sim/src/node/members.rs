@@ -83,12 +83,12 @@ impl NodeProcess {
         let founders = founding(&cx.setup.nodes(), ShardId(id));
         self.log.add_replica(group, rows, &founders)?;
         self.log.allow_holding(group);
-        let wanted = cx.setup.retention_by_outcome();
+        let desired = cx.setup.retention_by_outcome();
         let retention = match cx.setup.mutation {
-            Some(Mutation::ExpireEarly) => Retention::uniform(wanted.closed / 2),
-            Some(Mutation::ExpireAsCompleted) => Retention::uniform(wanted.shortest()),
+            Some(Mutation::ExpireEarly) => Retention::uniform(desired.closed / 2),
+            Some(Mutation::ExpireAsCompleted) => Retention::uniform(desired.shortest()),
             Some(Mutation::NeverExpire) => Retention::uniform(FOREVER),
-            _ => wanted,
+            _ => desired,
         };
         let shard = Shard::new(ShardId(id), table, cx.setup.limits.clone(), self.post.map.clone())
             .with_view(PlainView {
@@ -114,8 +114,8 @@ impl NodeProcess {
         for id in 1..=cx.setup.all_shards() {
             // A replica that leaves is needed until it may be removed.
             let trace = self.log.trace(u64::from(id))?;
-            let is_wanted = self.post.routes.wanted(ShardId(id)).contains(&cx.at.node);
-            if trace == Trace::Replica || is_wanted {
+            let is_desired = self.post.routes.wanted(ShardId(id)).contains(&cx.at.node);
+            if trace == Trace::Replica || is_desired {
                 self.open_replica(cx, store, id)?;
             }
         }
@@ -132,8 +132,8 @@ impl NodeProcess {
     ) -> bool {
         let me = cx.at.node;
         for id in 1..=cx.setup.all_shards() {
-            let (wanted, group) = (self.post.routes.wanted(ShardId(id)), u64::from(id));
-            let is_mine = wanted.contains(&me);
+            let (desired, group) = (self.post.routes.wanted(ShardId(id)), u64::from(id));
+            let is_mine = desired.contains(&me);
             if is_mine && !self.shards.contains_key(&id) {
                 cx.sched.log(|| format!("a replica of shard {id} comes to node {me}"));
                 if self.open_replica(cx, &machine.store, id).is_err() {
@@ -144,7 +144,7 @@ impl NodeProcess {
             if !self.shards.contains_key(&id) {
                 continue;
             }
-            let voters: BTreeSet<u64> = wanted.into_iter().collect();
+            let voters: BTreeSet<u64> = desired.into_iter().collect();
             let members =
                 Members { voters: voters.clone(), waits_to_transfer: true, ..Members::default() };
             self.log.set_members(group, members);
@@ -173,11 +173,11 @@ impl NodeProcess {
     }
 
     /// Hands a shard's leadership to a node that keeps its replica, once all such nodes vote.
-    fn hand_over_to_stay(&mut self, cx: &mut NodeContext<'_>, id: u32, wanted: &BTreeSet<u64>) {
+    fn hand_over_to_stay(&mut self, cx: &mut NodeContext<'_>, id: u32, desired: &BTreeSet<u64>) {
         let statuses = self.log.statuses();
         let own = statuses.iter().find(|s| s.group == u64::from(id) && s.leader == cx.at.node);
-        let Some(own) = own.filter(|own| wanted.is_subset(&own.voters)) else { return };
-        let successor = wanted.iter().find(|node| own.caught_up.contains(node));
+        let Some(own) = own.filter(|own| desired.is_subset(&own.voters)) else { return };
+        let successor = desired.iter().find(|node| own.caught_up.contains(node));
         if let (Some(to), Some(shell)) = (successor, self.shards.get_mut(&id)) {
             shell.hand_over(&mut self.post, cx, *to);
         }

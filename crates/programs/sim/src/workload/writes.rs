@@ -93,9 +93,9 @@ pub(super) fn unstuck(p: &AcknowledgedCall<'_>) -> CheckResult {
 
 pub(super) fn options_set(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::UpdateWorkflowExecutionOptions(r) = &p.op.request.call else { return Ok(()) };
-    let wanted =
+    let expected =
         r.workflow_execution_options.as_ref().and_then(|options| options.priority.as_ref());
-    p.must_have_state("had that priority", |_, state| state.info.priority.as_ref() == wanted)
+    p.must_have_state("had that priority", |_, state| state.info.priority.as_ref() == expected)
 }
 
 fn all_activities(
@@ -129,16 +129,16 @@ pub(super) fn activities_reset(p: &AcknowledgedCall<'_>) -> CheckResult {
 pub(super) fn activity_options_set(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::UpdateActivityOptions(r) = &p.op.request.call else { return Ok(()) };
     all_activities(p, |run, a| {
-        let wanted = match (&r.activity_options, run.attributes(a.scheduled_event_id)) {
+        let expected = match (&r.activity_options, run.attributes(a.scheduled_event_id)) {
             (Some(given), _) => &given.retry_policy,
             (None, Some(Attributes::ActivityTaskScheduledEventAttributes(first))) => {
                 &first.retry_policy
             }
             _ => return false,
         };
-        wanted.as_ref().is_some_and(|wanted| {
-            a.retry.maximum_attempts == wanted.maximum_attempts
-                && a.retry.initial_interval == duration(wanted.initial_interval.as_ref())
+        expected.as_ref().is_some_and(|expected| {
+            a.retry.maximum_attempts == expected.maximum_attempts
+                && a.retry.initial_interval == duration(expected.initial_interval.as_ref())
         })
     })
 }

@@ -42,13 +42,13 @@ impl Simulation {
                 continue;
             }
             let group = u64::from(id.0);
-            let wanted: BTreeSet<u64> = placed.wanted.iter().copied().collect();
+            let desired: BTreeSet<u64> = placed.wanted.iter().copied().collect();
             let up = self.machines.iter().filter_map(|m| Some((m.id, m.up.as_ref()?)));
             let is_settled = up.flat_map(|(node, up)| {
                 up.log.statuses().into_iter().map(move |status| (node, status))
             });
             let mut is_settled = is_settled.filter(|(node, s)| {
-                s.group == group && s.leader == *node && s.is_settled && s.voters == wanted
+                s.group == group && s.leader == *node && s.is_settled && s.voters == desired
             });
             if is_settled.next().is_some() {
                 settled.push((*id, placed.wanted.clone()));
@@ -95,9 +95,9 @@ impl Simulation {
                 // It is moving already.
                 continue;
             }
-            let mut wanted = placed.wanted.clone();
-            wanted[position] = to;
-            self.request_change(node, None, Change::Place(id, placed.wanted, wanted));
+            let mut desired = placed.wanted.clone();
+            desired[position] = to;
+            self.request_change(node, None, Change::Place(id, placed.wanted, desired));
             if !is_drained {
                 return;
             }

@@ -11,7 +11,7 @@ use everspan_types::{failure::FailureRecord, reset_guard, size_limits::is_size_t
 use super::entry::{RetryEntry, RetryStatus};
 use crate::workflow::{error::Result, history, session::Session};
 
-/// The runs that a filter may retry. Most terminations were wanted, so those count only if the filter names them.
+/// The runs that a filter may retry. Most terminations were intended, so those count only if the filter names them.
 pub(super) fn statuses(filter: &str) -> &'static str {
     match filter.contains("Terminated") {
         true => {

@@ -82,7 +82,7 @@ impl StartContext<'_> {
                 compression: CompressionPermit::new(config, self.data),
                 notifications_max: config.notifications.backlog_max,
             }),
-            endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
+            endpoints: Endpoints::new(move |query| endpoint(&endpoints, &others, query)),
             routing: versions::routing(meta.clone(), peers.clone()),
             concurrency: meta.concurrency_lookup(),
             admission: everspan_gateway::admission(
@@ -224,17 +224,17 @@ impl StartContext<'_> {
 }
 
 /// Finds the target of a Nexus endpoint.
-fn endpoint(meta: &MetaHandle, peers: &Peers, wanted: EndpointQuery<'_>) -> Option<Endpoint> {
-    if matches!(wanted, EndpointQuery::Name(SYSTEM_ENDPOINT)) {
+fn endpoint(meta: &MetaHandle, peers: &Peers, query: EndpointQuery<'_>) -> Option<Endpoint> {
+    if matches!(query, EndpointQuery::Name(SYSTEM_ENDPOINT)) {
         let is_known = peers.is_alone() || peers.protocol() >= wire::SYSTEM_ENDPOINT;
         return is_known.then(system_endpoint);
     }
-    if matches!(wanted, EndpointQuery::Callbacks) {
+    if matches!(query, EndpointQuery::Callbacks) {
         let is_known = peers.is_alone() || peers.protocol() >= wire::CALLBACK_TARGETS;
         return is_known.then(callbacks_endpoint);
     }
     let snapshot = meta.snapshot();
-    let found = match wanted {
+    let found = match query {
         EndpointQuery::Name(name) => snapshot.endpoint_named(name),
         EndpointQuery::Id(id) => id.parse().ok().and_then(|id| snapshot.endpoints.get(&id)),
         EndpointQuery::Callbacks => None,
