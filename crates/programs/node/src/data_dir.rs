@@ -326,7 +326,7 @@ impl DataDir {
         (identity != self.identity).then(|| FormatUpgrade { path: self.path.clone(), identity })
     }
 
-    /// Eras of the sums in the directory.
+    /// Eras of the totals in the directory.
     #[must_use]
     pub fn eras(&self) -> Eras {
         self.eras

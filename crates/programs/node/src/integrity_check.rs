@@ -138,11 +138,11 @@ async fn compare(placement: &Placement, shard: ShardId) {
         }
         let absent: Vec<u64> = placement.peers.silences().into_keys().collect();
         let began = Instant::now();
-        let sums = placement.shards.verify(shard, from, &absent).await.ok();
-        let rows: Option<BTreeMap<_, _>> = (sums.as_ref())
+        let checksums = placement.shards.verify(shard, from, &absent).await.ok();
+        let rows: Option<BTreeMap<_, _>> = (checksums.as_ref())
             .filter(|(usual, all, _)| all.contains_key(&me) && all.values().any(|sum| sum != usual))
             .map(|(_, all, _)| all.iter().map(|(node, sum)| (*node, sum.rows)).collect());
-        let decided = sums.map(|(usual, all, _)| (usual, all)).filter(|(usual, all)| {
+        let decided = checksums.map(|(usual, all, _)| (usual, all)).filter(|(usual, all)| {
             all.contains_key(&me)
                 && all.values().filter(|sum| *sum == usual).count() * 2 > replicas.len()
         });

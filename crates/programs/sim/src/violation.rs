@@ -155,7 +155,7 @@ checks! {
     Leftovers,
     /// The meta group keeps its changes, and all nodes show them.
     MetaChanges,
-    /// The sums of namespaces are exact.
+    /// The totals of namespaces are exact.
     Usage,
     /// Calls are refused only without a quorum.
     Refusals,

@@ -14,8 +14,8 @@ use crate::{
     violation::Check,
 };
 
-/// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, a due sweep, and the sums and the
-/// indexes that it derives from its runs.
+/// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, a due sweep, and the totals and
+/// the indexes that it derives from its runs.
 const BOOKKEEPING_ROWS: &[u8] = b"FWbmuUlLxXyY";
 
 /// The committed rows of all shards.

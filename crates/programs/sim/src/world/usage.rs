@@ -1,4 +1,4 @@
-//! Checks the usage of namespaces: a shard's stored sums equal those of its runs, and those reported to its
+//! Checks the usage of namespaces: a shard's stored totals equal those of its runs, and those reported to its
 //! node. Checks the numbers of runs that a shard stores for counts.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ impl Simulation {
         self.leaders().is_some_and(|all| all.iter().all(has_counted))
     }
 
-    /// Compares the sums. Nothing may be in progress.
+    /// Compares the totals. Nothing may be in progress.
     pub(crate) fn check_usage(&mut self) {
         let mut faults = Vec::new();
         for (machine, shell) in self.shells() {

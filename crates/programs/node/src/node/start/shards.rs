@@ -63,7 +63,7 @@ impl StartContext<'_> {
         update_routes(&routes, &meta.snapshot());
         let (endpoints, others) = (meta.clone(), peers.clone());
         let tally = Tally::default();
-        // In a cluster, the protocol version determines whether all nodes maintain the sums. That never changes
+        // In a cluster, the protocol version determines whether all nodes maintain the totals. That never changes
         // back.
         let eras = if config.cluster.is_set() { Eras::default() } else { self.data.eras() };
         let worker_commands = everspan_gateway::WorkerCommands {
