@@ -6,7 +6,7 @@
 //! - If one of them knows the cluster, the cluster records the new directory before the node takes part. A
 //!   second directory of the same node needs a [new incarnation](crate::reincarnation).
 //! - If one of them took part before but does not know the cluster's ID yet, the node waits for it.
-//! - Otherwise the initial members create the cluster, once [all of them](crate::founders) answer.
+//! - Otherwise the initial members create the cluster, once [all of them](crate::initial_members) answer.
 //!
 //! A node that is not an initial member only ever joins.
 
@@ -33,7 +33,8 @@ use futures::{
 use tracing::{info, warn};
 
 use crate::{
-    DataDir, clocks::ClockWatch, data_dir::Membership, founders::FounderWatch, reincarnation,
+    DataDir, clocks::ClockWatch, data_dir::Membership, initial_members::InitialMemberWatch,
+    reincarnation,
 };
 use everspan_admin::drills::DrillMember;
 use everspan_admin::faults;
@@ -42,12 +43,12 @@ use everspan_config::Config;
 
 /// Interval between checks of the reachable nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a call from another cluster of the same name keeps a founder waiting.
+/// How long a call from another cluster of the same name keeps an initial member waiting.
 const CALLER_MEMORY: Duration = Duration::from_secs(30);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Checks between two log lines of a waiting node.
 const REMIND: u32 = 100;
-/// Checks between two probes of the silent founders.
+/// Checks between two probes of the silent initial members.
 const PROBE: u32 = 10;
 
 /// The node's membership, if it belongs to a cluster.
@@ -184,18 +185,19 @@ pub(crate) async fn enter(
     data: &DataDir,
     config: &Config,
 ) -> Result<(), String> {
-    let founders = config.cluster.node_ids();
+    let initial_members = config.cluster.node_ids();
     // Seeds have the data of a cluster that has grown.
-    let seeds = config.cluster.seeds.iter().map(|seed| seed.id).filter(|id| !founders.contains(id));
-    let awaited: Vec<u64> = seeds.chain(founders.iter().copied()).collect();
+    let seeds =
+        config.cluster.seeds.iter().map(|seed| seed.id).filter(|id| !initial_members.contains(id));
+    let awaited: Vec<u64> = seeds.chain(initial_members.iter().copied()).collect();
     let nodes = awaited.len();
-    let founds = founders.contains(&peers.me());
+    let founds = initial_members.contains(&peers.me());
     let address = config.cluster.own_address();
     let mut checks = 0;
     let began = tokio::time::Instant::now();
     let mut advised = began;
     let mut excluded_at: Option<u32> = None;
-    let mut watch = FounderWatch::new(&awaited, &config.cluster.nodes);
+    let mut watch = InitialMemberWatch::new(&awaited, &config.cluster.nodes);
     while !data.has_joined() {
         let waited = began.elapsed();
         if founds && checks % PROBE == PROBE - 1 {
@@ -254,7 +256,7 @@ pub(crate) async fn enter(
             if founds && founded.is_empty() {
                 info!(?there, of = nodes, "waiting for all initial members of the cluster");
             } else {
-                info!(?there, ?founders, "waiting for the cluster to let this node join");
+                info!(?there, founders = ?initial_members, "waiting for the cluster to let this node join");
             }
         }
         checks += 1;

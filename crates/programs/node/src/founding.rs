@@ -12,20 +12,21 @@ use crate::{DataDir, data_dir};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The text by which the nodes of a cluster recognise each other, in every release.
-pub(crate) fn describe(name: &str, shards: u32, founders: &[u64]) -> String {
-    let founders: Vec<String> = founders.iter().map(ToString::to_string).collect();
-    format!("{name} with {shards} shards on nodes {}", founders.join(","))
+pub(crate) fn describe(name: &str, shards: u32, initial_members: &[u64]) -> String {
+    let initial_members: Vec<String> = initial_members.iter().map(ToString::to_string).collect();
+    format!("{name} with {shards} shards on nodes {}", initial_members.join(","))
 }
 
-/// The shards and the founders in a description, if its cluster has this name.
+/// The shards and the initial members in a description, if its cluster has this name.
 pub(crate) fn parse(description: &str, name: &str) -> Option<(u32, Vec<u64>)> {
     let rest = description.strip_prefix(name)?.strip_prefix(" with ")?;
-    let (shards, founders) = rest.split_once(" shards on nodes ")?;
-    let founders: Option<Vec<u64>> = founders.split(',').map(|id| id.parse().ok()).collect();
-    Some((shards.parse().ok()?, founders?))
+    let (shards, initial_members) = rest.split_once(" shards on nodes ")?;
+    let initial_members: Option<Vec<u64>> =
+        initial_members.split(',').map(|id| id.parse().ok()).collect();
+    Some((shards.parse().ok()?, initial_members?))
 }
 
-/// Replaces `shards.count` and the founders of a cluster's node with those in its data directory.
+/// Replaces `shards.count` and the initial members of a cluster's node with those in its data directory.
 #[must_use]
 pub fn with_stored_founding(mut config: Config) -> Config {
     // Opening the directory reports what is wrong with it.
@@ -35,8 +36,8 @@ pub fn with_stored_founding(mut config: Config) -> Config {
         return config;
     };
     let has_other_shards = config.chosen_shards().is_some_and(|count| count != identity.shards);
-    let has_other_founders = config.cluster.node_ids() != stored.nodes;
-    if has_other_shards || has_other_founders {
+    let has_other_members = config.cluster.node_ids() != stored.nodes;
+    if has_other_shards || has_other_members {
         warn!(
             shards = identity.shards,
             founders = ?stored.nodes,
@@ -46,7 +47,7 @@ pub fn with_stored_founding(mut config: Config) -> Config {
     if has_other_shards {
         config.shards.count = identity.shards;
     }
-    if has_other_founders {
+    if has_other_members {
         config.cluster.set_founders(&stored.nodes);
     }
     config
@@ -64,11 +65,11 @@ pub(crate) async fn adopt(
         // Between two clusters of one name, the node would restart for ever.
         let is_accepted = peers.statuses().values().any(|status| !status.founded.is_empty());
         let is_clear = !is_accepted && others.windows(2).all(|pair| pair[0] == pair[1]);
-        if let Some((shards, founders)) = others.first().and_then(|other| parse(other, name))
+        if let Some((shards, initial_members)) = others.first().and_then(|other| parse(other, name))
             && is_clear
             && !data.has_joined()
         {
-            return data.store_founding(shards, founders);
+            return data.store_founding(shards, initial_members);
         }
     }
 }

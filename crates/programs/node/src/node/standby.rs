@@ -19,16 +19,16 @@ use super::{Error, state, threads::run_on};
 /// How long a new cluster waits to learn the protocols of its nodes, in ticks.
 const GREETING_TICKS: usize = 30;
 
-/// Enables the claims of a new cluster. Without them nothing can block it, so it waits for an absent founder if its store
-/// has another owner.
+/// Enables the claims of a new cluster. Without them nothing can block it, so it waits for an absent initial member if
+/// its store has another owner.
 pub(super) async fn await_claims(
     runtime: &Handle,
     meta: &MetaHandle,
     options: &ContinuousOptions,
     peers: &Peers,
-    founders: &[u64],
+    initial_members: &[u64],
 ) -> Result<(), Error> {
-    if enable_claims(meta, peers, founders).await?
+    if enable_claims(meta, peers, initial_members).await?
         || !run_on(runtime, has_other_owner(meta.clone(), options.clone())).await?
     {
         return Ok(());
@@ -36,18 +36,22 @@ pub(super) async fn await_claims(
     warn!(
         "the backup storage has the backup of another cluster, so this new one waits for all its initial members"
     );
-    while !enable_claims(meta, peers, founders).await? {}
+    while !enable_claims(meta, peers, initial_members).await? {}
     Ok(())
 }
 
 /// Raises a new cluster's protocol if all nodes know claims. Placement would do that only once the cluster serves.
 /// Returns false if that depends on an absent node.
-async fn enable_claims(meta: &MetaHandle, peers: &Peers, founders: &[u64]) -> Result<bool, Error> {
+async fn enable_claims(
+    meta: &MetaHandle,
+    peers: &Peers,
+    initial_members: &[u64],
+) -> Result<bool, Error> {
     for _ in 0..GREETING_TICKS {
         if peers.protocol() >= STORE_OWNERS || peers.speaks() < STORE_OWNERS {
             return Ok(true);
         }
-        let (there, members) = (peers.statuses(), meta.snapshot().states(founders));
+        let (there, members) = (peers.statuses(), meta.snapshot().states(initial_members));
         let mut others = members.into_keys().filter(|node| *node != peers.me());
         match others.try_fold(peers.speaks(), |all, node| Some(all.min(there.get(&node)?.speaks))) {
             Some(all) if all < STORE_OWNERS => return Ok(true),

@@ -52,7 +52,7 @@ struct Network {
     clocks: ClockWatch,
     /// Listener for other nodes; `None` without a cluster.
     listening: Option<PeerListener>,
-    founders: Vec<u64>,
+    initial_members: Vec<u64>,
 }
 
 /// The parts of a node that has joined its cluster.

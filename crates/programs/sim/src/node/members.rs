@@ -80,8 +80,8 @@ impl NodeProcess {
         }
         let table = Table::open(ShardId(id), store.clone()).map_err(unread)?;
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
-        let founders = founding(&cx.setup.nodes(), ShardId(id));
-        self.log.add_replica(group, rows, &founders)?;
+        let initial_members = founding(&cx.setup.nodes(), ShardId(id));
+        self.log.add_replica(group, rows, &initial_members)?;
         self.log.allow_holding(group);
         let desired = cx.setup.retention_by_outcome();
         let retention = match cx.setup.mutation {

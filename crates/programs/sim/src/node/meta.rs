@@ -88,17 +88,17 @@ impl MetaShell {
         let unread = |e| OpenError::Rows(META, format!("{e}"));
         let table = Table::open(ShardId(META), store.clone()).map_err(unread)?;
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
-        let founders = cx.setup.nodes();
+        let initial_members = cx.setup.nodes();
         let options = MetaReplicaOptions {
             me: cx.at.node,
-            founders: founders.clone(),
+            founders: initial_members.clone(),
             is_alone: post.nodes.is_alone(),
             cluster_id: Uuid::from_u128(u128::from(cx.sched.rng.next()) + 1),
             is_system: |_| false,
         };
         let replica = Replica::open(table, options, &node_status(post))
             .map_err(|e| OpenError::Rows(META, e.to_string()))?;
-        log.add_replica(GROUP, rows, &founders)?;
+        log.add_replica(GROUP, rows, &initial_members)?;
         Ok(Self { replica, known })
     }
 

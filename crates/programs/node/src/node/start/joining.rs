@@ -65,7 +65,7 @@ impl StartContext<'_> {
                 clocks: ClockWatch::new(peers.clone()),
                 peers,
                 listening: None,
-                founders: vec![1],
+                initial_members: vec![1],
             });
         }
         let mut options = cluster::options(config, data, is_old).map_err(Error::State)?;
@@ -84,7 +84,7 @@ impl StartContext<'_> {
         let (peers, listening) = started.await?.map_err(|e| Error::Listen(e.to_string()))?;
         let clocks = self.parts.clocks.get_or_init(|| ClockWatch::new(peers.clone())).clone();
         self.tasks.on(&self.threads.peers).spawn_loop("clock comparison", clocks.clone().run());
-        Ok(Network { peers, clocks, listening, founders: config.cluster.node_ids() })
+        Ok(Network { peers, clocks, listening, initial_members: config.cluster.node_ids() })
     }
 
     /// Starts the log's thread and its connections, and waits until the node may take part in its cluster.
@@ -124,10 +124,10 @@ impl StartContext<'_> {
         database: &Arc<dyn Store>,
     ) -> Result<MetaHandle, Error> {
         let (log, store) = (log.handle(), database.clone());
-        let (peers, founders) = (network.peers.clone(), network.founders.clone());
+        let (peers, initial_members) = (network.peers.clone(), network.initial_members.clone());
         let is_system = everspan_gateway::is_system_attribute;
         let opening =
-            async move { MetaHandle::open(log, store, peers, &founders, is_system).await };
+            async move { MetaHandle::open(log, store, peers, &initial_members, is_system).await };
         let meta = run_on(&self.threads.grpc, opening).await?.map_err(state)?;
         let protected = self.config.namespaces.protected.iter();
         let meta = meta.protecting(protected.map(|name| name.as_str().to_owned()).collect());

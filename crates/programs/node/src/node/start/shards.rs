@@ -37,8 +37,13 @@ impl StartContext<'_> {
         limits: &Arc<Limits>,
     ) -> Result<(Brokers, Placement), Error> {
         let (config, founded) = (self.config, self.data.identity().shards);
-        let JoinedCluster { network: Network { peers, founders, .. }, log, database, meta, .. } =
-            joined;
+        let JoinedCluster {
+            network: Network { peers, initial_members, .. },
+            log,
+            database,
+            meta,
+            ..
+        } = joined;
         let arbiters = self.threads.arbiters();
         let tasks = ShardTasks::default();
         let partitions = PartitionLimits {
@@ -59,7 +64,7 @@ impl StartContext<'_> {
                 .await
                 .map_err(state)?;
 
-        let routes = Routes::new(peers.clone(), founders.clone(), founded);
+        let routes = Routes::new(peers.clone(), initial_members.clone(), founded);
         update_routes(&routes, &meta.snapshot());
         let (endpoints, others) = (meta.clone(), peers.clone());
         let tally = Tally::default();
@@ -122,7 +127,7 @@ impl StartContext<'_> {
             shards,
             routes,
             peers: peers.clone(),
-            founders: founders.clone(),
+            founders: initial_members.clone(),
             founded,
             replicas: config.cluster.replicas,
             replace_after: config.cluster.replace_after_ms,

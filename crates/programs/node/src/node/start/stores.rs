@@ -46,18 +46,18 @@ impl StartContext<'_> {
             && meta.snapshot().claims().next().is_none();
         let founds_with_store = (is_first_start || is_unchecked)
             && backup.store.is_some()
-            && (!config.cluster.is_set() || network.founders.contains(&network.peers.me()));
+            && (!config.cluster.is_set() || network.initial_members.contains(&network.peers.me()));
         if founds_with_store && config.cluster.is_set() {
             standby::await_claims(
                 &self.threads.grpc,
                 meta,
                 backup,
                 &network.peers,
-                &network.founders,
+                &network.initial_members,
             )
             .await?;
         }
-        // Another founder may have created the namespaces already.
+        // Another initial member may have created the namespaces already.
         let is_empty = meta.snapshot().by_id.is_empty()
             || founds_with_store && !meta.snapshot().has_stored_role();
         let facts = everspan_backup::ownership::StartFacts {
@@ -69,7 +69,7 @@ impl StartContext<'_> {
         crate::declared::apply(meta, config).await.map_err(state)?;
         standby::check_ownership(&self.threads.grpc, meta, backup, facts).await?;
         if founds_with_store {
-            // A founder that serves already has made the check for this one.
+            // An initial member that serves already has made the check for this one.
             meta.retry_until_answered(async || meta.catch_up().await).await.map_err(state)?;
         }
         Ok(())

@@ -9,27 +9,29 @@ use everspan_config::ClusterNode;
 use futures::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 
-/// How long founders listen first. Their cluster may have grown, and its other nodes then call them.
+/// How long initial members listen first. Their cluster may have grown, and its other nodes then call them.
 const LISTEN: Duration = Duration::from_millis(1_500);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
-/// What a new node has seen of the founders.
+/// What a new node has seen of the initial members.
 #[derive(Debug)]
-pub(crate) struct FounderWatch {
+pub(crate) struct InitialMemberWatch {
     all: BTreeSet<u64>,
-    /// True for three or more founders on one host. Such a cluster is for tests, and should start at once.
+    /// True for three or more initial members on one host. Such a cluster is for tests, and should start at once.
     is_local: bool,
-    /// Founders that answer now, including this node.
+    /// Initial members that answer now, including this node.
     present: BTreeSet<u64>,
-    /// Founders that have listened, and not answered since. One that stops stays here, because it may only restart.
+    /// Initial members that have listened, and not answered since. One that stops stays here, because it may only
+    /// restart.
     pub(crate) refusing: BTreeSet<u64>,
 }
 
-impl FounderWatch {
-    pub(crate) fn new(awaited: &[u64], founders: &[ClusterNode]) -> Self {
+impl InitialMemberWatch {
+    pub(crate) fn new(awaited: &[u64], initial_members: &[ClusterNode]) -> Self {
         let all = awaited.iter().copied().collect();
-        let hosts = founders.iter().map(|node| node.address.rsplit_once(':').map(|(host, _)| host));
-        let is_local = founders.len() >= 3 && hosts.collect::<BTreeSet<_>>().len() == 1;
+        let hosts =
+            initial_members.iter().map(|node| node.address.rsplit_once(':').map(|(host, _)| host));
+        let is_local = initial_members.len() >= 3 && hosts.collect::<BTreeSet<_>>().len() == 1;
         Self { all, is_local, present: BTreeSet::new(), refusing: BTreeSet::new() }
     }
 
@@ -38,10 +40,10 @@ impl FounderWatch {
         self.refusing.retain(|node| !self.present.contains(node));
     }
 
-    /// Checks whether anything listens at the addresses of the silent founders.
-    pub(crate) async fn probe(&mut self, founders: &[ClusterNode]) {
+    /// Checks whether anything listens at the addresses of the silent initial members.
+    pub(crate) async fn probe(&mut self, initial_members: &[ClusterNode]) {
         let is_silent = |id| !self.present.contains(&id) && !self.refusing.contains(&id);
-        let probes = founders.iter().filter(|node| is_silent(node.id)).map(|node| async {
+        let probes = initial_members.iter().filter(|node| is_silent(node.id)).map(|node| async {
             let connected = timeout(CONNECT_MAX, TcpStream::connect(&node.address)).await;
             matches!(connected, Ok(Ok(_))).then_some(node.id)
         });
@@ -58,10 +60,13 @@ impl FounderWatch {
 mod tests {
     use super::*;
 
-    fn watch_of(hosts: &[&str]) -> FounderWatch {
+    fn watch_of(hosts: &[&str]) -> InitialMemberWatch {
         let node = |(id, host)| ClusterNode { id, address: format!("{host}:{id}") };
-        let founders: Vec<ClusterNode> = (1_u64..).zip(hosts).map(node).collect();
-        FounderWatch::new(&founders.iter().map(|node| node.id).collect::<Vec<_>>(), &founders)
+        let initial_members: Vec<ClusterNode> = (1_u64..).zip(hosts).map(node).collect();
+        InitialMemberWatch::new(
+            &initial_members.iter().map(|node| node.id).collect::<Vec<_>>(),
+            &initial_members,
+        )
     }
 
     #[test]
