@@ -37,7 +37,7 @@ use everspan_types::{NamespaceId, Time, retention::Retention};
 use parking_lot::Mutex;
 
 use self::{
-    claim::KeptIds, messages::Transit, rename::Renaming, run_ids::RunIdSurvey, selection::Selected,
+    claim::KeptIds, messages::Transit, rename::Renaming, run_ids::RunIdReport, selection::Selected,
 };
 pub use self::{
     claim::RestoreOrder,
@@ -153,14 +153,15 @@ impl NamespaceRestore {
         let original = original(from).await?;
         let selected = Selected::find(from, &order.query).await?;
         let old_id = namespace_id(&original)?;
-        let survey = RunIdSurvey::take(from, &self.to, old_id, &selected).await?;
-        if survey.lacks_erasures && !order.accepts_erased_runs {
+        let run_id_report = RunIdReport::take(from, &self.to, old_id, &selected).await?;
+        if run_id_report.lacks_erasures && !order.accepts_erased_runs {
             return Err(Error::Invalid(unknown_erasures(&[order.namespace.as_str()])));
         }
         let earlier = claim::find(&self.to, order).await?.map(|claim| claim.kept_ids);
-        let keeps_all = earlier.map_or(survey.first_refused.is_none(), |kept| kept == KeptIds::All);
+        let keeps_all =
+            earlier.map_or(run_id_report.first_refused.is_none(), |kept| kept == KeptIds::All);
         if order.keeps_run_ids && !keeps_all {
-            return Err(Error::Invalid(survey.refusal(&self.to, old_id).await?));
+            return Err(Error::Invalid(run_id_report.refusal(&self.to, old_id).await?));
         }
         let dependents = match keeps_all {
             true => Vec::new(),
@@ -194,11 +195,11 @@ impl NamespaceRestore {
             has_begun: claim.stage != RestoreStage::Copying,
             report: Mutex::new(NamespaceReport {
                 relatives: selected.relatives(),
-                erased_runs: survey.erased.len() as u64,
+                erased_runs: run_id_report.erased.len() as u64,
                 keeps_run_ids: claim.kept_ids == KeptIds::All,
                 ..NamespaceReport::of(order)
             }),
-            erased: survey.erased,
+            erased: run_id_report.erased,
             settled_queues: Mutex::default(),
             progress,
         };

@@ -71,7 +71,7 @@ pub(crate) enum NodeEvent {
 #[derive(Debug)]
 pub(crate) enum BackupEvent {
     /// A round begins.
-    Survey,
+    CollectLogReports,
     /// The round's cut begins.
     Hold,
     /// A step of the cut reaches a node.

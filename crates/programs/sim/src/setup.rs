@@ -141,7 +141,7 @@ pub(crate) struct Setup {
     pub(crate) kept_bytes_max: usize,
     /// Longest pause between two of its cuts, in milliseconds.
     pub(crate) cut_every_ms: u64,
-    /// Surveys after which its coordinator pauses for seconds, of a hundred.
+    /// Log reports after which its coordinator pauses for seconds, of a hundred.
     pub(crate) backup_pauses: u32,
     /// Whether an operator sets and changes concurrency limits.
     pub(crate) has_concurrency_limits: bool,

@@ -123,7 +123,7 @@ checks! {
     CutMessages,
     /// A cut by holding has the causes of its changes.
     HeldCuts,
-    /// A survey misses no visible change.
+    /// A log report misses no visible change.
     Surveys,
     /// A log drops entries that the backup needs only for a cause.
     KeptEntries,

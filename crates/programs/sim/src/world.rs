@@ -237,7 +237,7 @@ impl Simulation {
         self.sched.after(Duration::ZERO, SimEvent::Administrate);
         self.sched.after(COMPARE_EVERY, SimEvent::Compare);
         if self.setup.has_backup() {
-            self.sched.after(Duration::ZERO, SimEvent::Backup(BackupEvent::Survey));
+            self.sched.after(Duration::ZERO, SimEvent::Backup(BackupEvent::CollectLogReports));
         }
         for client in 0..self.setup.clients {
             self.sched.after(Duration::ZERO, SimEvent::Client(client));

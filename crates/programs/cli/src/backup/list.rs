@@ -139,12 +139,12 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
             ));
         }
     };
-    let survey = timeline.survey().await.map_err(|e| choice::failure(&timeline, &e))?;
+    let report = timeline.survey().await.map_err(|e| choice::failure(&timeline, &e))?;
     // A reader with keys refuses plain objects unless they are allowed, and one without refuses encrypted objects.
     let options = args.store.options().map_err(|e| e.to_string())?;
     let encrypted =
         Some(options.key_file.is_some()).filter(|is| !(*is && options.allows_unencrypted));
-    let newest = survey.stretches.iter().rfind(|stretch| stretch.are_moments);
+    let newest = report.stretches.iter().rfind(|stretch| stretch.are_moments);
     let age = newest.map(|newest| everspan_clock::now().since(newest.to));
     let mut listing = BackupListing {
         from: timeline.url().into(),
@@ -152,14 +152,14 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
         newest_age_seconds: age.map(|age| age.as_secs()),
         ranges: Vec::new(),
         gaps: Vec::new(),
-        unreadable: survey.unreadable.iter().map(ToString::to_string).collect(),
-        refused: survey.refused.iter().map(ListedRefusal::of).collect(),
+        unreadable: report.unreadable.iter().map(ToString::to_string).collect(),
+        refused: report.refused.iter().map(ListedRefusal::of).collect(),
     };
     let mut rows = vec![cells(["RESTORE POINTS", "FROM", "TO", "EPOCH", "WRITER"])];
     let (mut last, mut has_manifests): (Option<&Stretch>, _) = (None, false);
     // The times of refused manifests are unknown, so they are no gap.
-    let is_known = |last: &Stretch, next: u64| !survey.has_refused_between(last.last, next);
-    for stretch in &survey.stretches {
+    let is_known = |last: &Stretch, next: u64| !report.has_refused_between(last.last, next);
+    for stretch in &report.stretches {
         if !stretch.are_moments {
             has_manifests = true;
             continue;
@@ -198,7 +198,7 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
         format!("{}: {how}\n{body}{refusals}{faults}", listing.from)
     })?;
     // Earlier restore points never expire without their key, so they must not fail the command for ever.
-    if survey.has_refused_between(newest.map_or(0, |newest| newest.last), u64::MAX) {
+    if report.has_refused_between(newest.map_or(0, |newest| newest.last), u64::MAX) {
         return Err("the newest restore points cannot be restored".into());
     }
     match listing.unreadable.is_empty() {

@@ -41,7 +41,7 @@ pub struct ImportedFile {
 
 /// A file that has been read once.
 #[derive(Debug)]
-struct SurveyedFile<'p> {
+struct ScannedFile<'p> {
     /// Its position in the command.
     index: usize,
     path: &'p Path,
@@ -71,7 +71,7 @@ pub async fn import(
     };
     let (mut files, mut kept_bytes) = (Vec::new(), 0);
     for (index, path) in paths.iter().enumerate() {
-        match survey(index, path, &mut kept_bytes) {
+        match scan_file(index, path, &mut kept_bytes) {
             Ok(file) => files.push(file),
             Err(reason) => report(index, Err(reason)),
         }
@@ -119,7 +119,7 @@ pub async fn import(
 /// Returns the number of files before the waiters, if concurrency limits must count their runs first.
 async fn put_waiters_last(
     target: Target<'_>,
-    files: &mut [(SurveyedFile<'_>, Option<String>)],
+    files: &mut [(ScannedFile<'_>, Option<String>)],
     open: OpenRun,
 ) -> Option<usize> {
     let others = files.iter().filter(|(file, _)| !file.is_waiter).count();
@@ -152,18 +152,18 @@ pub(super) fn read(path: &Path) -> Result<(RunIdentity, FileHistory), String> {
     }
 }
 
-fn survey<'p>(
+fn scan_file<'p>(
     index: usize,
     path: &'p Path,
     kept_bytes: &mut usize,
-) -> Result<SurveyedFile<'p>, String> {
+) -> Result<ScannedFile<'p>, String> {
     let (identity, history) = read(path)?;
     let length = history.events.len();
     // A pipe cannot be read twice.
     let is_kept = *kept_bytes < KEPT_BYTES_MAX || !path.is_file();
     *kept_bytes += history.events.iter().map(Message::encoded_len).sum::<usize>();
     let is_waiter = !identity.is_closed && !has_started(&history.events);
-    Ok(SurveyedFile {
+    Ok(ScannedFile {
         index,
         path,
         identity,
@@ -175,8 +175,8 @@ fn survey<'p>(
 
 /// Puts the longest file of each run first, so that no run begins from an earlier one. Returns for each file the reason
 /// why its run must not begin, if any.
-fn in_order(files: Vec<SurveyedFile<'_>>) -> Vec<(SurveyedFile<'_>, Option<String>)> {
-    let mut workflows: HashMap<String, Vec<SurveyedFile<'_>>> = HashMap::new();
+fn in_order(files: Vec<ScannedFile<'_>>) -> Vec<(ScannedFile<'_>, Option<String>)> {
+    let mut workflows: HashMap<String, Vec<ScannedFile<'_>>> = HashMap::new();
     for file in files {
         workflows.entry(file.identity.workflow_id.clone()).or_default().push(file);
     }
@@ -187,7 +187,7 @@ fn in_order(files: Vec<SurveyedFile<'_>>) -> Vec<(SurveyedFile<'_>, Option<Strin
         files.sort_by_key(|file| {
             (Reverse(file.identity.began_at), Reverse(file.length), file.identity.run_id, file.path)
         });
-        let obstacle = |SurveyedFile { identity: run, .. }: &SurveyedFile<'_>| {
+        let obstacle = |ScannedFile { identity: run, .. }: &ScannedFile<'_>| {
             let is_later = |other: &RunIdentity| {
                 other.run_id != run.run_id
                     && (other.began_at > run.began_at || other.previous == Some(run.run_id))
@@ -203,7 +203,7 @@ fn in_order(files: Vec<SurveyedFile<'_>>) -> Vec<(SurveyedFile<'_>, Option<Strin
 
 async fn import_file(
     target: Target<'_>,
-    file: SurveyedFile<'_>,
+    file: ScannedFile<'_>,
     open: OpenRun,
     obstacle: Option<String>,
     workflow_ids: &HashSet<String>,

@@ -67,7 +67,7 @@ pub(super) async fn erased(
 }
 
 #[derive(Debug, Default)]
-pub(super) struct RunIdSurvey {
+pub(super) struct RunIdReport {
     pub(super) erased: HashSet<String>,
     /// True if the target has forgotten erasures that the backup does not have.
     pub(super) lacks_erasures: bool,
@@ -75,28 +75,28 @@ pub(super) struct RunIdSurvey {
     pub(super) first_refused: Option<Vec<String>>,
 }
 
-impl RunIdSurvey {
+impl RunIdReport {
     pub(super) async fn take(
         from: Source<'_>,
         to: &Remote,
         namespace: NamespaceId,
         selected: &Selected,
     ) -> Result<Self> {
-        let (survey, waiting) = (Mutex::new(Self::default()), Mutex::new(Vec::new()));
+        let (report, waiting) = (Mutex::new(Self::default()), Mutex::new(Vec::new()));
         let check = async || -> Result<()> {
             let (namespace_id, run_ids) =
                 (namespace.to_string(), std::mem::take(&mut *waiting.lock()));
             let request = CheckRunIdsRequest { namespace_id, run_ids, ..Default::default() };
             let in_backup = from.remote.check_run_ids(request.clone()).await?;
-            let checks_shards = survey.lock().first_refused.is_none();
+            let checks_shards = report.lock().first_refused.is_none();
             let request = CheckRunIdsRequest { checks_archive: true, checks_shards, ..request };
             let on_target = check_on_target(to, request.clone()).await?;
-            let mut survey = survey.lock();
+            let mut report = report.lock();
             if !on_target.are_free {
-                survey.first_refused.get_or_insert(request.run_ids);
+                report.first_refused.get_or_insert(request.run_ids);
             }
-            survey.lacks_erasures |= on_target.erasures_forgotten > in_backup.erasures_recorded;
-            survey.erased.extend(in_backup.erased.into_iter().chain(on_target.erased));
+            report.lacks_erasures |= on_target.erasures_forgotten > in_backup.erasures_recorded;
+            report.erased.extend(in_backup.erased.into_iter().chain(on_target.erased));
             Ok(())
         };
         let visit = async |run: WorkflowExecution, _| {
@@ -108,7 +108,7 @@ impl RunIdSurvey {
             selected.for_each(from, condition, &visit).await?;
         }
         check().await?;
-        Ok(survey.into_inner())
+        Ok(report.into_inner())
     }
 
     /// Why the runs cannot keep their IDs, with the first of those that are taken.

@@ -1,6 +1,7 @@
 //! Takes cuts by holding the shards, like `Shards::take_cut`, and checks each of them.
 //!
-//! The coordinator reaches even nodes that are cut off, and may pause after its survey. So it meets deposed leaders.
+//! The coordinator reaches even nodes that are cut off, and may pause after collecting log reports. So it meets deposed
+//! leaders.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,8 +29,8 @@ const STEP_MAX: Duration = Duration::from_secs(1);
 /// The coordinator of the continuous backup.
 #[derive(Debug, Default)]
 pub(crate) struct CutCoordinator {
-    /// The last survey that succeeded.
-    survey: Option<LogSurvey>,
+    /// The last log report that succeeded.
+    log_report: Option<LogSurvey>,
     cut: Option<RunningCut>,
     /// Number of the current step. Answers to earlier ones are ignored.
     step: u64,
@@ -65,7 +66,7 @@ struct RunningCut {
 impl Simulation {
     pub(super) fn back_up(&mut self, event: BackupEvent) {
         match event {
-            BackupEvent::Survey => self.survey(),
+            BackupEvent::CollectLogReports => self.collect_log_reports(),
             BackupEvent::Hold => self.begin_cut(),
             BackupEvent::Request { step, node, shard, request } => {
                 let (machine, mut cx) = self.at(node);
@@ -94,10 +95,10 @@ impl Simulation {
 
     fn next_round(&mut self) {
         let wait = self.sched.rng.millis(1, self.setup.cut_every_ms);
-        self.sched.after(wait, SimEvent::Backup(BackupEvent::Survey));
+        self.sched.after(wait, SimEvent::Backup(BackupEvent::CollectLogReports));
     }
 
-    fn survey(&mut self) {
+    fn collect_log_reports(&mut self) {
         if self.is_calm {
             return;
         }
@@ -117,9 +118,10 @@ impl Simulation {
             }
             reports.insert(node, NodeLogs::new(node, extents));
         }
-        if let Ok(survey) = LogSurvey::of((1..=self.setup.all_shards()).map(ShardId), &reports) {
+        if let Ok(log_report) = LogSurvey::of((1..=self.setup.all_shards()).map(ShardId), &reports)
+        {
             let visible = self.record.ledger.visible_now();
-            for led in &survey.shards {
+            for led in &log_report.shards {
                 let last = visible.get(&led.shard.0).copied().unwrap_or(0);
                 let missed = self.record.ledger.range(led.shard.0, led.changed_at, last).next();
                 if let Some((index, _)) = missed {
@@ -127,8 +129,8 @@ impl Simulation {
                         .fail(Check::Surveys, format!("a survey misses entry {index}: {led:?}"));
                 }
             }
-            self.finish_snapshots(&survey);
-            self.backup.survey = Some(survey);
+            self.finish_snapshots(&log_report);
+            self.backup.log_report = Some(log_report);
         }
         let pause = if self.sched.rng.chance(self.setup.backup_pauses) { 4_000 } else { 5 };
         let wait = self.sched.rng.millis(0, pause);
@@ -136,7 +138,7 @@ impl Simulation {
     }
 
     fn begin_cut(&mut self) {
-        if self.is_calm || self.backup.survey.is_none() {
+        if self.is_calm || self.backup.log_report.is_none() {
             return self.next_round();
         }
         let token = Uuid::from_u128(self.backup.step.into());
@@ -155,14 +157,15 @@ impl Simulation {
 
     /// Sends a step to the leaders of all shards.
     fn begin_step(&mut self, phase: CutPhase, request: impl Fn(&RunningCut, u32) -> HoldStep) {
-        let CutCoordinator { survey: Some(survey), cut: Some(cut), step, .. } = &mut self.backup
+        let CutCoordinator { log_report: Some(log_report), cut: Some(cut), step, .. } =
+            &mut self.backup
         else {
             return;
         };
         *step += 1;
-        (cut.phase, cut.left) = (phase, survey.shards.len());
+        (cut.phase, cut.left) = (phase, log_report.shards.len());
         let spread = [1, 30, 300][self.sched.rng.below(3)];
-        for led in &survey.shards {
+        for led in &log_report.shards {
             let (step, node, shard) = (*step, led.leader, led.shard.0);
             let event = BackupEvent::Request { step, node, shard, request: request(cut, shard) };
             let wait = self.sched.rng.millis(0, spread);

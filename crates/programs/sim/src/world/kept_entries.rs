@@ -11,11 +11,11 @@ use crate::{message::NodeProcessId, node::meta::META, violation::Check};
 /// What a log counts for an entry besides its data, in bytes.
 const ENTRY_OVERHEAD: usize = 128;
 
-/// Where each log began at its node's last survey, by process and shard.
+/// Where each log began at its node's last log report, by process and shard.
 pub(super) type LogStarts = BTreeMap<(NodeProcessId, u32), u64>;
 
 impl Simulation {
-    /// Checks what a node's logs have dropped since its last survey.
+    /// Checks what a node's logs have dropped since its last log report.
     pub(super) fn check_kept_entries(&mut self, at: NodeProcessId, extents: &[LogExtent]) {
         let needed: BTreeMap<u64, u64> = self.backup.timeline.kept().into_iter().collect();
         let bytes_of = |shard: u32| {

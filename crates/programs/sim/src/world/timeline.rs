@@ -187,7 +187,7 @@ impl Simulation {
                 }
             }
             let Some(mut range) = found else {
-                // The surveys check the cause of each dropped entry.
+                // The log reports check the cause of each dropped entry.
                 if is_gone {
                     self.sched.log(|| format!("the backup of shard {shard} has a gap"));
                     self.backup.timeline.progress.record_gap(shard);
@@ -254,11 +254,11 @@ impl Simulation {
         }
     }
 
-    /// Records the snapshots that were copied before a survey. Only the leader's index bounds their rows: a replica may
-    /// have rows of entries that it has not applied, after a crash or a copy.
-    pub(super) fn finish_snapshots(&mut self, survey: &LogSurvey) {
+    /// Records the snapshots that were copied before a log report. Only the leader's index bounds their rows: a replica
+    /// may have rows of entries that it has not applied, after a crash or a copy.
+    pub(super) fn finish_snapshots(&mut self, log_report: &LogSurvey) {
         let SimTimeline { progress, copies, .. } = &mut self.backup.timeline;
-        for led in &survey.shards {
+        for led in &log_report.shards {
             if let Some(copy) = copies.get(&led.shard.0).filter(|copy| copy.next.is_none()) {
                 let copied = CopiedSnapshot { parts: copy.parts, bytes: 0, applied: led.index };
                 progress.finish_snapshot(&copy.order.name, copied);
