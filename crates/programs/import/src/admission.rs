@@ -3,9 +3,9 @@
 use everspan_admin_api::ImportStage;
 
 use crate::{
+    blockers,
     error::{Error, Result, found},
     migration::Migration,
-    obstacles,
     schedules::HeldSchedules,
     source::{Ending, Member, Source},
     steps::SourceStatus,
@@ -21,7 +21,7 @@ impl Migration {
         held: &HeldSchedules,
     ) -> Result<Option<TwinAction>> {
         let open = || family.iter().copied().filter(|one| one.on_source == SourceStatus::Open);
-        self.check_obstacles(open(), held)?;
+        self.check_blockers(open(), held)?;
         let mut replacing = Vec::new();
         for member in open() {
             match self.twin_action(member).await.map_err(|error| about(member, error))? {
@@ -40,17 +40,17 @@ impl Migration {
         Ok(None)
     }
 
-    /// Checks the open runs among these for obstacles, by their descriptions on the old server.
-    pub(crate) fn check_obstacles<'m>(
+    /// Checks the open runs among these for blockers, by their descriptions on the old server.
+    pub(crate) fn check_blockers<'m>(
         &self,
         members: impl IntoIterator<Item = &'m Member>,
         held: &HeldSchedules,
     ) -> Result<()> {
         for member in members.into_iter().filter(|member| member.on_source == SourceStatus::Open) {
             let description = &member.description;
-            let why = obstacles::obstacle(description)
+            let why = blockers::blocker(description)
                 .or_else(|| member.distant_relative.clone())
-                .or_else(|| held.obstacle(description));
+                .or_else(|| held.blocker(description));
             why.map_or(Ok(()), |why| Err(Error::Invalid(why)))
                 .and_then(|()| self.check_known(&member.unknown_fields))
                 .map_err(|error| about(member, error))?;

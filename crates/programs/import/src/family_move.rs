@@ -12,11 +12,11 @@ use tokio::time::sleep;
 
 use crate::{
     admission::about,
+    blockers::{self, Requests},
     error::{Error, Result},
     family::{QUIET_PAUSE, QUIET_TRIES},
     histories::{self, HistoryReader, Tail},
     migration::Migration,
-    obstacles::{self, Requests},
     report::MovedFamily,
     schedules::HeldSchedules,
     source::{Ending, Member},
@@ -52,7 +52,7 @@ impl MovingRun {
         if self.member.on_source == SourceStatus::Ended {
             moved.runs += 1;
             moved.events += u64::try_from(self.on_target.next_event_id - 1).unwrap_or(0);
-            moved.started_activities += obstacles::started_activities(&self.member.description);
+            moved.started_activities += blockers::started_activities(&self.member.description);
         }
     }
 
@@ -172,7 +172,7 @@ impl Migration {
                 Step::Copy(at) => self.copy(&mut runs[at], is_committed).await?,
                 Step::Confirm => {
                     has_changed = self.read_again(runs).await?;
-                    self.check_obstacles(members(runs), held)?;
+                    self.check_blockers(members(runs), held)?;
                     checks = Checks::Confirmed;
                     if let Some(what) = in_progress(runs) {
                         pauses += 1;
@@ -415,7 +415,7 @@ fn ended_parent(runs: &[MovingRun], at: usize) -> Option<&Member> {
 fn in_progress(runs: &mut [MovingRun]) -> Option<String> {
     let mut what = None;
     for run in runs.iter_mut().filter(|run| run.member.on_source == SourceStatus::Open) {
-        what = what.or_else(|| obstacles::in_progress(&run.member.description));
+        what = what.or_else(|| blockers::in_progress(&run.member.description));
         if let Some(requests) = run.requests.take_if(|requests| requests.in_progress().is_some()) {
             what = requests.in_progress();
         }

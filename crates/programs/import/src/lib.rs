@@ -10,9 +10,9 @@
 //!
 //! ```text
 //!              old server                                    this server
-//! plan         list, describe, read ─ fold ─▶ obstacles
+//! plan         list, describe, read ─ fold ─▶ blockers
 //! copy         read the history ────────────────────────────▶ the run arrives, and stands still
-//! confirm      describe again ─▶ obstacles
+//! confirm      describe again ─▶ blockers
 //! end          terminate, with the new address as the reason
 //! complete     read what came in between ───────────────────▶ the run is ready, and claims its permits
 //! begin                                                       the run begins; under concurrency limits, waiters last
@@ -23,6 +23,7 @@
 //! user can repeat an interrupted command, and a run is never active on both servers.
 
 mod admission;
+pub mod blockers;
 mod claims;
 mod concurrency;
 mod destination;
@@ -37,7 +38,6 @@ mod lists;
 mod merge;
 mod migration;
 mod movement;
-pub mod obstacles;
 mod pace;
 mod plan;
 mod remote;

@@ -16,11 +16,11 @@ use uuid::Uuid;
 
 use crate::{
     admission::about,
+    blockers,
     error::{Error, Result, found},
     histories::{self, HistoryReader},
     lists::{self, CopyRule},
     migration::{Migration, Selection},
-    obstacles,
     report::{QueueReport, Report},
     schedules::HeldSchedules,
     source::Member,
@@ -131,7 +131,7 @@ impl Migration {
         family: &[Member],
         held: &HeldSchedules,
     ) -> Result<Option<Vec<ExaminedRun>>> {
-        self.check_obstacles(family.iter(), held)?;
+        self.check_blockers(family.iter(), held)?;
         let mut runs = Vec::new();
         for member in family {
             let on_target = found(self.target().order(&member.execution, ImportOrder::Look).await)?;
@@ -221,7 +221,7 @@ fn count_run(report: &mut Report, member: &Member, examined: &ExaminedRun) {
     report.runs += 1;
     report.events += examined.events;
     report.bytes += examined.bytes;
-    report.started_activities += obstacles::started_activities(&member.description);
+    report.started_activities += blockers::started_activities(&member.description);
     for name in examined.queues.names() {
         if report.task_queues.len() < QUEUES_MAX || report.task_queues.contains_key(name) {
             report.task_queues.entry(name.to_owned()).or_default().runs += 1;

@@ -76,7 +76,7 @@ pub(crate) struct HeldSchedules {
 
 impl HeldSchedules {
     /// Returns why a workflow must stay where it is, if so.
-    pub(crate) fn obstacle(
+    pub(crate) fn blocker(
         &self,
         description: &api::DescribeWorkflowExecutionResponse,
     ) -> Option<String> {

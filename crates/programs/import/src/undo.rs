@@ -218,7 +218,7 @@ impl Migration {
     /// The event to which the old server can reset the run, so that nothing is lost or repeated.
     async fn reset_point(&self, member: &Member, held: &HeldSchedules) -> Result<UndoPoint> {
         let description = &member.description;
-        if let Some(why) = held.obstacle(description).or_else(|| undo::obstacle(description)) {
+        if let Some(why) = held.blocker(description).or_else(|| undo::obstacle(description)) {
             return Err(Error::Invalid(why));
         }
         let latest = self.source().inspect(&member.sibling(""), None).await?.execution;

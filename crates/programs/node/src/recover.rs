@@ -117,13 +117,13 @@ pub fn recover(
         |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
     let lost = found.iter().flat_map(|orphaned| orphaned.voters.difference(&left)).copied();
     let running = running::among(config, &data, &lost.collect());
-    let obstacle = match running.is_empty() {
+    let blocker = match running.is_empty() {
         true => (has_meta && is_alive(cluster_id)).then_some(RecoverError::Alive),
         false => Some(RecoverError::Running(list(&running))),
     };
     if accept_loss {
-        if let Some(obstacle) = obstacle {
-            return Err(obstacle);
+        if let Some(blocker) = blocker {
+            return Err(blocker);
         }
         data.record_recovery(has_meta)?;
         data.record_rewind(&shards, everspan_clock::now())?;
@@ -159,8 +159,8 @@ pub fn recover(
              restore the backup instead. Without one, or during an upgrade from 0.4.0, it accepts changes at \
              once.\n\n{WARNING}"
         )
-    } else if let Some(obstacle) = obstacle {
-        format!("{lines}\nDo not recover this node: {obstacle}.")
+    } else if let Some(blocker) = blocker {
+        format!("{lines}\nDo not recover this node: {blocker}.")
     } else {
         format!(
             "{lines}\nNothing was changed. With --accept-loss, these groups continue with the remaining nodes, and \

@@ -74,7 +74,7 @@ pub(crate) async fn reincarnate(
     let mut reminded = Instant::now();
     let incarnation = loop {
         sleep(AGAIN).await;
-        check_cluster(peers, data).map_err(|obstacle| format!("{reason}; {obstacle}"))?;
+        check_cluster(peers, data).map_err(|blocker| format!("{reason}; {blocker}"))?;
         match MetaHandle::request_incarnation(peers, dir, &config.cluster.own_address()).await {
             Ok(incarnation) => break incarnation,
             Err(Error::FailedPrecondition(refusal)) => return Err(refusal),

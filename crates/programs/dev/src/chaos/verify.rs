@@ -51,7 +51,7 @@ struct Finding {
     runs: BTreeMap<String, RunFacts>,
     breaches: Vec<String>,
     /// Why nothing could be found out.
-    obstacle: Option<String>,
+    blocker: Option<String>,
 }
 
 /// Checks the logs of acknowledgements in `files`, and adds the result to the report.
@@ -80,11 +80,11 @@ pub(crate) async fn verify(client: &NodeClient, files: &[PathBuf], report: &mut 
     });
     let mut findings = stream::iter(subjects).buffer_unordered(AT_ONCE);
     while let Some(finding) = findings.next().await {
-        let Finding { workflow_id, runs, breaches, obstacle } = finding;
+        let Finding { workflow_id, runs, breaches, blocker } = finding;
         for (repetition, times) in runs.into_values().flat_map(|run| run.repetitions) {
             *report.repetitions.entry(repetition).or_default() += times;
         }
-        report.unchecked.extend(obstacle.map(|why| format!("{workflow_id}: {why}")));
+        report.unchecked.extend(blocker.map(|why| format!("{workflow_id}: {why}")));
         report.breaches.extend(breaches.into_iter().map(|what| (workflow_id.clone(), what)));
     }
     report.breaches.sort_unstable();
@@ -100,7 +100,7 @@ async fn examine(client: &NodeClient, subject: Subject) -> Finding {
         let is_busy = match read_runs(client, &subject, knows_all, &mut finding.runs).await {
             Ok(is_busy) => is_busy,
             Err(status) => {
-                finding.obstacle = Some(status.message().to_owned());
+                finding.blocker = Some(status.message().to_owned());
                 return finding;
             }
         };
@@ -111,7 +111,7 @@ async fn examine(client: &NodeClient, subject: Subject) -> Finding {
         if knows_all && (!is_busy || Instant::now() >= until) {
             if is_busy {
                 finding.breaches.clear();
-                finding.obstacle =
+                finding.blocker =
                     Some("a worker has its workflow task, and does not respond".into());
             }
             return finding;

@@ -31,7 +31,7 @@ pub(super) struct Arrival<'a> {
     pub(super) events: &'a [HistoryEvent],
     pub(super) open: OpenRun,
     /// Why the run must not begin, if the other files show a reason.
-    pub(super) obstacle: Option<String>,
+    pub(super) blocker: Option<String>,
     /// The workflow IDs of all files of the command.
     pub(super) workflow_ids: &'a HashSet<String>,
     /// Remarks for the user.
@@ -102,8 +102,8 @@ impl Arrival<'_> {
         let of_event = |event: &HistoryEvent| {
             obstacle_to_begin(event).map(|why| format!("event {}: {why}", event.event_id))
         };
-        let obstacle = self.obstacle.clone().or_else(|| self.events.iter().find_map(of_event));
-        match obstacle.filter(|_| self.begins()) {
+        let blocker = self.blocker.clone().or_else(|| self.events.iter().find_map(of_event));
+        match blocker.filter(|_| self.begins()) {
             Some(why) => Err(Error::Invalid(format!("it cannot be resumed: {why}"))),
             None if self.begins() => {
                 let work = OpenWork::of(self.events, self.target.namespace);

@@ -89,7 +89,7 @@ pub async fn import(
         }
     }
     let imports = Box::pin(async {
-        for (position, (file, obstacle)) in files.into_iter().enumerate() {
+        for (position, (file, blocker)) in files.into_iter().enumerate() {
             let (index, mut warning) = (file.index, None);
             if holders == Some(position) && outage.is_none() {
                 match target.await_claims(IDENTITY).await {
@@ -99,7 +99,7 @@ pub async fn import(
             }
             let result = match &outage {
                 Some(reason) => Err(reason.clone()),
-                None => import_file(target, file, open, obstacle, &ids).await.map_err(|error| {
+                None => import_file(target, file, open, blocker, &ids).await.map_err(|error| {
                     outage = error.is_of_all().then(|| error.to_string());
                     error.to_string()
                 }),
@@ -187,7 +187,7 @@ fn in_order(files: Vec<ScannedFile<'_>>) -> Vec<(ScannedFile<'_>, Option<String>
         files.sort_by_key(|file| {
             (Reverse(file.identity.began_at), Reverse(file.length), file.identity.run_id, file.path)
         });
-        let obstacle = |ScannedFile { identity: run, .. }: &ScannedFile<'_>| {
+        let blocker = |ScannedFile { identity: run, .. }: &ScannedFile<'_>| {
             let is_later = |other: &RunIdentity| {
                 other.run_id != run.run_id
                     && (other.began_at > run.began_at || other.previous == Some(run.run_id))
@@ -195,8 +195,8 @@ fn in_order(files: Vec<ScannedFile<'_>>) -> Vec<(ScannedFile<'_>, Option<String>
             let later = files.iter().find(|file| !run.is_closed && is_later(&file.identity))?;
             Some(format!("{} has a later run of its workflow", later.path.display()))
         };
-        let obstacles: Vec<_> = files.iter().map(obstacle).collect();
-        ordered.extend(files.into_iter().zip(obstacles));
+        let blockers: Vec<_> = files.iter().map(blocker).collect();
+        ordered.extend(files.into_iter().zip(blockers));
     }
     ordered
 }
@@ -205,7 +205,7 @@ async fn import_file(
     target: Target<'_>,
     file: ScannedFile<'_>,
     open: OpenRun,
-    obstacle: Option<String>,
+    blocker: Option<String>,
     workflow_ids: &HashSet<String>,
 ) -> Result<ImportedFile> {
     let (identity, FileHistory { events, mut notes, .. }) = match file.history {
@@ -217,7 +217,7 @@ async fn import_file(
         identity: &identity,
         events: &events,
         open,
-        obstacle,
+        blocker,
         workflow_ids,
         notes: &mut notes,
     };

@@ -21,9 +21,9 @@ use super::{
     seam, stage_of,
 };
 use crate::{
+    blockers,
     error::{Error, Result},
     migration::{Migration, Selection},
-    obstacles,
     report::{Report, ScheduleReport},
 };
 
@@ -165,12 +165,12 @@ impl Migration {
 
     /// Checks all that can keep a schedule from moving.
     async fn check_schedule(&self, reading: &Reading) -> Result<()> {
-        if let Some(why) = obstacle(reading) {
+        if let Some(why) = blocker(reading) {
             return Err(Error::Invalid(why));
         }
         for run in &reading.snapshot.info.running_workflows {
             let described = found(self.source().describe(&run.workflow_id, "").await)?;
-            if let Some(why) = described.filter(is_open).as_ref().and_then(obstacles::obstacle) {
+            if let Some(why) = described.filter(is_open).as_ref().and_then(blockers::blocker) {
                 let id = &run.workflow_id;
                 return Err(Error::Invalid(format!(
                     "its workflow {id:?} cannot be migrated: {why}"
@@ -233,7 +233,7 @@ impl Migration {
 }
 
 /// Returns why a schedule cannot move, if so.
-pub(super) fn obstacle(Reading { snapshot, is_whole }: &Reading) -> Option<String> {
+pub(super) fn blocker(Reading { snapshot, is_whole }: &Reading) -> Option<String> {
     let info = &snapshot.info;
     if snapshot.action().is_none() {
         return Some("its action does not start a workflow".into());

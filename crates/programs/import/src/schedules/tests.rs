@@ -10,7 +10,7 @@ use everspan_proto::{
 use everspan_types::Time;
 
 use super::{
-    hold::obstacle,
+    hold::blocker,
     owed::OwedActions,
     read::{Reading, described},
     *,
@@ -122,8 +122,8 @@ fn a_description_loses_no_action_whose_jitter_is_running() {
     let read = |seed: &str| described(found.clone(), seed.into(), next.nominal);
     let snapshot = read("old");
     assert_eq!(snapshot.actions_after(snapshot.reached).next().as_ref(), Some(&next));
-    assert_eq!(obstacle(&Reading { snapshot, is_whole: false }), None);
-    let why = obstacle(&Reading { snapshot: read("other"), is_whole: false });
+    assert_eq!(blocker(&Reading { snapshot, is_whole: false }), None);
+    let why = blocker(&Reading { snapshot: read("other"), is_whole: false });
     assert!(why.is_some_and(|why| why.contains("would not run its action")));
 }
 

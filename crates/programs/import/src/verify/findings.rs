@@ -11,13 +11,13 @@ use tokio::time::sleep;
 
 use super::Verification;
 use crate::{
+    blockers::{self, Requests},
     error::{Error, Result, found},
     family::{QUIET_PAUSE, QUIET_TRIES},
     histories::{self, HistoryReader},
     lists,
     merge::{is_message, is_signal, time, was_open},
     migration::Migration,
-    obstacles::{self, Requests},
     report::Purpose,
     source::{Ending, Member},
     steps::{SourceStatus, TargetStatus},
@@ -190,7 +190,7 @@ impl<T> Verification<'_, T> {
     async fn compare_moved(&self, member: &Member) -> Result<Vec<Finding>> {
         let mut findings = self.compare_histories(member).await?;
         // Only a worker or a client that was faster than the command brings these about.
-        let late = obstacles::obstacle(&member.description).or(member.distant_relative.clone());
+        let late = blockers::blocker(&member.description).or(member.distant_relative.clone());
         findings.extend(late.map(|why| Finding::Fault(format!("it was migrated, although {why}"))));
         findings.extend(self.closed_twins(member).await?);
         if !findings.iter().any(|finding| matches!(finding, Finding::Fault(_))) {

@@ -12,7 +12,7 @@ use everspan_proto::{
 
 /// Returns why the run cannot move, if so.
 #[must_use]
-pub fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
+pub fn blocker(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
     if let Some(mode) = Standstill::described(description) {
         return Some(format!("it does not run on the old server {}", mode.until()));
     }
@@ -116,14 +116,14 @@ mod tests {
         };
         described.pending_children =
             vec![child(ParentClosePolicy::Terminate), child(ParentClosePolicy::Abandon)];
-        assert_eq!((obstacle(&described), in_progress(&described)), (None, None));
+        assert_eq!((blocker(&described), in_progress(&described)), (None, None));
         described.pending_children.push(child(ParentClosePolicy::RequestCancel));
-        assert!(obstacle(&described).is_some_and(|why| why.contains("payment")));
+        assert!(blocker(&described).is_some_and(|why| why.contains("payment")));
         described.pending_nexus_operations =
             vec![PendingNexusOperationInfo { operation: "charge".into(), ..Default::default() }];
-        assert!(obstacle(&described).is_some_and(|why| why.contains("charge")));
+        assert!(blocker(&described).is_some_and(|why| why.contains("charge")));
         described.callbacks = vec![CallbackInfo::default()];
-        assert!(obstacle(&described).is_some_and(|why| why.contains("waits for its result")));
+        assert!(blocker(&described).is_some_and(|why| why.contains("waits for its result")));
         described.pending_children = vec![PendingChildExecutionInfo::default()];
         assert!(in_progress(&described).is_some());
     }
