@@ -4,7 +4,7 @@
 //! everspan.json   format version, node, number of shards
 //! everspan.spare  the same twice, on a cluster's node
 //! everspan.joined exists once the node has taken part in its cluster; holds the cluster's ID
-//! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
+//! everspan.lock   locked while a process uses the directory; holds its process ID and its [`RowGenerations`]
 //! everspan.ephemeral  exists if the directory is removed when that process ends
 //! everspan.rewound    when `everspan recover` last changed each shard
 //! everspan.standby    exists while the node's cluster is a standby
@@ -40,7 +40,7 @@ pub use self::{
     error::Error,
     files::{FORMAT, FORMAT_NEWEST},
     identity::{Identity, Membership},
-    lock::Eras,
+    lock::RowGenerations,
 };
 use self::{
     files::{IDENTITY, JOINED, LOCK, SPARE, replace, unfinished},
@@ -125,7 +125,7 @@ pub struct DataDir {
     identity: Identity,
     /// Holds the lock. The system releases it however the process ends.
     lock: File,
-    eras: Eras,
+    generations: RowGenerations,
     /// Removes an ephemeral directory.
     temporary: Option<tempfile::TempDir>,
 }
@@ -177,7 +177,7 @@ impl DataDir {
             return Err(Error::Foreign { dir: path.to_owned(), file });
         }
         privacy::restrict(path);
-        let (lock, eras) = lock(path, ENDING_MAX, || {
+        let (lock, generations) = lock(path, ENDING_MAX, || {
             info!(dir = %path.display(), "another process uses the data directory; waiting for it to end");
         })?;
         let identity = match identity_text(path) {
@@ -196,7 +196,7 @@ impl DataDir {
             }
             Err(e) => return Err(failed("read everspan.json in it")(e)),
         };
-        Ok(Self { path: path.to_owned(), identity, lock, eras, temporary })
+        Ok(Self { path: path.to_owned(), identity, lock, generations, temporary })
     }
 
     /// Assigns the directory to a node, permanently.
@@ -326,10 +326,10 @@ impl DataDir {
         (identity != self.identity).then(|| FormatUpgrade { path: self.path.clone(), identity })
     }
 
-    /// Eras of the totals in the directory.
+    /// Generations of the derived rows in the directory.
     #[must_use]
-    pub fn eras(&self) -> Eras {
-        self.eras
+    pub fn generations(&self) -> RowGenerations {
+        self.generations
     }
 
     /// True if the directory is deleted when the process ends.
@@ -462,19 +462,21 @@ mod tests {
     #[test]
     fn an_era_ends_with_an_earlier_release() {
         let dir = tempfile::tempdir().unwrap();
-        let eras = || DataDir::open(dir.path(), None).unwrap().eras();
-        let first = eras();
-        assert_eq!(eras(), first);
+        let generations = || DataDir::open(dir.path(), None).unwrap().generations();
+        let first = generations();
+        assert_eq!(generations(), first);
         fs::write(dir.path().join(LOCK), format!("4711\n{}\n{}\n", first.usage, first.lists))
             .unwrap();
-        assert!(eras().lists == first.lists && eras().extra_index != first.extra_index);
+        assert!(
+            generations().lists == first.lists && generations().extra_index != first.extra_index
+        );
         fs::write(dir.path().join(LOCK), format!("4711\n{}\n", first.usage)).unwrap();
-        let second = eras();
+        let second = generations();
         assert!(second.usage == first.usage && second.lists != first.lists);
         fs::write(dir.path().join(LOCK), "4711\n").unwrap();
-        let third = eras();
+        let third = generations();
         assert!(third.usage != second.usage && third.lists != second.lists);
-        assert_eq!(eras(), third);
+        assert_eq!(generations(), third);
     }
 
     #[test]

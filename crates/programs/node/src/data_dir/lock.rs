@@ -20,7 +20,7 @@ const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// For each kind of derived rows in shards, a UUID that changes when a release without them has used the directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Eras {
+pub struct RowGenerations {
     /// Of the usage of namespaces.
     pub usage: Uuid,
     /// Of the numbers of runs by type and status.
@@ -32,12 +32,12 @@ pub struct Eras {
 }
 
 /// Locks a directory. Another process that uses it gets the time `wait` to end, and `waits` is called if
-/// there is one. Also returns the eras in the file.
+/// there is one. Also returns the generations in the file.
 pub(super) fn lock(
     path: &Path,
     wait: Duration,
     waits: impl FnOnce(),
-) -> Result<(File, Eras), Error> {
+) -> Result<(File, RowGenerations), Error> {
     let failed = |action: &'static str| move |e: io::Error| Error::io(path, action, &e);
     let mut file = OpenOptions::new()
         .read(true)
@@ -67,14 +67,21 @@ pub(super) fn lock(
         }
         Err(TryLockError::Error(e)) => return Err(failed("lock it")(e)),
     }
-    // Each release writes only the eras of the rows that it maintains.
-    let mut era = || content.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
-    let eras = Eras { usage: era(), lists: era(), extra_index: era(), value_index: era() };
-    let Eras { usage, lists, extra_index, value_index } = eras;
+    // Each release writes only the generations of the rows that it maintains.
+    let mut generation = || {
+        content.next().and_then(|generation| generation.parse().ok()).unwrap_or_else(Uuid::new_v4)
+    };
+    let generations = RowGenerations {
+        usage: generation(),
+        lists: generation(),
+        extra_index: generation(),
+        value_index: generation(),
+    };
+    let RowGenerations { usage, lists, extra_index, value_index } = generations;
     let lines = format!("{}\n{usage}\n{lists}\n{extra_index}\n{value_index}\n", std::process::id());
     file.set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| file.write_all(lines.as_bytes()))
         .map_err(failed("write to it"))?;
-    Ok((file, eras))
+    Ok((file, generations))
 }

@@ -82,7 +82,7 @@ struct SchedulePeriod {
 /// The definitions of a schedule over time, as its client saw them.
 #[derive(Debug, Default)]
 struct ScheduleTimeline {
-    eras: Vec<SchedulePeriod>,
+    periods: Vec<SchedulePeriod>,
     /// Times that triggers and backfills requested, and whether each one must lead to an action.
     requested: BTreeMap<(i64, i32), bool>,
     /// When each of these times was requested, and with which policy.
@@ -192,12 +192,12 @@ impl ScheduleTimeline {
     }
 
     fn rule(&self) -> Option<&ScheduleRule> {
-        self.eras.last()?.rule.as_ref()
+        self.periods.last()?.rule.as_ref()
     }
 
     fn take(&mut self, op: &CallRecord, from: Time, by: Time) {
         let mut begin =
-            |rule, is_defined| self.eras.push(SchedulePeriod { from, by, rule, is_defined });
+            |rule, is_defined| self.periods.push(SchedulePeriod { from, by, rule, is_defined });
         match &op.request.call {
             Call::DeleteSchedule(_) => begin(None, true),
             _ if by == Time::MAX => {}
@@ -210,7 +210,7 @@ impl ScheduleTimeline {
                     if let (Some(rule), false) = (&rule, notes.is_empty()) {
                         let state = ScheduleState { paused, ..rule.state.clone() };
                         let rule = Some(ScheduleRule { state, ..rule.clone() });
-                        self.eras.push(SchedulePeriod { from, by, rule, is_defined: false });
+                        self.periods.push(SchedulePeriod { from, by, rule, is_defined: false });
                     }
                 }
                 if let Some(trigger) = &patch.trigger_immediately {
@@ -254,17 +254,19 @@ impl ScheduleTimeline {
         if policy != Policy::Unspecified {
             return policy == Policy::AllowAll;
         }
-        self.eras.iter().enumerate().any(|(n, era)| {
-            era.rule.as_ref().is_some_and(|rule| rule.policy == Policy::AllowAll)
-                && era.from <= run.started_at + self.skew
-                && self.eras.get(n + 1).is_none_or(|next| due <= next.by)
+        self.periods.iter().enumerate().any(|(n, period)| {
+            period.rule.as_ref().is_some_and(|rule| rule.policy == Policy::AllowAll)
+                && period.from <= run.started_at + self.skew
+                && self.periods.get(n + 1).is_none_or(|next| due <= next.by)
         })
     }
 
     /// Most actions that can count against the limit of period `n` when the second `at` is due.
     fn spent(&self, n: usize, at: i64, taken: &BTreeMap<(i64, i32), &Run>) -> i64 {
-        let since =
-            self.eras[..=n].iter().rfind(|era| era.is_defined).map_or(Time::ZERO, |era| era.from);
+        let since = self.periods[..=n]
+            .iter()
+            .rfind(|period| period.is_defined)
+            .map_or(Time::ZERO, |period| period.from);
         let own = taken.range(..(at, 0)).filter(|(time, _)| !self.requested.contains_key(time));
         own.filter(|(_, run)| run.started_at >= since).count() as i64
     }
@@ -272,18 +274,18 @@ impl ScheduleTimeline {
     /// Times of the schedule's own spec, and whether each one must lead to an action.
     fn own_times(&self, taken: &BTreeMap<(i64, i32), &Run>) -> BTreeMap<i64, bool> {
         let mut times = BTreeMap::new();
-        for (n, era) in self.eras.iter().enumerate() {
-            let Some(rule) = era.rule.as_ref().filter(|rule| rule.is_on()) else { continue };
-            let next = self.eras.get(n + 1);
-            let end = next.map_or(era.by, |next| next.by);
+        for (n, period) in self.periods.iter().enumerate() {
+            let Some(rule) = period.rule.as_ref().filter(|rule| rule.is_on()) else { continue };
+            let next = self.periods.get(n + 1);
+            let end = next.map_or(period.by, |next| next.by);
             // The last call ends the schedule. If it got no answer, the time of that is unknown.
-            let end = if end == Time::MAX { era.from } else { end };
+            let end = if end == Time::MAX { period.from } else { end };
             let seconds = |time: Time| time.to_proto().seconds;
-            for at in seconds(era.from) - rule.jitter..=seconds(end) + 1 {
+            for at in seconds(period.from) - rule.jitter..=seconds(end) + 1 {
                 if !rule.has(at) {
                     continue;
                 }
-                let starts_later = at > seconds(era.by) + 1;
+                let starts_later = at > seconds(period.by) + 1;
                 let is_due = next.is_some_and(|next| at + rule.jitter < seconds(next.from));
                 let is_spent = rule.state.limited_actions
                     && self.spent(n, at, taken) >= rule.state.remaining_actions;
@@ -349,7 +351,9 @@ impl ScheduleTimeline {
         if info.buffer_size != 0 || !info.running_workflows.is_empty() {
             report(format!("it waits for ever: {info:?}"));
         }
-        if missed > 0 && !self.eras.iter().flat_map(|era| &era.rule).any(|rule| rule.is_short) {
+        if missed > 0
+            && !self.periods.iter().flat_map(|period| &period.rule).any(|rule| rule.is_short)
+        {
             report(format!("it missed {missed} times, for which it had a year"));
         }
         let sure = |all: &mut dyn Iterator<Item = &bool>| all.filter(|is_sure| **is_sure).count();
@@ -376,15 +380,15 @@ impl ScheduleTimeline {
         taken: &BTreeMap<(i64, i32), &Run>,
         report: &mut dyn FnMut(String),
     ) {
-        let Some(era) = self.eras.iter().rfind(|era| era.is_defined) else { return };
-        let Some(given) = era.rule.as_ref().map(|rule| &rule.state) else { return };
+        let Some(period) = self.periods.iter().rfind(|period| period.is_defined) else { return };
+        let Some(given) = period.rule.as_ref().map(|rule| &rule.state) else { return };
         let state = last.schedule.clone().unwrap_or_default().state.unwrap_or_default();
         if !given.limited_actions {
             return;
         }
         let own = || taken.iter().filter(|(time, _)| !self.requested.contains_key(time));
-        let least = own().filter(|((at, _), _)| *at > era.by.to_proto().seconds).count() as i64;
-        let most = own().filter(|(_, run)| run.started_at >= era.from).count() as i64;
+        let least = own().filter(|((at, _), _)| *at > period.by.to_proto().seconds).count() as i64;
+        let most = own().filter(|(_, run)| run.started_at >= period.from).count() as i64;
         let (left, given) = (state.remaining_actions, given.remaining_actions);
         if left < 0 || left > given - least || left < given - most {
             report(format!(

@@ -19,7 +19,7 @@ use super::{JoinedCluster, Network, StartContext, no_thread};
 use crate::{
     cluster_view::LiveClusterView,
     compression::CompressionPermit,
-    data_dir::Eras,
+    data_dir::RowGenerations,
     node::{Error, state, threads::run_on},
     node_usage,
     suspensions::MetaCatchUp,
@@ -70,7 +70,11 @@ impl StartContext<'_> {
         let tally = Tally::default();
         // In a cluster, the protocol version determines whether all nodes maintain the totals. That never changes
         // back.
-        let eras = if config.cluster.is_set() { Eras::default() } else { self.data.eras() };
+        let generations = if config.cluster.is_set() {
+            RowGenerations::default()
+        } else {
+            self.data.generations()
+        };
         let worker_commands = everspan_gateway::WorkerCommands {
             node: peers.me(),
             calls: self.calls.clone(),
@@ -96,12 +100,12 @@ impl StartContext<'_> {
                 limits.clone(),
                 tally.clone(),
             )
-            .since(eras.usage),
+            .since(generations.usage),
             tally,
             list_eras: ListEras {
-                sums: eras.lists,
-                extra_index: eras.extra_index,
-                value_index: eras.value_index,
+                sums: generations.lists,
+                extra_index: generations.extra_index,
+                value_index: generations.value_index,
             },
             recovered_at: self.data.recovery_times().map_err(state)?,
             limits: limits.clone(),
