@@ -4,38 +4,42 @@ use everspan_admin_api::ImportStage;
 
 use crate::{
     blockers,
+    duplicate_runs::DuplicateRunAction,
     error::{Error, Result, found},
     migration::Migration,
     schedules::HeldSchedules,
     source::{Ending, Member, Source},
     steps::SourceStatus,
-    twins::TwinAction,
     unknown_fields::{self, UnknownFields},
 };
 
 impl Migration {
-    /// Checks that a family may move. Returns an action if its first member is a twin that ends instead of moving.
+    /// Checks that a family may move. Returns an action if its first member is a duplicate run that ends instead of
+    /// moving.
     pub(crate) async fn admit(
         &self,
         family: &[&Member],
         held: &HeldSchedules,
-    ) -> Result<Option<TwinAction>> {
+    ) -> Result<Option<DuplicateRunAction>> {
         let open = || family.iter().copied().filter(|one| one.on_source == SourceStatus::Open);
         self.check_blockers(open(), held)?;
         let mut replacing = Vec::new();
         for member in open() {
-            match self.twin_action(member).await.map_err(|error| about(member, error))? {
-                action @ (TwinAction::Merge | TwinAction::Drop) => return Ok(Some(action)),
-                TwinAction::Replace => replacing.push(member),
-                TwinAction::Move | TwinAction::Refuse(_) => {}
+            match self.duplicate_run_action(member).await.map_err(|error| about(member, error))? {
+                action @ (DuplicateRunAction::Merge | DuplicateRunAction::Drop) => {
+                    return Ok(Some(action));
+                }
+                DuplicateRunAction::Replace => replacing.push(member),
+                DuplicateRunAction::Move | DuplicateRunAction::Refuse(_) => {}
             }
         }
-        // A twin cannot be copied while the run that it replaces is open, so its history is checked without a copy.
+        // A duplicate run cannot be copied while the run that it replaces is open, so its history is checked without a
+        // copy.
         for member in open().filter(|_| !replacing.is_empty()) {
             self.examine(member).await.map_err(|error| about(member, error))?;
         }
-        for twin in replacing {
-            self.replace_by_twin(twin).await?;
+        for duplicate_run in replacing {
+            self.replace_by_duplicate_run(duplicate_run).await?;
         }
         Ok(None)
     }

@@ -15,21 +15,26 @@ use crate::{
 };
 
 impl Migration {
-    /// The signals of such a twin that no run of its workflow ID has on the old server.
-    pub(crate) async fn displaced_signals(&self, twin: &Member) -> Result<Vec<HistoryEvent>> {
+    /// The signals of such a duplicate run that no run of its workflow ID has on the old server.
+    pub(crate) async fn displaced_signals(
+        &self,
+        duplicate_run: &Member,
+    ) -> Result<Vec<HistoryEvent>> {
         let (from, namespace) = (&self.from, &self.namespace);
         let is_match = |event: &HistoryEvent| event.event_id == 1 || is_signal(event);
-        let mut missing = histories::filtered(from, namespace, &twin.execution, is_match).await?;
+        let mut missing =
+            histories::filtered(from, namespace, &duplicate_run.execution, is_match).await?;
         let started = histories::started(&missing);
-        if started.is_none_or(|a| a.original_execution_run_id != twin.execution.run_id) {
+        if started.is_none_or(|a| a.original_execution_run_id != duplicate_run.execution.run_id) {
             // Another undo began it, so the same reset has brought its signals back.
             return Ok(Vec::new());
         }
         missing.retain(is_signal);
         let listed =
-            lists::all(from, namespace, &lists::runs_of(&twin.execution.workflow_id)).await?;
+            lists::all(from, namespace, &lists::runs_of(&duplicate_run.execution.workflow_id))
+                .await?;
         let runs = listed.into_iter().filter_map(|info| info.execution);
-        for run in [twin.sibling("")].into_iter().chain(runs) {
+        for run in [duplicate_run.sibling("")].into_iter().chain(runs) {
             if missing.is_empty() {
                 break;
             }
@@ -38,8 +43,9 @@ impl Migration {
                 if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) =
                     signal.attributes
                 {
-                    missing
-                        .retain(|event| !a.identity.ends_with(&request_id(&twin.execution, event)));
+                    missing.retain(|event| {
+                        !a.identity.ends_with(&request_id(&duplicate_run.execution, event))
+                    });
                 }
             }
         }
@@ -47,9 +53,9 @@ impl Migration {
     }
 
     /// Sends these signals to the run that the reset began. The comparison reports those that it does not take.
-    pub(crate) async fn forward_displaced_signals(&self, twin: &Member) -> Result<()> {
-        for event in self.displaced_signals(twin).await? {
-            let request_id = request_id(&twin.execution, &event);
+    pub(crate) async fn forward_displaced_signals(&self, duplicate_run: &Member) -> Result<()> {
+        for event in self.displaced_signals(duplicate_run).await? {
+            let request_id = request_id(&duplicate_run.execution, &event);
             let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) = event.attributes
             else {
                 continue;
@@ -64,9 +70,11 @@ impl Migration {
                 request_id,
                 ..Default::default()
             };
-            // Unless the call names a run, an Everspan takes it for a repetition of the twin's signal. That run may
-            // continue as new meanwhile.
-            while let Some(latest) = found(self.source().inspect(&twin.sibling(""), None).await)? {
+            // Unless the call names a run, an Everspan takes it for a repetition of the duplicate run's signal. That
+            // run may continue as new meanwhile.
+            while let Some(latest) =
+                found(self.source().inspect(&duplicate_run.sibling(""), None).await)?
+            {
                 let tried = request.workflow_execution.replace(latest.execution);
                 if tried == request.workflow_execution
                     || found(self.from.signal_workflow_execution(request.clone()).await)?.is_some()

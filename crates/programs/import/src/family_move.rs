@@ -119,8 +119,10 @@ impl Migration {
             let why = self.on_both_servers(&run.member).await?;
             return Err(about(&run.member, Error::Invalid(why)));
         }
-        if let Some(twin) = runs.first().filter(|run| run.member.ending == Some(Ending::Merged)) {
-            self.forward_messages(&twin.member).await?;
+        if let Some(duplicate_run) =
+            runs.first().filter(|run| run.member.ending == Some(Ending::Merged))
+        {
+            self.forward_messages(&duplicate_run.member).await?;
         }
         match self.do_steps(&mut runs, held).await {
             Err(error) if error.is_of_all() => Err(error),
@@ -164,7 +166,8 @@ impl Migration {
                 Step::Admit => match self.admit(&members(runs), held).await? {
                     Some(action) => {
                         self.discard(runs).await?;
-                        moved.merged += u64::from(self.end_twin(&runs[0].member, action).await?);
+                        moved.merged +=
+                            u64::from(self.end_duplicate_run(&runs[0].member, action).await?);
                         return Ok(moved);
                     }
                     None => checks = Checks::Admitted,

@@ -5,7 +5,7 @@
 //! line, TLS, and how a run begins on this server (`everspan_execution::import`).
 //!
 //! The *source* is the old server, and the *target* is this server ("here"). A *family* is a set of open workflows that
-//! are parents and children of each other, and moves together. A *duplicate run* (`twin` in the code) is a run on the
+//! are parents and children of each other, and moves together. A *duplicate run* is a run on the
 //! source whose workflow ID is already in use on the target.
 //!
 //! ```text
@@ -28,6 +28,7 @@ mod claims;
 mod concurrency;
 mod destination;
 mod displaced;
+mod duplicate_runs;
 mod error;
 mod family;
 mod family_move;
@@ -49,14 +50,13 @@ mod source;
 pub mod steps;
 mod target;
 mod task_queues;
-mod twins;
 mod undo;
 mod undo_lease;
 mod unknown_fields;
 mod verify;
 
+pub use duplicate_runs::DuplicateRunPolicy;
 pub use error::Error;
 pub use migration::{Migration, Options, Selection};
 pub use remote::Remote;
 pub use report::{Report, RunReport, ScheduleReport};
-pub use twins::TwinPolicy;

@@ -1,4 +1,4 @@
-//! Finds duplicate runs, and merges them with the workflows that have moved. [`crate::twins`] decides when.
+//! Finds duplicate runs, and merges them with the workflows that have moved. [`crate::duplicate_runs`] decides when.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::{
+    duplicate_runs::{self, DuplicateRun, DuplicateRunAction, Messages, Original},
     error::{Error, Result, found},
     histories,
     lists::{self, runs_of},
     migration::Migration,
     source::{Ending, IDENTITY, Member, execution, is_open},
     steps::SourceStatus,
-    twins::{self, Messages, Original, Twin, TwinAction},
 };
 
 /// How far the clocks of both servers may differ.
@@ -38,16 +38,16 @@ impl Migration {
     ///
     /// # Errors
     /// With the reason why it stays.
-    pub(crate) async fn twin_action(&self, member: &Member) -> Result<TwinAction> {
+    pub(crate) async fn duplicate_run_action(&self, member: &Member) -> Result<DuplicateRunAction> {
         let Some(on_target) = self.latest_on_target(&member.execution.workflow_id).await? else {
-            return Ok(TwinAction::Move);
+            return Ok(DuplicateRunAction::Move);
         };
         let latest = on_target.execution.clone().unwrap_or_default();
         // The copy of a file leaves its workflow ID free.
         if latest == member.execution
             || self.target().order(&latest, ImportOrder::Look).await?.stage() == ImportStage::Copy
         {
-            return Ok(TwinAction::Move);
+            return Ok(DuplicateRunAction::Move);
         }
         let closed = time(on_target.close_time.as_ref());
         let original = match on_target.status() {
@@ -57,15 +57,15 @@ impl Migration {
         };
         if !self.has_moved(&on_target).await? {
             if original != Original::Open {
-                return Ok(TwinAction::Move);
+                return Ok(DuplicateRunAction::Move);
             }
             let (address, run_id) = (self.to.address(), latest.run_id);
             let why = format!("{address} has the open run {run_id} of this workflow ID");
             return Err(Error::Invalid(why));
         }
-        match twins::decide(self.options.twins, self.twin(member, &on_target).await?, original) {
-            TwinAction::Refuse(why) => Err(Error::Invalid(why.into())),
-            TwinAction::Merge | TwinAction::Drop if member.parent.is_some() => Err(Error::Invalid(
+        match duplicate_runs::decide(self.options.duplicate_runs, self.duplicate_run(member, &on_target).await?, original) {
+            DuplicateRunAction::Refuse(why) => Err(Error::Invalid(why.into())),
+            DuplicateRunAction::Merge | DuplicateRunAction::Drop if member.parent.is_some() => Err(Error::Invalid(
                 "its parent started it after a workflow with its ID was migrated: let it end, or pass --twins run \
                  or --twins replace"
                     .into(),
@@ -106,7 +106,11 @@ impl Migration {
         Ok(false)
     }
 
-    async fn twin(&self, member: &Member, on_target: &WorkflowExecutionInfo) -> Result<Twin> {
+    async fn duplicate_run(
+        &self,
+        member: &Member,
+        on_target: &WorkflowExecutionInfo,
+    ) -> Result<DuplicateRun> {
         let events = histories::filtered(&self.from, &self.namespace, &member.execution, |event| {
             event.event_id == 1
                 || is_message(event)
@@ -133,7 +137,7 @@ impl Migration {
             Some(first) if first.event_id == 2 && is_signal(first) => Messages::WithStart,
             Some(_) => Messages::Later,
         };
-        Ok(Twin {
+        Ok(DuplicateRun {
             start_time: time(member.info().and_then(|info| info.start_time.as_ref())),
             has_run: events.iter().any(|e| e.event_type() == EventType::WorkflowTaskCompleted),
             is_same_start,
@@ -141,28 +145,33 @@ impl Migration {
         })
     }
 
-    /// Ends a twin. Returns false if it had closed.
-    pub(crate) async fn end_twin(&self, twin: &Member, action: TwinAction) -> Result<bool> {
-        let ending = if action == TwinAction::Merge { Ending::Merged } else { Ending::Dropped };
+    /// Ends a duplicate run. Returns false if it had closed.
+    pub(crate) async fn end_duplicate_run(
+        &self,
+        duplicate_run: &Member,
+        action: DuplicateRunAction,
+    ) -> Result<bool> {
+        let ending =
+            if action == DuplicateRunAction::Merge { Ending::Merged } else { Ending::Dropped };
         if ending == Ending::Merged {
-            // If the workflow takes no signal, the twin still has them all.
-            self.forward_messages(twin).await?;
+            // If the workflow takes no signal, the duplicate run still has them all.
+            self.forward_messages(duplicate_run).await?;
         }
-        let ended = self.source().end(twin, ending.clone(), self.to.address()).await?;
+        let ended = self.source().end(duplicate_run, ending.clone(), self.to.address()).await?;
         if ended.ending == Some(Ending::Merged) {
             self.forward_messages(&ended).await?;
         }
         Ok(ended.ending == Some(ending))
     }
 
-    /// Terminates the run on this server that a twin replaces.
-    pub(crate) async fn replace_by_twin(&self, twin: &Member) -> Result<()> {
+    /// Terminates the run on this server that a duplicate run replaces.
+    pub(crate) async fn replace_by_duplicate_run(&self, duplicate_run: &Member) -> Result<()> {
         let request = api::TerminateWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
-            workflow_execution: Some(twin.sibling("")),
+            workflow_execution: Some(duplicate_run.sibling("")),
             reason: format!(
                 "the run {} of {} replaces it",
-                twin.execution.run_id,
+                duplicate_run.execution.run_id,
                 self.from.address()
             ),
             identity: IDENTITY.into(),
@@ -171,11 +180,11 @@ impl Migration {
         found(self.to.terminate_workflow_execution(request).await).map(drop)
     }
 
-    /// Sends the messages of a twin that its workflow here lacks, in their order.
-    pub(crate) async fn forward_messages(&self, twin: &Member) -> Result<()> {
-        for event in self.missing_messages(twin).await?.unwrap_or_default() {
-            let request_id = request_id(&twin.execution, &event);
-            let (namespace, latest) = (self.namespace.clone(), Some(twin.sibling("")));
+    /// Sends the messages of a duplicate run that its workflow here lacks, in their order.
+    pub(crate) async fn forward_messages(&self, duplicate_run: &Member) -> Result<()> {
+        for event in self.missing_messages(duplicate_run).await?.unwrap_or_default() {
+            let request_id = request_id(&duplicate_run.execution, &event);
+            let (namespace, latest) = (self.namespace.clone(), Some(duplicate_run.sibling("")));
             match event.attributes {
                 Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => {
                     let request = api::SignalWorkflowExecutionRequest {
@@ -208,25 +217,27 @@ impl Migration {
         Ok(())
     }
 
-    /// The messages of a twin that no history of its workflow ID has on this server. None if the run that would have
-    /// them is deleted.
+    /// The messages of a duplicate run that no history of its workflow ID has on this server. None if the run that
+    /// would have them is deleted.
     pub(crate) async fn missing_messages(
         &self,
-        twin: &Member,
+        duplicate_run: &Member,
     ) -> Result<Option<Vec<HistoryEvent>>> {
         let namespace = &self.namespace;
         let mut messages =
-            histories::filtered(&self.from, namespace, &twin.execution, is_message).await?;
+            histories::filtered(&self.from, namespace, &duplicate_run.execution, is_message)
+                .await?;
         if messages.is_empty() {
             return Ok(Some(messages));
         }
-        let runs = lists::all(&self.to, namespace, &runs_of(&twin.execution.workflow_id)).await?;
-        if let Some(ended) = twin.info().and_then(|info| info.close_time.as_ref())
+        let runs =
+            lists::all(&self.to, namespace, &runs_of(&duplicate_run.execution.workflow_id)).await?;
+        if let Some(ended) = duplicate_run.info().and_then(|info| info.close_time.as_ref())
             && lacks_run_at(&runs, Time::from_proto(ended))
         {
             return Ok(None);
         }
-        let began = time(twin.info().and_then(|info| info.start_time.as_ref()));
+        let began = time(duplicate_run.info().and_then(|info| info.start_time.as_ref()));
         let (mut requests, mut is_cancelled) = (HashSet::new(), false);
         // A run knows only the request IDs that it got itself, and the workflow may have continued as new.
         for run in runs {
@@ -245,7 +256,7 @@ impl Migration {
             }
         }
         messages.retain(|event| match is_signal(event) {
-            true => !requests.contains(&request_id(&twin.execution, event)),
+            true => !requests.contains(&request_id(&duplicate_run.execution, event)),
             false => !is_cancelled,
         });
         Ok(Some(messages))
@@ -275,15 +286,18 @@ pub(crate) fn is_message(event: &HistoryEvent) -> bool {
     is_signal(event) || event.event_type() == EventType::WorkflowExecutionCancelRequested
 }
 
-/// The ID with which a message of a twin is sent here: the client's, if the history has it.
-pub(crate) fn request_id(twin: &WorkflowExecution, event: &HistoryEvent) -> String {
+/// The ID with which a message of a duplicate run is sent here: the client's, if the history has it.
+pub(crate) fn request_id(duplicate_run: &WorkflowExecution, event: &HistoryEvent) -> String {
     match &event.attributes {
         Some(Attributes::WorkflowExecutionSignaledEventAttributes(a))
             if !a.request_id.is_empty() =>
         {
             a.request_id.clone()
         }
-        _ => Uuid::new_v5(&twin.run_id.parse().unwrap_or_default(), &event.event_id.to_be_bytes())
-            .to_string(),
+        _ => Uuid::new_v5(
+            &duplicate_run.run_id.parse().unwrap_or_default(),
+            &event.event_id.to_be_bytes(),
+        )
+        .to_string(),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use everspan_proto::enums::TaskQueueType;
 use parking_lot::Mutex;
 
-use crate::{remote::Remote, source::Source, target::Target, twins::TwinPolicy};
+use crate::{duplicate_runs::DuplicateRunPolicy, remote::Remote, source::Source, target::Target};
 
 /// Which runs of a namespace move.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ impl Selection {
 /// Options that override refusals of a migration.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    pub twins: TwinPolicy,
+    pub duplicate_runs: DuplicateRunPolicy,
     /// True to move runs without the fields that this release does not know.
     pub drops_unknown_fields: bool,
 }

@@ -44,7 +44,7 @@ struct Movement {
     held: HeldSchedules,
     report: Mutex<Report>,
     /// Workflow IDs of the roots of families that are moving or were refused, so that their other members do not read
-    /// them again. It also has the IDs in `ready`: their twins wait for the next pass.
+    /// them again. It also has the IDs in `ready`: their duplicate runs wait for the next pass.
     claimed: Mutex<BTreeSet<String>>,
     /// See [`MovedFamily::ready`]. They begin at the end of each pass.
     ready: Mutex<Vec<(Time, WorkflowExecution)>>,
@@ -285,7 +285,7 @@ impl Migration {
         }
         let member = self.source().inspect(run, None).await?;
         // The workflow goes on here, or did.
-        if member.on_source == SourceStatus::Ended || member.is_ended_twin() {
+        if member.on_source == SourceStatus::Ended || member.is_ended_duplicate_run() {
             return Ok(false);
         }
         // A child that is ready begins with its family.

@@ -17,6 +17,7 @@ use uuid::Uuid;
 use crate::{
     admission::about,
     blockers,
+    duplicate_runs::DuplicateRunAction,
     error::{Error, Result, found},
     histories::{self, HistoryReader},
     lists::{self, CopyRule},
@@ -27,7 +28,6 @@ use crate::{
     steps::{SourceStatus, TargetStatus},
     target::target_status,
     task_queues::UsedQueues,
-    twins::TwinAction,
 };
 
 /// Most task queues in a report.
@@ -125,7 +125,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Checks the open runs of a family. Returns none for a twin that would end.
+    /// Checks the open runs of a family. Returns none for a duplicate run that would end.
     async fn examine_family(
         &self,
         family: &[Member],
@@ -138,8 +138,9 @@ impl Migration {
             if on_target.is_some_and(|on_target| target_status(&on_target) == TargetStatus::Begun) {
                 return Err(about(member, Error::Invalid(self.on_both_servers(member).await?)));
             }
-            let action = self.twin_action(member).await.map_err(|error| about(member, error))?;
-            if matches!(action, TwinAction::Merge | TwinAction::Drop) {
+            let action =
+                self.duplicate_run_action(member).await.map_err(|error| about(member, error))?;
+            if matches!(action, DuplicateRunAction::Merge | DuplicateRunAction::Drop) {
                 return Ok(None);
             }
             runs.push(self.examine(member).await.map_err(|error| about(member, error))?);

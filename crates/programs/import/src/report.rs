@@ -47,7 +47,7 @@ pub(crate) struct MovedFamily {
     pub(crate) ready: Vec<(Time, WorkflowExecution)>,
     pub(crate) events: u64,
     pub(crate) started_activities: u64,
-    /// Twins that were ended.
+    /// Duplicate runs that were ended.
     pub(crate) merged: u64,
 }
 
@@ -78,7 +78,7 @@ pub struct Report {
     pub closed_left: u64,
     /// Inactive copies on the old server. They stay there.
     pub inactive_copies: u64,
-    /// Twins that were or would be ended. Their signals go to the workflows that have moved.
+    /// Duplicate runs that were or would be ended. Their signals go to the workflows that have moved.
     pub merged: u64,
     /// Runs that went back to the old server.
     pub returned: u64,

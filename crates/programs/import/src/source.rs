@@ -42,9 +42,9 @@ pub(crate) struct Source<'r> {
 pub(crate) enum Ending {
     /// It continues on another server.
     Moved(Destination),
-    /// It is a twin, and its signals went to the workflow that had moved.
+    /// It is a duplicate run, and its signals went to the workflow that had moved.
     Merged,
-    /// It is a twin of a workflow that has closed.
+    /// It is a duplicate run of a workflow that has closed.
     Dropped,
     /// The reset of an undo took its workflow ID.
     Displaced,
@@ -115,8 +115,8 @@ impl Member {
         }
     }
 
-    /// True if a migration ended it as a twin.
-    pub(crate) fn is_ended_twin(&self) -> bool {
+    /// True if a migration ended it as a duplicate run.
+    pub(crate) fn is_ended_duplicate_run(&self) -> bool {
         matches!(self.ending, Some(Ending::Merged | Ending::Dropped))
     }
 

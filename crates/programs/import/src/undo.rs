@@ -104,8 +104,8 @@ impl Migration {
         self.await_lists(Instant::now()).await;
         let mend =
             async |run: WorkflowExecution| match found(self.source().inspect(&run, None).await)? {
-                Some(twin) if twin.ending == Some(Ending::Displaced) => {
-                    self.forward_displaced_signals(&twin).await
+                Some(duplicate_run) if duplicate_run.ending == Some(Ending::Displaced) => {
+                    self.forward_displaced_signals(&duplicate_run).await
                 }
                 _ => Ok(()),
             };
@@ -223,9 +223,9 @@ impl Migration {
         }
         let latest = self.source().inspect(&member.sibling(""), None).await?.execution;
         if latest != member.execution {
-            let twin = latest.run_id;
+            let duplicate_run = latest.run_id;
             return Err(Error::Invalid(format!(
-                "it has the duplicate run {twin} on the old server"
+                "it has the duplicate run {duplicate_run} on the old server"
             )));
         }
         if !description.pending_activities.is_empty() {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum, builder::BoolishValueParser};
-use everspan_import::{Options, TwinPolicy};
+use everspan_import::{DuplicateRunPolicy, Options};
 
 use everspan_client::connect::NodeArgs;
 
@@ -139,7 +139,7 @@ pub(crate) struct ImportArgs {
     /// (end), migrate it if the first run has closed (run), or terminate the first run and migrate the duplicate
     /// (replace) [default: end retries of the same start, and report ambiguous cases]
     #[arg(long, value_name = "WHAT", requires = "from-address", conflicts_with = "undo")]
-    pub(crate) twins: Option<Twins>,
+    pub(crate) twins: Option<DuplicateRunFlag>,
     /// Migrate workflows even if they have fields that this release does not know, and drop those fields
     #[arg(long, requires = "from-address")]
     pub(crate) drop_unknown_fields: bool,
@@ -152,7 +152,7 @@ pub(crate) struct ImportArgs {
 
 /// Values of `--twins`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Twins {
+pub(crate) enum DuplicateRunFlag {
     /// Terminate the duplicate, and forward its signals to the migrated workflow if that is open
     End,
     /// Migrate the duplicate as a new run, if the migrated workflow has closed
@@ -176,13 +176,13 @@ impl ImportArgs {
     }
 
     pub(super) fn options(&self) -> Options {
-        let twins = match self.twins {
-            None => TwinPolicy::Unspecified,
-            Some(Twins::End) => TwinPolicy::End,
-            Some(Twins::Run) => TwinPolicy::Run,
-            Some(Twins::Replace) => TwinPolicy::Replace,
+        let duplicate_runs = match self.twins {
+            None => DuplicateRunPolicy::Unspecified,
+            Some(DuplicateRunFlag::End) => DuplicateRunPolicy::End,
+            Some(DuplicateRunFlag::Run) => DuplicateRunPolicy::Run,
+            Some(DuplicateRunFlag::Replace) => DuplicateRunPolicy::Replace,
         };
-        Options { twins, drops_unknown_fields: self.drop_unknown_fields }
+        Options { duplicate_runs, drops_unknown_fields: self.drop_unknown_fields }
     }
 
     pub(super) fn mode(&self) -> Mode {

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::Verification;
 use crate::{
     blockers::{self, Requests},
+    duplicate_runs::DuplicateRunAction,
     error::{Error, Result, found},
     family::{QUIET_PAUSE, QUIET_TRIES},
     histories::{self, HistoryReader},
@@ -22,7 +23,6 @@ use crate::{
     source::{Ending, Member},
     steps::{SourceStatus, TargetStatus},
     target::target_status,
-    twins::TwinAction,
     unknown_fields,
 };
 
@@ -132,9 +132,9 @@ impl<T> Verification<'_, T> {
     }
 
     async fn compare_open(&self, member: &Member) -> Result<Finding> {
-        Ok(match self.migration.twin_action(member).await {
-            Ok(TwinAction::Move) => Finding::Remaining,
-            // Clients that still use the old address start twins without end.
+        Ok(match self.migration.duplicate_run_action(member).await {
+            Ok(DuplicateRunAction::Move) => Finding::Remaining,
+            // Clients that still use the old address start duplicate runs without end.
             Ok(_) | Err(Error::Invalid(_)) if self.purpose == Purpose::Move => Finding::Remaining,
             Ok(_) => Finding::Unfinished(
                 "it started on the old server after its workflow was migrated".into(),
@@ -144,10 +144,10 @@ impl<T> Verification<'_, T> {
         })
     }
 
-    async fn compare_merged(&self, twin: &Member) -> Result<Finding> {
+    async fn compare_merged(&self, duplicate_run: &Member) -> Result<Finding> {
         let mut tries = 0;
         loop {
-            let Some(missing) = self.migration.missing_messages(twin).await? else {
+            let Some(missing) = self.migration.missing_messages(duplicate_run).await? else {
                 let why = "its signals cannot be compared: the run that got them is deleted";
                 return Ok(Finding::Warning(why.into()));
             };
@@ -192,7 +192,7 @@ impl<T> Verification<'_, T> {
         // Only a worker or a client that was faster than the command brings these about.
         let late = blockers::blocker(&member.description).or(member.distant_relative.clone());
         findings.extend(late.map(|why| Finding::Fault(format!("it was migrated, although {why}"))));
-        findings.extend(self.closed_twins(member).await?);
+        findings.extend(self.closed_duplicate_runs(member).await?);
         if !findings.iter().any(|finding| matches!(finding, Finding::Fault(_))) {
             findings.push(Finding::Verified);
         }
@@ -291,7 +291,7 @@ impl<T> Verification<'_, T> {
     }
 
     /// Finds the later runs on the old server that have closed there, and that did work or got signals.
-    async fn closed_twins(&self, member: &Member) -> Result<Vec<Finding>> {
+    async fn closed_duplicate_runs(&self, member: &Member) -> Result<Vec<Finding>> {
         let Migration { from, to, namespace, .. } = self.migration;
         let source = self.migration.source();
         let latest = found(source.describe(&member.execution.workflow_id, "").await)?;
@@ -304,19 +304,20 @@ impl<T> Verification<'_, T> {
         let query = lists::runs_of(&member.execution.workflow_id);
         let on_target = lists::all(to, namespace, &query).await?;
         let ended = time(member.info().and_then(|info| info.close_time.as_ref()));
-        let mut twins = lists::all(from, namespace, &query).await?;
-        twins.retain(|twin| twin.execution != latest.execution);
+        let mut duplicate_runs = lists::all(from, namespace, &query).await?;
+        duplicate_runs.retain(|duplicate_run| duplicate_run.execution != latest.execution);
         let mut findings = Vec::new();
-        for twin in twins.into_iter().chain([latest]) {
-            let began = time(twin.start_time.as_ref());
-            let overlaps =
-                on_target.iter().any(|run| run.execution != twin.execution && was_open(run, began));
-            let run = twin.execution.unwrap_or_default();
-            if twin.close_time.is_none() || began < ended || run == member.execution {
+        for duplicate_run in duplicate_runs.into_iter().chain([latest]) {
+            let began = time(duplicate_run.start_time.as_ref());
+            let overlaps = on_target
+                .iter()
+                .any(|run| run.execution != duplicate_run.execution && was_open(run, began));
+            let run = duplicate_run.execution.unwrap_or_default();
+            if duplicate_run.close_time.is_none() || began < ended || run == member.execution {
                 continue;
             }
-            let Some(twin) = found(source.inspect(&run, None).await)? else { continue };
-            if !matches!(twin.ending, None | Some(Ending::ByParent)) {
+            let Some(duplicate_run) = found(source.inspect(&run, None).await)? else { continue };
+            if !matches!(duplicate_run.ending, None | Some(Ending::ByParent)) {
                 continue;
             }
             let is_work = |event: &HistoryEvent| {

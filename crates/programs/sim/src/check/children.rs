@@ -45,7 +45,7 @@ pub(super) fn requested(run: &Run, _: &Observations, histories: &Histories) -> C
             && !is_forgotten()
     });
     match earlier.find(|other| is_child(other, parent, *initiated, histories)) {
-        Some(twin) => Err(format!("run {} is the same child", twin.id)),
+        Some(duplicate_run) => Err(format!("run {} is the same child", duplicate_run.id)),
         None => Ok(()),
     }
 }

@@ -6,9 +6,9 @@
 
 use everspan_types::Time;
 
-/// How the user wants twins to be treated.
+/// How the user wants duplicate runs to be treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TwinPolicy {
+pub enum DuplicateRunPolicy {
     #[default]
     Unspecified,
     /// They are retries of a start.
@@ -21,7 +21,7 @@ pub enum TwinPolicy {
 
 /// A run on the old server.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Twin {
+pub(crate) struct DuplicateRun {
     pub(crate) start_time: Time,
     /// True if a worker has completed one of its tasks.
     pub(crate) has_run: bool,
@@ -30,7 +30,7 @@ pub(crate) struct Twin {
     pub(crate) messages: Messages,
 }
 
-/// The signals and the cancel request that a twin received.
+/// The signals and the cancel request that a duplicate run received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Messages {
     None,
@@ -49,49 +49,58 @@ pub(crate) enum Original {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TwinAction {
+pub(crate) enum DuplicateRunAction {
     /// It moves like any run.
     Move,
     /// Its messages go to the workflow here, and it ends.
     Merge,
     /// It ends.
     Drop,
-    /// The workflow here is terminated, and the twin moves.
+    /// The workflow here is terminated, and the duplicate run moves.
     Replace,
     /// It stays, for this reason.
     Refuse(&'static str),
 }
 
-/// Decides about the twin of a workflow that came from the old server.
-pub(crate) fn decide(policy: TwinPolicy, twin: Twin, original: Original) -> TwinAction {
+/// Decides about the duplicate run of a workflow that came from the old server.
+pub(crate) fn decide(
+    policy: DuplicateRunPolicy,
+    duplicate_run: DuplicateRun,
+    original: Original,
+) -> DuplicateRunAction {
     match (policy, original) {
-        (TwinPolicy::End, Original::Open) => TwinAction::Merge,
-        (TwinPolicy::End, _) => TwinAction::Drop,
-        (TwinPolicy::Replace, Original::Open) => TwinAction::Replace,
-        (_, Original::Open) if twin.has_run => TwinAction::Refuse(
+        (DuplicateRunPolicy::End, Original::Open) => DuplicateRunAction::Merge,
+        (DuplicateRunPolicy::End, _) => DuplicateRunAction::Drop,
+        (DuplicateRunPolicy::Replace, Original::Open) => DuplicateRunAction::Replace,
+        (_, Original::Open) if duplicate_run.has_run => DuplicateRunAction::Refuse(
             "this duplicate run started on the old server after its workflow was migrated, and a worker has run \
              it: `--twins end` terminates the duplicate, and `--twins replace` terminates the migrated run",
         ),
-        (_, Original::Open) if twin.is_same_start || twin.messages == Messages::WithStart => {
-            TwinAction::Merge
+        (_, Original::Open)
+            if duplicate_run.is_same_start || duplicate_run.messages == Messages::WithStart =>
+        {
+            DuplicateRunAction::Merge
         }
-        (_, Original::Open) => TwinAction::Refuse(
+        (_, Original::Open) => DuplicateRunAction::Refuse(
             "this duplicate run started on the old server with another type or input after its workflow was \
              migrated: `--twins end` terminates the duplicate, and `--twins replace` terminates the migrated run",
         ),
-        (TwinPolicy::Run | TwinPolicy::Replace, _) => TwinAction::Move,
-        (_, Original::Completed(at) | Original::Failed(at)) if twin.start_time <= at => {
-            match twin.is_same_start && twin.messages == Messages::None && !twin.has_run {
-                true => TwinAction::Drop,
-                false => TwinAction::Refuse(
+        (DuplicateRunPolicy::Run | DuplicateRunPolicy::Replace, _) => DuplicateRunAction::Move,
+        (_, Original::Completed(at) | Original::Failed(at)) if duplicate_run.start_time <= at => {
+            match duplicate_run.is_same_start
+                && duplicate_run.messages == Messages::None
+                && !duplicate_run.has_run
+            {
+                true => DuplicateRunAction::Drop,
+                false => DuplicateRunAction::Refuse(
                     "this duplicate run started on the old server while the migrated run was open, and the \
                      migrated run closed before they could be merged: --twins run migrates it as a new run, \
                      --twins end terminates it",
                 ),
             }
         }
-        (_, Original::Failed(_)) => TwinAction::Move,
-        (_, Original::Completed(_)) => TwinAction::Refuse(
+        (_, Original::Failed(_)) => DuplicateRunAction::Move,
+        (_, Original::Completed(_)) => DuplicateRunAction::Refuse(
             "this duplicate run started on the old server after the migrated run had completed, and may repeat \
              its work: --twins run migrates it as a new run, --twins end terminates it",
         ),
@@ -104,17 +113,17 @@ mod tests {
 
     use super::*;
 
-    fn cases() -> Vec<(Twin, Original)> {
+    fn cases() -> Vec<(DuplicateRun, Original)> {
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
         let mut cases = Vec::new();
         for bits in 0..8 {
             for messages in [Messages::None, Messages::WithStart, Messages::Later] {
                 let (has_run, is_same_start) = (bits & 1 > 0, bits & 2 > 0);
                 let start_time = at(if bits & 4 > 0 { 1 } else { 3 });
-                let twin = Twin { start_time, has_run, is_same_start, messages };
+                let duplicate_run = DuplicateRun { start_time, has_run, is_same_start, messages };
                 let originals =
                     [Original::Open, Original::Completed(at(2)), Original::Failed(at(2))];
-                cases.extend(originals.map(|original| (twin, original)));
+                cases.extend(originals.map(|original| (duplicate_run, original)));
             }
         }
         cases
@@ -122,34 +131,41 @@ mod tests {
 
     #[test]
     fn nothing_is_lost_or_repeated_unless_the_user_says_so() {
-        for (twin, original) in cases() {
-            let is_right = match decide(TwinPolicy::Unspecified, twin, original) {
-                TwinAction::Move => {
-                    matches!(original, Original::Failed(at) if at < twin.start_time)
+        for (duplicate_run, original) in cases() {
+            let is_right = match decide(DuplicateRunPolicy::Unspecified, duplicate_run, original) {
+                DuplicateRunAction::Move => {
+                    matches!(original, Original::Failed(at) if at < duplicate_run.start_time)
                 }
-                TwinAction::Merge => original == Original::Open && !twin.has_run,
-                TwinAction::Drop => twin.messages == Messages::None && twin.is_same_start,
-                TwinAction::Replace => false,
-                TwinAction::Refuse(why) => why.contains("--twins"),
+                DuplicateRunAction::Merge => original == Original::Open && !duplicate_run.has_run,
+                DuplicateRunAction::Drop => {
+                    duplicate_run.messages == Messages::None && duplicate_run.is_same_start
+                }
+                DuplicateRunAction::Replace => false,
+                DuplicateRunAction::Refuse(why) => why.contains("--twins"),
             };
-            assert!(is_right, "{twin:?}, {original:?}");
+            assert!(is_right, "{duplicate_run:?}, {original:?}");
         }
     }
 
     #[test]
     fn each_refusal_names_flags_that_lift_it() {
         let flags = [
-            ("--twins end", TwinPolicy::End),
-            ("--twins run", TwinPolicy::Run),
-            ("--twins replace", TwinPolicy::Replace),
+            ("--twins end", DuplicateRunPolicy::End),
+            ("--twins run", DuplicateRunPolicy::Run),
+            ("--twins replace", DuplicateRunPolicy::Replace),
         ];
-        for (twin, original) in cases() {
-            let TwinAction::Refuse(why) = decide(TwinPolicy::Unspecified, twin, original) else {
+        for (duplicate_run, original) in cases() {
+            let DuplicateRunAction::Refuse(why) =
+                decide(DuplicateRunPolicy::Unspecified, duplicate_run, original)
+            else {
                 continue;
             };
             for (_, policy) in flags.iter().filter(|(flag, _)| why.contains(flag)) {
-                let action = decide(*policy, twin, original);
-                assert!(!matches!(action, TwinAction::Refuse(_)), "{twin:?}, {original:?}");
+                let action = decide(*policy, duplicate_run, original);
+                assert!(
+                    !matches!(action, DuplicateRunAction::Refuse(_)),
+                    "{duplicate_run:?}, {original:?}"
+                );
             }
         }
     }
