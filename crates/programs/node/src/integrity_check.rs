@@ -22,7 +22,7 @@ use crate::progress_file::ProgressFile;
 
 /// The file with the position of a running check of pages.
 const PAGE_POSITION: &str = "everspan.checking";
-/// The file with the [`IntegrityCheckPosition`], so that restarts neither postpone a patrol nor begin it again.
+/// The file with the [`IntegrityCheckPosition`], so that restarts neither postpone a check nor begin it again.
 const POSITION: &str = "everspan.patrolled";
 /// Length of a pause, as a multiple of the read before it. A busy shard answers late, and so gets longer pauses.
 const REST_FACTOR: u32 = 49;
@@ -36,7 +36,7 @@ const ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 struct IntegrityCheckPosition {
-    /// End of the last complete patrol, since 1970.
+    /// End of the last complete check, since 1970.
     ended: Duration,
     /// The shard to read next; 0 is the meta group.
     next: u32,
@@ -61,7 +61,7 @@ fn wall() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Patrols for ever, unless `interval` is zero.
+/// Repeats the integrity check for ever, unless `interval` is zero.
 pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) {
     if interval.is_zero() {
         return;

@@ -151,7 +151,7 @@ impl Simulation {
     }
 
     /// Makes each replica with damaged rows read its pages.
-    fn patrol(&mut self, node: u64) {
+    fn check_integrity(&mut self, node: u64) {
         let (machine, mut cx) = self.at(node);
         let Some(up) = &mut machine.up else { return };
         for id in (META..=cx.setup.all_shards()).filter(|id| machine.store.is_damaged(*id)) {
@@ -176,7 +176,7 @@ impl Simulation {
     /// One step of the settlement. True once all replicas are whole and vote.
     pub(super) fn settle_disks(&mut self, settled_for: Duration) -> bool {
         if self.setup.mutation != Some(Mutation::SkipPatrol) {
-            self.setup.nodes().into_iter().for_each(|node| self.patrol(node));
+            self.setup.nodes().into_iter().for_each(|node| self.check_integrity(node));
         }
         let (is_healed, is_damaged) = (self.are_disks_healed(), self.has_damaged_rows());
         let is_whole = is_healed && !is_damaged;

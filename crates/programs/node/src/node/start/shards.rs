@@ -171,7 +171,7 @@ impl StartContext<'_> {
             )
         });
         let (tasks, heartbeats) = (self.tasks.clone(), self.tasks.on(&self.threads.peers));
-        let patrol_interval = self.config.storage.patrol_interval_ms;
+        let integrity_check_interval = self.config.storage.patrol_interval_ms;
         let reserve = self.config.storage.reserve_bytes;
         let retained_bytes_max = self.config.cluster.lag_disk_bytes_max;
         let is_alone = !crate::cluster::names_others(self.config);
@@ -185,7 +185,7 @@ impl StartContext<'_> {
             tasks.spawn(crate::integrity_check::run(
                 placement.clone(),
                 dir.clone(),
-                patrol_interval,
+                integrity_check_interval,
             ));
             tasks.spawn_loop("node usage", node_usage::follow(peers.clone(), dir.clone()));
             tasks.spawn_loop(
