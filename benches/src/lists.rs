@@ -22,9 +22,9 @@ use tokio::task::JoinSet;
 use crate::{
     Result,
     load::{Client, NAMESPACE, connect, polling},
-    page,
     report::{Latencies, mib},
     server::{self, DataLocation, Server},
+    web_ui_latency,
 };
 
 /// Executions that share a value of the indexed keyword.
@@ -199,7 +199,7 @@ impl Lists {
             }
         }
         beside_a_count(&client).await?;
-        page::print(&server, self.calls)?;
+        web_ui_latency::print(&server, self.calls)?;
         let usage = server.usage()?;
         println!("RSS {:.0} MiB, disk {:.0} MiB", mib(usage.rss), mib(usage.disk));
         Ok(())

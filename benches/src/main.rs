@@ -56,7 +56,6 @@ mod memory;
 mod moving;
 mod neighbour;
 mod nodes;
-mod page;
 mod ratios;
 mod report;
 mod restore;
@@ -68,6 +67,7 @@ mod steady;
 mod storage;
 mod updates;
 mod waiting;
+mod web_ui_latency;
 mod whole;
 
 use std::{

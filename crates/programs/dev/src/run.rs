@@ -93,13 +93,13 @@ fn run(
         }
         let ui = ui.as_ref().map(|ui| format!("UI    {}\n  ", ui.url)).unwrap_or_default();
         let own =
-            web_ui.filter(|_| config.http.page).map(|args| args.serve_own_page(&listens, http));
+            web_ui.filter(|_| config.http.page).map(|args| args.serve_builtin_ui(&listens, http));
         let own = own.transpose().unwrap_or_else(|error| {
             let _ =
                 writeln!(std::io::stderr(), "everspan: the web UI has no port of its own: {error}");
             None
         });
-        let page = own.flatten().unwrap_or_else(|| format!("{}://{http}", scheme(&config)));
+        let web_ui_url = own.flatten().unwrap_or_else(|| format!("{}://{http}", scheme(&config)));
         println(&format!(
             "\nEverspan {version} is ready.\n\n  \
              gRPC  {grpc}\n  \
@@ -107,8 +107,8 @@ fn run(
              {ui}\
              {injected}\
              Data  {dir}{kept}\n\n\
-             {connect}Stop it with Ctrl-C.\n{page}",
-            page = see(&config, &page),
+             {connect}Stop it with Ctrl-C.\n{web_ui_hint}",
+            web_ui_hint = see(&config, &web_ui_url),
             scheme = scheme(&config),
             connect = tls.as_ref().map(|tls| tls.described(grpc, http)).unwrap_or_default(),
             version = env!("CARGO_PKG_VERSION"),
@@ -163,11 +163,11 @@ fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Resu
     };
     let connect = tls.and_then(described).unwrap_or_default();
     let first = cluster.nodes.first().map(|node| format!("{scheme}://{}", reachable(node.http)));
-    let page = first.map(|url| see(&config, &url)).unwrap_or_default();
+    let web_ui_hint = first.map(|url| see(&config, &url)).unwrap_or_default();
     let dir = std::path::absolute(&config.node.data_dir).unwrap_or(config.node.data_dir);
     println(&format!(
         "\nEverspan {version} is ready, as a cluster of {} nodes.\n\n\
-         {lines}  Data, logs  {}{}\n\n{connect}Stop it with Ctrl-C.\n{page}",
+         {lines}  Data, logs  {}{}\n\n{connect}Stop it with Ctrl-C.\n{web_ui_hint}",
         args.nodes,
         dir.display(),
         if args.ephemeral { " (ephemeral)" } else { "" },

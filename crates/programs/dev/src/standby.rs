@@ -110,8 +110,8 @@ pub(crate) fn run(
                 () = signals.first() => Err(DrillError::Interrupted),
             }
         } else {
-            let page = base.http.page;
-            let greeting = Greeting { address, sites: &sites, dir: &dir, is_ephemeral, page };
+            let has_web_ui = base.http.page;
+            let greeting = Greeting { address, sites: &sites, dir: &dir, is_ephemeral, has_web_ui };
             println(&greeting.text(&cluster).await);
             watch(&mut cluster, &sites, &mut signals).await;
             Ok(())
@@ -135,7 +135,7 @@ struct Greeting<'a> {
     sites: &'a [SiteAddresses],
     dir: &'a Path,
     is_ephemeral: bool,
-    page: bool,
+    has_web_ui: bool,
 }
 
 impl Greeting<'_> {
@@ -178,7 +178,7 @@ impl Greeting<'_> {
             http_port = last.http.port().saturating_add(1),
             store = quoted(&dir.join(STORE)),
         );
-        if self.page {
+        if self.has_web_ui {
             let _ = writeln!(text, "\nOpen the web UI at http://{}/", sites[primary].http);
         }
         text

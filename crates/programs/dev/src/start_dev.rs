@@ -148,7 +148,7 @@ impl StartDevArgs {
                 http
             }
         };
-        let (codec, unknown) = self.web_ui.for_own_page();
+        let (codec, unknown) = self.web_ui.for_builtin_ui();
         warnings.extend(unknown);
         let level = match self.log_level {
             Level::Debug => "debug",

@@ -32,7 +32,7 @@ pub const COMMAND: &str = "attend-web-ui";
 const CONFIG: &str = "everspan";
 /// Default distance between the ports of the Web UI and the gRPC API.
 const PORT_ABOVE: u16 = 1000;
-/// Most connections at a time to the server's own page at the Web UI's address.
+/// Most connections at a time to the built-in web UI at the address of Temporal's.
 const CONNECTIONS_MAX: usize = 500;
 /// Interval between checks that the Web UI still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -91,8 +91,8 @@ impl WebUiArgs {
         .to_string()
     }
 
-    /// The settings and warnings that follow from these flags if the server's own page takes the Web UI's place.
-    pub(crate) fn for_own_page(&self) -> (Option<(String, String)>, Vec<String>) {
+    /// The settings and warnings that follow from these flags if the built-in web UI replaces Temporal's.
+    pub(crate) fn for_builtin_ui(&self) -> (Option<(String, String)>, Vec<String>) {
         if self.headless || program().is_some() {
             return (None, Vec::new());
         }
@@ -108,11 +108,11 @@ impl WebUiArgs {
         (codec, warnings.collect())
     }
 
-    /// Serves the server's own page at the Web UI's address, if that has no program. Returns its URL.
+    /// Serves the built-in web UI at the address of Temporal's, if that has no program. Returns its URL.
     ///
     /// # Errors
     /// If the port that `--ui-port` names is in use.
-    pub(crate) fn serve_own_page(
+    pub(crate) fn serve_builtin_ui(
         &self,
         listens: &Address,
         http: SocketAddr,

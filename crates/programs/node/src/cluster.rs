@@ -116,7 +116,7 @@ pub(crate) struct NodeServices {
     pub(crate) frontend: Arc<OnceLock<Frontend>>,
     pub(crate) drills: Arc<OnceLock<DrillMember>>,
     pub(crate) backup: Arc<OnceLock<everspan_backup::continuous::ContinuousBackup>>,
-    pub(crate) page: Arc<OnceLock<PageNodes>>,
+    pub(crate) web_ui: Arc<OnceLock<PageNodes>>,
 }
 
 impl NodeServices {
@@ -157,7 +157,7 @@ impl Service for NodeServices {
                 answer(&self.meta, |part| async move { part.answer(request, check_spare).await })
             }
             Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&request) }),
-            Topic::Page => answer(&self.page, |part| async move { part.answer(request).await }),
+            Topic::Page => answer(&self.web_ui, |part| async move { part.answer(request).await }),
             Topic::Backup => answer(&self.backup, |part| async move { part.answer(request).await }),
             Topic::Drills => answer(&self.drills, |part| async move { part.answer(&request) }),
         }

@@ -14,7 +14,7 @@ pub(super) struct ClientPorts {
     pub(super) tls: Option<Tls>,
     /// How clients authenticate, if they have to.
     pub(super) access: Option<Access>,
-    /// Where people sign in to the page, if not with keys alone.
+    /// Where people sign in to the web UI, if not with keys alone.
     pub(super) provider: Option<IdentityProvider>,
     pub(super) http: StartingPort,
 }

@@ -25,11 +25,11 @@ use crate::{
 };
 
 impl StartContext<'_> {
-    /// The web page.
-    fn page(&self, peers: Peers, has_faults: bool) -> HttpRoutes {
+    /// The routes of the web UI.
+    fn web_ui(&self, peers: Peers, has_faults: bool) -> HttpRoutes {
         let Config { cluster, http, .. } = self.config;
         let nodes =
-            self.parts.page.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
+            self.parts.web_ui.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
         everspan_web::routes(PageOptions {
             cluster_name: cluster.name.as_str().to_owned(),
             codec: http.codec_url.get().map(|url| everspan_web::CodecOptions {
@@ -125,7 +125,7 @@ impl StartContext<'_> {
             allowed_hosts: http.allowed_hosts.clone(),
             message_bytes_max: grpc.message_bytes_max,
             body_bytes_max: http.body_bytes_max,
-            pages: http.page.then(|| self.page(peers, has_faults)),
+            pages: http.page.then(|| self.web_ui(peers, has_faults)),
             http_threads: self.threads.counts.http,
             is_ready: !cluster.is_set(),
         };
