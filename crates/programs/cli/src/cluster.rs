@@ -299,7 +299,7 @@ async fn fetch_cluster(client: &mut Client) -> Result<Cluster, String> {
 async fn has_its_part(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(), String> {
     let mut progress = ProgressLog::of(args);
     let mut leaderless = LeaderlessShards::default();
-    let (mut calm_polls, mut had) = (0, 0);
+    let (mut polls_at_rest, mut had) = (0, 0);
     loop {
         let cluster = fetch_cluster(client).await?;
         leaderless.check(&cluster.shards)?;
@@ -308,11 +308,11 @@ async fn has_its_part(args: &ClusterArgs, client: &mut Client, node: u64) -> Res
         let count = cluster.nodes.iter().filter(|n| n.state == "up" && n.is_there).count();
         let replicas: usize = cluster.shards.iter().map(|s| s.wanted.len()).sum();
         let has = found.map_or(0, |n| n.replicas as usize);
-        let is_calm = found.is_some() && moving == 0;
-        calm_polls = if is_calm && has == had { calm_polls + 1 } else { 0 };
+        let is_at_rest = found.is_some() && moving == 0;
+        polls_at_rest = if is_at_rest && has == had { polls_at_rest + 1 } else { 0 };
         had = has;
         // A node in a large zone gets less than the average.
-        if is_calm && (has + 1 >= replicas / count.max(1) || calm_polls > POLLS_MAX) {
+        if is_at_rest && (has + 1 >= replicas / count.max(1) || polls_at_rest > POLLS_MAX) {
             progress.say(format!("node {node} has {}\n", counted(has, "replica")));
             return Ok(());
         }

@@ -86,7 +86,7 @@ fn purge_delay_ms(pressure: Pressure) -> c_long {
     }
 }
 
-/// By itself, the allocator looks for free pages only when it gives one up, which a calm node may not do for hours.
+/// By itself, the allocator looks for free pages only when it gives one up, which an idle node may not do for hours.
 fn return_free_memory(pressure: Pressure, delay_ms_max: c_long) {
     let delay_ms = purge_delay_ms(pressure).min(delay_ms_max);
     let is_shorter = delay_ms < mimalloc::option_get(mi_option_purge_delay);
@@ -111,11 +111,11 @@ fn measure() {
         }
         has_reported = pressure >= if has_reported { Pressure::Evict } else { Pressure::Throttle };
         let is_changing = resident.abs_diff(before) > budget().limit() / 1_000;
-        let is_calm = !is_changing && pressure == Pressure::None;
+        let is_steady = !is_changing && pressure == Pressure::None;
         before = resident;
         return_free_memory(pressure, delay_ms_max);
         std::thread::sleep(EVERY.0);
-        if is_calm {
+        if is_steady {
             budget().wait_for_growth(EVERY.1);
         }
     }

@@ -180,7 +180,7 @@ impl CountedCluster {
     /// Brings the cluster to where it is after a while: nodes know all leaders, workers poll, and shards sleep.
     fn start(&mut self) -> Result<(), ScaleError> {
         let world = &mut self.world;
-        world.is_calm = true;
+        world.is_winding_down = true;
         let nodes = world.setup.nodes();
         nodes.iter().for_each(|node| world.start_node(*node));
         for up in world.machines.iter().flat_map(|machine| &machine.up) {

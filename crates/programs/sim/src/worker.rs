@@ -126,17 +126,17 @@ pub(crate) struct WorkerContext<'a> {
     pub(crate) record: &'a mut Observations,
     pub(crate) setup: &'a Setup,
     /// True after the faults. Workers then complete all that they can.
-    pub(crate) is_calm: bool,
+    pub(crate) is_winding_down: bool,
 }
 
 impl WorkerContext<'_> {
     /// True if the worker drops the task without an answer.
     pub(crate) fn is_lazy(&mut self) -> bool {
-        !self.is_calm && self.sched.rng.chance(self.setup.laziness)
+        !self.is_winding_down && self.sched.rng.chance(self.setup.laziness)
     }
 
     pub(crate) fn think(&mut self) -> Duration {
-        if self.is_calm {
+        if self.is_winding_down {
             self.sched.rng.millis(1, 50)
         } else if self.sched.rng.chance(10) {
             self.sched.rng.millis(1_000, 15_000)
@@ -237,7 +237,7 @@ impl Workers {
         }
         let wait = cx.think();
         let task_token = task.task_token.clone();
-        if !is_whole || (!cx.is_calm && cx.sched.rng.chance(4)) {
+        if !is_whole || (!cx.is_winding_down && cx.sched.rng.chance(4)) {
             // The worker cannot continue from here. The next attempt shows the history from its start.
             return cx.respond(by, &calls::FAIL_TASK, &execution.workflow_id, wait, |name| {
                 Call::RespondWorkflowTaskFailed(Box::new(api::RespondWorkflowTaskFailedRequest {
@@ -251,12 +251,12 @@ impl Workers {
         }
         let is_paged = !task.next_page_token.is_empty();
         let query_results = answers(task);
-        let force = !cx.is_calm && cx.sched.rng.chance(8);
+        let force = !cx.is_winding_down && cx.sched.rng.chance(8);
         let inline = cx.sched.rng.chance(50);
-        let stays = is_cached && !is_paged && (cx.is_calm || cx.sched.rng.chance(80));
+        let stays = is_cached && !is_paged && (cx.is_winding_down || cx.sched.rng.chance(80));
         let wait_sticky = Duration::from_millis(cx.sched.rng.between(200, 5_000));
-        let calm = cx.is_calm;
-        if calm && !view.is_quiet() {
+        let is_winding_down = cx.is_winding_down;
+        if is_winding_down && !view.is_quiet() {
             let run = &execution.run_id;
             cx.sched.log(|| format!("{run} waits for {view:?}"));
         }
@@ -267,15 +267,15 @@ impl Workers {
         let behavior = versions::behavior(&execution.workflow_id);
         let mut rng = cx.sched.rng.clone();
         let (decided, setup) = (&view, cx.setup);
-        let updates = updates::decide(&mut rng, task, decided, calm);
+        let updates = updates::decide(&mut rng, task, decided, is_winding_down);
         cx.respond(by, &calls::COMPLETE_TASK, &execution.workflow_id, wait, |name| {
             let mut commands = updates.commands;
-            let more: Vec<Command> = if !calm
+            let more: Vec<Command> = if !is_winding_down
                 && setup.limits_only_workflows
                 && execution.workflow_id.starts_with("workflow")
             {
                 commands::family(&mut rng, decided, name)
-            } else if !calm && !ends_soon {
+            } else if !is_winding_down && !ends_soon {
                 let crowd =
                     if has_limits { commands::crowd(&mut rng, decided, name) } else { Vec::new() };
                 [crowd, commands::draw(&mut rng, setup, decided, name)].concat()
@@ -321,10 +321,10 @@ impl Workers {
         let id = task.workflow_execution.clone().unwrap_or_default().workflow_id;
         let token = &task.task_token;
         let mut wait = cx.think();
-        if cx.is_lazy() || (cx.setup.limits_only_activities && !cx.is_calm) {
+        if cx.is_lazy() || (cx.setup.limits_only_activities && !cx.is_winding_down) {
             return;
         }
-        while cx.sched.rng.chance(if cx.is_calm { 10 } else { 35 }) {
+        while cx.sched.rng.chance(if cx.is_winding_down { 10 } else { 35 }) {
             self.beats += 1;
             let (task_token, details) = (token.clone(), payload::text(&self.beats.to_string()));
             cx.respond(by, &calls::HEARTBEAT, &id, wait, |name| {
@@ -343,7 +343,7 @@ impl Workers {
             return;
         }
         let task_token = token.clone();
-        let fails = !cx.is_calm && cx.sched.rng.chance(30);
+        let fails = !cx.is_winding_down && cx.sched.rng.chance(30);
         if fails {
             let is_final = cx.sched.rng.chance(25);
             return cx.respond(by, &calls::FAIL_ACTIVITY, &id, wait, |name| {

@@ -140,7 +140,7 @@ pub(crate) struct Simulation {
     faults: u32,
     /// The last step of the settlement in which all shards had leaders.
     led_step: u32,
-    pub(crate) is_calm: bool,
+    pub(crate) is_winding_down: bool,
     /// True at the end, when clients and workers stop.
     pub(crate) is_over: bool,
 }
@@ -201,7 +201,7 @@ impl Simulation {
         record.old_nodes.extend(setup.nodes().into_iter().filter(|_| setup.upgrade.is_some()));
         record.old_protocol = setup.old_protocol;
         record.has_versions = setup.versions > 0;
-        let (polled, is_calm, is_over) = (BTreeMap::new(), false, false);
+        let (polled, is_winding_down, is_over) = (BTreeMap::new(), false, false);
         let driver = PlacementDriver::new();
         let deployments = Deployments::new(&setup);
         let keepers = (0..setup.keepers).map(|_| ScheduleClient::default()).collect();
@@ -220,7 +220,7 @@ impl Simulation {
             role: FreezeOrder::default(),
             faults: 0,
             led_step: 0,
-            is_calm,
+            is_winding_down,
             is_over,
         })
     }
@@ -426,7 +426,7 @@ impl Simulation {
 
     /// A client lists runs.
     fn list(&mut self) {
-        if self.is_over || self.is_calm {
+        if self.is_over || self.is_winding_down {
             return;
         }
         let node = self.pick_node();
@@ -533,7 +533,7 @@ impl Simulation {
     }
 
     fn fault(&mut self) {
-        if self.is_calm {
+        if self.is_winding_down {
             return;
         }
         let is_chosen = |name| self.setup.faults.is_none_or(|names| names.contains(&name));

@@ -97,7 +97,7 @@ impl Workers {
                 answered(token, name, started(outcome))
             });
         };
-        match cx.sched.rng.below(if cx.is_calm { 8 } else { 11 }) {
+        match cx.sched.rng.below(if cx.is_winding_down { 8 } else { 11 }) {
             0..=2 => {
                 let payload = Some(Payload { data: "done".into(), ..Payload::default() });
                 let done = Sync { payload, ..Sync::default() };

@@ -68,10 +68,10 @@ pub(crate) fn decide(
     rng: &mut Rng,
     task: &api::PollWorkflowTaskQueueResponse,
     view: &RunView,
-    is_calm: bool,
+    is_winding_down: bool,
 ) -> UpdateDecisions {
     let mut decided = UpdateDecisions::default();
-    let answers = |rng: &mut Rng| is_calm || rng.chance(60);
+    let answers = |rng: &mut Rng| is_winding_down || rng.chance(60);
     // If the history has several pages, the worker only knows the first.
     let known = task.next_page_token.is_empty().then_some(&view.updates);
     for id in known.into_iter().flatten() {

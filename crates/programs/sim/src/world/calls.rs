@@ -21,7 +21,7 @@ impl Simulation {
     /// Sends a packet to a node. It may be lost or arrive twice.
     pub(crate) fn transmit(&mut self, to: u64, packet: Packet) {
         let (loss, duplication) =
-            if self.is_calm { (0, 0) } else { (self.setup.loss, self.setup.duplication) };
+            if self.is_winding_down { (0, 0) } else { (self.setup.loss, self.setup.duplication) };
         let is_poll = matches!(packet, Packet::Poll { .. });
         if !is_poll && self.sched.rng.chance(duplication) {
             if let Packet::Call { attempt, .. } = &packet {
@@ -72,7 +72,7 @@ impl Simulation {
     pub(crate) fn again(&mut self, number: usize) {
         self.record.waiting.end(number);
         let op = &self.record.ops[number];
-        if op.attempts < op.attempts_max || self.is_calm {
+        if op.attempts < op.attempts_max || self.is_winding_down {
             let wait = self.sched.rng.millis(10, 1_000);
             self.sched.after(wait, SimEvent::Send(number));
         } else {
@@ -96,8 +96,9 @@ impl Simulation {
                     && self.workers.workers[worker].generation == generation
                 {
                     let call = op.request.call.clone();
-                    let Self { sched, record, setup, workers, is_calm, .. } = self;
-                    let mut cx = WorkerContext { sched, record, setup, is_calm: *is_calm };
+                    let Self { sched, record, setup, workers, is_winding_down, .. } = self;
+                    let mut cx =
+                        WorkerContext { sched, record, setup, is_winding_down: *is_winding_down };
                     workers.answered(&mut cx, worker, &call, &reply);
                 }
                 self.finished(attempt.op);
@@ -117,7 +118,7 @@ impl Simulation {
     }
 
     pub(crate) fn client(&mut self, client: usize) {
-        if self.is_calm {
+        if self.is_winding_down {
             return;
         }
         if self.sched.rng.chance(15) {

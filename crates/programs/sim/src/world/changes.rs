@@ -56,7 +56,7 @@ impl Simulation {
 
     /// An administrator registers a worker version or creates a namespace, and comes back later.
     pub(crate) fn administrate(&mut self) {
-        if self.is_calm {
+        if self.is_winding_down {
             return;
         }
         let node = self.pick_node();

@@ -99,7 +99,7 @@ impl Simulation {
     }
 
     fn collect_log_reports(&mut self) {
-        if self.is_calm {
+        if self.is_winding_down {
             return;
         }
         let (kept, now) = (self.backup.timeline.kept(), self.sched.now);
@@ -138,7 +138,7 @@ impl Simulation {
     }
 
     fn begin_cut(&mut self) {
-        if self.is_calm || self.backup.log_report.is_none() {
+        if self.is_winding_down || self.backup.log_report.is_none() {
             return self.next_round();
         }
         let token = Uuid::from_u128(self.backup.step.into());

@@ -29,7 +29,7 @@ impl Simulation {
     pub(crate) fn settle(&mut self, step: u32) {
         if step == 0 {
             self.sched.log(|| "faults stop".into());
-            self.is_calm = true;
+            self.is_winding_down = true;
             self.record.loss = 0;
             self.setup.hiccup_every = 0;
             self.sched.network.repair();

@@ -18,7 +18,7 @@ impl Simulation {
         }
         let FreezeOrder { role_number, is_frozen } = self.role;
         let percent = if is_frozen { 25 } else { 3 };
-        let flips = if self.is_calm { is_frozen } else { self.sched.rng.chance(percent) };
+        let flips = if self.is_winding_down { is_frozen } else { self.sched.rng.chance(percent) };
         if flips {
             let order = FreezeOrder { role_number: role_number + 1, is_frozen: !is_frozen };
             self.sched.log(|| format!("{order:?}"));

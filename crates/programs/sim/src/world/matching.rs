@@ -58,7 +58,7 @@ impl Simulation {
         let now = self.sched.now;
         let works = |m: &Machine| m.up.is_some() && !m.is_broken && m.paused_until <= now;
         self.setup.hiccup_every == 0
-            && (self.is_calm || self.setup.queue_rate.is_none())
+            && (self.is_winding_down || self.setup.queue_rate.is_none())
             && (self.setup.nodes == 1 || self.sched.network.is_healthy(now))
             && self.machines.iter().all(works)
             && self.decided().moves.is_empty()

@@ -92,8 +92,8 @@ impl Simulation {
         let wait = self.sched.rng.millis(1, 100);
         self.next_poll(id, wait);
         if let Some(task) = task {
-            let Self { sched, record, setup, workers, is_calm, .. } = self;
-            let mut cx = WorkerContext { sched, record, setup, is_calm: *is_calm };
+            let Self { sched, record, setup, workers, is_winding_down, .. } = self;
+            let mut cx = WorkerContext { sched, record, setup, is_winding_down: *is_winding_down };
             workers.take(&mut cx, worker, task);
         }
     }

@@ -34,8 +34,8 @@ pub(crate) struct ScheduleClient {
 impl Simulation {
     /// Makes the client's next call.
     pub(crate) fn keep(&mut self, number: usize) {
-        let Self { sched, record, keepers, is_calm, .. } = self;
-        let Some(keeper) = keepers.get_mut(number).filter(|_| !*is_calm) else { return };
+        let Self { sched, record, keepers, is_winding_down, .. } = self;
+        let Some(keeper) = keepers.get_mut(number).filter(|_| !*is_winding_down) else { return };
         match keeper.last.map(|last| &record.ops[last]) {
             Some(op) if op.kind.name == CREATE.name => keeper.has_one = true,
             Some(op) if matches!(op.request.call, Call::DeleteSchedule(_)) => {

@@ -62,7 +62,7 @@ impl Simulation {
         for node in self.setup.nodes() {
             self.reincarnate(node);
             // Not all nodes learn of it at once.
-            if self.setup.nodes > 1 && !self.is_calm && self.sched.rng.chance(30) {
+            if self.setup.nodes > 1 && !self.is_winding_down && self.sched.rng.chance(30) {
                 continue;
             }
             self.reconcile_replicas(node);

@@ -232,7 +232,9 @@ impl Simulation {
     pub(super) fn copy_page(&mut self, shard: u32) {
         let node = self.pick_node();
         let timeline = &mut self.backup.timeline;
-        let Some(copy) = timeline.copies.get_mut(&shard).filter(|_| !self.is_calm) else { return };
+        let Some(copy) = timeline.copies.get_mut(&shard).filter(|_| !self.is_winding_down) else {
+            return;
+        };
         let Some(from) = &copy.next else { return };
         let up = self.machines[node as usize - 1].up.as_ref().filter(|up| !up.is_copying(shard));
         let table = up.and_then(|up| up.table(shard)).filter(|t| t.applied() >= copy.order.index);

@@ -20,7 +20,9 @@ impl Simulation {
             self.record.old_protocol_until = Some(self.record.clock(self.sched.now) + MARGIN);
         }
         if let Some(&node) = self.record.old_nodes.first() {
-            if self.is_calm || self.sched.now >= BEGIN + duration * node as u32 / self.setup.nodes {
+            if self.is_winding_down
+                || self.sched.now >= BEGIN + duration * node as u32 / self.setup.nodes
+            {
                 self.sched.log(|| format!("node {node} is upgraded"));
                 self.power_off(node);
                 self.record.old_nodes.remove(&node);
