@@ -19,10 +19,10 @@ mod empty;
 mod give_back;
 mod hold;
 mod owed;
+mod pause_snapshots;
 mod read;
 mod release;
 mod scheduler;
-mod seam;
 #[cfg(test)]
 mod tests;
 mod verify;

@@ -15,10 +15,10 @@ use tonic::Code;
 use super::{
     AT_ONCE, HeldSchedules,
     empty::has_manual_work,
-    found, has_moved,
+    found, has_moved, pause_snapshots,
     read::{Reading, nominal_of, now},
     release::{has_open_on_source, is_open},
-    seam, stage_of,
+    stage_of,
 };
 use crate::{
     blockers,
@@ -200,7 +200,8 @@ impl Migration {
                     "it is paused, and the old server no longer shows its buffered actions: repeat the command".into(),
                 ));
             }
-            let joined = seam::join(&copy, &after, &self.started_between(&copy, &after).await?);
+            let joined =
+                pause_snapshots::join(&copy, &after, &self.started_between(&copy, &after).await?);
             if !has_manual_work(&joined) {
                 return new.put(id, joined, Stage::Ready).await;
             }
@@ -219,11 +220,11 @@ impl Migration {
         before: &ScheduleSnapshot,
         after: &ScheduleSnapshot,
     ) -> Result<Vec<Time>> {
-        if let Some(started) = seam::started(before, after) {
+        if let Some(started) = pause_snapshots::started(before, after) {
             return Ok(started);
         }
         let mut started = Vec::new();
-        for due in seam::pending(before, after).take(DOUBTS_MAX) {
+        for due in pause_snapshots::pending(before, after).take(DOUBTS_MAX) {
             if self.workflow_of(before, &due).await?.is_some() {
                 started.push(due.actual);
             }

@@ -49,7 +49,7 @@ fn joined(before: &ScheduleSnapshot, change: impl Fn(&mut ScheduleSnapshot)) -> 
     let mut after = ScheduleSnapshot { reached: at(135), ..before.clone() };
     after.schedule.state = Some(ScheduleState { paused: true, ..Default::default() });
     change(&mut after);
-    seam::join(before, &after, &seam::started(before, &after).unwrap())
+    pause_snapshots::join(before, &after, &pause_snapshots::started(before, &after).unwrap())
 }
 
 fn start(snapshot: &mut ScheduleSnapshot, seconds: u64) {
