@@ -17,7 +17,7 @@ use crate::{
 /// Most runs in a family.
 const MEMBERS_MAX: usize = 10_000;
 /// How long the command waits for something that a server normally does at once.
-pub(crate) const QUIET_TRIES: usize = 20;
+pub(crate) const SETTLE_ATTEMPTS_MAX: usize = 20;
 pub(crate) const QUIET_PAUSE: Duration = Duration::from_millis(250);
 
 impl Source<'_> {
@@ -158,7 +158,7 @@ impl Source<'_> {
         if parent.on_source == SourceStatus::Open || policy == Some(ParentClosePolicy::Abandon) {
             return Ok(());
         }
-        for _ in 0..QUIET_TRIES {
+        for _ in 0..SETTLE_ATTEMPTS_MAX {
             let now = self.inspect(&child.execution, None).await?;
             let extended = now.description.workflow_extended_info.as_ref();
             let is_cancelled = policy == Some(ParentClosePolicy::RequestCancel)

@@ -14,7 +14,7 @@ use crate::{
     admission::about,
     blockers::{self, Requests},
     error::{Error, Result},
-    family::{QUIET_PAUSE, QUIET_TRIES},
+    family::{QUIET_PAUSE, SETTLE_ATTEMPTS_MAX},
     histories::{self, HistoryReader, Tail},
     migration::Migration,
     report::MovedFamily,
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// How often a family may change between its check and its end before it is refused.
-const CHANGES_MAX: usize = 5 * QUIET_TRIES;
+const CHANGES_MAX: usize = 5 * SETTLE_ATTEMPTS_MAX;
 
 /// A run on both servers, while it moves.
 struct MovingRun {
@@ -179,7 +179,7 @@ impl Migration {
                     checks = Checks::Confirmed;
                     if let Some(what) = in_progress(runs) {
                         pauses += 1;
-                        if pauses > QUIET_TRIES {
+                        if pauses > SETTLE_ATTEMPTS_MAX {
                             return Err(Error::Invalid(what));
                         }
                         sleep(QUIET_PAUSE).await;

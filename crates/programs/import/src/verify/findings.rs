@@ -14,7 +14,7 @@ use crate::{
     blockers::{self, Requests},
     duplicate_runs::DuplicateRunAction,
     error::{Error, Result, found},
-    family::{QUIET_PAUSE, QUIET_TRIES},
+    family::{QUIET_PAUSE, SETTLE_ATTEMPTS_MAX},
     histories::{self, HistoryReader},
     lists,
     merge::{is_message, is_signal, time, was_open},
@@ -145,7 +145,7 @@ impl<T> Verification<'_, T> {
     }
 
     async fn compare_merged(&self, duplicate_run: &Member) -> Result<Finding> {
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
             let Some(missing) = self.migration.missing_messages(duplicate_run).await? else {
                 let why = "its signals cannot be compared: the run that got them is deleted";
@@ -156,8 +156,8 @@ impl<T> Verification<'_, T> {
                 return Ok(Finding::Verified);
             }
             // A signal enters the history when the worker has finished its task.
-            tries += 1;
-            if tries > QUIET_TRIES {
+            attempts += 1;
+            if attempts > SETTLE_ATTEMPTS_MAX {
                 let why = format!("{missing} of its signals are missing on the new server");
                 return Ok(Finding::Unfinished(why));
             }
