@@ -122,7 +122,7 @@ impl Backup {
         })
     }
 
-    /// Counts the processor time of `tail` after the load too, as the run with a backup does.
+    /// Counts the CPU time of `tail` after the load too, as the run with a backup does.
     async fn without_backup(&self, nodes: u16, tail: Duration) -> Result<Report> {
         let server =
             Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, nodes)?;

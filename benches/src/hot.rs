@@ -11,7 +11,7 @@ use crate::{
 /// Number of echoes before the measurement, so that the queue is divided.
 const WARM_UP: u64 = 2_000;
 
-/// Share of processor time of the busiest threads, in percent each.
+/// Share of CPU time of the busiest threads, in percent each.
 fn shares(before: &HashMap<String, f64>, after: &HashMap<String, f64>) -> Vec<f64> {
     let used = after.iter().map(|(thread, s)| s - before.get(thread).unwrap_or(&0.0));
     let mut used: Vec<f64> = used.filter(|s| *s > 0.0).collect();

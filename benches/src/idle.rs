@@ -41,7 +41,7 @@ impl Idle {
         Ok(())
     }
 
-    /// Measures processor time, and bytes between the nodes, for each second.
+    /// Measures CPU time, and bytes between the nodes, for each second.
     async fn measure(&self, what: &str, settings: &[(&str, &str)]) -> Result<(f64, f64)> {
         let (options, shards) = (&self.server, self.server.shards);
         let began = Instant::now();

@@ -53,7 +53,7 @@ impl Report {
         self.done as f64 / self.took.as_secs_f64().max(1e-9)
     }
 
-    /// The server's processor time for each unit, in milliseconds.
+    /// The server's CPU time for each unit, in milliseconds.
     pub(crate) fn cpu_ms(&self) -> f64 {
         (self.after.cpu_s - self.before.cpu_s) * 1000.0 / self.done.max(1) as f64
     }

@@ -93,7 +93,7 @@ pub(crate) struct Join {
 /// Resource use of a server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    /// Processor time since the start, in seconds.
+    /// CPU time since the start, in seconds.
     pub(crate) cpu_s: f64,
     /// Resident memory in bytes.
     pub(crate) rss: u64,
@@ -328,7 +328,7 @@ impl Server {
         self.pids.push(pid);
     }
 
-    /// Processor time of each thread of all nodes, in seconds.
+    /// CPU time of each thread of all nodes, in seconds.
     pub(crate) fn threads(&self) -> Result<HashMap<String, f64>> {
         let mut all = HashMap::new();
         for pid in &self.pids {
@@ -397,7 +397,7 @@ pub(crate) fn memory(pid: u32, name: &str) -> Result<u64> {
     Ok(status.lines().find_map(kib).map_or(0, |kib: u64| kib * 1024))
 }
 
-/// Processor time in seconds, from the `stat` file of a process or thread.
+/// CPU time in seconds, from the `stat` file of a process or thread.
 fn cpu_s(stat: &str) -> f64 {
     // The name in the second field may contain anything, even spaces.
     let fields: Vec<&str> =

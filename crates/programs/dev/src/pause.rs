@@ -16,7 +16,7 @@ const STUTTER_STOP: Duration = Duration::from_millis(400);
 const STUTTER_RUN: Duration = Duration::from_millis(60);
 
 /// Pauses the process with this ID for `lasts`. Ends the pause if standard input ends, because the command is then gone.
-/// A process that `stutters` runs for a moment now and then, like one that is starved of processor time.
+/// A process that `stutters` runs for a moment now and then, like one that is starved of CPU time.
 ///
 /// # Errors
 /// If there is no such process.

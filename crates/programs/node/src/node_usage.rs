@@ -12,8 +12,8 @@ const EVERY: Duration = Duration::from_secs(5);
 /// The first interval, so that a node reports its usage soon after its start.
 const FIRST: Duration = Duration::from_secs(1);
 
-/// Processor time that this process has taken so far.
-fn processor_time() -> Duration {
+/// CPU time that this process has taken so far.
+fn cpu_time() -> Duration {
     let taken = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(taken.tv_sec.unsigned_abs(), u32::try_from(taken.tv_nsec).unwrap_or(0))
 }
@@ -48,10 +48,10 @@ fn memory() -> MemoryUsage {
 /// Measures periodically, and never returns. `dir` has the node's data.
 pub(crate) async fn follow(peers: Peers, dir: PathBuf) {
     let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (mut at, mut taken, mut pause) = (Instant::now(), processor_time(), FIRST);
+    let (mut at, mut taken, mut pause) = (Instant::now(), cpu_time(), FIRST);
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, EVERY)).await;
-        let (now, total) = (Instant::now(), processor_time());
+        let (now, total) = (Instant::now(), cpu_time());
         let processor_percent = percent(total.saturating_sub(taken), now - at, count);
         (at, taken) = (now, total);
         // A broken disk may not answer.
