@@ -119,7 +119,7 @@ checks! {
     LostTasks,
 
     // Backups.
-    /// A one-time backup's cut loses and doubles no message.
+    /// A full backup's cut loses and doubles no message.
     CutMessages,
     /// A cut by holding has the causes of its changes.
     HeldCuts,

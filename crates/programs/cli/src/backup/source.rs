@@ -103,7 +103,7 @@ pub(crate) struct SourceSummary {
     info: BackupInfo,
     /// The path or URL.
     from: String,
-    /// None for a one-time backup.
+    /// None for a full backup.
     #[serde(rename = "moment")]
     restore_point: Option<u64>,
     bytes: u64,
@@ -207,7 +207,7 @@ impl BackupSource {
         &self.summary.info
     }
 
-    /// The value of `--at` that names this restore point; None for a one-time backup.
+    /// The value of `--at` that names this restore point; None for a full backup.
     pub(crate) fn number(&self) -> Option<u64> {
         self.summary.restore_point
     }

@@ -52,7 +52,7 @@ enum CutPhase {
 #[derive(Debug)]
 struct RunningCut {
     token: Uuid,
-    /// The number of its rows, if it is a one-time backup's.
+    /// The number of its rows, if it is a full backup's.
     number: Option<u64>,
     /// The entries that were visible when it began.
     began: BTreeMap<u32, u64>,
