@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// Time limit for the writer to catch up.
-const CATCH_UP: Duration = Duration::from_secs(900);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(900);
 /// Interval at which the writer's progress is read. Reading it costs the server time.
-const SAMPLE: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of `archiving`.
 #[derive(Debug, Args)]
@@ -94,13 +94,13 @@ impl Archiving {
         }
         let (ended, n) = (Instant::now(), self.n as f64);
         while has_archive && server.sum("everspan_archive_runs_total") < n {
-            if ended.elapsed() > CATCH_UP {
-                return Err(format!("the archive lacks echoes after {CATCH_UP:?}").into());
+            if ended.elapsed() > CATCH_UP_TIMEOUT {
+                return Err(format!("the archive lacks echoes after {CATCH_UP_TIMEOUT:?}").into());
             }
-            tokio::time::sleep(SAMPLE).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
         // The acknowledgements and the last checkpoint cost their share too.
-        tokio::time::sleep(3 * SAMPLE).await;
+        tokio::time::sleep(3 * SAMPLE_INTERVAL).await;
         report.after = server.usage()?;
         let bytes = bytes_in(store.path()) / self.n;
         println!("[{bytes:4} bytes of archive for an echo] {report}");

@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// Interval at which the age of the newest restore point is read.
-const SAMPLE: Duration = Duration::from_millis(250);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for a backup or a standby to catch up.
-const CATCH_UP: Duration = Duration::from_secs(900);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(900);
 const OBJECTS: &str = "everspan_backup_objects_total";
 const BYTES: &str = "everspan_backup_written_bytes_total";
 
@@ -151,7 +151,7 @@ impl Backup {
         let sampler = tokio::task::spawn_blocking(move || {
             let age = |at: &SocketAddr| value(*at, "everspan_backup_age_seconds");
             let mut highest = 0.0;
-            while end.recv_timeout(SAMPLE) == Err(RecvTimeoutError::Timeout) {
+            while end.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 highest = nodes.iter().map(age).fold(highest, f64::max);
             }
             highest
@@ -212,10 +212,10 @@ pub(crate) async fn await_status(
         if output.status.success() && holds(&json, requested) {
             return Ok(());
         }
-        if began.elapsed() > CATCH_UP {
+        if began.elapsed() > CATCH_UP_TIMEOUT {
             let error = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("not caught up after {CATCH_UP:?}: {json} {error}").into());
+            return Err(format!("not caught up after {CATCH_UP_TIMEOUT:?}: {json} {error}").into());
         }
-        tokio::time::sleep(SAMPLE).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }

@@ -23,13 +23,13 @@ use crate::{
 /// Number of concurrent starters.
 const STARTERS: u64 = 64;
 /// Time limit for each wait.
-const SETTLED: Duration = Duration::from_secs(1_800);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Interval at which a metric is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a holder works, so that the next poll waits by then.
-const WORK: Duration = Duration::from_millis(2);
+const WORK_DURATION: Duration = Duration::from_millis(2);
 /// How long another namespace's starts are measured on the idle server.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(5);
 const WAITING: &str = "everspan_concurrency_permits{namespace=\"default\",state=\"waiting\"}";
 const LOADED: &str = "everspan_execution_actors";
 
@@ -94,7 +94,7 @@ impl Concurrency {
         let mut gaps = Latencies::default();
         for _ in 0..self.turns {
             let next = tokio::spawn(next_task(client.clone(), queue.clone()));
-            sleep(WORK).await;
+            sleep(WORK_DURATION).await;
             if next.is_finished() {
                 return Err("two workflows ran at a time".into());
             }
@@ -147,7 +147,7 @@ impl Concurrency {
     async fn change_beside_neighbour(&self, server: &Server) -> Result {
         fill(&Connection::open(server.grpc[0]).await?, QUIET, 0, 0).await?;
         let idle = async {
-            sleep(IDLE).await;
+            sleep(IDLE_MEASUREMENT_TIME).await;
             Ok(())
         };
         measure(server, "nothing happens", idle).await?;
@@ -226,7 +226,7 @@ async fn next_task(
 async fn reach(server: &Server, metric: &str, value: u64) -> Result {
     let began = Instant::now();
     while server.sum(metric) as u64 != value {
-        if began.elapsed() > SETTLED {
+        if began.elapsed() > SETTLE_TIMEOUT {
             return Err(format!("{metric} is {}, not {value}", server.sum(metric)).into());
         }
         sleep(POLL_INTERVAL).await;

@@ -31,9 +31,9 @@ use crate::{
 /// Number of concurrent callers. Each makes one call at a time.
 const CALLERS: usize = 16;
 /// How long calls are measured after a kill, and before it.
-const WATCHED: Duration = Duration::from_secs(5);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(5);
 /// Time limit for a node's restart.
-const BACK: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `failover`.
 #[derive(Debug, Args)]
@@ -82,10 +82,10 @@ impl Failover {
         for kill in 1..=self.n {
             let victim = server.leader_of_most();
             let through = (victim + 1) % 3;
-            let before = watch(&server, through, WATCHED, || Ok(())).await?;
+            let before = watch(&server, through, MEASUREMENT_TIME, || Ok(())).await?;
             let signal = if self.restart { "-TERM" } else { "-9" };
             let mut again = None;
-            let mut after = watch(&server, through, WATCHED, || {
+            let mut after = watch(&server, through, MEASUREMENT_TIME, || {
                 again = Some(server.end(&self.server, victim, signal)?);
                 Ok(())
             })
@@ -93,7 +93,7 @@ impl Failover {
             if self.restart
                 && let Some(mut command) = again.take()
             {
-                let back = watch(&server, through, WATCHED, || {
+                let back = watch(&server, through, MEASUREMENT_TIME, || {
                     restarted.push(command.spawn()?);
                     Ok(())
                 });
@@ -126,7 +126,7 @@ impl Failover {
             while !(0..3).all(|node| server.is_ready(node))
                 || server.shards_led() != u64::from(self.server.shards)
             {
-                if began.elapsed() > BACK {
+                if began.elapsed() > RESTART_TIMEOUT {
                     return Err("a node does not come back".into());
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// How long calls are measured, before and after the node joins.
-const WATCHED: Duration = Duration::from_secs(20);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(20);
 
 /// Options of `grow`.
 #[derive(Debug, Args)]
@@ -28,10 +28,10 @@ impl Grow {
         let mut server =
             Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, 3)?;
         let filled = watch(&server, 1, Duration::from_secs(self.fill), || Ok(())).await?;
-        let quiet = watch(&server, 1, WATCHED, || Ok(())).await?;
+        let quiet = watch(&server, 1, MEASUREMENT_TIME, || Ok(())).await?;
         let mut fourth = None;
         let mut join = server.join(&self.server)?;
-        let moving = watch(&server, 1, WATCHED, || {
+        let moving = watch(&server, 1, MEASUREMENT_TIME, || {
             fourth = Some(join.command.spawn()?);
             Ok(())
         })

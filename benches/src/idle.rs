@@ -18,7 +18,7 @@ use crate::{
 /// Number of first calls. Each goes to a different shard, if there are enough.
 const CALLS: u32 = 64;
 /// Time limit for all shards to fall asleep, or to get leaders.
-const SETTLED: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Setting that keeps replicas awake.
 const NEVER: (&str, &str) = ("EVERSPAN_CLUSTER_SLEEP_AFTER_MS", "0");
 
@@ -94,7 +94,7 @@ impl Idle {
 async fn until(is_so: impl Fn() -> bool) -> Result {
     let began = Instant::now();
     while !is_so() {
-        if began.elapsed() > SETTLED {
+        if began.elapsed() > SETTLE_TIMEOUT {
             return Err("the shards do not come to rest".into());
         }
         tokio::time::sleep(Duration::from_millis(500)).await;

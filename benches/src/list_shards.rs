@@ -16,7 +16,7 @@ use crate::{
 const NAMESPACE: &str = "listed";
 const STARTERS: usize = 64;
 /// Time in which checkpoints move the rows to the database.
-const SETTLE: Duration = Duration::from_secs(12);
+const SETTLE_TIME: Duration = Duration::from_secs(12);
 
 /// Options of `list-shards`.
 #[derive(Clone, Debug, Args)]
@@ -46,7 +46,7 @@ impl ListShards {
         let server = Server::start_nodes(&self.server, DataLocation::Disk, shards, self.nodes)?;
         let connection = Connection::open(server.grpc[0]).await?;
         fill(&connection, NAMESPACE, self.n, STARTERS).await?;
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         let (before, mut times) = (server.usage()?, Latencies::default());
         for _ in 0..self.calls {
             let request = ListWorkflowExecutionsRequest {

@@ -45,13 +45,13 @@ pub(crate) type Client = WorkflowServiceClient<Channel>;
 pub(crate) const NAMESPACE: &str = "default";
 const IDENTITY: &str = "bench";
 /// Timeout of a poll.
-const POLL: Duration = Duration::from_secs(70);
+const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 /// Time limit for the remaining workflows to end, after the last start.
-const SETTLE: Duration = Duration::from_secs(120);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval at which the end of the run is checked.
-const LOOK: Duration = Duration::from_millis(2);
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// Pause after an error, so that a stopped server is not flooded.
-const BACK_OFF: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,9 +185,9 @@ impl Load {
             starters.spawn(start_all(shared.clone(), client(number), number, began));
         }
         while starters.join_next().await.is_some() {}
-        let until = Instant::now() + SETTLE;
+        let until = Instant::now() + SETTLE_TIMEOUT;
         while !shared.is_done() && Instant::now() < until {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(END_CHECK_INTERVAL).await;
         }
         let took = began.elapsed();
         let after = server.usage()?;
@@ -264,7 +264,7 @@ impl Shared {
     /// Waits until another workflow may start. Returns false if none has ended for too long.
     async fn await_room(&self) -> bool {
         let Some(room) = &self.room else { return true };
-        let Ok(Ok(permit)) = timeout(SETTLE, room.acquire()).await else { return false };
+        let Ok(Ok(permit)) = timeout(SETTLE_TIMEOUT, room.acquire()).await else { return false };
         permit.forget();
         true
     }
@@ -360,7 +360,7 @@ fn command(kind: CommandType, attributes: Attributes) -> Command {
 /// A long-poll request, with its timeout.
 pub(crate) fn polling<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(POLL);
+    request.set_timeout(POLL_TIMEOUT);
     request
 }
 
@@ -439,7 +439,7 @@ pub(crate) async fn insist<R: rpc::Request + Clone>(
     }
     loop {
         match client.call_as(request.clone(), timeout).await {
-            Err(status) if is_unanswered(&status) => tokio::time::sleep(BACK_OFF).await,
+            Err(status) if is_unanswered(&status) => tokio::time::sleep(RETRY_DELAY).await,
             said => return said,
         }
     }
@@ -462,11 +462,11 @@ pub(crate) async fn work_on_workflows(shared: Arc<Shared>, client: impl Caller) 
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        let task: WorkflowTask = match client.call_as(poll, Some(POLL)).await {
+        let task: WorkflowTask = match client.call_as(poll, Some(POLL_TIMEOUT)).await {
             Ok(task) => task,
             Err(status) => {
                 shared.failed(&status);
-                tokio::time::sleep(BACK_OFF).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
         };
@@ -540,11 +540,11 @@ pub(crate) async fn work_on_activities(shared: Arc<Shared>, client: impl Caller)
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        let task: ActivityTask = match client.call_as(poll, Some(POLL)).await {
+        let task: ActivityTask = match client.call_as(poll, Some(POLL_TIMEOUT)).await {
             Ok(task) => task,
             Err(status) => {
                 shared.failed(&status);
-                tokio::time::sleep(BACK_OFF).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
         };

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Timeout of a call.
-const CALL: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a call is made before it counts as lost, and the pause in between.
 const ATTEMPTS: (u32, Duration) = (600, Duration::from_millis(100));
 /// Bytes a second of the slow link.
@@ -190,7 +190,7 @@ impl Client {
         // A call that finishes work may wait until its deadline, but the node must never refuse it.
         let finishes_work = R::RPC.finishes_work();
         for attempt in 0..ATTEMPTS.0 {
-            match self.connection.call_as(request.clone(), Some(CALL)).await {
+            match self.connection.call_as(request.clone(), Some(CALL_TIMEOUT)).await {
                 // The attempt before has taken effect. The load's last count would show if not.
                 Err(status) if finishes_work && attempt > 0 && status.code() == Code::NotFound => {
                     return Ok(R::Response::default());

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Interval at which the command's memory is read.
-const LOOK: Duration = Duration::from_millis(50);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of `moving`.
 #[derive(Debug, Args)]
@@ -72,7 +72,7 @@ impl Moving {
                 Some(status) => return Err(format!("everspan import: {status}").into()),
                 None => peak = peak.max(memory(command.id(), "VmHWM")?),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 }

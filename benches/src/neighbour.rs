@@ -37,13 +37,13 @@ const NOISY: &str = "noisy";
 const ATTRIBUTE: &str = "Note";
 const FILTER: &str = "Note = 'refund'";
 /// Pause between two starts of the quiet namespace.
-const PAUSE: Duration = Duration::from_millis(20);
+const START_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between two scans. A namespace may begin ten a second by default.
-const SCAN_EVERY: Duration = Duration::from_millis(111);
+const SCAN_INTERVAL: Duration = Duration::from_millis(111);
 /// Time before a measurement, in which a flood builds up or the server comes to rest.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Time after which a server has forgotten a namespace's last call.
-const FORGET: Duration = Duration::from_secs(11);
+const CALL_EXPIRY_TIME: Duration = Duration::from_secs(11);
 
 /// Options of `neighbour`.
 #[derive(Clone, Debug, Args)]
@@ -136,7 +136,7 @@ pub(crate) async fn quiet_starts(
             let began = Instant::now();
             start(&connection, QUIET).await?;
             times.add(began.elapsed());
-            sleep(PAUSE).await;
+            sleep(START_INTERVAL).await;
         }
         Ok(times.sorted())
     };
@@ -171,7 +171,7 @@ impl Flood {
         starters: usize,
         is_over: Arc<AtomicBool>,
     ) -> Result<Vec<Range<Instant>>> {
-        let (mut tasks, mut ticks) = (JoinSet::<Result<_>>::new(), interval(SCAN_EVERY));
+        let (mut tasks, mut ticks) = (JoinSet::<Result<_>>::new(), interval(SCAN_INTERVAL));
         let repeats = matches!(self, Flood::Starts);
         while !is_over.load(Ordering::Relaxed) && (!repeats || tasks.len() < starters) {
             if !repeats {
@@ -186,7 +186,7 @@ impl Flood {
                         Ok(()) => calls.push(began..Instant::now()),
                         // The flood has reached its namespace's limit.
                         Err(status) if status.code() == Code::ResourceExhausted => {
-                            sleep(PAUSE).await;
+                            sleep(START_INTERVAL).await;
                         }
                         Err(status) => return Err(status.into()),
                     }
@@ -203,7 +203,7 @@ impl Flood {
 impl Neighbour {
     /// The quiet namespace's starts during one measurement.
     async fn probe(&self, server: &Server) -> Result<Latencies> {
-        sleep(SETTLE).await;
+        sleep(SETTLE_TIME).await;
         let wait = async {
             sleep(Duration::from_secs(self.seconds)).await;
             Ok(())
@@ -217,7 +217,7 @@ impl Neighbour {
         (flood, connection): (Flood, &Connection),
         meanwhile: impl Future<Output = Result<T>>,
     ) -> Result<(T, String)> {
-        let (from, is_over) = (Instant::now() + SETTLE, Arc::new(AtomicBool::new(false)));
+        let (from, is_over) = (Instant::now() + SETTLE_TIME, Arc::new(AtomicBool::new(false)));
         let calls = tokio::spawn(flood.run(connection.clone(), self.c, is_over.clone()));
         let result = meanwhile.await;
         is_over.store(true, Ordering::Relaxed);
@@ -235,7 +235,7 @@ impl Neighbour {
         let connection = Connection::open(server.grpc[0]).await?;
         fill(&connection, QUIET, 0, 0).await?;
         fill(&connection, NOISY, self.n, self.c).await?;
-        sleep(SETTLE).await;
+        sleep(SETTLE_TIME).await;
         let quantiles = |times: &Latencies| {
             format!("p50 {:.2} ms p99 {:.2} ms", times.quantile_ms(0.5), times.quantile_ms(0.99))
         };
@@ -252,9 +252,9 @@ impl Neighbour {
             println!("quiet starts beside {name}: {}; the flood: {calls}", quantiles(&times));
             ratios.push((times.quantile_ms(0.5) / idle.quantile_ms(0.5), name));
         }
-        sleep(FORGET).await;
+        sleep(CALL_EXPIRY_TIME).await;
         let wait = async {
-            sleep(SETTLE + Duration::from_secs(self.seconds)).await;
+            sleep(SETTLE_TIME + Duration::from_secs(self.seconds)).await;
             Ok(())
         };
         let ((), calls) = self.during((Flood::Starts, &connection), wait).await?;

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Interval at which the command's memory is read.
-const SAMPLE: Duration = Duration::from_millis(20);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Options of `restore`.
 #[derive(Debug, Args)]
@@ -80,7 +80,7 @@ impl Restore {
                 Some(status) => return Err(format!("everspan cluster restore: {status}").into()),
                 None => peak = peak.max(memory(command.id(), "VmHWM")?),
             }
-            tokio::time::sleep(SAMPLE).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
         let figures = self.figures(&server, began).await?;
         println!("restore {figures}, the command {:.0} MiB", mib(peak));

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Time after the start in which shards fall asleep, and unused connections close.
-const SETTLE: Duration = Duration::from_secs(20);
+const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// Options of `scale`.
 #[derive(Clone, Debug, Args)]
@@ -82,7 +82,7 @@ impl Scale {
             Server::start_nodes(&self.server, DataLocation::Disk, self.server.shards, nodes)?;
         let mut idle = Figures::new();
         if self.idle_seconds > 0 {
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(SETTLE_TIME).await;
             let (before, began) = (totals(&server)?, Instant::now());
             tokio::time::sleep(Duration::from_secs(self.idle_seconds)).await;
             let node_seconds = began.elapsed().as_secs_f64() * f64::from(nodes);

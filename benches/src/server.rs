@@ -19,8 +19,8 @@ use tempfile::TempDir;
 use crate::Result;
 
 /// Time limit for a server's start, and additional time for each shard.
-const READY: Duration = Duration::from_secs(60);
-const READY_SHARD: Duration = Duration::from_millis(30);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT_PER_SHARD: Duration = Duration::from_millis(30);
 /// Clock ticks a second in /proc/PID/stat. Linux reports 100 on any machine.
 const TICKS: f64 = 100.0;
 
@@ -218,7 +218,7 @@ impl Server {
             if let Some(status) = child.try_wait()? {
                 return Err(format!("the server ended while starting: {status}").into());
             }
-            let ready = READY + READY_SHARD * shards;
+            let ready = START_TIMEOUT + START_TIMEOUT_PER_SHARD * shards;
             if began.elapsed() > ready {
                 let _ = child.kill();
                 return Err(format!("the server is not ready after {ready:?}").into());

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How long calls are measured before slots move, and at least while they move.
-const WATCHED: Duration = Duration::from_secs(20);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(20);
 
 /// Options of `split`.
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ impl Split {
         let fill =
             Load { n: self.n, starters: 64, pollers: 16, size: 100, ..Load::of(Scenario::Timer) };
         fill.run(&server).await?;
-        let quiet = watch(&server, 1, WATCHED, || Ok(())).await?;
+        let quiet = watch(&server, 1, MEASUREMENT_TIME, || Ok(())).await?;
         let (splitting, split_took) = self.during(&server, "split").await?;
         let (merging, merge_took) = self.during(&server, "merge").await?;
         let before = quiet.calls.sorted().quantile_ms(0.99);
@@ -62,7 +62,7 @@ impl Split {
         command.args(["cluster", "--address", &server.grpc[0].to_string(), what]);
         command.stdout(Stdio::null());
         let mut working = None;
-        let mut all = watch(server, 1, WATCHED, || {
+        let mut all = watch(server, 1, MEASUREMENT_TIME, || {
             let began = Instant::now();
             working = Some(thread::spawn(move || Ok((command.status()?, began.elapsed()))));
             Ok(())
@@ -70,7 +70,7 @@ impl Split {
         .await?;
         let Some(working) = working else { return Err("nothing was run".into()) };
         while !working.is_finished() {
-            all.add(watch(server, 1, WATCHED, || Ok(())).await?);
+            all.add(watch(server, 1, MEASUREMENT_TIME, || Ok(())).await?);
         }
         let ended: std::io::Result<_> = working.join().map_err(|_| "the command's thread")?;
         let (status, took) = ended?;

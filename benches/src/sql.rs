@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Longest wait for the archive, and the interval of its checks.
-const ARCHIVED_MAX: Duration = Duration::from_secs(3_600);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3_600);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Most open workflows. Starts would otherwise outrun the workers.
 const UNFINISHED_MAX: u16 = 1_000;
@@ -111,7 +111,7 @@ async fn archive(server: &Server, runs: u64) -> Result {
     let update = UpdateNamespaceRequest { namespace, config, ..Default::default() };
     connection.call(update).await?;
     let began = Instant::now();
-    while began.elapsed() < ARCHIVED_MAX {
+    while began.elapsed() < ARCHIVE_TIMEOUT {
         if server.sum("everspan_archive_runs_total") >= runs as f64 {
             return Ok(());
         }

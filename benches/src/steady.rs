@@ -21,10 +21,10 @@ use crate::{
 };
 
 /// Timeout of a call, after which it is retried.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval of keep-alive pings to a node, and their timeout.
-const ALIVE: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Options of `steady`.
 #[derive(Debug, Args)]
@@ -53,8 +53,8 @@ impl Steady {
             // A node may vanish without closing its connections.
             let endpoint = Endpoint::from_shared(format!("http://{address}"))?
                 .tcp_nodelay(true)
-                .http2_keep_alive_interval(ALIVE)
-                .keep_alive_timeout(ALIVE);
+                .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+                .keep_alive_timeout(KEEP_ALIVE_INTERVAL);
             let client = endpoint.connect_lazy();
             for _ in 0..self.pollers {
                 workers.spawn(load::work_on_workflows(shared.clone(), client.clone()));
@@ -89,7 +89,7 @@ async fn call(
         }
         let id = format!("{}-{node}-{number}", shared.name);
         let start = shared.start_of(id.clone());
-        let told = load::insist(&shared.load, &client, start, Some(PATIENCE));
+        let told = load::insist(&shared.load, &client, start, Some(CALL_TIMEOUT));
         match told.await {
             Ok(told) => say(&format!("{id} {}", told.run_id))?,
             Err(status) => say(&format!("{id} {status}"))?,

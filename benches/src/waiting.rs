@@ -21,9 +21,9 @@ use crate::{
 /// Number of callers for each workflow.
 const OF_ONE: u64 = 100;
 /// Time limit until all callers wait, and until all have their answers.
-const SETTLED: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval at which the number of waiting callers is checked.
-const LOOK: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Metric of the calls that wait now.
 const WAITING: &str = "everspan_rpc_in_flight{method=\"GetWorkflowExecutionHistory\"}";
 /// Settings that lift the limits for waiting calls and their rate.
@@ -69,11 +69,11 @@ impl Waiting {
         let began = Instant::now();
         // A few callers are always between two calls.
         while server.sum(WAITING) < self.n as f64 * 0.98 {
-            if began.elapsed() > SETTLED {
+            if began.elapsed() > SETTLE_TIMEOUT {
                 let (there, errors) = (server.sum(WAITING), errors.load(Ordering::Relaxed));
                 return Err(format!("only {there} wait, and {errors} calls failed").into());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
         let (waiting, all_wait) = (server.usage()?, Instant::now());
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
@@ -97,7 +97,7 @@ impl Waiting {
             clients[0].terminate_workflow_execution(request).await?;
         }
         let all = async { while callers.join_next().await.is_some() {} };
-        tokio::time::timeout(SETTLED, all).await.map_err(|_| "some were never answered")?;
+        tokio::time::timeout(SETTLE_TIMEOUT, all).await.map_err(|_| "some were never answered")?;
         println!(
             "all were answered within {:.1} s of the first end; {} calls failed",
             ending.elapsed().as_secs_f64(),
@@ -111,6 +111,6 @@ async fn result_of(client: Client, workflow_id: String, errors: Arc<AtomicU64>) 
     let execution = WorkflowExecution { workflow_id, run_id: String::new() };
     while await_close(&client, execution.clone()).await.is_err() {
         errors.fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }

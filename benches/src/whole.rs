@@ -34,7 +34,7 @@ const POLLERS: usize = 8;
 pub(crate) const TIMER: Duration = Duration::from_millis(200);
 const NAMESPACE: &str = "default";
 /// Pause after an error, so that a stopped server is not flooded.
-const BACK_OFF: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Results of the workflows.
 #[derive(Default)]
@@ -110,7 +110,7 @@ async fn work(mut client: Client, queue: Arc<str>) {
             ..api::PollWorkflowTaskQueueRequest::default()
         };
         let Ok(task) = client.poll_workflow_task_queue(polling(request)).await else {
-            tokio::time::sleep(BACK_OFF).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         let task = task.into_inner();
@@ -147,7 +147,7 @@ async fn work(mut client: Client, queue: Arc<str>) {
             if status.code() != tonic::Code::Unavailable {
                 break;
             }
-            tokio::time::sleep(BACK_OFF).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

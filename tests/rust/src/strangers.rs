@@ -39,10 +39,10 @@ use crate::node::{StartFailure, start_node};
 
 /// Time limit for the node to close a connection after the client has finished. It is far more than the
 /// node needs.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const ADMIN_KEY: &str = "an-admin-key-of-the-tests-0123456789";
 /// How long a fuzzer waits for an answer. No check depends on it.
-const QUIET: Duration = Duration::from_millis(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(5);
 /// Bytes of an answer that is longer than an HTTP/2 greeting.
 pub const ANSWER: usize = 120;
 /// The preface that every HTTP/2 client sends first.
@@ -123,7 +123,7 @@ impl Server {
         if let Ok(key) = format!("Bearer {ADMIN_KEY}").parse() {
             request.metadata_mut().insert("authorization", key);
         }
-        request.set_timeout(PATIENCE);
+        request.set_timeout(CLOSE_TIMEOUT);
         let mut known = self.known.clone();
         let answer = self.runtime.block_on(known.list_namespaces(request));
         assert!(answer.is_ok(), "others are not served: {answer:?}");
@@ -168,8 +168,8 @@ pub enum Port {
 
 fn connect(to: SocketAddr) -> TcpStream {
     let connected = TcpStream::connect(to).and_then(|stream| {
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(CLOSE_TIMEOUT))?;
+        stream.set_write_timeout(Some(CLOSE_TIMEOUT))?;
         Ok(stream)
     });
     match connected {
@@ -213,7 +213,7 @@ pub fn speak(port: Port, raw: &[u8], wait: Duration) -> usize {
     let _ = stream.write_all(raw).and_then(|()| stream.flush());
     let _ = stream.sock.set_read_timeout(Some(wait));
     let (answered, _) = read(&mut stream, ANSWER);
-    let _ = stream.sock.set_read_timeout(Some(PATIENCE));
+    let _ = stream.sock.set_read_timeout(Some(CLOSE_TIMEOUT));
     stream.conn.send_close_notify();
     let _ = stream.conn.write_tls(&mut stream.sock);
     let _ = stream.sock.shutdown(Shutdown::Write);
@@ -255,7 +255,7 @@ pub fn certificate(raw: &[u8]) {
 /// # Panics
 /// Like [`speak`].
 pub fn http2(raw: &[u8]) {
-    speak(Port::Grpc, &[PREFACE, raw].concat(), QUIET);
+    speak(Port::Grpc, &[PREFACE, raw].concat(), ANSWER_TIMEOUT);
 }
 
 /// Sends bytes as requests to the HTTP port.
@@ -263,5 +263,5 @@ pub fn http2(raw: &[u8]) {
 /// # Panics
 /// Like [`speak`].
 pub fn http1(raw: &[u8]) {
-    speak(Port::Http, raw, QUIET);
+    speak(Port::Http, raw, ANSWER_TIMEOUT);
 }

@@ -28,7 +28,7 @@ const DESCRIBE: &str = "/temporal.api.workflowservice.v1.WorkflowService/Describ
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 const GRPC: (&str, &str) = ("content-type", "application/grpc");
 /// Longer than any call takes.
-const LONG: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 static NODE: LazyLock<SocketAddr> = LazyLock::new(|| {
     let settings = ["GRPC_ADDRESS", "HTTP_ADDRESS"]
@@ -72,8 +72,8 @@ async fn send(
     }
     let body = StreamBody::new(parts.map(|part| Ok::<_, Infallible>(Frame::data(part))));
     let answer = calls.send_request(request.body(body).unwrap());
-    let (head, body) = timeout(LONG, answer).await.unwrap().unwrap().into_parts();
-    let body = timeout(LONG, body.collect()).await.unwrap().unwrap();
+    let (head, body) = timeout(CALL_TIMEOUT, answer).await.unwrap().unwrap().into_parts();
+    let body = timeout(CALL_TIMEOUT, body.collect()).await.unwrap().unwrap();
     let trailers = body.trailers().cloned();
     Answer { http: head.status, headers: head.headers, body: body.to_bytes(), trailers }
 }

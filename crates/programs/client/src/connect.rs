@@ -36,7 +36,7 @@ pub type Connection = InterceptedService<Channel, Credentials>;
 pub type Client = AdminClient<Connection>;
 
 /// Time limit for an answer.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Default address of a node.
 const ADDRESS: &str = "127.0.0.1:7233";
 /// Port of a node, if the address has none.
@@ -48,7 +48,7 @@ const HEADER_VARIABLE: &str = "TEMPORAL_GRPC_META_";
 /// Follows the message about a broken connection.
 const TLS_ADVICE: &str = "; if the node uses TLS, add --tls";
 /// Time limit for finding out which protocol a port uses.
-const PROBE_MAX: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a command has no connection to a node. The messages are for the user.
 #[derive(Debug, thiserror::Error)]
@@ -275,7 +275,7 @@ impl NodeArgs {
             stream.read_exact(&mut start).await.ok()?;
             Some(start)
         };
-        timeout(PROBE_MAX, probe).await.ok().flatten() == Some(*b"HTTP/1")
+        timeout(PROBE_TIMEOUT, probe).await.ok().flatten() == Some(*b"HTTP/1")
     }
 
     /// Connects to the node's admin service. If `is_long`, calls have no time limit.
@@ -413,13 +413,13 @@ impl NodeArgs {
         // The connector below adds TLS, so the library must not. Only servers see the origin.
         let origin = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
         let mut endpoint = Endpoint::from_shared(format!("http://{address}"))?
-            .connect_timeout(ANSWER_MAX)
-            .http2_keep_alive_interval(ANSWER_MAX);
+            .connect_timeout(ANSWER_TIMEOUT)
+            .http2_keep_alive_interval(ANSWER_TIMEOUT);
         if let Ok(origin) = origin.parse() {
             endpoint = endpoint.origin(origin);
         }
         if !is_long {
-            endpoint = endpoint.timeout(ANSWER_MAX);
+            endpoint = endpoint.timeout(ANSWER_TIMEOUT);
         }
         let name = self.tls_server_name.clone().unwrap_or_else(|| address.host().to_owned());
         let address = address.clone();
@@ -535,7 +535,7 @@ pub fn connection_failure(status: &Status) -> Option<String> {
 /// The error code of a health check that gets no response from the server.
 async fn transport_failure(channel: &Channel) -> Option<Code> {
     let mut request = Request::new(HealthCheckRequest::default());
-    request.set_timeout(ANSWER_MAX);
+    request.set_timeout(ANSWER_TIMEOUT);
     let answer = HealthClient::new(channel.clone()).check(request).await;
     // An error that the server sent has no source.
     answer.err().filter(|status| status.source().is_some()).map(|status| status.code())

@@ -37,11 +37,11 @@ use everspan_client::output::say;
 /// Fewest nodes of which one can be broken.
 pub(crate) const NODES_MIN: u64 = 3;
 /// How long the cluster may take to be whole again after a fault.
-const WHOLE_MAX: Duration = Duration::from_secs(180);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Interval between checks of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// After the end of a fault: calls that waited for it get their answers.
-const SETTLE: Duration = Duration::from_millis(300);
+const SETTLE_TIME: Duration = Duration::from_millis(300);
 
 /// The flags of `everspan dev` for faults.
 #[derive(Clone, Debug, Default, Args)]
@@ -166,7 +166,7 @@ impl<'c> Chaos<'c> {
             if !self.await_whole(&fault.to_string()).await {
                 return;
             }
-            sleep(SETTLE).await;
+            sleep(SETTLE_TIME).await;
             self.report.waits.entry(fault.kind).or_default().push(self.pulses.longest());
             let suffered = self.report.suffered.entry(fault.kind).or_default();
             *suffered = self.pulses.suffered().max(*suffered);
@@ -191,7 +191,7 @@ impl<'c> Chaos<'c> {
 
     /// Waits until the cluster can bear the next fault; `None` if it does not recover.
     async fn next_fault(&mut self) -> Option<PlannedFault> {
-        let until = Instant::now() + WHOLE_MAX;
+        let until = Instant::now() + RECOVERY_TIMEOUT;
         while Instant::now() < until {
             if let Some(cluster) = self.fetch_cluster().await
                 && let Some(fault) = self.course.next(&cluster)
@@ -327,7 +327,7 @@ impl<'c> Chaos<'c> {
 
     /// Waits until all nodes serve and have everything; false if that takes too long.
     async fn await_whole(&mut self, after: &str) -> bool {
-        let until = Instant::now() + WHOLE_MAX;
+        let until = Instant::now() + RECOVERY_TIMEOUT;
         while Instant::now() < until {
             for n in self.cluster.ended() {
                 let node = &self.cluster.nodes[n];
@@ -345,13 +345,16 @@ impl<'c> Chaos<'c> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.breach(&format!("it did not recover within {} s after: {after}", WHOLE_MAX.as_secs()));
+        self.breach(&format!(
+            "it did not recover within {} s after: {after}",
+            RECOVERY_TIMEOUT.as_secs()
+        ));
         false
     }
 }
 
 async fn command<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<(), String> {
-    match timeout(clients::ANSWER_MAX, call).await {
+    match timeout(clients::ANSWER_TIMEOUT, call).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("no answer".into()),

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use everspan_client::connect::{Client, Connection, KeyUse, NodeArgs};
 
 /// Longest wait for an admin command.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The flags and variables by which commands connect.
 #[derive(Debug, Parser)]
@@ -58,7 +58,7 @@ impl NodeClient {
     /// The cluster as the node sees it; `None` if it does not answer.
     pub(crate) async fn cluster(&self) -> Option<Cluster> {
         let mut admin = self.admin.clone();
-        let answer = timeout(ANSWER_MAX, admin.get_cluster(GetClusterRequest::default())).await;
+        let answer = timeout(ANSWER_TIMEOUT, admin.get_cluster(GetClusterRequest::default())).await;
         Some(answer.ok()?.ok()?.into_inner())
     }
 }

@@ -18,7 +18,7 @@ use everspan_config::Config;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Validity of the certificates. Some clients reject more than 825 days.
-const LIFE: Duration = Duration::from_secs(365 * 86_400);
+const VALIDITY_PERIOD: Duration = Duration::from_secs(365 * 86_400);
 
 /// The authority's certificate, in a directory that is deleted with this value. Its key is never stored.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ fn certificates(names: Vec<String>) -> Result<[String; 3], rcgen::Error> {
         let mut params = CertificateParams::new(names)?;
         // Start a day early, because a client's clock may be slow.
         params.not_before = date_time_ymd(1970, 1, 1) + now - DAY;
-        params.not_after = date_time_ymd(1970, 1, 1) + now + LIFE;
+        params.not_after = date_time_ymd(1970, 1, 1) + now + VALIDITY_PERIOD;
         params.distinguished_name.push(DnType::CommonName, name);
         Ok::<_, rcgen::Error>(params)
     };

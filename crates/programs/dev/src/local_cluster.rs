@@ -28,7 +28,7 @@ use everspan_config::Config;
 use everspan_config::{self as config, ClusterNode, MEMORY_BYTES_MIN};
 
 /// Time limit for the start of the nodes.
-const READY_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks of the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of log lines shown if a node ends before it is ready.
@@ -54,7 +54,7 @@ pub enum Error {
         tail: String,
     },
     /// The nodes are not ready in time.
-    #[error("the nodes are not ready after {} s; see their logs in {}", READY_MAX.as_secs(), dir.display())]
+    #[error("the nodes are not ready after {} s; see their logs in {}", START_TIMEOUT.as_secs(), dir.display())]
     Late {
         /// Directory of the logs.
         dir: PathBuf,
@@ -212,7 +212,7 @@ impl LocalCluster {
     /// # Errors
     /// If a node ends, or the start takes too long.
     pub(crate) fn await_ready(&mut self) -> Result<(), Error> {
-        let until = Instant::now() + READY_MAX;
+        let until = Instant::now() + START_TIMEOUT;
         for n in 0..self.nodes.len() {
             while !self.nodes[n].is_ready() {
                 if let Some(node) = self.ended().first() {

@@ -16,8 +16,8 @@ use crate::{
 };
 
 /// How long a command waits for the claims.
-const CLAIMS_WAIT: Duration = Duration::from_secs(600);
-const CLAIMS_POLL: Duration = Duration::from_millis(200);
+const CLAIMS_TIMEOUT: Duration = Duration::from_secs(600);
+const CLAIMS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn scope_of(command: &str) -> ConcurrencyScope {
     ConcurrencyScope { workflow_type: command.into(), ..Default::default() }
@@ -55,13 +55,13 @@ impl Target<'_> {
             identity: command.into(),
             ..Default::default()
         };
-        let until = Instant::now() + CLAIMS_WAIT;
+        let until = Instant::now() + CLAIMS_TIMEOUT;
         loop {
             match self.remote.set_concurrency_limit(request.clone()).await {
                 Ok(limit) if !limit.is_counting => {
                     return self.remove_limit_of(command).await.map(|()| None);
                 }
-                Ok(_) if Instant::now() < until => sleep(CLAIMS_POLL).await,
+                Ok(_) if Instant::now() < until => sleep(CLAIMS_POLL_INTERVAL).await,
                 Ok(_) => {
                     return Err(Error::Invalid(
                         "the concurrency limits are still counting running work: repeat the command once every \

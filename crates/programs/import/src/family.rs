@@ -18,7 +18,7 @@ use crate::{
 const MEMBERS_MAX: usize = 10_000;
 /// How long the command waits for something that a server normally does at once.
 pub(crate) const SETTLE_ATTEMPTS_MAX: usize = 20;
-pub(crate) const QUIET_PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Source<'_> {
     /// Finds the family of a run, parents before their children.
@@ -166,7 +166,7 @@ impl Source<'_> {
             if now.on_source != SourceStatus::Open || is_cancelled {
                 break;
             }
-            sleep(QUIET_PAUSE).await;
+            sleep(SETTLE_POLL_INTERVAL).await;
         }
         Ok(())
     }

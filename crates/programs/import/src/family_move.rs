@@ -14,7 +14,7 @@ use crate::{
     admission::about,
     blockers::{self, Requests},
     error::{Error, Result},
-    family::{QUIET_PAUSE, SETTLE_ATTEMPTS_MAX},
+    family::{SETTLE_ATTEMPTS_MAX, SETTLE_POLL_INTERVAL},
     histories::{self, HistoryReader, Tail},
     migration::Migration,
     report::MovedFamily,
@@ -182,7 +182,7 @@ impl Migration {
                         if pauses > SETTLE_ATTEMPTS_MAX {
                             return Err(Error::Invalid(what));
                         }
-                        sleep(QUIET_PAUSE).await;
+                        sleep(SETTLE_POLL_INTERVAL).await;
                         checks = Checks::Admitted;
                     }
                 }

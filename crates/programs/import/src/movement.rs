@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     error::{Error, Result, found},
-    family::QUIET_PAUSE,
+    family::SETTLE_POLL_INTERVAL,
     gate_hold::GateHold,
     lists::{self, CopyRule},
     migration::{Migration, Selection},
@@ -173,7 +173,7 @@ impl Migration {
                         LIST_LAG_MAX.as_secs()
                     )));
                 }
-                sleep(QUIET_PAUSE).await;
+                sleep(SETTLE_POLL_INTERVAL).await;
             }
         }
         Ok(())

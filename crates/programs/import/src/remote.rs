@@ -37,11 +37,11 @@ use crate::{
 
 const PACKAGE: &str = "temporal.api.workflowservice.v1";
 /// How long calls to a busy or unreachable server are retried.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pauses between two attempts.
 const PAUSES: Backoff = Backoff::from_millis(100, 5_000);
 /// Time limit of one attempt.
-const CALL_MAX: Duration = Duration::from_secs(30);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ impl Remote {
 
     fn dressed<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        request.set_timeout(CALL_MAX);
+        request.set_timeout(ATTEMPT_TIMEOUT);
         let metadata = request.metadata_mut();
         metadata
             .insert("supported-features", AsciiMetadataValue::from_static(RESET_REQUEST_FEATURE));
@@ -161,7 +161,7 @@ impl Remote {
         attempt: impl AsyncFn() -> Result<Response<T>, Status>,
     ) -> Result<T> {
         let mut pause = PAUSES.first;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + RETRY_TIMEOUT;
         loop {
             self.pace.wait().await;
             let status = match attempt().await {

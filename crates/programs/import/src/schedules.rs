@@ -60,7 +60,7 @@ const IDENTITY: &str = "everspan import";
 /// Schedules that are handled at the same time.
 const AT_ONCE: usize = 8;
 /// How long a scheduler may take to carry out an order.
-const PATIENCE: Duration = Duration::from_secs(20);
+const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// The schedules of a namespace while its workflows move.
@@ -315,9 +315,9 @@ impl Schedules<'_> {
     }
 }
 
-/// Retries until `attempt` returns a value, for [`PATIENCE`] at most.
+/// Retries until `attempt` returns a value, for [`SCHEDULER_TIMEOUT`] at most.
 async fn poll<T>(attempt: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<T>> {
-    let (until, mut pause) = (Instant::now() + PATIENCE, POLL_PAUSE);
+    let (until, mut pause) = (Instant::now() + SCHEDULER_TIMEOUT, POLL_PAUSE);
     loop {
         let answer = attempt().await?;
         if answer.is_some() || Instant::now() >= until {

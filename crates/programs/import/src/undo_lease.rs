@@ -21,10 +21,10 @@ use crate::{
 
 /// The activity's ID, type and task queue.
 const NAME: &str = everspan_execution::UNDO_LEASE_ID;
-const LEASE: Duration = Duration::from_secs(10);
+const LEASE_DURATION: Duration = Duration::from_secs(10);
 /// Pause between two heartbeats, and between two attempts to get the lease.
-const PAUSE: Duration = Duration::from_secs(1);
-const UNDO_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+const UNDO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 impl Target<'_> {
     /// Runs an undo while it has the lease.
@@ -56,10 +56,12 @@ impl Target<'_> {
             ));
         }
         let renew = async || {
-            sleep(PAUSE).await;
+            sleep(HEARTBEAT_INTERVAL).await;
             self.remote.record_activity_task_heartbeat(heartbeat.clone()).await
         };
-        let expiry = async { while let Ok(Ok(_)) = timeout(LEASE - PAUSE, renew()).await {} };
+        let expiry = async {
+            while let Ok(Ok(_)) = timeout(LEASE_DURATION - HEARTBEAT_INTERVAL, renew()).await {}
+        };
         let outcome = tokio::select! {
             biased;
             () = expiry => return Err(Error::Invalid("the undo has lost its lease on the new server".into())),
@@ -68,7 +70,7 @@ impl Target<'_> {
         let (namespace, activity_id) = (self.namespace.into(), NAME.into());
         let delete = api::DeleteActivityExecutionRequest { namespace, activity_id, run_id };
         // Otherwise it expires.
-        let _ = timeout(LEASE, self.remote.delete_activity_execution(delete)).await;
+        let _ = timeout(LEASE_DURATION, self.remote.delete_activity_execution(delete)).await;
         outcome
     }
 
@@ -81,16 +83,18 @@ impl Target<'_> {
             activity_id: NAME.into(),
             activity_type: Some(ActivityType { name: NAME.into() }),
             task_queue: Some(queue()),
-            schedule_to_start_timeout: LEASE.try_into().ok(),
-            start_to_close_timeout: UNDO_MAX.try_into().ok(),
-            heartbeat_timeout: LEASE.try_into().ok(),
+            schedule_to_start_timeout: LEASE_DURATION.try_into().ok(),
+            start_to_close_timeout: UNDO_TIMEOUT.try_into().ok(),
+            heartbeat_timeout: LEASE_DURATION.try_into().ok(),
             retry_policy: Some(RetryPolicy { maximum_attempts: 1, ..Default::default() }),
             ..Default::default()
         };
-        let until = Instant::now() + 3 * LEASE;
+        let until = Instant::now() + 3 * LEASE_DURATION;
         while Instant::now() < until {
             match self.remote.start_activity_execution(start.clone()).await {
-                Err(Error::Call { code: Code::AlreadyExists, .. }) => sleep(PAUSE).await,
+                Err(Error::Call { code: Code::AlreadyExists, .. }) => {
+                    sleep(HEARTBEAT_INTERVAL).await
+                }
                 started => return Ok(started?.run_id),
             }
         }

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a start waits for another node to answer.
 const PEER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a verdict must last before it is reported. If all clocks jump, the others report that meanwhile.
-const EVIDENCE_MIN: Duration = Duration::from_secs(2);
+const VERDICT_DURATION_MIN: Duration = Duration::from_secs(2);
 
 /// Compares the clocks of a cluster. Clones share their state.
 #[derive(Clone, Debug)]
@@ -96,7 +96,7 @@ impl ClockWatch {
             };
             if problem == reported {
                 reported_at = Instant::now();
-            } else if reported_at.elapsed() < EVIDENCE_MIN {
+            } else if reported_at.elapsed() < VERDICT_DURATION_MIN {
                 // The readings of resting peers are minutes old.
                 self.peers.refresh().await;
             } else {

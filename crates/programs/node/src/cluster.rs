@@ -44,12 +44,12 @@ use everspan_config::Config;
 /// Interval between checks of the reachable nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a call from another cluster of the same name keeps an initial member waiting.
-const CALLER_MEMORY: Duration = Duration::from_secs(30);
+const OTHER_CLUSTER_WAIT_PERIOD: Duration = Duration::from_secs(30);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Checks between two log lines of a waiting node.
-const REMIND: u32 = 100;
+const CHECKS_PER_LOG: u32 = 100;
 /// Checks between two probes of the silent initial members.
-const PROBE: u32 = 10;
+const CHECKS_PER_PROBE: u32 = 10;
 
 /// The node's membership, if it belongs to a cluster.
 #[must_use]
@@ -200,7 +200,7 @@ pub(crate) async fn enter(
     let mut watch = InitialMemberWatch::new(&awaited, &config.cluster.nodes);
     while !data.has_joined() {
         let waited = began.elapsed();
-        if founds && checks % PROBE == PROBE - 1 {
+        if founds && checks % CHECKS_PER_PROBE == CHECKS_PER_PROBE - 1 {
             watch.probe(&config.cluster.nodes).await;
         }
         let there = peers.statuses();
@@ -209,8 +209,9 @@ pub(crate) async fn enter(
         let is_new = !there.values().any(|status| status.is_old);
         watch.record_answers(there.keys().copied().chain([peers.me()]));
         let name = config.cluster.name.as_str();
-        let caller =
-            peers.other_caller(CALLER_MEMORY).filter(|c| crate::founding::parse(c, name).is_some());
+        let caller = peers
+            .other_caller(OTHER_CLUSTER_WAIT_PERIOD)
+            .filter(|c| crate::founding::parse(c, name).is_some());
         if founds && founded.is_empty() && is_new && caller.is_none() && watch.are_enough(waited) {
             data.join("").map_err(|e| e.to_string())?;
         } else if !founded.is_empty() {
@@ -222,19 +223,19 @@ pub(crate) async fn enter(
                     match reincarnation::reincarnate(peers, data, config, &reason).await? {}
                 }
                 Err(Error::NotFound(reason)) => {
-                    if excluded_at.is_none_or(|at| checks - at >= REMIND) {
+                    if excluded_at.is_none_or(|at| checks - at >= CHECKS_PER_LOG) {
                         excluded_at = Some(checks);
                         warn!(reason, "waiting to join: this node is excluded by set-nodes");
                     }
                 }
-                Err(error) if advised.elapsed() >= CHECK_INTERVAL * REMIND / 2 => {
+                Err(error) if advised.elapsed() >= CHECK_INTERVAL * CHECKS_PER_LOG / 2 => {
                     advised = tokio::time::Instant::now();
                     warn!(%error, advice = reincarnation::ADVICE, "waiting for a majority of nodes with their data");
                 }
                 Err(_) => {}
             }
         }
-        if checks % REMIND == 1 {
+        if checks % CHECKS_PER_LOG == 1 {
             let there: Vec<u64> = there.into_keys().collect();
             if let Some(cluster) = caller {
                 warn!(

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use crate::{DataDir, data_dir::FormatUpgrade};
 
 /// Delay between two attempts to raise the format.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Whether the shards of this node may store compressed rows.
 pub(crate) enum CompressionPermit {
@@ -51,7 +51,7 @@ impl CompressionPermit {
             return true;
         }
         let mut failed_at = failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if upgraded.get().is_none() && failed_at.is_none_or(|at| at.elapsed() >= RETRY_AFTER) {
+        if upgraded.get().is_none() && failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
             match upgrade.write() {
                 Ok(()) => {
                     info!(oldest_compatible_release = "0.4.0", "history compression is enabled");

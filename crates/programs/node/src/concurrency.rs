@@ -14,9 +14,9 @@ use tracing::{debug, info, warn};
 use crate::DataDir;
 
 /// Delay between two attempts while a node does not support concurrency limits.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the start of a recovered node waits for the meta group to close the gates.
-const RECOUNT_WAIT: Duration = Duration::from_secs(10);
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The scopes of the configuration's limits, each with its namespace's name.
 pub(crate) fn configured(config: &Config) -> Vec<(String, ConcurrencyScope)> {
@@ -74,7 +74,7 @@ pub(crate) async fn create_declared(
         loop {
             // A limit that a user removes during the upgrade must stay removed.
             limits.retain(|limit| is_missing(&meta, &names, &limit.scope));
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             match create(&meta, &names, &limits).await {
                 Ok(()) => break,
                 Err(Error::Unimplemented(_) | Error::Unavailable(_)) => {}
@@ -138,7 +138,7 @@ pub(crate) async fn recount_after_recovery(meta: &MetaHandle, data: &DataDir) {
         let recovered_at = || recovery.has_meta_group.then(everspan_clock::now);
         while let Err(error) = meta.recount_concurrency(recovered_at()).await {
             debug!(%error, "cannot recount the running work of concurrency limits yet");
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         info!("recounting the running work of concurrency limits after the recovery");
         if let Err(error) = recovery.remove() {
@@ -146,5 +146,5 @@ pub(crate) async fn recount_after_recovery(meta: &MetaHandle, data: &DataDir) {
         }
     });
     // The attempts go on in the background.
-    let _ = tokio::time::timeout(RECOUNT_WAIT, recount).await;
+    let _ = tokio::time::timeout(RECOUNT_TIMEOUT, recount).await;
 }

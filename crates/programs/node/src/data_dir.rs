@@ -45,7 +45,7 @@ pub use self::{
 use self::{
     files::{IDENTITY, JOINED, LOCK, SPARE, replace, unfinished},
     identity::{identity_text, read_identity, repair_identity, write_identity},
-    lock::{ENDING_MAX, lock},
+    lock::{LOCK_TIMEOUT, lock},
 };
 use crate::{abandoned, privacy};
 pub(crate) use amnesia::SET_ASIDE;
@@ -177,7 +177,7 @@ impl DataDir {
             return Err(Error::Foreign { dir: path.to_owned(), file });
         }
         privacy::restrict(path);
-        let (lock, generations) = lock(path, ENDING_MAX, || {
+        let (lock, generations) = lock(path, LOCK_TIMEOUT, || {
             info!(dir = %path.display(), "another process uses the data directory; waiting for it to end");
         })?;
         let identity = match identity_text(path) {
@@ -456,7 +456,7 @@ mod tests {
         assert_eq!(refused, Error::InUse { dir: dir.path().to_owned(), holder });
         assert!(refused.to_string().contains(&dir.path().display().to_string()));
         // A process that ends in time is no error.
-        lock(dir.path(), ENDING_MAX, || drop(first)).unwrap();
+        lock(dir.path(), LOCK_TIMEOUT, || drop(first)).unwrap();
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Limit for each wait of a drill.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the program again as a new incarnation, or returns why the node keeps its data.
 pub(crate) async fn run(
@@ -35,7 +35,7 @@ pub(crate) async fn run(
             sleep(TICK).await;
         }
     };
-    let _ = timeout(WAIT_MAX, port_is_free).await;
+    let _ = timeout(STEP_TIMEOUT, port_is_free).await;
     let (options, services) = (cluster::options(config, data, true)?, NodeServices::default());
     let (peers, _listener) = reincarnation::connect(options, config, services.clone()).await?;
     dirs::create(&data.set_aside_path())?;
@@ -57,7 +57,8 @@ pub(crate) async fn run(
     };
     dir.close()?;
     let reason = format!("a drill: {reason}");
-    let ended = timeout(WAIT_MAX, reincarnation::reincarnate(&peers, data, config, &reason)).await;
+    let ended =
+        timeout(STEP_TIMEOUT, reincarnation::reincarnate(&peers, data, config, &reason)).await;
     Ok(ended.map_err(|_| "no majority of nodes agreed to discard this node's data")??)
 }
 
@@ -67,7 +68,7 @@ async fn await_amnesia(log: Log, services: &NodeServices) -> Result<String, Box<
     let (sender, mut reasons) = mpsc::channel(1);
     log.handle().on_amnesia(Box::new(move |reason| drop(sender.try_send(reason.to_owned()))));
     let _ = services.log.set(log.handle());
-    let reason = timeout(WAIT_MAX, reasons.recv()).await;
+    let reason = timeout(STEP_TIMEOUT, reasons.recv()).await;
     log.stop();
     Ok(reason.ok().flatten().ok_or("no other node detected that the log is outdated")?)
 }

@@ -10,8 +10,8 @@ use futures::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 
 /// How long initial members listen first. Their cluster may have grown, and its other nodes then call them.
-const LISTEN: Duration = Duration::from_millis(1_500);
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const LISTEN_PERIOD: Duration = Duration::from_millis(1_500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a new node has seen of the initial members.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl InitialMemberWatch {
     pub(crate) async fn probe(&mut self, initial_members: &[ClusterNode]) {
         let is_silent = |id| !self.present.contains(&id) && !self.refusing.contains(&id);
         let probes = initial_members.iter().filter(|node| is_silent(node.id)).map(|node| async {
-            let connected = timeout(CONNECT_MAX, TcpStream::connect(&node.address)).await;
+            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&node.address)).await;
             matches!(connected, Ok(Ok(_))).then_some(node.id)
         });
         let listening = join_all(probes).await;
@@ -52,7 +52,7 @@ impl InitialMemberWatch {
     }
 
     pub(crate) fn are_enough(&self, waited: Duration) -> bool {
-        self.present == self.all && (self.is_local || waited >= LISTEN)
+        self.present == self.all && (self.is_local || waited >= LISTEN_PERIOD)
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
         for hosts in [&["a"][..], &["a", "b", "c"]] {
             let mut watch = watch_of(hosts);
             watch.record_answers([1, 2, 3]);
-            assert!(!watch.are_enough(Duration::ZERO) && watch.are_enough(LISTEN));
+            assert!(!watch.are_enough(Duration::ZERO) && watch.are_enough(LISTEN_PERIOD));
         }
     }
 }

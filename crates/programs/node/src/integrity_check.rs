@@ -26,7 +26,7 @@ const PAGE_POSITION: &str = "everspan.checking";
 const POSITION: &str = "everspan.patrolled";
 /// Length of a pause, as a multiple of the read before it. A busy shard answers late, and so gets longer pauses.
 const REST_FACTOR: u32 = 49;
-const REST_MAX: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Nodes with which a node compares the meta group. Two show which side is wrong.
 const META_PEERS: usize = 2;
 /// Attempts to read a page of the meta group at the same entry on two nodes.
@@ -211,5 +211,5 @@ async fn compare_meta(placement: &Placement, node: u64) {
 }
 
 async fn rest(after_work_since: Instant) {
-    sleep((after_work_since.elapsed() * REST_FACTOR).min(REST_MAX)).await;
+    sleep((after_work_since.elapsed() * REST_FACTOR).min(PAUSE_MAX)).await;
 }

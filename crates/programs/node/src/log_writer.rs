@@ -17,7 +17,7 @@ use tracing::warn;
 
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// Longest wait for the reader before an exit.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A regular file has no reader to wait for. A short wait for its write means that a kill loses no line.
 const FILE_WAIT_MAX: Duration = Duration::from_millis(20);
 
@@ -109,7 +109,7 @@ fn write_lines(mut output: File) {
 
 /// Waits until all log lines are written, for at most two seconds. Call it before the process ends.
 pub fn flush_log() {
-    WRITTEN.wait_while_for(&mut QUEUE.lock(), |queue| queue.is_busy, FLUSH_MAX);
+    WRITTEN.wait_while_for(&mut QUEUE.lock(), |queue| queue.is_busy, FLUSH_TIMEOUT);
 }
 
 /// Writes the remaining log lines, and ends the process.

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 /// The budget on a system that does not report its memory.
 const UNKNOWN_MACHINE: usize = 4 << 30;
 /// Intervals between two measurements, while the node's use of memory changes and while it does not.
-const EVERY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const SAMPLE_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// What a node's settings become within its budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,9 +114,9 @@ fn measure() {
         let is_steady = !is_changing && pressure == Pressure::None;
         before = resident;
         return_free_memory(pressure, delay_ms_max);
-        std::thread::sleep(EVERY.0);
+        std::thread::sleep(SAMPLE_INTERVALS.0);
         if is_steady {
-            budget().wait_for_growth(EVERY.1);
+            budget().wait_for_growth(SAMPLE_INTERVALS.1);
         }
     }
 }

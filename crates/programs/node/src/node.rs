@@ -35,7 +35,7 @@ use threads::{NodeThreads, run_on};
 pub use threads::{machine_cores, requested_shards};
 
 /// How long a stopping node still answers other nodes.
-const ANSWERS_MAX: Duration = Duration::from_millis(500);
+const STOP_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// Errors while a node starts or stops.
 #[derive(Debug, thiserror::Error)]
@@ -201,7 +201,7 @@ impl Node {
             backup.stop().await;
             if let Some(listening) = &listening {
                 // A task that was matched with a poll would be lost if the poll got no answer.
-                listening.settle(ANSWERS_MAX).await;
+                listening.settle(STOP_GRACE_PERIOD).await;
             }
             listening
         });

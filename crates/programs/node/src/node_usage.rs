@@ -8,9 +8,9 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 /// Interval between two measurements. The part of the processors is that of an interval.
-const EVERY: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The first interval, so that a node reports its usage soon after its start.
-const FIRST: Duration = Duration::from_secs(1);
+const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// CPU time that this process has taken so far.
 fn cpu_time() -> Duration {
@@ -48,9 +48,9 @@ fn memory() -> MemoryUsage {
 /// Measures periodically, and never returns. `dir` has the node's data.
 pub(crate) async fn follow(peers: Peers, dir: PathBuf) {
     let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (mut at, mut taken, mut pause) = (Instant::now(), cpu_time(), FIRST);
+    let (mut at, mut taken, mut pause) = (Instant::now(), cpu_time(), FIRST_SAMPLE_INTERVAL);
     loop {
-        tokio::time::sleep(std::mem::replace(&mut pause, EVERY)).await;
+        tokio::time::sleep(std::mem::replace(&mut pause, SAMPLE_INTERVAL)).await;
         let (now, total) = (Instant::now(), cpu_time());
         let processor_percent = percent(total.saturating_sub(taken), now - at, count);
         (at, taken) = (now, total);

@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// Delay between two requests for an incarnation.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time after which a wait is worth a log message, and the interval between further ones.
-const REMIND: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What an operator can do for a node that finds no majority.
 pub(crate) const ADVICE: &str = "start the other nodes. If most have lost their data permanently, run `everspan \
@@ -73,12 +73,12 @@ pub(crate) async fn reincarnate(
     let dir = Uuid::new_v4();
     let mut reminded = Instant::now();
     let incarnation = loop {
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
         check_cluster(peers, data).map_err(|blocker| format!("{reason}; {blocker}"))?;
         match MetaHandle::request_incarnation(peers, dir, &config.cluster.own_address()).await {
             Ok(incarnation) => break incarnation,
             Err(Error::FailedPrecondition(refusal)) => return Err(refusal),
-            Err(error) if reminded.elapsed() >= REMIND => {
+            Err(error) if reminded.elapsed() >= LOG_INTERVAL => {
                 reminded = Instant::now();
                 if matches!(error, Error::AlreadyExists(_)) {
                     warn!(%error, "waiting until this node's ID is no longer in use");

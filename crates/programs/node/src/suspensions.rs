@@ -14,9 +14,9 @@ use everspan_types::{Error, Result};
 use tracing::warn;
 
 /// Longest time for which a node that has just started holds all work back. Shards also work without the meta group.
-const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between two attempts to catch up.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// True, with a warning, if a soft deletion refused a part of the configuration. The node must start all the same:
 /// only a running node can restore the namespace.
@@ -38,10 +38,10 @@ impl MetaCatchUp {
             tokio::spawn(async move {
                 let catch_up = async {
                     while meta.catch_up().await.is_err() {
-                        tokio::time::sleep(AGAIN).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                 };
-                let _ = tokio::time::timeout(CATCH_UP_MAX, catch_up).await;
+                let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, catch_up).await;
                 is_current.store(true, Ordering::Release);
             });
         }

@@ -47,11 +47,11 @@ const PATH: &str = "/v1/traces";
 /// Name of the service, unless OpenTelemetry's environment variables override it.
 const SERVICE: &str = "everspan";
 /// Time for a collector to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest answer of a collector, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Time for the last spans to reach the collector when the process ends.
-const END_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The traces of this process, if they are on.
 static TRACES: OnceLock<Traces> = OnceLock::new();
@@ -79,7 +79,7 @@ pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
         let builder = SpanExporter::builder().with_http().with_http_client(Collector::new(url)?);
         builder
             .with_endpoint(endpoint(url))
-            .with_timeout(ANSWER_MAX)
+            .with_timeout(EXPORT_TIMEOUT)
             .build()
             .map_err(|e| e.to_string())
     };
@@ -159,8 +159,8 @@ pub(crate) fn end() {
     if let Some(traces) = TRACES.get()
         && let Err(error) = traces
             .runs
-            .shutdown_with_timeout(END_MAX)
-            .and(traces.provider.shutdown_with_timeout(END_MAX))
+            .shutdown_with_timeout(SHUTDOWN_TIMEOUT)
+            .and(traces.provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT))
     {
         info!(%error, "the last spans of traces are lost");
     }
@@ -230,7 +230,7 @@ impl Collector {
         let (parts, body) = request.into_parts();
         let url: Url = parts.uri.to_string().parse().map_err(|e| format!("{e}"))?;
         let runtime = self.runtime.as_ref().ok_or("the process ends")?;
-        let posted = self.client.post(&url, parts.headers, body, ANSWER_BYTES_MAX, ANSWER_MAX);
+        let posted = self.client.post(&url, parts.headers, body, ANSWER_BYTES_MAX, EXPORT_TIMEOUT);
         runtime.block_on(posted).map_err(|e| e.to_string())
     }
 

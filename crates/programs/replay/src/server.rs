@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// How long a poll waits for a task.
-const POLL_MAX: Duration = Duration::from_secs(30);
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Largest reply of a worker.
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 /// An encoded health check's reply with the status SERVING.
@@ -187,7 +187,7 @@ impl ReplayServer {
             "PollWorkflowTaskQueue" => {
                 let sdk = headers.get("client-name").and_then(|name| name.to_str().ok());
                 let sdk = SdkFamily::of(sdk.unwrap_or_default());
-                let task = timeout(POLL_MAX, self.poll(decode(body)?, sdk)).await;
+                let task = timeout(POLL_TIMEOUT, self.poll(decode(body)?, sdk)).await;
                 return Ok(task.unwrap_or_default().encode_to_vec());
             }
             "RespondQueryTaskCompleted" => {
@@ -215,7 +215,7 @@ impl ReplayServer {
                 self.reply(&r.task_token, reply);
             }
             _ if rpc.starts_with("Poll") || rpc == "GetWorkflowExecutionHistory" => {
-                sleep(POLL_MAX).await;
+                sleep(POLL_TIMEOUT).await;
             }
             // Many workers create a schedule or start a workflow when they start.
             _ => {}

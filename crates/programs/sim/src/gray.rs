@@ -8,7 +8,7 @@ use everspan_types::Time;
 use crate::message::PollId;
 
 /// How much longer a slow disk, processor or link takes.
-const LAG: Duration = Duration::from_millis(300);
+const SLOWDOWN_DELAY: Duration = Duration::from_millis(300);
 
 /// A link that was down, and its route.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ pub(crate) struct GrayFaults {
 impl GrayFaults {
     pub(crate) fn lag(&self, node: u64, of: SlowCause, now: Time) -> Duration {
         let lag = self.lags.get(&node).filter(|(cause, until)| *cause == of && *until > now);
-        lag.map_or(Duration::ZERO, |_| LAG)
+        lag.map_or(Duration::ZERO, |_| SLOWDOWN_DELAY)
     }
 
     pub(crate) fn relay(&self, one: u64, other: u64) -> Option<u64> {

@@ -47,7 +47,7 @@ use crate::{
 /// Interval of Raft's ticks.
 const LOG_TICK: Duration = Duration::from_millis(100);
 /// Interval at which unneeded log files are deleted.
-const PURGE_EVERY: Duration = Duration::from_secs(2);
+const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Access to the simulation for the parts of a node.
 pub(crate) struct NodeContext<'a> {
@@ -220,7 +220,7 @@ impl NodeProcess {
             }
             NodeEvent::LogSync => return Ok(self.sync_log(cx)),
             NodeEvent::Purge => {
-                cx.after(PURGE_EVERY, NodeEvent::Purge);
+                cx.after(PURGE_INTERVAL, NodeEvent::Purge);
                 return Ok(self.log.purge().is_ok());
             }
         }

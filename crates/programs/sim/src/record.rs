@@ -48,7 +48,7 @@ use self::{
     lists::RunList,
     mirrors::Mirrors,
     permits::PermitLedger,
-    tasks::{DeliveredTask, LongPoll, MATCHED_AFTER, TaskWaits},
+    tasks::{DeliveredTask, LongPoll, MATCH_DELAY_MAX, TaskWaits},
 };
 use crate::{
     histories::Journal,
@@ -383,7 +383,7 @@ impl Observations {
             if let Some(task) = task.as_ref().filter(|_| self.has_versions) {
                 self.record_version(version, task);
             }
-            if sched.now.since(since) > MATCHED_AFTER {
+            if sched.now.since(since) > MATCH_DELAY_MAX {
                 self.long_polls.push(LongPoll { queue, from: since, until: sched.now });
             }
         }

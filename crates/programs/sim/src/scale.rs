@@ -28,13 +28,13 @@ use crate::{
 
 const SHARDS_PER_NODE: u32 = 2;
 /// Time for elections, and for the shards to fall asleep.
-const SETTLE: Duration = Duration::from_secs(6);
+const SETTLE_TIME: Duration = Duration::from_secs(6);
 /// Time in which idle traffic is counted: ten beats.
-const IDLE: Duration = Duration::from_secs(3);
+const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(3);
 /// Time in which the echoes start, and how many do for each node.
 const LOAD: (Duration, u32) = (Duration::from_secs(1), 10);
 /// Time limit for the echoes to end.
-const LOAD_MAX: Duration = Duration::from_secs(30);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a cluster could not be measured.
 #[derive(Debug, thiserror::Error)]
@@ -107,9 +107,9 @@ fn sum<'a>(parts: impl Iterator<Item = &'a Traffic>) -> Traffic {
 pub fn measure_scale(nodes: u32) -> Result<ScaleReport, ScaleError> {
     let mut cluster = CountedCluster::started(nodes)?;
 
-    cluster.run_for(IDLE)?;
+    cluster.run_for(IDLE_MEASUREMENT_TIME)?;
     let mut senders = std::mem::take(&mut cluster.traffic.by_sender);
-    let seconds = IDLE.as_secs_f64();
+    let seconds = IDLE_MEASUREMENT_TIME.as_secs_f64();
     let idle_mean = sum(senders.values()).divided_by(seconds * f64::from(nodes));
     let leader = cluster.world.meta_leader().and_then(|leader| senders.remove(&leader));
     let idle_meta_leader = leader.ok_or(ScaleError::NoLeader(0))?.divided_by(seconds);
@@ -186,7 +186,7 @@ impl CountedCluster {
         for up in world.machines.iter().flat_map(|machine| &machine.up) {
             up.post.nodes.see(View::of(nodes.clone()));
         }
-        self.run_for(SETTLE / 2)?;
+        self.run_for(SETTLE_TIME / 2)?;
         let all = || self.world.machines.iter().flat_map(|m| Some((m.id, m.up.as_ref()?)));
         for shard in (1..=self.world.setup.shards).map(ShardId) {
             let leader = all().find(|(_, up)| up.post.routes.leads(shard));
@@ -196,7 +196,7 @@ impl CountedCluster {
         for poller in 0..echo::POLLERS * nodes.len() {
             echo::poll(&mut self.world, PollId { poller, number: 0 });
         }
-        self.run_for(SETTLE)
+        self.run_for(SETTLE_TIME)
     }
 
     /// Counts from now until all echoes have ended.
@@ -205,7 +205,7 @@ impl CountedCluster {
         for number in 0..echoes {
             echo::start(&mut self.world, number, LOAD.0 * number / echoes);
         }
-        let end = self.world.sched.now + LOAD_MAX;
+        let end = self.world.sched.now + LOAD_TIMEOUT;
         while self.closed < echoes {
             if !self.step(end)? {
                 return Err(ScaleError::Unfinished(self.closed));

@@ -23,7 +23,7 @@ pub(crate) const WORKFLOW_TYPE: &str = "simulated";
 /// The fairness keys of the clients' workflows.
 pub(crate) const FAIRNESS_KEYS: [&str; 2] = ["even", "odd"];
 /// Time after the faults in which everything finishes that needs no caller.
-pub(crate) const SETTLED: Duration = Duration::from_secs(60);
+pub(crate) const SETTLE_PERIOD: Duration = Duration::from_secs(60);
 /// The type of the activities that workflows schedule.
 pub(crate) const ACTIVITY_TYPE: &str = "simulated";
 /// A retention that is longer than any seed.

@@ -53,11 +53,11 @@ use crate::{
 
 /// Time limit for all runs to end after the faults. Workflow tasks that keep failing get timeouts of
 /// minutes.
-pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(3_000);
+pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(3_000);
 /// Events for each node after which the seed counts as an endless loop.
 const EVENTS_MAX: u64 = 1_000_000;
 /// Interval at which replicas are compared.
-const COMPARE_EVERY: Duration = Duration::from_secs(5);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which a node checks which others answer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// After a pause of this length a node counts as absent.
@@ -235,7 +235,7 @@ impl Simulation {
         self.sched.after(Duration::ZERO, SimEvent::Place);
         self.sched.after(Duration::ZERO, SimEvent::List);
         self.sched.after(Duration::ZERO, SimEvent::Administrate);
-        self.sched.after(COMPARE_EVERY, SimEvent::Compare);
+        self.sched.after(COMPARE_INTERVAL, SimEvent::Compare);
         if self.setup.has_backup() {
             self.sched.after(Duration::ZERO, SimEvent::Backup(BackupEvent::CollectLogReports));
         }
@@ -248,7 +248,7 @@ impl Simulation {
         let wait = self.sched.rng.millis(100, self.setup.fault_every_ms);
         self.sched.after(wait, SimEvent::Fault);
         self.sched.after(self.setup.turmoil, SimEvent::Settle(0));
-        let end = BEGIN + self.setup.turmoil + SETTLE_MAX + Duration::from_secs(60);
+        let end = BEGIN + self.setup.turmoil + SETTLE_TIMEOUT + Duration::from_secs(60);
         let mut events = 0;
         while !self.is_over && !self.has_failed() {
             let Some(event) = self.sched.pop(end) else { break };
@@ -480,7 +480,7 @@ impl Simulation {
                 }
             }
         }
-        self.sched.after(COMPARE_EVERY, SimEvent::Compare);
+        self.sched.after(COMPARE_INTERVAL, SimEvent::Compare);
     }
 
     /// True if a node would answer another one.

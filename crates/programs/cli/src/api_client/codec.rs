@@ -14,7 +14,7 @@ use prost::Name;
 use super::error::{ClientError, Result};
 
 /// Longest wait for a part of a response.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// So much of a refusal is quoted, in characters.
 const QUOTED_MAX: usize = 200;
@@ -97,7 +97,7 @@ impl Codec {
             request = request.header(name, value);
         }
         let request = request.body(message_to_json(&Payloads { payloads }, false)?.into())?;
-        let response = self.client.send(request, RESPONSE_BYTES_MAX, SILENCE_MAX).await?;
+        let response = self.client.send(request, RESPONSE_BYTES_MAX, READ_TIMEOUT).await?;
         if !response.status().is_success() {
             let text: String =
                 String::from_utf8_lossy(response.body()).chars().take(QUOTED_MAX).collect();

@@ -34,11 +34,11 @@ use super::{
 use crate::confirm::CommandTarget;
 
 /// Time limit of one attempt. The server ends a long poll before it.
-const ATTEMPT_MAX: Duration = Duration::from_secs(30);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call is repeated after its first failure.
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for a connection that breaks before any reply. That is mostly a wrong port, or missing TLS.
-const FIRST_CONTACT_RETRY_MAX: Duration = Duration::from_secs(1);
+const FIRST_CONTACT_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pauses between two attempts.
 const PAUSES: Backoff = Backoff::from_millis(100, 2_000);
 
@@ -179,15 +179,15 @@ impl<'f> Session<'f> {
     async fn attempt(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
         let connection = self.connection.get_or_try_init(|| self.connect()).await?;
         let mut request = self.with_headers(request);
-        request.set_timeout(ATTEMPT_MAX);
+        request.set_timeout(ATTEMPT_TIMEOUT);
         let mut grpc = Grpc::new(connection.clone()).max_decoding_message_size(usize::MAX);
         grpc.ready().await.map_err(|e| ClientError::Call(Status::from_error(e.into())))?;
         let began = Instant::now();
         let reply = grpc.unary(request, PathAndQuery::from_static(path), RawCodec).await;
         if !reply.as_ref().is_err_and(is_broken_connection) {
             self.has_reply.set(true);
-        } else if began.elapsed() >= ATTEMPT_MAX {
-            return Err(ClientError::Timeout("the server's reply", ATTEMPT_MAX));
+        } else if began.elapsed() >= ATTEMPT_TIMEOUT {
+            return Err(ClientError::Timeout("the server's reply", ATTEMPT_TIMEOUT));
         }
         let refusal = reply.as_ref().err().filter(|status| is_passing(status));
         self.last_refusal.set(refusal.map(|status| {
@@ -276,7 +276,7 @@ struct CallBackoff {
 impl CallBackoff {
     /// Waits for the next attempt, or returns the error if there is none.
     async fn wait(&mut self, error: ClientError, has_reply: bool) -> Result<()> {
-        let retry_max = if has_reply { RETRY_MAX } else { FIRST_CONTACT_RETRY_MAX };
+        let retry_max = if has_reply { RETRY_TIMEOUT } else { FIRST_CONTACT_RETRY_TIMEOUT };
         let failing = self.first_failure.get_or_insert_with(Instant::now).elapsed();
         if !matches!(&error, ClientError::Call(status) if is_passing(status))
             || failing >= retry_max

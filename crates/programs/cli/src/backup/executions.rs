@@ -24,7 +24,7 @@ const READS_MAX: usize = 16;
 /// The most faults whose text is kept.
 const FAULTS_MAX: usize = 100;
 /// Time limit of one attempt of a call.
-const CALL_MAX: Duration = Duration::from_secs(30);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a call is tried while the node is busy.
 const ATTEMPTS_MAX: u32 = 5;
 
@@ -77,7 +77,7 @@ async fn call<Q: Clone, R>(
     let mut attempt = 1;
     loop {
         let mut request = Request::new(message.clone());
-        request.set_timeout(CALL_MAX);
+        request.set_timeout(ATTEMPT_TIMEOUT);
         match rpc(&mut client.clone(), request).await {
             Err(status) if is_passing(&status) && attempt < ATTEMPTS_MAX => {
                 tokio::time::sleep(Duration::from_millis(100 << attempt)).await;

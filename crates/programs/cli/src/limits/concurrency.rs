@@ -25,8 +25,8 @@ use crate::namespace::NamespaceFlag;
 use crate::output::OutputFlags;
 
 /// How long a command waits until a new limit has counted what runs.
-const COUNTING_MAX: Duration = Duration::from_secs(600);
-const COUNTING_POLL: Duration = Duration::from_secs(1);
+const COUNTING_TIMEOUT: Duration = Duration::from_secs(600);
+const COUNTING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a change is sent again after its connection broke, as in a switch-over.
 const RETRIES_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -390,7 +390,7 @@ pub(super) async fn run(
     {
         settings.warn_of_all_types();
     }
-    let (number, until) = (limit.number, Instant::now() + COUNTING_MAX);
+    let (number, until) = (limit.number, Instant::now() + COUNTING_TIMEOUT);
     if limit.is_counting {
         eprintln!(
             "Limit {number} is set. It grants no permits until it has counted the work that is already running"
@@ -402,7 +402,7 @@ pub(super) async fn run(
                 "limit {number} is still counting running work: does every shard have a leader?"
             ));
         }
-        tokio::time::sleep(COUNTING_POLL).await;
+        tokio::time::sleep(COUNTING_POLL_INTERVAL).await;
         let request = list_request(&args.namespace.name());
         let all = client.list_concurrency_limits(request).await.map_err(user_message)?.into_inner();
         let found = all.limits.into_iter().find(|limit| limit.number == number);

@@ -14,12 +14,12 @@ use tonic::{Code, Status};
 use super::{SqlArgs, SqlCommandError, progress::LoadProgress};
 
 /// How long a page is requested again while the node refuses for now, and the pause between two requests.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Longest wait for a page. A node gives up sooner.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time without news for the progress.
-const TICK: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the pages said about the namespace.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ pub(super) fn tables(
         let (mut loaded, mut progress) = (LoadedTables::default(), LoadProgress::new());
         let (mut table, mut count, mut is_archived) = (first.table, 0, false);
         loop {
-            match pages.recv_timeout(TICK) {
+            match pages.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(ReceivedPage { read, page, rows }) => {
                     database.insert(read, &page, &rows)?;
                     loaded.missing_runs = page.missing_runs;
@@ -104,14 +104,14 @@ async fn request_page(
 ) -> Result<TablePage, SqlCommandError> {
     let began = Instant::now();
     loop {
-        let reply = tokio::time::timeout(ANSWER_MAX, client.read_table(request.clone())).await;
+        let reply = tokio::time::timeout(ANSWER_TIMEOUT, client.read_table(request.clone())).await;
         let late = |_| Err(Status::deadline_exceeded("the node does not respond"));
         let status = match reply.unwrap_or_else(late) {
             Ok(page) => return Ok(page.into_inner()),
             Err(status) => status,
         };
         let passes = matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
-        if !passes || began.elapsed() >= RETRY_MAX {
+        if !passes || began.elapsed() >= RETRY_TIMEOUT {
             return Err(user_message(status).into());
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -22,14 +22,14 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use crate::clients::{ANSWER_MAX, NodeClient};
+use crate::clients::{ANSWER_TIMEOUT, NodeClient};
 
 /// The namespace of the pulses.
 pub(crate) const NAMESPACE: &str = "everspan-chaos";
 /// Pause between two calls to a node.
-const EVERY: Duration = Duration::from_millis(100);
+const CALL_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before a failed call is repeated.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Workflows at a time, so that all shards are called.
 const WORKFLOWS: u64 = 16;
 /// Signals to a workflow before the next one takes its place.
@@ -122,7 +122,7 @@ impl Pulses {
             };
             // What is left is in the way of nobody.
             let mut api = client.api.clone();
-            let _ = timeout(ANSWER_MAX, api.delete_workflow_execution(request)).await;
+            let _ = timeout(ANSWER_TIMEOUT, api.delete_workflow_execution(request)).await;
         }
     }
 }
@@ -152,13 +152,13 @@ async fn beat(client: NodeClient, series: String, log: Arc<Mutex<PulseLog>>) {
         let mut api = client.api.clone();
         loop {
             let answer =
-                timeout(ANSWER_MAX, api.signal_with_start_workflow_execution(request.clone()));
+                timeout(ANSWER_TIMEOUT, api.signal_with_start_workflow_execution(request.clone()));
             let is_answered = matches!(answer.await, Ok(Ok(_)));
             if log.lock().is_over(client.node, began, is_answered) {
                 break;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
-        sleep(EVERY).await;
+        sleep(CALL_INTERVAL).await;
     }
 }

@@ -31,11 +31,11 @@ const WORKFLOWS_MAX: usize = 50_000;
 const AT_ONCE: usize = 16;
 /// How long something acknowledged may be missing while a worker has a workflow task. The history shows what came
 /// meanwhile only once that is over.
-const MISSING_MAX: Duration = Duration::from_secs(30);
+const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long calls are repeated.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before anything is tried again.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// All that was acknowledged of one workflow ID.
 struct Subject {
@@ -92,7 +92,7 @@ pub(crate) async fn verify(client: &NodeClient, files: &[PathBuf], report: &mut 
 
 /// Reads the runs of a workflow until nothing is missing, or nothing more can come.
 async fn examine(client: &NodeClient, subject: Subject) -> Finding {
-    let until = Instant::now() + MISSING_MAX;
+    let until = Instant::now() + MISSING_GRACE_PERIOD;
     let mut knows_all = false;
     loop {
         let mut finding =
@@ -118,7 +118,7 @@ async fn examine(client: &NodeClient, subject: Subject) -> Finding {
         }
         // The chain of runs may have a gap. A list has all of them.
         knows_all = true;
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -209,11 +209,11 @@ async fn read_run(
 async fn patiently<T>(
     call: impl AsyncFn() -> Result<tonic::Response<T>, Status>,
 ) -> Result<T, Status> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + RETRY_TIMEOUT;
     loop {
         match call().await {
             Err(status) if is_passing(status.code()) && Instant::now() < until => {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             answer => return answer.map(tonic::Response::into_inner),
         }

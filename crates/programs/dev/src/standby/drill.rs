@@ -24,11 +24,11 @@ const NAMESPACE: &str = "default";
 /// Each caller signals a workflow of its own, so that all shards have work.
 const CALLERS: usize = 8;
 /// Pause between two calls of a caller, and before a retry.
-const PAUSE: Duration = Duration::from_millis(50);
+const CALL_INTERVAL: Duration = Duration::from_millis(50);
 /// Calls that each caller makes before the first switch-over, and after each.
 const CALLS_BETWEEN: usize = 20;
 /// Time limit for each step.
-const STEP_MAX: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why the drill failed.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub enum DrillError {
     Connect(String),
     #[error("{what}: {}", status.message())]
     Call { what: &'static str, status: Box<Status> },
-    #[error("{0} took more than {max} s", max = STEP_MAX.as_secs())]
+    #[error("{0} took more than {max} s", max = STEP_TIMEOUT.as_secs())]
     Late(&'static str),
     #[error("{site} lost {lost} acknowledged signals, and recorded {repeated} more than once")]
     Broken { site: &'static str, lost: usize, repeated: usize },
@@ -53,7 +53,7 @@ async fn step<T>(
     what: &'static str,
     work: impl Future<Output = Result<T, DrillError>>,
 ) -> Result<T, DrillError> {
-    timeout(STEP_MAX, work).await.map_err(|_| DrillError::Late(what))?
+    timeout(STEP_TIMEOUT, work).await.map_err(|_| DrillError::Late(what))?
 }
 
 /// What the callers saw.
@@ -96,14 +96,14 @@ async fn call(front: &NodeClient, caller: usize, log: &RefCell<CallLog>) -> Resu
             if !is_retried(&status) {
                 return Err(call_failed("a signal")(status));
             }
-            sleep(PAUSE).await;
+            sleep(CALL_INTERVAL).await;
         }
         {
             let mut log = log.borrow_mut();
             log.acknowledged[caller] += 1;
             log.longest = log.longest.max(began.elapsed());
         }
-        sleep(PAUSE).await;
+        sleep(CALL_INTERVAL).await;
     }
 }
 
@@ -115,7 +115,7 @@ async fn await_calls(log: &RefCell<CallLog>) -> Result<(), DrillError> {
         now.iter().zip(before).all(|(now, before)| *now >= before + CALLS_BETWEEN)
     };
     while !is_done() {
-        sleep(PAUSE).await;
+        sleep(CALL_INTERVAL).await;
     }
     Ok(())
 }
@@ -129,7 +129,7 @@ async fn await_standby(primary: &NodeClient) -> Result<(), DrillError> {
             Err(status) if !is_retried(&status) => {
                 return Err(call_failed("reading the backup status")(status));
             }
-            _ => sleep(PAUSE * 4).await,
+            _ => sleep(CALL_INTERVAL * 4).await,
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::{
 /// The role that takes changes.
 pub(super) const PRIMARY: &str = "primary";
 /// Time limit for the check of a site.
-const CHECK_MAX: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most bytes of a reply that are read.
 const REPLY_BYTES_MAX: u64 = 4_096;
 /// Most connections at a time. Later ones wait.
@@ -37,7 +37,7 @@ impl SiteAddresses {
             stream.take(REPLY_BYTES_MAX).read_to_string(&mut reply).await?;
             io::Result::Ok(reply)
         };
-        let reply = timeout(CHECK_MAX, check).await.ok()?.ok()?;
+        let reply = timeout(CHECK_TIMEOUT, check).await.ok()?.ok()?;
         let role = reply.split_once("\r\n\r\n")?.1.trim();
         // A node that is not ready replies with a sentence.
         let is_role = !role.is_empty() && role.chars().all(|c| c.is_ascii_lowercase() || c == '-');

@@ -25,7 +25,7 @@ use super::{IDENTITY, found, release::has_open_on_source};
 use crate::{error::Result, migration::Migration};
 
 /// Longer than the time between two starts of a scheduler that does not know of its deletion yet.
-const QUIET: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// After this many times in a row without a workflow, the rest of a backfill has none either.
 const MISSES_MAX: usize = 20;
 
@@ -62,7 +62,7 @@ impl Migration {
             return Ok(());
         }
         loop {
-            sleep(QUIET).await;
+            sleep(QUIET_PERIOD).await;
             let before = copy.info.action_count;
             for due in std::mem::take(&mut copy.buffer) {
                 if !due.is_manual || !self.record_late_start(copy, &due).await? {

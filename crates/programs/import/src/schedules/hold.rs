@@ -30,7 +30,7 @@ use crate::{
 /// An action that started this much after its time belongs to a backfill.
 const BACKFILL_LAG: Duration = Duration::from_secs(60);
 /// A backfill without an action for this long has ended.
-const BACKFILL_QUIET: Duration = Duration::from_secs(5);
+const BACKFILL_QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// Most actions that the old server is asked about, if its recent actions do not reach back far enough.
 const DOUBTS_MAX: usize = 1_100;
 
@@ -242,7 +242,7 @@ pub(super) fn blocker(Reading { snapshot, is_whole }: &Reading) -> Option<String
     let is_of_backfill = |action: &ScheduleActionResult| {
         let time = |time: Option<_>| time.as_ref().map_or(Time::ZERO, Time::from_proto);
         let (due, started) = (time(action.schedule_time), time(action.actual_time));
-        started.since(due) > BACKFILL_LAG && snapshot.taken.since(started) < BACKFILL_QUIET
+        started.since(due) > BACKFILL_LAG && snapshot.taken.since(started) < BACKFILL_QUIET_PERIOD
     };
     if !is_whole && (info.buffer_size > 0 || info.recent_actions.iter().any(is_of_backfill)) {
         return Some(

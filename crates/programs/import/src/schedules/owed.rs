@@ -13,7 +13,7 @@ use everspan_proto::{
 use everspan_types::Time;
 
 /// A backfill begins this much before its start time.
-const INCLUSIVE: Duration = Duration::from_millis(1);
+const BACKFILL_START_MARGIN: Duration = Duration::from_millis(1);
 
 /// The actions that wait in a copy, and not in its original.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl OwedActions<'_> {
     pub(super) fn patches(&self, on_source: &ScheduleInfo) -> Vec<SchedulePatch> {
         let (mut patches, mut ranges) = (Vec::new(), Vec::new());
         for due in self.manual() {
-            let next = self.copy.actions_after(due.nominal - INCLUSIVE).next();
+            let next = self.copy.actions_after(due.nominal - BACKFILL_START_MARGIN).next();
             if next.is_some_and(|next| next.actual == due.actual) {
                 self.extend(&mut ranges, &due);
                 continue;
@@ -120,7 +120,7 @@ impl OwedActions<'_> {
             last.end = due.actual;
         } else {
             ranges.push(Backfill {
-                after: due.nominal - INCLUSIVE,
+                after: due.nominal - BACKFILL_START_MARGIN,
                 end: due.actual,
                 policy: due.policy,
             });
@@ -130,7 +130,7 @@ impl OwedActions<'_> {
 
 fn request(range: &Backfill) -> BackfillRequest {
     BackfillRequest {
-        start_time: Some((range.after + INCLUSIVE).to_proto()),
+        start_time: Some((range.after + BACKFILL_START_MARGIN).to_proto()),
         end_time: Some(range.end.to_proto()),
         overlap_policy: range.policy,
     }

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Next actions are compared for this long, if the new server shows none.
-const HORIZON: Duration = Duration::from_secs(366 * 24 * 3600);
+const COMPARISON_HORIZON: Duration = Duration::from_secs(366 * 24 * 3600);
 
 impl Migration {
     /// Checks that each schedule of the old server is active on one server, and at the same times. It skips those that
@@ -76,8 +76,11 @@ impl Migration {
             return fault(&format!("its {what} differs between the servers"));
         }
         let start = now();
-        let end =
-            info.future_action_times.last().map_or(start + HORIZON, Time::from_proto).max(start);
+        let end = info
+            .future_action_times
+            .last()
+            .map_or(start + COMPARISON_HORIZON, Time::from_proto)
+            .max(start);
         let (before, after) = (old.times(id, start, end).await?, new.times(id, start, end).await?);
         match (0..before.len().max(after.len())).find(|at| before.get(*at) != after.get(*at)) {
             None => Ok(true),

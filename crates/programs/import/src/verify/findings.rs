@@ -14,7 +14,7 @@ use crate::{
     blockers::{self, Requests},
     duplicate_runs::DuplicateRunAction,
     error::{Error, Result, found},
-    family::{QUIET_PAUSE, SETTLE_ATTEMPTS_MAX},
+    family::{SETTLE_ATTEMPTS_MAX, SETTLE_POLL_INTERVAL},
     histories::{self, HistoryReader},
     lists,
     merge::{is_message, is_signal, time, was_open},
@@ -161,7 +161,7 @@ impl<T> Verification<'_, T> {
                 let why = format!("{missing} of its signals are missing on the new server");
                 return Ok(Finding::Unfinished(why));
             }
-            sleep(QUIET_PAUSE).await;
+            sleep(SETTLE_POLL_INTERVAL).await;
         }
     }
 

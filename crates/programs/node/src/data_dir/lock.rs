@@ -14,7 +14,7 @@ use super::{error::Error, files::LOCK};
 
 /// Limit for waiting until another process releases the directory. A killed process releases it only once the
 /// system has freed its memory.
-pub(super) const ENDING_MAX: Duration = Duration::from_secs(5);
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks of the lock.
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 

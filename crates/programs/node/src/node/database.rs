@@ -13,13 +13,13 @@ use super::{Error, sled_move, state};
 use crate::DataDir;
 
 /// The longest that the check of pages delays a start, unless it finds damage.
-const CHECK_MAX: Duration = Duration::from_secs(1);
+const START_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Checks pages before any row is read. A single node checks all of them again in the background.
 fn check_first_pages(store: &dyn Store) -> storage::Result<()> {
     let began = Instant::now();
     let mut position = store.check_structure(None)?;
-    while position.is_some() && began.elapsed() < CHECK_MAX {
+    while position.is_some() && began.elapsed() < START_CHECK_TIME_MAX {
         position = store.check_structure(position)?;
     }
     Ok(())

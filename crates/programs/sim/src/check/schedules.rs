@@ -24,9 +24,9 @@ use crate::{
 };
 
 /// A catch-up window longer than any seed, in seconds.
-const LONG: i64 = 3_600;
+const LONG_WINDOW_SECONDS: i64 = 3_600;
 /// How long a deleted schedule's request is known: "deleted schedules" in compatibility.md.
-const REMEMBERED_FOR: Duration = Duration::from_secs(10 * 60);
+const DELETED_REQUEST_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// When a schedule acts, and its policies.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl ScheduleRule {
             phase: interval.phase.map_or(0, |phase| phase.seconds),
             jitter: spec.jitter.map_or(0, |jitter| jitter.seconds),
             policy: policies.overlap_policy(),
-            is_short: window < LONG,
+            is_short: window < LONG_WINDOW_SECONDS,
             state: schedule.state.clone().unwrap_or_default(),
         }
     }
@@ -115,8 +115,8 @@ pub(super) fn check(record: &Observations, histories: &Histories) -> Vec<Violati
         if let [first, second, ..] =
             histories.of(&ops[0].request.workflow_id).collect::<Vec<_>>()[..]
         {
-            let is_recent =
-                second.state.info.start_time < first.state.info.start_time + REMEMBERED_FOR;
+            let is_recent = second.state.info.start_time
+                < first.state.info.start_time + DELETED_REQUEST_RETENTION;
             if is_recent && !record.is_before_upgrade(first.state.info.start_time) {
                 report(Check::RequestIds, "its request created it again after its deletion".into());
             }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Pause before a failed log write is retried, as in the log's thread.
-const LOG_RETRY: Duration = Duration::from_millis(500);
+const LOG_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Longest usual sync and longest slow one, in microseconds.
 const SYNC_US: u64 = 10_000;
 const SLOW_SYNC_US: u64 = 500_000;
@@ -195,7 +195,7 @@ impl NodeProcess {
         self.post.stalled = error.as_ref().map(ToString::to_string);
         if error.is_some() && !self.log_retries {
             self.log_retries = true;
-            cx.after(LOG_RETRY, NodeEvent::LogRetry);
+            cx.after(LOG_RETRY_DELAY, NodeEvent::LogRetry);
         }
         if matches!(error, Some(LogError::Unsynced(_))) && !self.log_failed {
             self.log_failed = true;

@@ -7,7 +7,7 @@ use everspan_replication::{Config, RaftNode as Log, RetentionBug, faulty::Faulty
 use everspan_types::{Time, incarnation::replica_id};
 
 use super::{
-    LOG_TICK, LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, PURGE_EVERY,
+    LOG_TICK, LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, PURGE_INTERVAL,
     broker::{BrokerShell, new_broker},
     disk::DiskIdentity,
     members::{DepartingReplicas, Placements},
@@ -142,7 +142,7 @@ impl Machine {
             cx.after(LOG_TICK, NodeEvent::LogTick);
         }
         post.send(cx, Addr::Log, MailboxMessage::Log(LogMessage::Poll));
-        cx.after(PURGE_EVERY, NodeEvent::Purge);
+        cx.after(PURGE_INTERVAL, NodeEvent::Purge);
         let broker = BrokerShell::new(cx);
         let mut meta = MetaShell::open(&post, cx, &self.store, &mut log, self.versions.clone())?;
         meta.begin(&mut post, cx);

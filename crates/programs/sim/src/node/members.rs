@@ -21,7 +21,7 @@ use crate::{
 
 /// Time for which a replica is silent before it is removed. It is longer than any message takes, even to a
 /// paused node.
-const SILENCE: Duration = Duration::from_secs(10);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Placements of shards that have moved since the cluster was founded.
 pub(crate) type Placements = BTreeMap<ShardId, ShardPlacement>;
@@ -183,13 +183,13 @@ impl NodeProcess {
         }
     }
 
-    /// Silences a replica, and removes it after [`SILENCE`].
+    /// Silences a replica, and removes it after [`SILENCE_TIMEOUT`].
     fn leave(&mut self, cx: &mut NodeContext<'_>, machine: &Disk, id: u32, committed: u64) -> bool {
         let (group, now) = (u64::from(id), cx.sched.now);
         let since = *self.leaving.entry(id).or_insert(now);
         self.log.silence(group, true);
         let is_busy = self.shards.get(&id).is_some_and(|shell| shell.replica.is_writing());
-        if now.since(since) < SILENCE || is_busy {
+        if now.since(since) < SILENCE_TIMEOUT || is_busy {
             return true;
         }
         if self.log.remove_replica(group, committed).is_err() {

@@ -31,11 +31,11 @@ use crate::{
 /// Number of the meta group. Shards are numbered from 1.
 pub(crate) const META: u32 = 0;
 /// Time limit for the search for a leader, after the last one was lost.
-const SEARCH_MAX: Duration = Duration::from_secs(8);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause between two searches for a leader.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Time limit for an answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest delay until a node's brokers learn that tasks go to other worker versions.
 const REROUTED_MAX_MS: u64 = 2_000;
 
@@ -259,14 +259,14 @@ impl Mailboxes {
         let peer_request_id = self.open(cx, PendingRequest::MetaRows { node, number }, None);
         if node == 0 {
             let nobody = NodeEvent::Broken { number: peer_request_id.number, was_sent: false };
-            return cx.after(AGAIN, nobody);
+            return cx.after(RETRY_DELAY, nobody);
         }
         self.request_node(
             cx,
             node,
             peer_request_id,
             PeerRequest::Meta(MetaRequest::Rows(index, from)),
-            ANSWER_MAX,
+            ANSWER_TIMEOUT,
         );
     }
 
@@ -287,7 +287,7 @@ impl Mailboxes {
 
     /// Begins a client's change on this node. `number` is its index in the record.
     pub(crate) fn change(&mut self, cx: &mut NodeContext<'_>, number: usize, change: Change) {
-        let search_limit = SearchLimit::new(cx.sched.now, SEARCH_MAX);
+        let search_limit = SearchLimit::new(cx.sched.now, LEADER_SEARCH_TIMEOUT);
         self.decide(cx, PendingChange { number, change, target: None, search_limit });
     }
 
@@ -301,11 +301,17 @@ impl Mailboxes {
         let number = peer_request_id.number;
         if is_local {
             self.request_local_meta(cx, peer_request_id, request);
-            cx.after(ANSWER_MAX, NodeEvent::Broken { number, was_sent: true });
+            cx.after(ANSWER_TIMEOUT, NodeEvent::Broken { number, was_sent: true });
         } else if leader == 0 {
-            cx.after(AGAIN, NodeEvent::Broken { number, was_sent: false });
+            cx.after(RETRY_DELAY, NodeEvent::Broken { number, was_sent: false });
         } else {
-            self.request_node(cx, leader, peer_request_id, PeerRequest::Meta(request), ANSWER_MAX);
+            self.request_node(
+                cx,
+                leader,
+                peer_request_id,
+                PeerRequest::Meta(request),
+                ANSWER_TIMEOUT,
+            );
         }
     }
 
@@ -332,7 +338,7 @@ impl Mailboxes {
             Ok(other) => Error::internal(format!("no change: {other:?}")),
             Err(Error::Moved { .. }) if now < changing.search_limit.refused(now) => {
                 let peer_request_id = self.open(cx, PendingRequest::Change(changing), None);
-                return cx.after(AGAIN, NodeEvent::Retry(peer_request_id.number));
+                return cx.after(RETRY_DELAY, NodeEvent::Retry(peer_request_id.number));
             }
             Err(Error::Moved { .. }) => Error::unavailable("the meta group has no leader now"),
             Err(error) => error,

@@ -34,9 +34,9 @@ use crate::{
 };
 
 /// Time limit for an answer, if the caller sets none.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest time until other nodes notice a node that came or went, after this one did.
-const SETTLE: Duration = Duration::from_millis(300);
+const NOTICE_DELAY_MAX: Duration = Duration::from_millis(300);
 
 /// Receiver of a shard's answer.
 #[derive(Debug)]
@@ -359,7 +359,7 @@ impl Mailboxes {
     ) {
         let peer_request_id = self.open(cx, PendingRequest::Rows { shard, node, number }, None);
         let peer_request = PeerRequest::Shard(shard, ShardRequest::Rows { index, from });
-        self.request_node(cx, node, peer_request_id, peer_request, ANSWER_MAX);
+        self.request_node(cx, node, peer_request_id, peer_request, ANSWER_TIMEOUT);
     }
 
     /// Updates the reachable nodes, and notifies brokers and shards.
@@ -381,6 +381,6 @@ impl Mailboxes {
                 self.send_to_broker(cx, BrokerMessage::Remote(outgoing));
             }
         }
-        cx.after(SETTLE, NodeEvent::OfferSoft);
+        cx.after(NOTICE_DELAY_MAX, NodeEvent::OfferSoft);
     }
 }

@@ -191,7 +191,7 @@ impl ShardShell {
         SimReplicaDriver {
             mutation: cx.setup.mutation,
             waiting: cx.record.waiting.clone(),
-            now: self.last_now + if is_ahead { EARLY } else { Duration::ZERO },
+            now: self.last_now + if is_ahead { EARLY_WAKE_OFFSET } else { Duration::ZERO },
             proposal: cx.setup.has_backup().then(|| cx.record.ledger.next_proposal()),
             reservations: PollReservations::begin(post, cx),
             dice: RefCell::new(Rng::new(cx.sched.rng.next())),
@@ -531,4 +531,4 @@ fn change_of(event: &LogEvent) -> Option<Batch> {
 }
 
 /// How much too early runs wake up if that bug is planted.
-const EARLY: Duration = Duration::from_secs(5);
+const EARLY_WAKE_OFFSET: Duration = Duration::from_secs(5);

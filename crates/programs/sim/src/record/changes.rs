@@ -6,7 +6,7 @@ use everspan_meta::Snapshot;
 use everspan_types::{Error, Result, Time};
 
 /// Time limit for a change: to find a leader, and to get its answer.
-const CHANGE_MAX: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A change that an administrator requested.
 #[derive(Debug)]
@@ -36,9 +36,9 @@ impl Changes {
 
     /// True if a change may still be made.
     pub(crate) fn are_under_way(&self, now: Time) -> bool {
-        self.0
-            .iter()
-            .any(|requested| requested.ended.is_none() && now.since(requested.began) < CHANGE_MAX)
+        self.0.iter().any(|requested| {
+            requested.ended.is_none() && now.since(requested.began) < CHANGE_TIMEOUT
+        })
     }
 
     /// The namespace that a change created, if a snapshot lacks it.

@@ -6,9 +6,9 @@ use everspan_execution::{PendingTask, State, soft_task, waiting_tasks};
 use everspan_types::{QueueKey, QueueRoute, RunId, Time, Version};
 
 /// Longest time that a task and a poll need to be matched, even if messages are slow.
-pub(crate) const MATCHED_AFTER: Duration = Duration::from_secs(9);
+pub(crate) const MATCH_DELAY_MAX: Duration = Duration::from_secs(9);
 
-/// A poll that waited longer than [`MATCHED_AFTER`].
+/// A poll that waited longer than [`MATCH_DELAY_MAX`].
 #[derive(Debug)]
 pub(crate) struct LongPoll {
     pub(crate) queue: QueueKey,
@@ -49,7 +49,7 @@ impl TaskWaits {
                 self.open.entry(run).or_default().push(wait);
             }
         }
-        let long = before.into_iter().filter(|wait| now.since(wait.from) > MATCHED_AFTER);
+        let long = before.into_iter().filter(|wait| now.since(wait.from) > MATCH_DELAY_MAX);
         self.ended.extend(long.map(|wait| TaskWait { until: Some(now), ..wait }));
     }
 

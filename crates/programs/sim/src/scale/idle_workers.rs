@@ -6,7 +6,7 @@ use everspan_peers::View;
 use everspan_types::{Poller, QueueKey, TaskKind};
 
 use super::{
-    CountedCluster, SETTLE, ScaleError,
+    CountedCluster, SETTLE_TIME, ScaleError,
     traffic::{BACKLOG_READS, POLLS},
 };
 use crate::{
@@ -65,7 +65,7 @@ fn settle(cluster: &mut CountedCluster) -> Result<f64, ScaleError> {
         let (machine, mut cx) = cluster.world.at(node);
         machine.up.iter_mut().for_each(|up| up.post.see(&mut cx, view.clone()));
     }
-    cluster.run_for(SETTLE / 2)?;
+    cluster.run_for(SETTLE_TIME / 2)?;
     let kinds =
         [POLLS, BACKLOG_READS].into_iter().filter_map(|kind| cluster.traffic.by_kind.get(kind));
     Ok(kinds.map(|traffic| traffic.messages).sum())

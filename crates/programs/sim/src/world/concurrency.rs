@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Time after a change of the limits in which all shards learn of it.
-const NOTICED_AFTER: Duration = Duration::from_secs(10);
+const LIMIT_PROPAGATION_TIME: Duration = Duration::from_secs(10);
 /// More gates, holders and waiters than a seed has.
 const ALL_ROWS: u32 = 1_000;
 /// The rate of every limit in a seed with rates. The check relies on a limit having it from its creation.
@@ -204,7 +204,7 @@ impl Simulation {
                 .values()
                 .all(|limit| limit.state == ConcurrencyState::Active && !is_closed(limit))
         };
-        self.sched.now.since(self.record.permits.changed_at()) > NOTICED_AFTER
+        self.sched.now.since(self.record.permits.changed_at()) > LIMIT_PROPAGATION_TIME
             && self.concurrency_limits().is_none_or(is_active)
             && self
                 .leaders()

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Time for all shards to answer a step.
-const STEP_MAX: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The coordinator of the continuous backup.
 #[derive(Debug, Default)]
@@ -171,7 +171,7 @@ impl Simulation {
             let wait = self.sched.rng.millis(0, spread);
             self.sched.after(wait, SimEvent::Backup(event));
         }
-        self.sched.after(STEP_MAX, SimEvent::Backup(BackupEvent::Timeout(*step)));
+        self.sched.after(STEP_TIMEOUT, SimEvent::Backup(BackupEvent::Timeout(*step)));
     }
 
     fn record_held(&mut self, shard: u32, held: Result<HeldAt>) {

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Time after a change of the routing until all tasks follow it.
-const FOLLOWED_AFTER: Duration = Duration::from_secs(10);
+const ROUTING_PROPAGATION_TIME: Duration = Duration::from_secs(10);
 
 /// Worker versions that are not registered yet. They are registered one after the other.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Simulation {
         if self.setup.versions == 0 || self.record.route.is_some() {
             return;
         }
-        let is_followed = self.sched.now.since(self.record.rerouted_at) > FOLLOWED_AFTER;
+        let is_followed = self.sched.now.since(self.record.rerouted_at) > ROUTING_PROPAGATION_TIME;
         let mut routes =
             self.machines.iter().map(|m| m.versions.snapshot().route(&work()).cloned());
         let route = routes.next().flatten();

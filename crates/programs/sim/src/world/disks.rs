@@ -21,7 +21,7 @@ use crate::{
 /// Time that it takes to restore a disk. No message travels that long.
 const RESTORE_TIME: Duration = Duration::from_secs(10);
 /// Time limit after the faults until all replicas are whole and vote.
-const HEALING_MAX: Duration = Duration::from_secs(200);
+const HEALING_TIMEOUT: Duration = Duration::from_secs(200);
 
 impl Simulation {
     /// True unless a disk is lost, or a group may still count on a lost one.
@@ -180,7 +180,7 @@ impl Simulation {
         }
         let (is_healed, is_damaged) = (self.are_disks_healed(), self.has_damaged_rows());
         let is_whole = is_healed && !is_damaged;
-        if !is_whole && settled_for > HEALING_MAX {
+        if !is_whole && settled_for > HEALING_TIMEOUT {
             let what =
                 format!("lost disks are replaced: {is_healed}; rows are damaged: {is_damaged}");
             self.record.fail(Check::Redundancy, what);

@@ -15,7 +15,7 @@ use super::Simulation;
 use crate::sched::BEGIN;
 
 /// Delay before a leadership transfer to the same node is retried.
-const TRY_AGAIN: Duration = Duration::from_secs(60);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The driver's state. The memory is lost when the driver moves to another node.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl Simulation {
         let shards = self.shard_facts(&statuses);
         let now = self.sched.now;
         let tried = &mut self.driver.memory.tried;
-        tried.retain(|_, at| now.since(*at) < TRY_AGAIN);
+        tried.retain(|_, at| now.since(*at) < TRANSFER_RETRY_DELAY);
         let tried: BTreeSet<(ShardId, u64)> = tried.keys().copied().collect();
         let actions = plan(&nodes, &shards, &tried, REPLICAS);
         let is_settled = |shard: &ShardFacts| shard.is_settled && shard.leader != 0;

@@ -6,7 +6,7 @@ use everspan_shard::call::Call;
 use everspan_types::{RunId, Slots};
 use everspan_visibility::Query;
 
-use super::{SETTLE_MAX, Simulation};
+use super::{SETTLE_TIMEOUT, Simulation};
 use crate::{
     check,
     histories::{Histories, StoredRuns},
@@ -16,7 +16,7 @@ use crate::{
         calls::{CallDraft, CallKind, RetryBudget, new_op},
     },
     sched::SimEvent,
-    setup::{FOREVER, NAMESPACE, SETTLED},
+    setup::{FOREVER, NAMESPACE, SETTLE_PERIOD},
     violation::Check,
     workload::{CLOSER, TERMINATOR, UNPAUSE, UNPAUSE_ACTIVITIES},
 };
@@ -43,7 +43,7 @@ impl Simulation {
         let settled_for = SETTLE_STEP * step;
         if self.leaders().is_some() {
             self.led_step = step;
-        } else if SETTLE_STEP * (step - self.led_step) > SETTLED * 2 {
+        } else if SETTLE_STEP * (step - self.led_step) > SETTLE_PERIOD * 2 {
             return self.record.fail(Check::Progress, "a shard stays without a leader");
         }
         let open = self.open_runs();
@@ -82,13 +82,13 @@ impl Simulation {
                 self.close(&UNPAUSE, &id, run_id);
             } else if state.activities.values().any(|a| a.paused.is_some()) {
                 self.close(&UNPAUSE_ACTIVITIES, &id, run_id);
-            } else if !i.cron_schedule.is_empty() && settled_for > SETTLED {
+            } else if !i.cron_schedule.is_empty() && settled_for > SETTLE_PERIOD {
                 self.close(&TERMINATOR, &id, String::new());
             } else if waits_for_nothing {
                 self.close(&CLOSER, &id, run_id);
             }
         }
-        if settled_for > SETTLE_MAX {
+        if settled_for > SETTLE_TIMEOUT {
             let open = self.open_runs().unwrap_or_default();
             for (shard, run) in open {
                 if let Some(state) = self.state_of(shard, run) {
@@ -126,7 +126,7 @@ impl Simulation {
         let retention = self.setup.retention;
         let first = self.record.mirrors.first_expiry().filter(|_| retention < FOREVER);
         let Some((expiry, run)) = first else { return true };
-        if self.record.clock(self.sched.now).since(expiry).min(settled_for) > SETTLED {
+        if self.record.clock(self.sched.now).since(expiry).min(settled_for) > SETTLE_PERIOD {
             self.record.fail(Check::Retention, format!("run {run} outlives its retention"));
         }
         false

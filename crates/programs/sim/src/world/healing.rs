@@ -11,7 +11,7 @@ use super::Simulation;
 use crate::{gray::TroubledLink, message::NodeProcessId, setup::Mutation, violation::Check};
 
 /// Time after which callers must be back to normal.
-const HEALED_AFTER: Duration = Duration::from_secs(15);
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(15);
 
 impl Simulation {
     /// The end of a gray fault that strikes now; `None` if none may.
@@ -153,7 +153,9 @@ impl Simulation {
             let what = format!("node {node} gives up its work, but is no slower than the others");
             self.record.fail(Check::Stability, what);
         }
-        if self.sched.now.since(since) < HEALED_AFTER || struck.is_none() && gray.links.is_empty() {
+        if self.sched.now.since(since) < RECOVERY_TIME_MAX
+            || struck.is_none() && gray.links.is_empty()
+        {
             return;
         }
         let view = up.post.nodes.view();

@@ -5,7 +5,7 @@ use everspan_types::QueueKey;
 use super::Simulation;
 use crate::{
     node::Machine,
-    record::tasks::{MATCHED_AFTER, TaskWait},
+    record::tasks::{MATCH_DELAY_MAX, TaskWait},
     violation::Check,
 };
 
@@ -20,7 +20,8 @@ impl Simulation {
             let from = poll.from.max(waits.healthy_since).max(self.record.rerouted_at);
             let is_beside = |wait: &&TaskWait| {
                 let until = wait.until.map_or(poll.until, |until| until.min(poll.until));
-                until.since(from.max(wait.from)) > MATCHED_AFTER && self.goes_to(wait, &poll.queue)
+                until.since(from.max(wait.from)) > MATCH_DELAY_MAX
+                    && self.goes_to(wait, &poll.queue)
             };
             let found = waits.all().find(is_beside).map(|wait| format!("{wait:?} beside {poll:?}"));
             if let Some(what) = found {
@@ -31,7 +32,7 @@ impl Simulation {
 
     /// A wake-up may be as late as a match.
     pub(super) fn check_wake_ups(&mut self) {
-        let since = self.sched.now - MATCHED_AFTER;
+        let since = self.sched.now - MATCH_DELAY_MAX;
         if self.record.task_waits.healthy_since > since {
             return;
         }

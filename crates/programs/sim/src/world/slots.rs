@@ -9,7 +9,7 @@ use super::Simulation;
 use crate::{node::shard::ShardShell, sched::SimEvent};
 
 /// Interval at which the decisions of the meta group are carried out.
-const PLACE_EVERY: Duration = Duration::from_secs(1);
+const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Simulation {
     /// The latest state of the meta group that any node shows.
@@ -82,7 +82,7 @@ impl Simulation {
         }
         self.reconcile_role();
         self.record_versions();
-        self.sched.after(PLACE_EVERY, SimEvent::Place);
+        self.sched.after(PLACEMENT_INTERVAL, SimEvent::Place);
     }
 
     /// Reports to the meta group which slots have finished moving.

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Stands for `backup.keep`. It is short, so that snapshots are replaced.
-const KEEP: Duration = Duration::from_secs(20);
+const BACKUP_RETENTION: Duration = Duration::from_secs(20);
 /// Size of a part of a snapshot in bytes, small so that rows change between parts.
 const PART_BYTES: usize = 4 << 10;
 
@@ -216,7 +216,7 @@ impl Simulation {
 
     fn begin_snapshots(&mut self) {
         let now = self.sched.now;
-        for shard in self.backup.timeline.progress.wanted_snapshots(now, KEEP) {
+        for shard in self.backup.timeline.progress.wanted_snapshots(now, BACKUP_RETENTION) {
             let id = self.fresh_id();
             let timeline = &mut self.backup.timeline;
             let Some(order) = timeline.progress.begin_snapshot(shard, id, now) else { continue };

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The check asks all shards, and one that is down must not hold back the description.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What holds up one run.
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub(super) struct RunCauses {
 
 impl RunCauses {
     pub(super) async fn find(session: &Session<'_>, run: &WorkflowExecution) -> Self {
-        match session::within(WAIT_MAX, "the check", check(session, run)).await {
+        match session::within(CHECK_TIMEOUT, "the check", check(session, run)).await {
             Ok(found) => Self { found, error: String::new() },
             // A Temporal server has no such check.
             Err(ClientError::Call(status)) if status.code() == Code::Unimplemented => {

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Limit for waiting until the node's shards have leaders. After that, the node accepts calls anyway.
-const LEADERS_MAX: Duration = Duration::from_secs(3);
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl StartContext<'_> {
     /// Opens the brokers and this node's replicas of the shards.
@@ -217,7 +217,7 @@ impl StartContext<'_> {
             tasks.spawn_loop("broker membership", brokers.clone().follow_nodes());
             tasks.spawn_loop("shard membership", shards.clone().follow_nodes());
             tasks.spawn_loop("namespace usage", shards.clone().follow_usage());
-            shards.await_leaders(LEADERS_MAX).await;
+            shards.await_leaders(LEADERS_TIMEOUT).await;
             peers.open(true);
             tasks.spawn_loop("queue settings", async move {
                 loop {

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Time limit for answers to anything but polls.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time that another node has for its answer to a poll.
 const POLL_GRACE: Duration = Duration::from_secs(1);
 
@@ -79,7 +79,7 @@ impl Mailboxes {
         }
         let (node, peer_request) = (outgoing.node, PeerRequest::Broker(outgoing.question.clone()));
         let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(outgoing), None);
-        self.request_node(cx, node, peer_request_id, peer_request, ANSWER_MAX);
+        self.request_node(cx, node, peer_request_id, peer_request, ANSWER_TIMEOUT);
     }
 
     /// Sends a message again later, because it did not arrive.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Delay before the search, as in the server.
-const SEARCH_AFTER: Duration = Duration::from_millis(100);
+const SEARCH_DELAY: Duration = Duration::from_millis(100);
 
 /// True if the node dies instead of sending this reply to a poll.
 pub(super) fn dies_before(cx: &mut NodeContext<'_>, to: PeerRequestId, reply: &PollReply) -> bool {
@@ -39,7 +39,7 @@ impl Mailboxes {
         let request_id = poll.poller.request_id.clone();
         let number =
             self.open(cx, PendingRequest::Poll(PendingPoll { target: None, ..poll }), None).number;
-        cx.sched.after(SEARCH_AFTER, SimEvent::FindTask(cx.at, number, request_id));
+        cx.sched.after(SEARCH_DELAY, SimEvent::FindTask(cx.at, number, request_id));
     }
 
     /// Ends the search with the task that it found.

@@ -9,7 +9,7 @@ use everspan_shard::{
 };
 use everspan_types::{Offer, Poller, Time};
 
-use super::{ANSWER_MAX, LeaderRequest, PendingRequest, Purpose};
+use super::{ANSWER_TIMEOUT, LeaderRequest, PendingRequest, Purpose};
 use crate::{
     message::{PeerRequestId, ShardCaller},
     node::{Mailboxes, NodeContext, broker::SimBroker, nodes::SimNodes},
@@ -54,7 +54,7 @@ impl PollReservations {
             cx.sched
                 .log(|| format!("shard {} reserves a poll for {}", offer.shard, offer.workflow_id));
             let now = cx.sched.now;
-            let deadline = now + ANSWER_MAX + SEARCH_MAX;
+            let deadline = now + ANSWER_TIMEOUT + SEARCH_MAX;
             let pending = LeaderRequest {
                 shard: offer.shard,
                 shard_request: ShardRequest::Start { offer, poller },

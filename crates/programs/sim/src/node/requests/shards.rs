@@ -14,7 +14,7 @@ use everspan_types::{Error, ShardId, Slots, Time};
 use everspan_visibility::{Query, merge_pages};
 use uuid::Uuid;
 
-use super::{ANSWER_MAX, LeaderRequest, PendingList, PendingRequest, Purpose, answer_of};
+use super::{ANSWER_TIMEOUT, LeaderRequest, PendingList, PendingRequest, Purpose, answer_of};
 use crate::{
     message::{Attempt, NodeReply, PeerRequest, ReplyResult},
     node::{MailboxMessage, Mailboxes, NodeContext, api_bugs, refusals},
@@ -93,9 +93,9 @@ impl Mailboxes {
                     part: None,
                 }),
                 purpose: Purpose::List(number),
-                search: LeaderSearch::new(now, SEARCH_MAX, now + ANSWER_MAX, true),
+                search: LeaderSearch::new(now, SEARCH_MAX, now + ANSWER_TIMEOUT, true),
                 is_direct: self.nodes.is_alone(),
-                deadline: now + ANSWER_MAX,
+                deadline: now + ANSWER_TIMEOUT,
             };
             self.search(cx, Box::new(pending));
         }
@@ -126,7 +126,7 @@ impl Mailboxes {
             if list.next.is_none() {
                 cx.record.listed(cx.sched, &query, requested_at, &list.records);
             }
-        } else if cx.sched.now.since(requested_at) < ANSWER_MAX {
+        } else if cx.sched.now.since(requested_at) < ANSWER_TIMEOUT {
             // Slots moved meanwhile, so that no shard had them, or two did.
             self.list_since(cx, query, requested_at);
         }
@@ -149,7 +149,7 @@ impl Mailboxes {
             _ => SEARCH_MAX,
         };
         // One answer may use its whole time limit before the leader is lost.
-        let until = now + ANSWER_MAX + leaderless_max;
+        let until = now + ANSWER_TIMEOUT + leaderless_max;
         let pending = LeaderRequest {
             shard,
             shard_request,
@@ -169,7 +169,7 @@ impl Mailboxes {
         let shard_request = pending.shard_request.clone();
         let (attempt, wait) = match pending.purpose {
             Purpose::Call(attempt, _) => (Some(attempt), pending.deadline.since(now)),
-            _ => (None, ANSWER_MAX),
+            _ => (None, ANSWER_TIMEOUT),
         };
         let is_of_client = matches!(pending.purpose, Purpose::Call(..) | Purpose::List(_));
         let peer_request_id = self.open(cx, PendingRequest::ToLeader(pending), attempt);
