@@ -12,7 +12,7 @@ use everspan_proto::{enums::ArchivalState, namespace::NamespaceConfig, workflows
 use crate::{
     Result,
     load::{Load, Scenario, connect},
-    nodes::line,
+    nodes::print_ratios,
     server::{self, DataLocation, Server, bytes_in, scratch},
 };
 
@@ -51,7 +51,10 @@ impl Archiving {
         }
         let unit = if self.instructions { "million instructions" } else { "ms of CPU" };
         let all = |what: &str, figure: fn(f64, f64) -> f64| {
-            line(what, pairs.iter().map(|(with, without)| figure(*with, *without)).collect());
+            print_ratios(
+                what,
+                pairs.iter().map(|(with, without)| figure(*with, *without)).collect(),
+            );
         };
         println!("\nThe middle of {} pairs, the least and the most:", self.rounds);
         all(&format!("{unit} of an echo, without an archive"), |_, without| without);

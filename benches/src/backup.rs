@@ -15,7 +15,7 @@ use clap::Args;
 use crate::{
     Result,
     load::{Load, Scenario},
-    nodes::line,
+    nodes::print_ratios,
     report::Report,
     server::{self, DataLocation, Server, binary, scratch, value},
 };
@@ -73,7 +73,10 @@ impl Backup {
                 self.rounds
             );
             let all = |what, figure: &dyn Fn(&Backed, &Report) -> f64| {
-                line(what, pairs.iter().map(|(with, without)| figure(with, without)).collect());
+                print_ratios(
+                    what,
+                    pairs.iter().map(|(with, without)| figure(with, without)).collect(),
+                );
             };
             let ratio = |what, figure: fn(&Report) -> f64| {
                 all(what, &|with, without| figure(&with.report) / figure(without));

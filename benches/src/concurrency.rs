@@ -14,7 +14,7 @@ use tokio::{task::JoinSet, time::sleep};
 use crate::{
     Result,
     connection::Connection,
-    load::{Client, Load, NAMESPACE, Scenario, Shared, connect, polling},
+    load::{Client, Load, NAMESPACE, Scenario, Shared, connect, long_poll_request},
     neighbour::{QUIET, fill, quiet_starts},
     report::{Latencies, mib},
     server::{self, DataLocation, Server, binary},
@@ -215,7 +215,7 @@ async fn next_task(
         task_queue,
         ..Default::default()
     };
-    let task = client.poll_workflow_task_queue(polling(poll)).await?.into_inner();
+    let task = client.poll_workflow_task_queue(long_poll_request(poll)).await?.into_inner();
     if task.task_token.is_empty() {
         return Err("no workflow got the free place".into());
     }

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     Result,
-    load::{Client, NAMESPACE, connect, polling},
+    load::{Client, NAMESPACE, connect, long_poll_request},
     report::{Latencies, mib},
     server::{self, DataLocation, Server},
     web_ui_latency,
@@ -99,7 +99,9 @@ async fn beside_a_count(client: &Client) -> Result {
     };
     let (mut counter, mut client, began) = (client.clone(), client.clone(), Instant::now());
     let count =
-        tokio::spawn(async move { counter.count_workflow_executions(polling(request)).await });
+        tokio::spawn(
+            async move { counter.count_workflow_executions(long_poll_request(request)).await },
+        );
     let mut times = Latencies::default();
     while !count.is_finished() {
         let execution = WorkflowExecution { workflow_id: "bench-0".into(), run_id: String::new() };

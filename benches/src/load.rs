@@ -247,13 +247,13 @@ impl Shared {
         self.is_over.load(Ordering::Relaxed)
     }
 
-    fn failed(&self, status: &Status) {
+    fn record_error(&self, status: &Status) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         *self.last_error.lock() = Some(status.to_string());
     }
 
     /// Records that a workflow has reached the end of its scenario.
-    fn ended(&self, workflow_id: &str) {
+    fn record_end(&self, workflow_id: &str) {
         if let Some(began) = self.starts.lock().remove(workflow_id) {
             self.ends.lock().add(began.elapsed());
             self.done.fetch_add(1, Ordering::Relaxed);
@@ -358,7 +358,7 @@ fn command(kind: CommandType, attributes: Attributes) -> Command {
 }
 
 /// A long-poll request, with its timeout.
-pub(crate) fn polling<T>(message: T) -> Request<T> {
+pub(crate) fn long_poll_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(POLL_TIMEOUT);
     request
@@ -402,7 +402,7 @@ async fn start_all(shared: Arc<Shared>, client: Connection, number: usize, since
         };
         match answer {
             Ok(()) => shared.calls.lock().add(began.elapsed()),
-            Err(status) => shared.failed(&status),
+            Err(status) => shared.record_error(&status),
         }
     }
 }
@@ -465,7 +465,7 @@ pub(crate) async fn work_on_workflows(shared: Arc<Shared>, client: impl Caller) 
         let task: WorkflowTask = match client.call_as(poll, Some(POLL_TIMEOUT)).await {
             Ok(task) => task,
             Err(status) => {
-                shared.failed(&status);
+                shared.record_error(&status);
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -482,18 +482,18 @@ pub(crate) async fn work_on_workflows(shared: Arc<Shared>, client: impl Caller) 
             ..Default::default()
         };
         if let Err(status) = insist(&shared.load, &client, answer, None).await {
-            shared.failed(&status);
+            shared.record_error(&status);
             continue;
         }
         match shared.load.scenario {
             Scenario::Signal => match new_signals(&client, task).await {
                 Ok(new) => drop(shared.done.fetch_add(new, Ordering::Relaxed)),
-                Err(status) => shared.failed(&status),
+                Err(status) => shared.record_error(&status),
             },
             Scenario::Echo if is_first => {}
             _ => {
                 let execution = task.workflow_execution.unwrap_or_default();
-                shared.ended(&execution.workflow_id);
+                shared.record_end(&execution.workflow_id);
             }
         }
     }
@@ -525,7 +525,7 @@ pub(crate) async fn await_close(client: &Client, run: WorkflowExecution) -> Resu
     pager.request.wait_new_event = true;
     pager.request.set_history_event_filter_type(HistoryEventFilterType::CloseEvent);
     let call = |request: api::GetWorkflowExecutionHistoryRequest| async move {
-        let reply = client.clone().get_workflow_execution_history(polling(request)).await;
+        let reply = client.clone().get_workflow_execution_history(long_poll_request(request)).await;
         reply.map(tonic::Response::into_inner)
     };
     while pager.forward(call).await?.is_some_and(|events| events.is_empty()) {}
@@ -543,7 +543,7 @@ pub(crate) async fn work_on_activities(shared: Arc<Shared>, client: impl Caller)
         let task: ActivityTask = match client.call_as(poll, Some(POLL_TIMEOUT)).await {
             Ok(task) => task,
             Err(status) => {
-                shared.failed(&status);
+                shared.record_error(&status);
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -559,7 +559,7 @@ pub(crate) async fn work_on_activities(shared: Arc<Shared>, client: impl Caller)
             ..Default::default()
         };
         if let Err(status) = insist(&shared.load, &client, answer, None).await {
-            shared.failed(&status);
+            shared.record_error(&status);
         }
     }
 }

@@ -212,7 +212,7 @@ impl Neighbour {
     }
 
     /// Runs a flood during `meanwhile`. Returns the result of that, and a description of the flood's calls.
-    async fn during<T>(
+    async fn with_flood<T>(
         &self,
         (flood, connection): (Flood, &Connection),
         meanwhile: impl Future<Output = Result<T>>,
@@ -248,7 +248,7 @@ impl Neighbour {
             (Flood::Counts, "unindexed counts"),
             (Flood::Starts, "starts"),
         ] {
-            let (times, calls) = self.during((flood, &connection), self.probe(&server)).await?;
+            let (times, calls) = self.with_flood((flood, &connection), self.probe(&server)).await?;
             println!("quiet starts beside {name}: {}; the flood: {calls}", quantiles(&times));
             ratios.push((times.quantile_ms(0.5) / idle.quantile_ms(0.5), name));
         }
@@ -257,7 +257,7 @@ impl Neighbour {
             sleep(SETTLE_TIME + Duration::from_secs(self.seconds)).await;
             Ok(())
         };
-        let ((), calls) = self.during((Flood::Starts, &connection), wait).await?;
+        let ((), calls) = self.with_flood((Flood::Starts, &connection), wait).await?;
         println!("the flood of starts alone: {calls}\n");
         for (ratio, name) in ratios {
             println!("{ratio:8.2}  median quiet start, beside {name} / on an idle server");

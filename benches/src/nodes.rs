@@ -44,14 +44,14 @@ impl Nodes {
             speed.push(three.per_second() / one.per_second());
         }
         println!("\nThe middle of {} pairs, the least and the most:", self.rounds);
-        line("CPU of an echo, 3 nodes together / 1 node", cpu);
-        line("echoes a second, 3 nodes / 1 node", speed);
+        print_ratios("CPU of an echo, 3 nodes together / 1 node", cpu);
+        print_ratios("echoes a second, 3 nodes / 1 node", speed);
         Ok(())
     }
 }
 
 /// Prints the median, the least and the most.
-pub(crate) fn line(what: &str, mut ratios: Vec<f64>) {
+pub(crate) fn print_ratios(what: &str, mut ratios: Vec<f64>) {
     ratios.sort_unstable_by(f64::total_cmp);
     let last = ratios.len() - 1;
     let middle = f64::midpoint(ratios[last / 2], ratios[ratios.len() / 2]);

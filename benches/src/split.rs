@@ -35,8 +35,8 @@ impl Split {
             Load { n: self.n, starters: 64, pollers: 16, size: 100, ..Load::of(Scenario::Timer) };
         fill.run(&server).await?;
         let quiet = watch(&server, 1, MEASUREMENT_TIME, || Ok(())).await?;
-        let (splitting, split_took) = self.during(&server, "split").await?;
-        let (merging, merge_took) = self.during(&server, "merge").await?;
+        let (splitting, split_took) = self.measure_during(&server, "split").await?;
+        let (merging, merge_took) = self.measure_during(&server, "merge").await?;
         let before = quiet.calls.sorted().quantile_ms(0.99);
         for (what, seen, took) in [("split", splitting, split_took), ("merge", merging, merge_took)]
         {
@@ -57,7 +57,7 @@ impl Split {
     }
 
     /// Measures calls while a cluster command runs, and how long the command takes.
-    async fn during(&self, server: &Server, what: &str) -> Result<(Seen, Duration)> {
+    async fn measure_during(&self, server: &Server, what: &str) -> Result<(Seen, Duration)> {
         let mut command = Command::new(binary(&self.server)?);
         command.args(["cluster", "--address", &server.grpc[0].to_string(), what]);
         command.stdout(Stdio::null());

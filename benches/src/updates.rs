@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     Result,
-    load::{Client, Load, NAMESPACE, Scenario, Shared, connect, polling},
+    load::{Client, Load, NAMESPACE, Scenario, Shared, connect, long_poll_request},
     report::{Latencies, Report},
     server::{self, DataLocation, Server},
 };
@@ -125,7 +125,11 @@ async fn call(
             ..Default::default()
         };
         let began = Instant::now();
-        let stage = client.update_workflow_execution(polling(request)).await?.into_inner().stage();
+        let stage = client
+            .update_workflow_execution(long_poll_request(request))
+            .await?
+            .into_inner()
+            .stage();
         if stage != Stage::Completed {
             return Err(format!("update {number} did not complete: {stage:?}").into());
         }
@@ -142,7 +146,8 @@ async fn work(mut client: Client, queue: TaskQueue, sticky: TaskQueue) -> Result
             task_queue: Some(queue.clone()),
             ..Default::default()
         };
-        let mut next = Some(client.poll_workflow_task_queue(polling(poll)).await?.into_inner());
+        let mut next =
+            Some(client.poll_workflow_task_queue(long_poll_request(poll)).await?.into_inner());
         while let Some(task) = next.filter(|task| !task.task_token.is_empty()) {
             let mut messages = Vec::new();
             for request in &task.messages {

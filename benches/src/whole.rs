@@ -22,7 +22,7 @@ use everspan_proto::{
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::load::{await_close, polling};
+use crate::load::{await_close, long_poll_request};
 
 type Client = WorkflowServiceClient<Channel>;
 
@@ -109,7 +109,7 @@ async fn work(mut client: Client, queue: Arc<str>) {
             identity: "bench".into(),
             ..api::PollWorkflowTaskQueueRequest::default()
         };
-        let Ok(task) = client.poll_workflow_task_queue(polling(request)).await else {
+        let Ok(task) = client.poll_workflow_task_queue(long_poll_request(request)).await else {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
