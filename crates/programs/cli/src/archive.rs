@@ -15,7 +15,7 @@ use everspan_client::{
 
 use crate::{
     backup::progress::megabytes, confirm::CommandTarget, matching_runs::runs,
-    namespace::NamespaceCommandArgs, plural::counted,
+    namespace::NamespaceCommandArgs, plural::pluralize,
 };
 
 /// What people type for no end.
@@ -119,8 +119,8 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
     };
     let status = status.map_err(user_message)?.into_inner();
     args.output.show(&status, || match args.command {
-        ArchiveCommand::Abandon { .. } => abandoned(&status),
-        _ => described(&status),
+        ArchiveCommand::Abandon { .. } => format_abandoned(&status),
+        _ => format_status(&status),
     })?;
     if matches!(args.command, ArchiveCommand::Status) && !status.problem.is_empty() {
         return Err(format!("the archive is not healthy: {}", escape(&status.problem)));
@@ -173,7 +173,7 @@ fn contents(status: &ArchiveStatus) -> String {
     }
 }
 
-fn abandoned(status: &ArchiveStatus) -> String {
+fn format_abandoned(status: &ArchiveStatus) -> String {
     let rows = [cells(["Tables", &status.tables_url]), cells(["Histories", &status.histories_url])];
     format!(
         "The archive is abandoned. If its storage still has these folders, delete them:\n{}",
@@ -181,7 +181,7 @@ fn abandoned(status: &ArchiveStatus) -> String {
     )
 }
 
-fn described(status: &ArchiveStatus) -> String {
+fn format_status(status: &ArchiveStatus) -> String {
     let mut rows = vec![cells(["Namespace", &status.namespace])];
     let mut row = |name: &str, value: &str| rows.push(cells([name, value]));
     row("Archival", status.state());
@@ -205,7 +205,10 @@ fn described(status: &ArchiveStatus) -> String {
     if has.orphans > 0 {
         row(
             "Set aside",
-            &format!("{} of a former owner, in the folder orphans", counted(has.orphans, "object")),
+            &format!(
+                "{} of a former owner, in the folder orphans",
+                pluralize(has.orphans, "object")
+            ),
         );
     }
     row("Pending", &status.pending());

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use crate::{
     backup::lost_work::LostWork,
     confirm::CommandTarget,
-    plural::{counted, counted_as},
+    plural::{counted_as, pluralize},
 };
 pub(crate) use args::ClusterArgs;
 use args::ClusterCommand;
@@ -110,7 +110,7 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
                 path.display()
             ));
             has_its_part(args, &mut client, new.node).await?;
-            changed(args, &mut client).await
+            finish_change(args, &mut client).await
         }
         ClusterCommand::Drain { node, undo, no_wait } => {
             let before =
@@ -118,13 +118,13 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             let request = DrainNodeRequest { node: *node, undo: *undo };
             client.drain_node(request).await.map_err(user_message)?;
             if !undo && !no_wait {
-                drained(args, &mut client, *node, &before.unwrap_or_default().address).await?;
+                await_drain(args, &mut client, *node, &before.unwrap_or_default().address).await?;
             }
-            changed(args, &mut client).await
+            finish_change(args, &mut client).await
         }
         ClusterCommand::RemoveNode { node } => {
             client.remove_node(RemoveNodeRequest { node: *node }).await.map_err(user_message)?;
-            changed(args, &mut client).await
+            finish_change(args, &mut client).await
         }
         ClusterCommand::Split { shard, no_wait } => {
             let request = SplitShardsRequest { shard: shard.unwrap_or(0) };
@@ -132,7 +132,7 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             if !no_wait {
                 slots_moved(args, &mut client).await?;
             }
-            changed(args, &mut client).await
+            finish_change(args, &mut client).await
         }
         ClusterCommand::Merge { shard, no_wait } => {
             let request = MergeShardsRequest { shard: shard.unwrap_or(0) };
@@ -140,18 +140,21 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             if !no_wait {
                 slots_moved(args, &mut client).await?;
             }
-            changed(args, &mut client).await
+            finish_change(args, &mut client).await
         }
         ClusterCommand::Drill(order) => {
             let last = drill::drill(&mut client, order, args.output.is_text()).await?;
-            args.output
-                .show(&last, || format!("the drill is over: {}\n", drill::described(&last)))?;
+            args.output.show(&last, || {
+                format!("the drill is over: {}\n", drill::format_progress(&last))
+            })?;
             drill::outcome(&last)
         }
-        ClusterCommand::Verify { shard } => verify::verified(args, &mut client, *shard).await,
+        ClusterCommand::Verify { shard } => {
+            verify::verify_replicas(args, &mut client, *shard).await
+        }
         ClusterCommand::Backup { to } => {
             let manifest = backup::backup(client, to, args.output.is_json()).await?;
-            args.output.show(&manifest.info, || backup::described(to, &manifest))
+            args.output.show(&manifest.info, || backup::format_backup(to, &manifest))
         }
         // They connect by themselves, above.
         ClusterCommand::Status | ClusterCommand::Restore(_) | ClusterCommand::SetNodes(_) => Ok(()),
@@ -182,20 +185,20 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             cluster.announce(&format!("Become the primary for {work}"));
             let report = standby::promote(&mut client, flags, ProgressLog::of(args)).await?;
             let lost = report.lost.as_ref().map(LostWork::of_backup).unwrap_or_default();
-            args.output.show(&report, || lost + &standby::promoted(&report.reply))
+            args.output.show(&report, || lost + &standby::format_promotion(&report.reply))
         }
         ClusterCommand::SwitchOver(flags) => {
             let reply = standby::switch_over(&mut client, flags, ProgressLog::of(args)).await?;
             args.output.show(&reply, || standby::switched_over(&reply))
         }
         ClusterCommand::Unshipped(flags) => {
-            let all = standby::unshipped(&mut client, flags).await?;
+            let all = standby::fetch_lost_work(&mut client, flags).await?;
             args.output.show(&all, || all.of_fenced())?;
             all.is_complete.then_some(()).ok_or_else(|| "the list is incomplete".into())
         }
         ClusterCommand::Rebalance => {
-            rebalanced(args, &mut client).await?;
-            changed(args, &mut client).await
+            run_rebalance(args, &mut client).await?;
+            finish_change(args, &mut client).await
         }
         ClusterCommand::Renew { shard, lost, accept_loss } => {
             let request = ListUnshippedRequest { since_nanos: None, shard: Some(*shard) };
@@ -216,12 +219,12 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             ));
             let request = RenewShardRequest { shard: *shard, lost: lost.clone() };
             client.renew_shard(request).await.map_err(user_message)?;
-            changed(args, &mut client).await
+            finish_change(args, &mut client).await
         }
         ClusterCommand::TransferLeader { shard, node } => {
             let request = TransferLeaderRequest { shard: *shard, node: *node };
             client.transfer_leader(request).await.map_err(user_message)?;
-            changed(args, &mut client).await
+            finish_change(args, &mut client).await
         }
     }
 }
@@ -273,7 +276,7 @@ impl LeaderlessShards {
 }
 
 /// Ends a command that changed the cluster. With `--json` it prints the new state.
-async fn changed(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
+async fn finish_change(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
     if args.output.is_json() {
         args.output.show(&fetch_cluster(client).await?, String::new)
     } else {
@@ -313,14 +316,14 @@ async fn has_its_part(args: &ClusterArgs, client: &mut Client, node: u64) -> Res
         had = has;
         // A node in a large zone gets less than the average.
         if is_at_rest && (has + 1 >= replicas / count.max(1) || polls_at_rest > POLLS_MAX) {
-            progress.say(format!("node {node} has {}\n", counted(has, "replica")));
+            progress.say(format!("node {node} has {}\n", pluralize(has, "replica")));
             return Ok(());
         }
         let line = match found {
             None => format!("waiting for node {node}\n"),
             Some(_) => format!(
                 "node {node} has {}, {} moving\n",
-                counted(has, "replica"),
+                pluralize(has, "replica"),
                 counted_as(moving, "shard is", "shards are")
             ),
         };
@@ -338,7 +341,7 @@ fn can_spare(cluster: &Cluster, node: u64) -> (bool, bool) {
 
 /// Waits until no shard has a replica on a node, and the meta group does not need its vote, and shows the progress.
 /// It also ends if a machine at another `address` replaces the node.
-async fn drained(
+async fn await_drain(
     args: &ClusterArgs,
     client: &mut Client,
     node: u64,
@@ -390,17 +393,17 @@ async fn drained(
                 "node {node} leads {} and keeps {}: there are too few other \
                  nodes for {} of each shard. Add a node, and the drain continues by \
                  itself{other_way}",
-                counted(leads, "shard"),
-                counted(desired, "replica"),
-                counted(count, "replica")
+                pluralize(leads, "shard"),
+                pluralize(desired, "replica"),
+                pluralize(count, "replica")
             ));
         }
         // A node that is lost reports no replicas.
         let left = desired.max(replicas as usize);
         let line = format!(
             "node {node} still has {}, and leads {}\n",
-            counted(left, "replica"),
-            counted(leads, "shard")
+            pluralize(left, "replica"),
+            pluralize(leads, "shard")
         );
         progress.say(line);
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -408,7 +411,7 @@ async fn drained(
 }
 
 /// Spreads replicas and leaders until nothing moves any more, and shows the progress.
-async fn rebalanced(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
+async fn run_rebalance(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
     let mut progress = ProgressLog::of(args);
     let mut leaderless = LeaderlessShards::default();
     loop {
@@ -424,7 +427,7 @@ async fn rebalanced(args: &ClusterArgs, client: &mut Client) -> Result<(), Strin
         let line = format!(
             "{} moving, {} started\n",
             counted_as(moving, "shard is", "shards are"),
-            counted(begun, "move")
+            pluralize(begun, "move")
         );
         progress.say(line);
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -10,7 +10,7 @@ use everspan_import::{Migration, Remote, Report, Selection};
 pub(crate) use args::{ExportArgs, ImportArgs};
 pub(crate) use files::export;
 
-use crate::{namespace, plural::counted};
+use crate::{namespace, plural::pluralize};
 use args::Mode;
 use reports::{Progress, format_report};
 
@@ -99,10 +99,11 @@ fn verdict(reports: &[Report], mode: Mode) -> Result<(), String> {
         Mode::Move | Mode::Verify => "could not be migrated",
     };
     let errors = [
-        (refused > 0).then(|| format!("{} {verb}", counted(refused, "workflow"))),
-        (schedules > 0).then(|| format!("{} {verb}", counted(schedules, "schedule"))),
-        (faults > 0)
-            .then(|| format!("the comparison of both servers found {}", counted(faults, "fault"))),
+        (refused > 0).then(|| format!("{} {verb}", pluralize(refused, "workflow"))),
+        (schedules > 0).then(|| format!("{} {verb}", pluralize(schedules, "schedule"))),
+        (faults > 0).then(|| {
+            format!("the comparison of both servers found {}", pluralize(faults, "fault"))
+        }),
         reports.iter().any(|report| report.has_new_starts).then(|| NEW_STARTS.to_owned()),
     ];
     let errors: Vec<String> = errors.into_iter().flatten().collect();

@@ -86,7 +86,7 @@ async fn command(args: &KeysArgs) -> Result<(), String> {
         KeysCommand::List => {
             let keys = client.list_api_keys(ListApiKeysRequest {}).await.map_err(user_message)?;
             let keys = keys.into_inner().keys;
-            args.output.show(&keys, || listed(&keys))
+            args.output.show(&keys, || format_keys(&keys))
         }
         KeysCommand::Revoke { id } => {
             let request = RevokeApiKeyRequest { id: id.clone() };
@@ -99,7 +99,7 @@ async fn command(args: &KeysArgs) -> Result<(), String> {
     }
 }
 
-fn listed(keys: &[ApiKey]) -> String {
+fn format_keys(keys: &[ApiKey]) -> String {
     let mut rows =
         vec![cells(["ID", "NAMESPACE", "ROLE", "CREATED", "EXPIRES", "ISSUER", "DESCRIPTION"])];
     rows.extend(keys.iter().map(|key| {

@@ -126,7 +126,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
                 include_defaults: false,
             });
             let found = found.await.map_err(user_message)?.into_inner().namespaces;
-            return args.output.show(&found, || listed(&found));
+            return args.output.show(&found, || format_limits(&found));
         }
         LimitsCommand::Set { namespace, limits, yes } => (namespace, changes(limits), *yes),
         LimitsCommand::Clear { namespace, yes } => {
@@ -149,7 +149,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
         SetNamespaceLimitsRequest { namespace: namespace.name_or_exit(), set: Some(set), reset };
     sizes::prepare(&mut client, &args.node, &mut request, yes).await?;
     let now = client.set_namespace_limits(request).await.map_err(user_message)?.into_inner();
-    args.output.show(&now, || listed(std::slice::from_ref(&now)))
+    args.output.show(&now, || format_limits(std::slice::from_ref(&now)))
 }
 
 /// Returns the limits to set, and the names of limits to reset to the configuration.
@@ -176,7 +176,7 @@ fn changes(flags: &LimitFlags) -> (Limits, Vec<String>) {
     (set, reset)
 }
 
-fn listed(namespaces: &[NamespaceLimits]) -> String {
+fn format_limits(namespaces: &[NamespaceLimits]) -> String {
     let mut rows = vec![cells([
         "NAMESPACE",
         "REQUESTS",
@@ -209,7 +209,7 @@ fn listed(namespaces: &[NamespaceLimits]) -> String {
             &format!("{} ({stored})", size(namespace.stored_bytes)),
         ])
     }));
-    table(&rows) + &sizes::listed(namespaces)
+    table(&rows) + &sizes::format_size_limits(namespaces)
 }
 
 /// Units of printed sizes, largest first.

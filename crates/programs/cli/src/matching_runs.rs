@@ -7,7 +7,7 @@ use everspan_types::filter::quoted;
 use tonic::{Response, Status};
 use uuid::Uuid;
 
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// Calls an RPC for all pages. Returns the number of runs; one that is on its shard and in the archive counts once.
 pub(crate) async fn all_pages(
@@ -33,5 +33,5 @@ pub(crate) fn filter_of(workflow_id: &str, run_id: Option<Uuid>) -> String {
 
 /// A number of runs in words.
 pub(crate) fn runs(count: u64) -> String {
-    counted(count, "run")
+    pluralize(count, "run")
 }

@@ -18,7 +18,7 @@ pub(crate) fn set_profile_default(name: String) {
 }
 
 /// The variable, or else the profile's namespace.
-fn implied() -> Option<String> {
+fn from_environment() -> Option<String> {
     variable().or_else(|| PROFILE_DEFAULT.get().cloned())
 }
 
@@ -45,25 +45,25 @@ pub(crate) struct NamespaceFlag {
 impl NamespaceFlag {
     /// The flag, or else the variable, or else `default`.
     pub(crate) fn name(&self) -> String {
-        self.namespace.clone().or_else(implied).unwrap_or_else(|| DEFAULT.to_owned())
+        self.namespace.clone().or_else(from_environment).unwrap_or_else(|| DEFAULT.to_owned())
     }
 
     /// The flag, or else the variable. Without both, the process ends as after other missing flags.
     pub(crate) fn name_or_exit(&self) -> String {
-        self.namespace.clone().or_else(implied).unwrap_or_else(|| {
+        self.namespace.clone().or_else(from_environment).unwrap_or_else(|| {
             let message = format!("--namespace <NAME> is required, unless {VARIABLE} is set\n");
             clap::Error::raw(ErrorKind::MissingRequiredArgument, message).exit()
         })
     }
 
     /// The flag alone.
-    pub(crate) fn typed(&self) -> Option<String> {
+    pub(crate) fn flag_value(&self) -> Option<String> {
         self.namespace.clone()
     }
 
     /// True if the flag or the variable names a namespace.
     pub(crate) fn is_named(&self) -> bool {
-        self.namespace.is_some() || implied().is_some()
+        self.namespace.is_some() || from_environment().is_some()
     }
 
     /// The flag of a command that covers all namespaces without it.
@@ -93,7 +93,7 @@ pub(crate) fn variable() -> Option<String> {
 
 /// Warns that the command covers all namespaces, if the variable names one.
 pub(crate) fn warn_of_all() {
-    if let Some(name) = implied() {
+    if let Some(name) = from_environment() {
         let source = if variable().is_some() { VARIABLE } else { "the profile's namespace" };
         let _ = writeln!(
             std::io::stderr(),

@@ -32,7 +32,7 @@ use crate::{
     namespace::{NamespaceFlag, not_blank, without_default},
     namespace_file,
     output::OutputFlags,
-    plural::counted,
+    plural::pluralize,
     retention::{ApiClient, RETENTION_DEFAULT, count_runs, expired_runs, periods},
     temporal_only,
 };
@@ -296,7 +296,7 @@ async fn manage(args: &ManageNamespacesArgs, command: &NamespaceCommand) -> Resu
         NamespaceCommand::Update { target, settings, yes } => {
             let name = target.name_or_exit();
             settings.check_supported(admin).await?;
-            if let Some(action) = shortening(client, &name, settings).await? {
+            if let Some(action) = shorter_retention_warning(client, &name, settings).await? {
                 let cluster = CommandTarget::cluster(admin, &args.node).await;
                 cluster.namespace(&name).confirm(&action, *yes)?;
             }
@@ -317,7 +317,7 @@ async fn describe(
 }
 
 /// What the user must confirm, if the settings shorten a retention period.
-async fn shortening(
+async fn shorter_retention_warning(
     client: &mut ApiClient,
     name: &str,
     settings: &SettingFlags,
@@ -347,7 +347,7 @@ async fn deletion(client: &mut ApiClient, name: &str) -> String {
     let open = count_runs(client, name, "ExecutionStatus = 'Running'").await;
     match (count_runs(client, name, "").await, open, schedules) {
         (Some(runs), Some(open), Some(schedules)) => {
-            let (runs, schedules) = (counted(runs, "run"), counted(schedules, "schedule"));
+            let (runs, schedules) = (pluralize(runs, "run"), pluralize(schedules, "schedule"));
             format!("Permanently delete {runs} ({open} running), {schedules} and everything else")
         }
         _ => "Permanently delete an unknown number of runs, and everything else".into(),

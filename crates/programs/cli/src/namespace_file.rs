@@ -38,7 +38,7 @@ use crate::{
         session::Session,
     },
     local_path,
-    plural::counted,
+    plural::pluralize,
 };
 use current::FetchScope;
 use definition::{Definition, ServerAttributes};
@@ -82,7 +82,7 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<ExitCode> {
     // Git changes line ends on Windows, also within strings of several lines.
     let text = text.replace("\r\n", "\n");
     let (desired, flag) = (read(&args.file, &text, None)?, &args.common.namespace);
-    let name = flag.typed().or(desired.name.clone()).unwrap_or_else(|| flag.name_or_exit());
+    let name = flag.flag_value().or(desired.name.clone()).unwrap_or_else(|| flag.name_or_exit());
     api_client::run_in(&args.common, name, async |session| {
         let scope = FetchScope { desired: Some(&desired), is_whole: args.prune };
         let current = current::fetch(session, scope).await?;
@@ -128,10 +128,10 @@ async fn follow(session: &Session<'_>, plan: &ApplyPlan, args: &ApplyArgs) -> Re
         plan.changes.iter().filter_map(|c| Some(format!(", {}", c.effect.as_ref()?))).collect();
     let comma = if effects.is_empty() { "" } else { "," };
     session
-        .confirm(&format!("Make {}{effects}{comma}", counted(count, "change")), args.yes)
+        .confirm(&format!("Make {}{effects}{comma}", pluralize(count, "change")), args.yes)
         .await?;
     execute::all(session, plan).await?;
-    out.line(&format!("Made {}", counted(count, "change")))?;
+    out.line(&format!("Made {}", pluralize(count, "change")))?;
     report(true).map(|()| ExitCode::SUCCESS)
 }
 

@@ -89,7 +89,7 @@ async fn command(args: &NotifyArgs) -> Result<(), String> {
         }
         NotifyCommand::List => {
             let all = list(&mut client, namespace).await?;
-            args.print(&all, &listed(&all))
+            args.print(&all, &format_subscriptions(&all))
         }
         NotifyCommand::Deliveries { name } => {
             let found =
@@ -150,7 +150,7 @@ async fn list(client: &mut Client, namespace: String) -> Result<Vec<Subscription
     Ok(all)
 }
 
-fn listed(all: &[SubscriptionInfo]) -> String {
+fn format_subscriptions(all: &[SubscriptionInfo]) -> String {
     let mut rows =
         vec![cells(["NAME", "TO", "ON", "WAITING", "DROPPED", "LAST DELIVERY", "FILTER"])];
     for one in all {

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 /// A number with its regular noun: "1 run", "2 runs".
-pub(crate) fn counted(count: impl Display, noun: &str) -> String {
+pub(crate) fn pluralize(count: impl Display, noun: &str) -> String {
     counted_as(count, noun, &format!("{noun}s"))
 }
 

@@ -9,7 +9,7 @@ use everspan_proto::workflowservice::{
 use everspan_types::retention::{Retention, period};
 use tonic::Code;
 
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// The retention of a new namespace, as in Temporal's CLI.
 pub(crate) const RETENTION_DEFAULT: Duration = Duration::from_secs(3 * 86_400);
@@ -20,7 +20,7 @@ pub(crate) type ApiClient = WorkflowServiceClient<Connection>;
 pub(crate) async fn expired_runs(client: &mut ApiClient, name: &str, new: Retention) -> String {
     // A shorter retention frees a full disk, so it must also work while a shard cannot count.
     match count_runs(client, name, &new.expired_filter(everspan_clock::now())).await {
-        Some(count) => counted(count, "closed run"),
+        Some(count) => pluralize(count, "closed run"),
         None => "an unknown number of closed runs".to_owned(),
     }
 }

@@ -20,7 +20,10 @@ use crate::{
 /// Runs the process: reads the command line, does what it says.
 pub fn run() -> ExitCode {
     panics::install_hook();
-    let line = temporal::ordered(test_server::named(std::env::args_os()), Cli::command);
+    let line = temporal::normalize_command_line(
+        test_server::with_subcommand(std::env::args_os()),
+        Cli::command,
+    );
     let cli = match parse(&line) {
         Ok(cli) => cli,
         Err(message) => return fail(&CommandError::Message(message)),

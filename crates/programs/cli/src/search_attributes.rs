@@ -58,7 +58,7 @@ pub(crate) async fn run(
         let json = message_to_json(&found, false).and_then(|json| serde_json::from_str(&json));
         let json: serde_json::Value =
             json.map_err(|error| format!("cannot write JSON: {error}"))?;
-        return output.show(&json, || listed(&found));
+        return output.show(&json, || format_attributes(&found));
     };
     if name.len() != kind.len() {
         return Err("give one --type for each --name".into());
@@ -85,7 +85,7 @@ pub(crate) async fn run(
     output.show(&serde_json::json!({ "created": created }), || table(&rows))
 }
 
-fn listed(found: &api::ListSearchAttributesResponse) -> String {
+fn format_attributes(found: &api::ListSearchAttributesResponse) -> String {
     let mut rows = vec![cells(["NAME", "TYPE", "KIND"])];
     for (kind, all) in [("custom", &found.custom_attributes), ("system", &found.system_attributes)]
     {

@@ -59,7 +59,7 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
         return Err("the node runs release 0.5.0 or earlier; omit --workflow-id".into());
     }
     args.output.show(&found, || {
-        listed(&found, &args.namespace.name(), args.filters, terminal::width())
+        format_causes(&found, &args.namespace.name(), args.filters, terminal::width())
             + &advice(&found.groups, args, terminal::width())
     })?;
     let is_fine = found.groups.is_empty() && !found.is_cut;
@@ -67,7 +67,7 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
 }
 
 /// The causes, each in as many lines as it needs. Then what is not stuck itself.
-fn listed(
+fn format_causes(
     found: &StuckExecutions,
     namespace: &str,
     has_filters: bool,
@@ -75,7 +75,7 @@ fn listed(
 ) -> String {
     let width = terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
     let mut out = String::new();
-    let mut add = |start: &str, text: &str| out += &wrapped(start, &escape(text), width);
+    let mut add = |start: &str, text: &str| out += &wrap_text(start, &escape(text), width);
     let has_estimate = found.groups.iter().any(|group| group.is_estimate);
     let count_width = if has_estimate { 12 } else { 6 };
     let row = |count: &str, age: &str| format!("{count:<count_width$} {age:<11} ");
@@ -116,7 +116,7 @@ fn listed(
         add("", CUT);
     }
     for group in found.groups.iter().filter(|group| has_filters && !group.filter.is_empty()) {
-        out += &format!("\n{}", wrapped("", &escape(&sentence(group)), width));
+        out += &format!("\n{}", wrap_text("", &escape(&sentence(group)), width));
         // A script gets each filter on one line.
         out += &filter_lines(&escape(&group.filter), terminal_width.map_or(usize::MAX, |_| width));
     }
@@ -159,7 +159,8 @@ fn advice(groups: &[StuckGroup], args: &StuckArgs, terminal_width: Option<usize>
         let start =
             if label == previous { " ".repeat(label.len() + 2) } else { format!("{label}: ") };
         // With backslashes, a copy of several lines is still one command.
-        out += &wrapped(&start, &escape(&command), command_width).trim_end().replace('\n', " \\\n");
+        out +=
+            &wrap_text(&start, &escape(&command), command_width).trim_end().replace('\n', " \\\n");
         out.push('\n');
         previous = label;
     }
@@ -167,7 +168,7 @@ fn advice(groups: &[StuckGroup], args: &StuckArgs, terminal_width: Option<usize>
         return out;
     }
     if args.workflow_id.is_none() && !args.filters {
-        out += &wrapped("", "--filters prints the FILTER of each cause", width);
+        out += &wrap_text("", "--filters prints the FILTER of each cause", width);
     }
     format!("\n{out}")
 }
@@ -195,7 +196,7 @@ fn columns(text: &str) -> usize {
 }
 
 /// Fills lines after `start` with the text. Further lines begin below the text's first column.
-fn wrapped(start: &str, text: &str, width: usize) -> String {
+fn wrap_text(start: &str, text: &str, width: usize) -> String {
     let room = width.saturating_sub(start.len());
     let (mut lines, mut line) = (Vec::new(), String::new());
     for word in text.split(' ') {
@@ -251,7 +252,7 @@ mod tests {
         let delays = vec![group("All 2 workers are busy", 1)];
         let found = StuckExecutions { groups, others: 4, delays, ..StuckExecutions::default() };
         assert_eq!(
-            listed(&found, "shop", false, Some(50)).lines().collect::<Vec<_>>(),
+            format_causes(&found, "shop", false, Some(50)).lines().collect::<Vec<_>>(),
             [
                 "STUCK  FOR         CAUSE",
                 r"212    1 h 11 min  pay fails: \u{1b}[2J the bank",
@@ -263,16 +264,16 @@ mod tests {
             ]
         );
         assert_eq!(
-            listed(&StuckExecutions::default(), "shop", true, None),
+            format_causes(&StuckExecutions::default(), "shop", true, None),
             "Nothing is stuck in the namespace shop\n"
         );
         let cut = StuckExecutions { is_cut: true, ..StuckExecutions::default() };
-        assert_eq!(listed(&cut, "shop", false, Some(100)), format!("{CUT}\n"));
+        assert_eq!(format_causes(&cut, "shop", false, Some(100)), format!("{CUT}\n"));
     }
 
     #[test]
     fn long_words_break_and_literals_do_not() {
-        assert_eq!(wrapped("> ", "東京東京東 ab", 8), "> 東京東\n  京東\n  ab\n");
+        assert_eq!(wrap_text("> ", "東京東京東 ab", 8), "> 東京東\n  京東\n  ab\n");
         assert_eq!(filter_lines(r"A = 'x \' y' AND B", 12), "  A =\n  'x \\' y'\n  AND B\n");
     }
 }

@@ -68,7 +68,7 @@ fn print_json(out: &Printer, found: &Descriptions) -> Result<()> {
     let (mut pollers, mut stats) = (Vec::new(), Vec::new());
     for (kind, queue) in found {
         let typed =
-            |json: String| JsonObject::extending(&json).text("taskQueueType", kind).finish();
+            |json: String| JsonObject::from_object(&json).text("taskQueueType", kind).finish();
         stats.push(typed(out.to_json(&queue.stats.unwrap_or_default())?));
         for poller in &queue.pollers {
             pollers.push(typed(out.to_json(poller)?));

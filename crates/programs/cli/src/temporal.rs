@@ -194,7 +194,10 @@ struct ClientArgs {
 
 /// Converts a command line of `temporal` to the form of this program, if the command is one of [`COMMANDS`].
 /// Moves early flags behind the command, and removes the values of switches.
-pub(crate) fn ordered(line: Vec<OsString>, grammar: fn() -> clap::Command) -> Vec<OsString> {
+pub(crate) fn normalize_command_line(
+    line: Vec<OsString>,
+    grammar: fn() -> clap::Command,
+) -> Vec<OsString> {
     let (mut words, mut early, mut at) = (Vec::new(), Vec::new(), 1);
     while let Some(word) = line.get(at).and_then(|word| word.to_str()) {
         let name = word.split_once('=').map_or(word, |(name, _)| name);
@@ -382,7 +385,8 @@ mod tests {
     };
 
     fn ordered_text(line: &str) -> String {
-        let line = ordered(line.split(' ').map(OsString::from).collect(), Cli::command);
+        let line =
+            normalize_command_line(line.split(' ').map(OsString::from).collect(), Cli::command);
         line.join(" ".as_ref()).into_string().unwrap()
     }
 
@@ -416,8 +420,9 @@ mod tests {
         }
     }
 
-    fn parsed(line: &str) -> Result<Command, clap::Error> {
-        let line = ordered(line.split(' ').map(OsString::from).collect(), Cli::command);
+    fn parse_command(line: &str) -> Result<Command, clap::Error> {
+        let line =
+            normalize_command_line(line.split(' ').map(OsString::from).collect(), Cli::command);
         Cli::try_parse_from(line).map(|cli| cli.command)
     }
 
@@ -425,7 +430,7 @@ mod tests {
     fn a_health_check_has_the_flags_of_temporal() {
         let line = "everspan operator --address 127.0.0.1:1 cluster health --tls=false --color never \
                     --command-timeout 1m30s -o jsonl";
-        let Command::Operator(args) = parsed(line).unwrap() else { panic!("{line}") };
+        let Command::Operator(args) = parse_command(line).unwrap() else { panic!("{line}") };
         assert_eq!(args.client.node.address(), "127.0.0.1:1");
         assert_eq!(args.client.node.command_timeout.as_secs(), 90);
         assert_eq!(
@@ -437,7 +442,7 @@ mod tests {
     #[test]
     fn a_version_or_none_must_be_named() {
         let set = |flags: &str| {
-            parsed(&format!(
+            parse_command(&format!(
                 "everspan worker deployment set-current-version --deployment-name d {flags}"
             ))
         };

@@ -88,13 +88,13 @@ pub(crate) fn explain(error: clap::Error, line: &[OsString]) -> clap::Error {
         "namespace" => "To manage namespaces, you can use `everspan namespace`\n",
         _ => "",
     };
-    match missing(&words, unknown) {
+    match unsupported_feature(&words, unknown) {
         Some(what) => clap::Error::raw(error.kind(), message(&what) + "\n" + tip),
         None => error,
     }
 }
 
-fn missing(words: &[&str], unknown: &str) -> Option<String> {
+fn unsupported_feature(words: &[&str], unknown: &str) -> Option<String> {
     let has = |list: &str| list.split(' ').any(|word| word == unknown);
     if has(FLAGS) && SHARED.contains(words.first()?) {
         return Some(format!("the flag {unknown} here"));

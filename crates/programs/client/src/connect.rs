@@ -63,7 +63,7 @@ pub enum ConnectError {
         "{0} does not use TLS, so others could read the API key in transit: set up TLS there, or add --tls=false"
     )]
     KeyWithoutTls(Address),
-    #[error("{}", failed(.address, .source))]
+    #[error("{}", connection_error_text(.address, .source))]
     Unreachable { address: Address, source: transport::Error },
     /// Holds the address as the user gave it.
     #[error("{0} closed the connection: it may need TLS")]
@@ -467,7 +467,7 @@ fn io_kind(error: &(dyn Error + 'static)) -> Option<ErrorKind> {
 }
 
 /// Why there is no connection, for the user.
-fn failed(address: &Address, error: &transport::Error) -> String {
+fn connection_error_text(address: &Address, error: &transport::Error) -> String {
     if let Some(failure) = TlsFailure::of(error) {
         return format!("no TLS connection to {address}: {failure}");
     }

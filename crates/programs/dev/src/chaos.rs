@@ -169,7 +169,7 @@ impl<'c> Chaos<'c> {
             sleep(SETTLE_TIME).await;
             self.report.waits.entry(fault.kind).or_default().push(self.pulses.longest());
             let suffered = self.report.suffered.entry(fault.kind).or_default();
-            *suffered = self.pulses.suffered().max(*suffered);
+            *suffered = self.pulses.disruption_time().max(*suffered);
             sleep_until(began + self.every).await;
         }
     }
@@ -329,7 +329,7 @@ impl<'c> Chaos<'c> {
     async fn await_whole(&mut self, after: &str) -> bool {
         let until = Instant::now() + RECOVERY_TIMEOUT;
         while Instant::now() < until {
-            for n in self.cluster.ended() {
+            for n in self.cluster.take_exited_nodes() {
                 let node = &self.cluster.nodes[n];
                 let what =
                     format!("node {} exited unexpectedly; see {}", node.id, node.log.display());

@@ -56,7 +56,7 @@ impl DevTls {
     }
 
     /// Describes how to connect to a node.
-    pub(crate) fn described(&self, grpc: SocketAddr, http: SocketAddr) -> String {
+    pub(crate) fn connection_help(&self, grpc: SocketAddr, http: SocketAddr) -> String {
         let authority = self.authority();
         let authority = authority.display();
         format!(

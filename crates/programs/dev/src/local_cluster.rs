@@ -106,13 +106,13 @@ pub(crate) struct LocalCluster {
 }
 
 /// Turns the system's error into that of a failed action.
-pub(crate) fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
+pub(crate) fn io_error_for(what: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
     let what = what.into();
     move |e| Error::Io { what, reason: e.to_string() }
 }
 
 /// The address with a later port.
-pub(crate) fn shifted(address: &Address, by: u64) -> Address {
+pub(crate) fn with_port_offset(address: &Address, by: u64) -> Address {
     address.with_port(address.port().saturating_add(u16::try_from(by).unwrap_or(u16::MAX)))
 }
 
@@ -132,15 +132,18 @@ pub(crate) fn share_machine(config: &mut Config, count: u64) {
 #[must_use]
 pub(crate) fn configs(base: &Config, count: u64) -> Vec<Config> {
     let nodes: Vec<ClusterNode> = (1..=count)
-        .map(|id| ClusterNode { id, address: shifted(&base.cluster.address, id - 1).to_string() })
+        .map(|id| ClusterNode {
+            id,
+            address: with_port_offset(&base.cluster.address, id - 1).to_string(),
+        })
         .collect();
     let node = |id: u64| {
         let mut config = base.clone();
         share_machine(&mut config, count);
         config.node.data_dir = base.node.data_dir.join(format!("node-{id}"));
-        config.grpc.address = shifted(&base.grpc.address, id - 1);
-        config.http.address = shifted(&base.http.address, id - 1);
-        config.cluster.address = shifted(&base.cluster.address, id - 1);
+        config.grpc.address = with_port_offset(&base.grpc.address, id - 1);
+        config.http.address = with_port_offset(&base.http.address, id - 1);
+        config.cluster.address = with_port_offset(&base.cluster.address, id - 1);
         config.cluster.node_id = id;
         config.cluster.nodes.clone_from(&nodes);
         config
@@ -162,7 +165,7 @@ impl LocalCluster {
                     io::ErrorKind::NotFound => Ok(()),
                     _ => Err(e),
                 });
-                removed.map_err(failed(format!("cannot remove {}", path.display())))?;
+                removed.map_err(io_error_for(format!("cannot remove {}", path.display())))?;
             }
             cluster.nodes.push(spawn(config, path)?);
         }
@@ -195,7 +198,7 @@ impl LocalCluster {
     /// # Errors
     /// If that process does not start.
     pub(crate) fn pause(&self, n: usize, lasts: Duration, stutters: bool) -> Result<Child, Error> {
-        let cannot = || failed("cannot pause a node");
+        let cannot = || io_error_for("cannot pause a node");
         Command::new(std::env::current_exe().map_err(cannot())?)
             .arg(PAUSE_COMMAND)
             .arg(self.nodes[n].child.id().to_string())
@@ -215,7 +218,7 @@ impl LocalCluster {
         let until = Instant::now() + START_TIMEOUT;
         for n in 0..self.nodes.len() {
             while !self.nodes[n].is_ready() {
-                if let Some(node) = self.ended().first() {
+                if let Some(node) = self.take_exited_nodes().first() {
                     let node = &self.nodes[*node];
                     let (node, log) = (node.id, node.log.clone());
                     return Err(Error::Ended { node, tail: tail(&log), log });
@@ -231,7 +234,7 @@ impl LocalCluster {
     }
 
     /// Positions of the nodes that ended since the last call.
-    pub(crate) fn ended(&mut self) -> Vec<usize> {
+    pub(crate) fn take_exited_nodes(&mut self) -> Vec<usize> {
         let mut ended = Vec::new();
         for (n, node) in self.nodes.iter_mut().enumerate() {
             if !node.is_gone && !matches!(node.child.try_wait(), Ok(None)) {
@@ -255,7 +258,7 @@ impl LocalCluster {
             drop(node.child.stdin.take());
         }
         while self.nodes.iter().any(|node| !node.is_gone) {
-            self.ended();
+            self.take_exited_nodes();
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -279,15 +282,17 @@ fn acknowledged_path(config: &Config) -> PathBuf {
 fn spawn(config: &Config, acknowledged: Option<PathBuf>) -> Result<LocalNode, Error> {
     let (id, dir) = (config.cluster.node_id, &config.node.data_dir);
     let parent = dir.parent().unwrap_or(Path::new(".")).to_owned();
-    fs::create_dir_all(&parent).map_err(failed(format!("cannot create {}", parent.display())))?;
+    fs::create_dir_all(&parent)
+        .map_err(io_error_for(format!("cannot create {}", parent.display())))?;
     let file = parent.join(node_name(id, "-")).with_extension("toml");
     let mut text = format!("# Written by `everspan dev` for {}.\n", node_name(id, " "));
     let _ = write!(text, "{}", config::to_toml(config));
-    fs::write(&file, text).map_err(failed(format!("cannot write {}", file.display())))?;
+    fs::write(&file, text).map_err(io_error_for(format!("cannot write {}", file.display())))?;
     let path = file.with_extension("log");
-    let cannot = || failed(format!("cannot write {}", path.display()));
+    let cannot = || io_error_for(format!("cannot write {}", path.display()));
     let log = File::options().create(true).append(true).open(&path).map_err(cannot())?;
-    let binary = std::env::current_exe().map_err(failed("cannot find the everspan binary"))?;
+    let binary =
+        std::env::current_exe().map_err(io_error_for("cannot find the everspan binary"))?;
     let mut command = Command::new(binary);
     command.arg("server").arg("--stop-at-eof").arg("--config").arg(&file);
     if let Some(path) = &acknowledged {
@@ -306,15 +311,16 @@ fn spawn(config: &Config, acknowledged: Option<PathBuf>) -> Result<LocalNode, Er
         // Only this process gets Ctrl-C, and then stops the nodes.
         .process_group(0)
         .spawn()
-        .map_err(failed(format!("cannot start node {id}")))?;
+        .map_err(io_error_for(format!("cannot start node {id}")))?;
     let first = |address: &Address| {
-        let sockets = address.sockets().map_err(failed(format!("cannot resolve {address}")))?;
+        let sockets =
+            address.sockets().map_err(io_error_for(format!("cannot resolve {address}")))?;
         let none = || io::Error::from(io::ErrorKind::AddrNotAvailable);
         sockets
             .first()
             .copied()
             .ok_or_else(none)
-            .map_err(failed(format!("cannot resolve {address}")))
+            .map_err(io_error_for(format!("cannot resolve {address}")))
     };
     let (grpc, http) = (first(&config.grpc.address)?, first(&config.http.address)?);
     let is_ready = Arc::new(AtomicBool::new(false));

@@ -110,7 +110,7 @@ fn run(
              {connect}Stop it with Ctrl-C.\n{web_ui_hint}",
             web_ui_hint = see(&config, &web_ui_url),
             scheme = scheme(&config),
-            connect = tls.as_ref().map(|tls| tls.described(grpc, http)).unwrap_or_default(),
+            connect = tls.as_ref().map(|tls| tls.connection_help(grpc, http)).unwrap_or_default(),
             version = env!("CARGO_PKG_VERSION"),
             dir = std::path::absolute(data.path()).unwrap_or(data.path().to_owned()).display(),
         ));
@@ -159,7 +159,7 @@ fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Resu
     }
     let described = |tls: &DevTls| {
         let first = cluster.nodes.first()?;
-        Some(tls.described(reachable(first.grpc), reachable(first.http)))
+        Some(tls.connection_help(reachable(first.grpc), reachable(first.http)))
     };
     let connect = tls.and_then(described).unwrap_or_default();
     let first = cluster.nodes.first().map(|node| format!("{scheme}://{}", reachable(node.http)));
@@ -192,7 +192,7 @@ async fn watch(cluster: &mut LocalCluster, signals: &mut Signals) {
     loop {
         tokio::select! {
             () = signals.first() => break,
-            _ = checks.tick() => for n in cluster.ended() {
+            _ = checks.tick() => for n in cluster.take_exited_nodes() {
                 let node = &cluster.nodes[n];
                 println(&format!(
                     "Node {} exited; the other nodes continue. Its log is {}. To start it again, run\n  \

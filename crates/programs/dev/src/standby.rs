@@ -14,7 +14,7 @@ use everspan_node::{ServeError, signals::Signals};
 use self::{drill::DrillError, front::SiteAddresses};
 use crate::{
     addresses::reachable,
-    local_cluster::{self, LocalCluster, failed, shifted},
+    local_cluster::{self, LocalCluster, io_error_for, with_port_offset},
 };
 
 /// Names of the sites. The first begins as the primary.
@@ -67,8 +67,8 @@ fn configs(
             load([pair(INTERVAL_MS)].into_iter().chain(environment()).chain(own).collect())?;
         local_cluster::share_machine(&mut config, SITES.len() as u64);
         config.node.data_dir = dir.join(SITES[n]).join("data");
-        config.grpc.address = shifted(&config.grpc.address, n as u64 + 1);
-        config.http.address = shifted(&config.http.address, n as u64 + 1);
+        config.grpc.address = with_port_offset(&config.grpc.address, n as u64 + 1);
+        config.http.address = with_port_offset(&config.http.address, n as u64 + 1);
         Ok(config)
     };
     (0..SITES.len()).map(site).collect()
@@ -88,12 +88,14 @@ pub(crate) fn run(
         return Err(everspan_config::Error::Conflict { key, message }.into());
     }
     let dir = &base.node.data_dir;
-    let dir = std::path::absolute(dir).map_err(failed(format!("cannot find {}", dir.display())))?;
+    let dir =
+        std::path::absolute(dir).map_err(io_error_for(format!("cannot find {}", dir.display())))?;
     let (configs, store) = (configs(&dir, load)?, dir.join(STORE));
-    let cannot_listen = || failed(format!("cannot listen on {}", base.grpc.address));
+    let cannot_listen = || io_error_for(format!("cannot listen on {}", base.grpc.address));
     let listeners = everspan_listen::bind(&base.grpc.address).map_err(cannot_listen())?;
     let address = reachable(everspan_listen::own_address(&listeners).map_err(cannot_listen())?);
-    fs::create_dir_all(&store).map_err(failed(format!("cannot create {}", store.display())))?;
+    fs::create_dir_all(&store)
+        .map_err(io_error_for(format!("cannot create {}", store.display())))?;
     let system = actix_rt::System::new();
     let mut signals = system.block_on(async { Signals::catch() }).map_err(ServeError::Signals)?;
     let mut cluster = LocalCluster::start(&configs, false)?;
@@ -122,7 +124,7 @@ pub(crate) fn run(
 }
 
 /// A path as a word of a shell's command.
-fn quoted(path: &Path) -> String {
+fn shell_quote(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
@@ -176,7 +178,7 @@ impl Greeting<'_> {
             ip = scratch.ip(),
             port = scratch.port(),
             http_port = last.http.port().saturating_add(1),
-            store = quoted(&dir.join(STORE)),
+            store = shell_quote(&dir.join(STORE)),
         );
         if self.has_web_ui {
             let _ = writeln!(text, "\nOpen the web UI at http://{}/", sites[primary].http);
@@ -190,13 +192,13 @@ async fn watch(cluster: &mut LocalCluster, sites: &[SiteAddresses], signals: &mu
     let report = async {
         let mut roles = vec![None; sites.len()];
         loop {
-            for n in cluster.ended() {
+            for n in cluster.take_exited_nodes() {
                 let log = &cluster.nodes[n].log;
                 println(&format!(
                     "{} exited. Its log is {}. To start it again, run\n  everspan server --config {}",
                     SITES[n],
                     log.display(),
-                    quoted(&log.with_extension("toml")),
+                    shell_quote(&log.with_extension("toml")),
                 ));
             }
             for (n, site) in sites.iter().enumerate() {

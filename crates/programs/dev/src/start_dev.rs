@@ -197,14 +197,14 @@ mod tests {
         args: StartDevArgs,
     }
 
-    fn translated(flags: &[&str]) -> StartDev {
+    fn translate_flags(flags: &[&str]) -> StartDev {
         let line = ["start-dev"].iter().chain(flags);
         Line::try_parse_from(line).unwrap_or_else(|e| panic!("{e}")).args.translate()
     }
 
     #[test]
     fn what_sdks_give_is_taken() {
-        let given = translated(&[
+        let given = translate_flags(&[
             "--port",
             "1",
             "--namespace",
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn dynamic_settings_are_applied_or_named() {
-        let given = translated(&[
+        let given = translate_flags(&[
             "--dynamic-config-value",
             "limit.blobSize.error=1000000",
             "--dynamic-config-value",
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn addresses_outside_are_allowed_as_the_real_server_has_them() {
-        let given = translated(&[
+        let given = translate_flags(&[
             "--dynamic-config-value",
             r#"component.callbacks.allowedAddresses=[{"Pattern":"localhost:*","AllowInsecure":true},{"Pattern":"*.example.com"},{}]"#,
             "--dynamic-config-value",
@@ -261,20 +261,20 @@ mod tests {
     #[test]
     fn the_own_page_takes_the_place_of_the_web_ui() {
         let codec = "http://127.0.0.1:8081/";
-        let given = translated(&["--ui-port", "8000", "--ui-codec-endpoint", codec]);
+        let given = translate_flags(&["--ui-port", "8000", "--ui-codec-endpoint", codec]);
         assert!(given.warnings.is_empty(), "{:?}", given.warnings);
         let config = given.dev.config(given.settings).unwrap();
         assert_eq!(config.http.codec_url.get().unwrap().as_str(), codec);
-        let given = translated(&["--ui-public-path", "/ui"]);
+        let given = translate_flags(&["--ui-public-path", "/ui"]);
         assert!(given.warnings[0].starts_with("--ui-public-path /ui has no effect"));
     }
 
     #[test]
     fn a_port_for_metrics_is_that_of_http() {
-        let port = |flags: &[&str]| translated(flags).dev.http_port;
+        let port = |flags: &[&str]| translate_flags(flags).dev.http_port;
         assert_eq!(port(&["--metrics-port", "5"]), Some(5));
         assert_eq!(port(&["--http-port", "6"]), Some(6));
-        let both = translated(&["--http-port", "6", "--metrics-port", "5"]);
+        let both = translate_flags(&["--http-port", "6", "--metrics-port", "5"]);
         assert_eq!((both.dev.http_port, both.warnings.len()), (Some(6), 1));
     }
 }

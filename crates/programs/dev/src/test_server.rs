@@ -56,7 +56,7 @@ impl TestServerArgs {
 }
 
 /// Inserts the subcommand if the command line begins with a port.
-pub fn named(line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+pub fn with_subcommand(line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut line: Vec<OsString> = line.into_iter().collect();
     let first = line.get(1).and_then(|word| word.to_str());
     if first.is_some_and(|word| !word.is_empty() && word.bytes().all(|b| b.is_ascii_digit())) {

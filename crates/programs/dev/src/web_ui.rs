@@ -253,7 +253,7 @@ mod tests {
         args: WebUiArgs,
     }
 
-    fn given(flags: &[&str]) -> WebUiArgs {
+    fn parse_flags(flags: &[&str]) -> WebUiArgs {
         Line::try_parse_from(["start-dev"].iter().chain(flags))
             .unwrap_or_else(|e| panic!("{e}"))
             .args
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn it_listens_beside_the_api() {
         let at = |flags: &[&str], grpc: &str| {
-            given(flags).address(&grpc.parse().unwrap()).map(|address| address.to_string())
+            parse_flags(flags).address(&grpc.parse().unwrap()).map(|address| address.to_string())
         };
         assert_eq!(at(&[], "localhost:7233").unwrap(), "localhost:8233");
         assert_eq!(at(&["--ui-port", "80"], "0.0.0.0:7233").unwrap(), "0.0.0.0:80");
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn its_flags_are_in_its_file() {
         let flags = ["--ui-public-path", "/ui", "--ui-codec-endpoint", "http://localhost:1/\"x"];
-        let config = given(&flags).config("127.0.0.1:7233", &"[::1]:8233".parse().unwrap());
+        let config = parse_flags(&flags).config("127.0.0.1:7233", &"[::1]:8233".parse().unwrap());
         let config: serde_json::Value = serde_json::from_str(&config).unwrap();
         assert_eq!(config["temporalGrpcAddress"], "127.0.0.1:7233");
         assert_eq!((&config["host"], &config["port"]), (&json!("[::1]"), &json!(8233)));

@@ -11,7 +11,7 @@ pub(crate) struct JsonObject(Vec<String>);
 
 impl JsonObject {
     /// Begins with the fields of an object.
-    pub(crate) fn extending(object: &str) -> Self {
+    pub(crate) fn from_object(object: &str) -> Self {
         let fields = object.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
         Self(fields.filter(|fields| !fields.is_empty()).map(str::to_owned).into_iter().collect())
     }

@@ -99,7 +99,7 @@ fn causes(failure: Option<&Failure>) -> impl Iterator<Item = &Failure> {
 }
 
 /// A field that an SDK may have moved into a payload, for a codec.
-fn decoded(failure: &Failure, name: &str, plain: &str) -> String {
+fn failure_field(failure: &Failure, name: &str, plain: &str) -> String {
     let moved = failure.encoded_attributes.as_ref().and_then(|payload| {
         let fields: serde_json::Value = serde_json::from_slice(&payload.data).ok()?;
         fields[name].as_str().map(str::to_owned)
@@ -108,7 +108,7 @@ fn decoded(failure: &Failure, name: &str, plain: &str) -> String {
 }
 
 fn headline(failure: &Failure) -> String {
-    let message = decoded(failure, "message", &failure.message);
+    let message = failure_field(failure, "message", &failure.message);
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) if !info.r#type.is_empty() => {
             format!("{}: {message}", info.r#type)
@@ -125,7 +125,7 @@ pub(crate) fn failure_line(failure: Option<&Failure>) -> String {
 /// A failure and its causes, with their stack traces.
 pub(crate) fn failure(failure: Option<&Failure>) -> String {
     let one = |failure: &Failure| {
-        let trace = decoded(failure, "stack_trace", &failure.stack_trace);
+        let trace = failure_field(failure, "stack_trace", &failure.stack_trace);
         format!("{}\n{trace}", headline(failure)).trim_end().to_owned()
     };
     causes(failure).map(one).collect::<Vec<_>>().join("\nCaused by: ")

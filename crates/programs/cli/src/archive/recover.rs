@@ -13,7 +13,7 @@ use super::{ArchiveArgs, get};
 use crate::{
     matching_runs::{all_pages, filter_of, runs},
     namespace::not_blank,
-    plural::counted,
+    plural::pluralize,
 };
 
 const NAMESAKE: &str = "If you deleted a namespace of this name, it has its own archive: `everspan archive \
@@ -82,7 +82,7 @@ pub(super) async fn give_up(
     let (lost, without_history) = (runs(damage.runs), runs(damage.histories));
     let losses = format!(
         "{lost}, the histories of {without_history}, and {}",
-        counted(damage.steps, "step")
+        pluralize(damage.steps, "step")
     );
     if !flags.accept_loss {
         return Err(format!(

@@ -42,7 +42,7 @@ impl RestorePointChoice<'_> {
         failure(self.timeline, &error)
     }
 
-    fn named(&self, manifest: &Manifest) -> String {
+    fn label(&self, manifest: &Manifest) -> String {
         format!("{} of {}", manifest.number, self.zone.show(manifest.taken_at))
     }
 
@@ -65,7 +65,10 @@ impl RestorePointChoice<'_> {
     }
 
     /// The plan of a restore point, after a check of all its objects, and their size.
-    pub(super) async fn checked(&self, manifest: Manifest) -> Result<(RestorePlan, u64), String> {
+    pub(super) async fn verified_plan(
+        &self,
+        manifest: Manifest,
+    ) -> Result<(RestorePlan, u64), String> {
         let error = match self.check(manifest.clone()).await {
             Ok(checked) => return Ok(checked),
             Err(error) => self.timeline.explain(manifest.number, error).await,
@@ -73,7 +76,7 @@ impl RestorePointChoice<'_> {
         let RestorePointError::Fault(fault) = error else { return Err(self.failure(error)) };
         let earlier = self.timeline.restore_point_without(&manifest, &fault).await;
         let offer = self.offer(&[fault], earlier.map_err(|e| self.failure(e))?).await;
-        Err(format!("restore point {} is not complete: {offer}", self.named(&manifest)))
+        Err(format!("restore point {} is not complete: {offer}", self.label(&manifest)))
     }
 
     async fn check(&self, manifest: Manifest) -> Result<(RestorePlan, u64), RestorePointError> {
@@ -139,8 +142,8 @@ impl RestorePointChoice<'_> {
         match (self.timeline.oldest_moment().await, self.timeline.newest_moment().await) {
             (Ok(oldest), Ok(newest)) => format!(
                 "{problem}. The backup has restore points from {} to {}; `everspan backup list` shows them",
-                self.named(&oldest.manifest),
-                self.named(&newest.manifest)
+                self.label(&oldest.manifest),
+                self.label(&newest.manifest)
             ),
             (Err(error), _) | (_, Err(error)) => format!("{problem}. {}", self.failure(error)),
         }
@@ -165,7 +168,7 @@ impl RestorePointChoice<'_> {
         inform(&format!(
             "warning: the backup has a gap after restore point {}: {reason}. The restore point lacks all changes \
              of the {} until {}",
-            self.named(restore_point),
+            self.label(restore_point),
             rough(early),
             self.zone.show(time)
         ));
@@ -193,7 +196,7 @@ impl RestorePointChoice<'_> {
         let remedy = match whole {
             Ok(Some((plan, _))) => format!(
                 "The newest complete restore point before that is {}:\n  {}",
-                self.named(&plan.target),
+                self.label(&plan.target),
                 command_at(plan.target.number)
             ),
             Ok(None) => "No complete restore point was found before that.".into(),

@@ -124,7 +124,7 @@ struct ListedExecution {
     status: WorkflowExecutionStatus,
 }
 
-fn listed(id: String, run_id: String) -> ListedExecution {
+fn execution_without_status(id: String, run_id: String) -> ListedExecution {
     ListedExecution { id, run_id, status: WorkflowExecutionStatus::Unspecified }
 }
 
@@ -197,8 +197,10 @@ impl NamespaceReader<'_> {
                     list_schedules,
                     ListSchedulesRequest { maximum_page_size: page_size, next_page_token }
                 )?;
-                let entries =
-                    page.schedules.into_iter().map(|s| listed(s.schedule_id, String::new()));
+                let entries = page
+                    .schedules
+                    .into_iter()
+                    .map(|s| execution_without_status(s.schedule_id, String::new()));
                 (entries.collect(), page.next_page_token)
             }
             ExecutionKind::Activity => {
@@ -207,7 +209,10 @@ impl NamespaceReader<'_> {
                     list_activity_executions,
                     ListActivityExecutionsRequest { page_size, next_page_token }
                 )?;
-                let entries = page.executions.into_iter().map(|a| listed(a.activity_id, a.run_id));
+                let entries = page
+                    .executions
+                    .into_iter()
+                    .map(|a| execution_without_status(a.activity_id, a.run_id));
                 (entries.collect(), page.next_page_token)
             }
             ExecutionKind::Operation => {
@@ -216,7 +221,10 @@ impl NamespaceReader<'_> {
                     list_nexus_operation_executions,
                     ListNexusOperationExecutionsRequest { page_size, next_page_token }
                 )?;
-                let entries = page.operations.into_iter().map(|o| listed(o.operation_id, o.run_id));
+                let entries = page
+                    .operations
+                    .into_iter()
+                    .map(|o| execution_without_status(o.operation_id, o.run_id));
                 (entries.collect(), page.next_page_token)
             }
         })

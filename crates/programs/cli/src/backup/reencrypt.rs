@@ -5,7 +5,7 @@ use everspan_client::terminal::escape;
 
 use super::{list::ListArgs, progress::BackupProgress, source::Origin};
 use crate::output::OutputFlags;
-use crate::plural::{counted, counted_as};
+use crate::plural::{counted_as, pluralize};
 
 pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), String> {
     let store = match Origin::of(args.from.as_deref(), &args.store)? {
@@ -17,7 +17,7 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
     let counts = |Reencryption { key, rewritten, unchanged, .. }: &Reencryption| {
         format!(
             "{} re-encrypted with key {key}, and {unchanged} already used it.",
-            counted(rewritten, "object")
+            pluralize(rewritten, "object")
         )
     };
     let mut progress = BackupProgress::new(output.is_json());

@@ -34,7 +34,7 @@ use super::{
     settled,
     when::{self, LocalZone},
 };
-use crate::{plural::counted, store_args::StoreArgs};
+use crate::{plural::pluralize, store_args::StoreArgs};
 
 /// Number of parts read ahead.
 const PARTS_MAX: usize = 4;
@@ -184,7 +184,7 @@ impl BackupSource {
                 let restore_point = choice.choose(args.at.as_deref()).await?;
                 let mut pin =
                     if pins { place_pin(store, restore_point.number).await } else { None };
-                let checked = choice.checked(restore_point).await;
+                let checked = choice.verified_plan(restore_point).await;
                 if let Some(pin) = pin.take_if(|_| checked.is_err()) {
                     pin.release().await;
                 }
@@ -221,7 +221,7 @@ impl BackupSource {
     }
 
     /// Describes the backup in one line.
-    pub(crate) fn described(&self) -> String {
+    pub(crate) fn summary_line(&self) -> String {
         let SourceSummary { info, from, restore_point, bytes } = &self.summary;
         let time = match (restore_point, self.taken_at()) {
             (Some(number), Some(time)) => {
@@ -230,13 +230,13 @@ impl BackupSource {
             _ => escape(&info.taken_at).into_owned(),
         };
         let (name, size) = (cluster_name(&info.cluster), megabytes(*bytes));
-        format!("{from}: {name} as of {time}, {}, {size}\n", counted(info.shards, "shard"))
+        format!("{from}: {name} as of {time}, {}, {size}\n", pluralize(info.shards, "shard"))
     }
 
     /// Prints the restore point, and the command that repeats this restore whatever `--at` means later.
     pub(crate) fn announce(&self) {
         if let Some(number) = self.number() {
-            let (what, again) = (self.described(), choice::command_at(number));
+            let (what, again) = (self.summary_line(), choice::command_at(number));
             inform(&format!("restoring {what}If this is interrupted, run\n  {again}"));
         }
     }

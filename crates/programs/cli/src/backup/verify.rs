@@ -81,7 +81,7 @@ async fn verify(
     let source = BackupSource::open(&args.source, is_json).await?;
     let age = began.since(source.taken_at().ok_or("the backup has no valid time")?);
     (report.backup, report.age_seconds) = (Some(source.summary().clone()), Some(age.as_secs()));
-    *text += &format!("{}It is {} old.\n", source.described(), rough(age));
+    *text += &format!("{}It is {} old.\n", source.summary_line(), rough(age));
     if let Some(max) = args.max_age.filter(|max| age > *max) {
         report.faults.extend([format!(
             "it is {} old, and --max-age is {}",

@@ -37,7 +37,7 @@ impl LocalZone {
         Self(match name.trim_start_matches(':') {
             "" => Some(TimeZone::UTC),
             path if path.starts_with('/') => of_file(Path::new(path)),
-            name => named(name).or_else(|| TimeZone::posix(name).ok()),
+            name => time_zone_by_name(name).or_else(|| TimeZone::posix(name).ok()),
         })
     }
 
@@ -54,7 +54,7 @@ impl LocalZone {
     }
 }
 
-fn named(name: &str) -> Option<TimeZone> {
+fn time_zone_by_name(name: &str) -> Option<TimeZone> {
     TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown())
 }
 
@@ -111,7 +111,7 @@ pub(super) fn parse(text: &str, now: Time, local: &LocalZone) -> Result<When, St
         Some((clock, name)) if name.starts_with(|c: char| c.is_ascii_alphabetic()) => {
             // "EST" and "CET" are in the database too, but people also write them for summer time.
             let is_clear = name.contains('/') || ["UTC", "GMT"].contains(&&*name.to_uppercase());
-            (clock, Some(named(name).filter(|_| is_clear).ok_or_else(unknown)?))
+            (clock, Some(time_zone_by_name(name).filter(|_| is_clear).ok_or_else(unknown)?))
         }
         _ => (text, None),
     };

@@ -15,7 +15,7 @@ use crate::{
         source::{BackupSource, SourceArgs, SourceSummary},
     },
     output::OutputFlags,
-    plural::counted,
+    plural::pluralize,
     role,
 };
 
@@ -41,14 +41,14 @@ pub(crate) struct RestoreArgs {
 }
 
 /// Describes a backup in one line.
-pub(crate) fn described(path: &Path, manifest: &Manifest) -> String {
+pub(crate) fn format_backup(path: &Path, manifest: &Manifest) -> String {
     let info = &manifest.info;
     let name = if info.cluster.is_empty() { "a single node" } else { &info.cluster };
     format!(
         "{}: {name} as of {}, {}, {}\n",
         path.display(),
         info.taken_at,
-        counted(info.shards, "shard"),
+        pluralize(info.shards, "shard"),
         megabytes(manifest.bytes())
     )
 }
@@ -155,7 +155,7 @@ pub(crate) async fn restore(
     }
     if args.check {
         let source = BackupSource::open(&args.source, output.is_json()).await?;
-        output.show(source.summary(), || source.described())?;
+        output.show(source.summary(), || source.summary_line())?;
         return Ok(());
     }
     // The check may take long, so a wrong address is reported first.
@@ -175,6 +175,6 @@ pub(crate) async fn restore(
     let result = RestoreResult { backup: source.summary(), was_restored_before: !is_new };
     output.show(&result, || {
         let what = if is_new { "restored" } else { "had already been restored here" };
-        format!("{what}: {}{state}{PROMOTE}", source.described())
+        format!("{what}: {}{state}{PROMOTE}", source.summary_line())
     })
 }

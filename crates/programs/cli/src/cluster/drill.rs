@@ -7,7 +7,7 @@ use everspan_admin_api::{DrillAction, DrillProgress, EndDrillRequest, StartDrill
 use everspan_types::duration;
 
 use super::user_message;
-use crate::plural::counted;
+use crate::plural::pluralize;
 use everspan_client::connect::Client;
 use everspan_client::output::say;
 
@@ -109,7 +109,7 @@ pub(super) async fn drill(
             message = messages.message() => match message.ok().flatten() {
                 Some(last) if last.is_over => return Ok(last),
                 Some(progress) => {
-                    let line = described(&progress);
+                    let line = format_progress(&progress);
                     if line != last_line {
                         show(line.clone());
                         last_line = line;
@@ -122,7 +122,7 @@ pub(super) async fn drill(
 }
 
 /// What callers have met.
-pub(super) fn described(progress: &DrillProgress) -> String {
+pub(super) fn format_progress(progress: &DrillProgress) -> String {
     let DrillProgress { calls, failed, median_us, longest_us, .. } = progress;
     let time = |micros: u64| match micros {
         0..1_000_000 => format!("{} ms", micros.div_ceil(1_000)),
@@ -132,7 +132,7 @@ pub(super) fn described(progress: &DrillProgress) -> String {
     let suffered = progress
         .suffered_ms
         .map(|ms| format!("; requests failed or were slow for {} s", ms as f64 / 1e3));
-    let calls = counted(calls, "call");
+    let calls = pluralize(calls, "call");
     format!("{calls}, {failed} failed; median latency at most {median}, maximum {longest}")
         + &suffered.unwrap_or_default()
 }
@@ -168,7 +168,7 @@ mod tests {
             ..DrillProgress::default()
         };
         let text = "120 calls, 1 failed; median latency at most 3 ms, maximum 1.6 s";
-        assert_eq!(described(&progress), text);
+        assert_eq!(format_progress(&progress), text);
         assert!(outcome(&progress).is_err_and(|why| why.contains("replicas are missing")));
         assert_eq!(outcome(&DrillProgress { is_whole: true, ..progress }), Ok(()));
     }

@@ -20,7 +20,7 @@ use crate::{
         source::{BackupSource, SourceArgs},
     },
     output::OutputFlags,
-    plural::counted,
+    plural::pluralize,
     role::refusal_reason,
     scratch::{ScratchArgs, ScratchError, ScratchNode},
 };
@@ -72,7 +72,7 @@ pub(crate) enum NamespaceError {
     Interrupted(everspan_import::Error),
     #[error(
         "no workflow was resumed, because {} cannot be copied: fix that, and repeat the command",
-        counted(.0, "open one")
+        pluralize(.0, "open one")
     )]
     NotBegun(u64),
     #[error(
@@ -124,7 +124,7 @@ pub(crate) async fn restore(
             copy(&restore, &source, args, output.is_json()).await?
         }
     };
-    output.show(&report, || described(&report)).map_err(NamespaceError::Output)?;
+    output.show(&report, || format_report(&report)).map_err(NamespaceError::Output)?;
     match (report.stage, report.left_out_count) {
         (RestoreStage::Copying, count) => Err(NamespaceError::NotBegun(count)),
         (_, 0) => Ok(()),
@@ -181,15 +181,15 @@ fn progress_line(report: &NamespaceReport) -> String {
             let closed = closed_runs + report.closed_standalone_runs;
             format!(
                 "{} and {} copied",
-                counted(open, "open workflow"),
-                counted(closed, "closed run")
+                pluralize(open, "open workflow"),
+                pluralize(closed, "closed run")
             )
         }
         _ => format!("{begun_workflows} of {open} open workflows resumed"),
     }
 }
 
-fn described(report: &NamespaceReport) -> String {
+fn format_report(report: &NamespaceReport) -> String {
     let NamespaceReport { namespace, restored_as, taken_at, .. } = report;
     let verb = match (report.was_done_before, report.stage) {
         (true, _) => "had already been restored",
@@ -244,8 +244,8 @@ fn described(report: &NamespaceReport) -> String {
     if !report.keeps_run_ids {
         text += "Runs have new run IDs: find them by their workflow IDs.\n";
     }
-    text += &listed("NOT restored", report.left_out_count, &report.left_out);
-    text += &listed("warnings", report.warning_count, &report.warnings);
+    text += &format_items("NOT restored", report.left_out_count, &report.left_out);
+    text += &format_items("warnings", report.warning_count, &report.warnings);
     if report.stage == RestoreStage::Done && !report.task_queues.is_empty() {
         let shown: Vec<_> = report.task_queues.iter().take(SHOWN_MAX).map(|q| escape(q)).collect();
         let more = if report.task_queues.len() > SHOWN_MAX { " and more" } else { "" };
@@ -254,7 +254,7 @@ fn described(report: &NamespaceReport) -> String {
     text
 }
 
-fn listed(title: &str, count: u64, items: &[ReportItem]) -> String {
+fn format_items(title: &str, count: u64, items: &[ReportItem]) -> String {
     if items.is_empty() {
         return String::new();
     }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{
     ClusterArgs, POLL_INTERVAL, POLLS_MAX, ProgressLog,
     args::SetNodesArgs,
-    changed, fetch_cluster,
+    fetch_cluster, finish_change,
     membership::{MembershipPlan, plan},
     tables::list,
     user_message,
@@ -82,7 +82,7 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
     for node in cluster.nodes.iter().filter(|node| desired.contains(&node.id) && !node.is_there) {
         eprintln!("warning: node {} did not respond at {}", node.id, node.address);
     }
-    changed(args, &mut client).await
+    finish_change(args, &mut client).await
 }
 
 async fn connect(args: &ClusterArgs) -> Result<(Client, Cluster), String> {

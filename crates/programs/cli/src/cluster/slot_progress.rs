@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use everspan_admin_api::SlotMove;
 
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// Remaining slots of each move, over several checks. The number only falls: a shard that does not answer in
 /// time seems to have no slots, and a finished move is in no list any more.
@@ -33,7 +33,7 @@ impl SlotProgress {
         let (left, all) = (sum(|one| one.left), sum(|one| one.count));
         format!(
             "{left} of {all} hash slots left to move, from {}\n",
-            counted(self.0.len(), "shard")
+            pluralize(self.0.len(), "shard")
         )
     }
 }

@@ -20,7 +20,7 @@ use uuid::Uuid;
 use super::ProgressLog;
 use crate::{
     backup::{lost_work::LostWork, when::from_rfc3339},
-    plural::counted,
+    plural::pluralize,
 };
 
 /// Longest delay of a promotion for counting workflows.
@@ -87,7 +87,7 @@ fn failure(status: Status) -> String {
 /// The work that a promotion takes charge of, in words.
 pub(super) async fn open_work(node: &NodeArgs) -> String {
     match tokio::time::timeout(COUNT_WAIT_MAX, count_open(node)).await {
-        Ok(Some(count)) => format!("all namespaces, with {},", counted(count, "open workflow")),
+        Ok(Some(count)) => format!("all namespaces, with {},", pluralize(count, "open workflow")),
         _ => "all namespaces".into(),
     }
 }
@@ -147,7 +147,7 @@ pub(super) async fn promote(
     Ok(PromotionReport { reply, lost })
 }
 
-pub(super) fn promoted(reply: &Promoted) -> String {
+pub(super) fn format_promotion(reply: &Promoted) -> String {
     if reply.was_primary {
         return "this cluster is the primary already\n".into();
     }
@@ -241,7 +241,7 @@ pub(super) fn switched_over(reply: &SwitchedOver) -> String {
     )
 }
 
-pub(super) async fn unshipped(
+pub(super) async fn fetch_lost_work(
     client: &mut Client,
     args: &UnshippedArgs,
 ) -> Result<LostWork, String> {

@@ -4,7 +4,7 @@ use everspan_admin_api::{AutomaticSplits, Cluster, Node, Shard};
 
 use everspan_client::output::{cells, table};
 
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// Formats numbers of nodes.
 pub(super) fn list(nodes: &[u64]) -> String {
@@ -40,7 +40,7 @@ pub(super) fn status(cluster: &Cluster) -> String {
         cells([
             "slots",
             &match cluster.moves.iter().map(|m| m.left).sum() {
-                0_u32 => format!("in {}", counted(holders, "shard")),
+                0_u32 => format!("in {}", pluralize(holders, "shard")),
                 left => format!("{left} are moving"),
             },
         ]),
@@ -73,7 +73,7 @@ pub(super) fn status(cluster: &Cluster) -> String {
     }
     rows.splice(0..0, health(cluster));
     for deletion in &cluster.namespace_deletions {
-        let left = deletion.runs_left.map(|runs| format!(": {} left", counted(runs, "run")));
+        let left = deletion.runs_left.map(|runs| format!(": {} left", pluralize(runs, "run")));
         rows.push(cells([
             "deleting",
             &format!("namespace {}{}", deletion.namespace, left.unwrap_or_default()),

@@ -7,7 +7,7 @@ use everspan_client::{connect::Client, output::say};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{ClusterArgs, fetch_cluster, tables::list, user_message};
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// Shards that are compared at a time. Each page mostly waits for the followers to apply a commit.
 const CONCURRENT_SHARDS: usize = 12;
@@ -26,7 +26,7 @@ struct ReplicaComparison {
 }
 
 /// Compares the rows of replicas; an error if some differ.
-pub(super) async fn verified(
+pub(super) async fn verify_replicas(
     args: &ClusterArgs,
     client: &mut Client,
     only: Option<u32>,
@@ -44,7 +44,7 @@ pub(super) async fn verified(
     while let Some(compared) = comparisons.try_next().await? {
         if args.output.is_text() {
             let nodes = |nodes: &BTreeSet<u64>| list(&nodes.iter().copied().collect::<Vec<_>>());
-            let mut line = format!("shard {}: {}", compared.shard, counted(compared.rows, "row"));
+            let mut line = format!("shard {}: {}", compared.shard, pluralize(compared.rows, "row"));
             for (what, nodes) in [
                 ("the same on", nodes(&compared.same)),
                 ("OTHERS ON", nodes(&compared.differ)),
@@ -61,7 +61,7 @@ pub(super) async fn verified(
     args.output.show(&all, String::new)?;
     match all.iter().filter(|compared| !compared.differ.is_empty()).count() {
         0 => Ok(()),
-        count => Err(format!("replicas of {} differ", counted(count, "shard"))),
+        count => Err(format!("replicas of {} differ", pluralize(count, "shard"))),
     }
 }
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::CommandFactory;
 use everspan_config::{Config, LogFormat, NamespaceName};
-use everspan_dev::test_server::named;
+use everspan_dev::test_server::with_subcommand;
 use everspan_worker_faults::FaultPlan;
 
 use super::*;
@@ -85,7 +85,7 @@ fn what_cannot_be_is_refused() {
 }
 
 /// The faults of a command line.
-fn planned(line: &[&str]) -> Result<Option<FaultPlan>, String> {
+fn fault_plan(line: &[&str]) -> Result<Option<FaultPlan>, String> {
     let line = ["everspan"].iter().chain(line);
     let args = match Cli::try_parse_from(line).map_err(|error| error.to_string())?.command {
         Command::Dev(args) => *args,
@@ -102,13 +102,13 @@ fn planned(line: &[&str]) -> Result<Option<FaultPlan>, String> {
 fn only_servers_for_tests_take_faults() {
     let flags = ["--faults", "no-cache", "--faults=queue=q: all", "--faults-seed", "7"];
     for command in [&["dev"][..], &["test-server", "7000"][..], &["server", "start-dev"][..]] {
-        assert_eq!(planned(command), Ok(None), "{command:?}");
-        let plan = planned(&[command, &flags[..]].concat()).unwrap().unwrap();
+        assert_eq!(fault_plan(command), Ok(None), "{command:?}");
+        let plan = fault_plan(&[command, &flags[..]].concat()).unwrap().unwrap();
         assert_eq!((plan.seed, plan.rules().len()), (7, 2), "{command:?}");
     }
-    let refused = planned(&["server", "--config", "f", "--faults", "all"]).unwrap_err();
+    let refused = fault_plan(&["server", "--config", "f", "--faults", "all"]).unwrap_err();
     assert!(refused.contains("--faults"), "{refused}");
-    let mistake = planned(&["dev", "--faults", "lost"]).unwrap_err();
+    let mistake = fault_plan(&["dev", "--faults", "lost"]).unwrap_err();
     assert!(
         mistake.contains("there is no fault \"lost\"; valid values are all, none, "),
         "{mistake}"
@@ -124,9 +124,9 @@ fn several_nodes_take_no_faults() {
     assert!(args.config([]).unwrap_err().to_string().contains("--faults"));
 }
 
-fn given(line: &[&str]) -> DevArgs {
+fn parse_dev_args(line: &[&str]) -> DevArgs {
     let line = ["everspan"].iter().chain(line).map(OsString::from);
-    match Cli::try_parse_from(named(line)).unwrap().command {
+    match Cli::try_parse_from(with_subcommand(line)).unwrap().command {
         Command::TestServer(args) => args.translate(),
         Command::Dev(args) => *args,
         other => panic!("{other:?}"),
@@ -135,28 +135,28 @@ fn given(line: &[&str]) -> DevArgs {
 
 #[test]
 fn a_port_is_a_command() {
-    let locked = given(&["7000"]);
+    let locked = parse_dev_args(&["7000"]);
     assert_eq!((locked.port, locked.time_skipping, locked.time_locks), (Some(7000), true, 1));
-    let open = given(&["7000", "--enable-time-skipping"]);
+    let open = parse_dev_args(&["7000", "--enable-time-skipping"]);
     assert_eq!((open.time_skipping, open.time_locks), (true, 0));
-    assert!(open.is_ephemeral() && !given(&["dev"]).is_ephemeral());
+    assert!(open.is_ephemeral() && !parse_dev_args(&["dev"]).is_ephemeral());
     let line = ["everspan", "70000"].map(OsString::from);
-    assert!(Cli::try_parse_from(named(line)).unwrap_err().to_string().contains("70000"));
+    assert!(Cli::try_parse_from(with_subcommand(line)).unwrap_err().to_string().contains("70000"));
 }
 
 #[test]
 fn nothing_is_kept_and_nothing_shared() {
-    let config = given(&["dev", "--time-skipping"]).config([]).unwrap();
+    let config = parse_dev_args(&["dev", "--time-skipping"]).config([]).unwrap();
     assert_eq!((config.shards.count, config.threads.shards), (1, 1));
     assert!(config.grpc.connection_age_ms_max.is_zero());
     for flags in [&["--nodes", "3"][..], &["--shards", "4"]] {
         let line = ["dev", "--time-skipping"].iter().chain(flags).copied().collect::<Vec<_>>();
-        assert!(given(&line).config([]).is_err(), "{flags:?}");
+        assert!(parse_dev_args(&line).config([]).is_err(), "{flags:?}");
     }
     let kept = ["everspan", "dev", "--time-skipping", "--data-dir", "d"];
     assert!(Cli::try_parse_from(kept).unwrap_err().to_string().contains("--time-skipping"));
     let cluster = [("NODE_ID", "1"), ("NODES", "1=127.0.0.1:7253")]
         .map(|(key, value)| (format!("EVERSPAN_CLUSTER_{key}"), value.to_owned()));
-    let refused = given(&["dev", "--time-skipping"]).config(cluster);
+    let refused = parse_dev_args(&["dev", "--time-skipping"]).config(cluster);
     assert!(refused.unwrap_err().to_string().contains("cluster"));
 }

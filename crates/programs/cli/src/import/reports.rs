@@ -9,7 +9,7 @@ use std::{
 use everspan_import::{Report, RunReport, ScheduleReport};
 
 use super::args::Mode;
-use crate::plural::{counted, counted_as};
+use crate::plural::{counted_as, pluralize};
 use everspan_client::output::{cells, table};
 
 /// Interval between progress lines.
@@ -45,7 +45,7 @@ impl Progress {
             let Report { namespace, runs, closed, refused, verified, .. } = report;
             format!(
                 "{namespace}: {runs} open and {}, {refused} rejected, {verified} verified",
-                counted(closed, "closed workflow")
+                pluralize(closed, "closed workflow")
             )
         });
     }
@@ -75,11 +75,11 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         if report.open_here > 0 {
             text += &format!(
                 "  {} still open on the new server\n",
-                counted(report.open_here, "workflow")
+                pluralize(report.open_here, "workflow")
             );
         }
     } else if mode != Mode::Verify {
-        text += &format!("  {} {verb}", counted(report.runs, "open workflow"));
+        text += &format!("  {} {verb}", pluralize(report.runs, "open workflow"));
         if report.relatives > 0 {
             text += &format!(", {} of them as parents or children of others", report.relatives);
         }
@@ -87,12 +87,12 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
     }
     if report.closed > 0 {
         let verb = if is_plan { "can be copied" } else { "copied" };
-        text += &format!("  {} {verb}\n", counted(report.closed, "closed workflow"));
+        text += &format!("  {} {verb}\n", pluralize(report.closed, "closed workflow"));
     }
     if report.closed_left > 0 {
         text += &format!(
             "  {} left out. Unless --closed copies them, their IDs can start again despite REJECT_DUPLICATE\n",
-            counted(report.closed_left, "closed workflow")
+            pluralize(report.closed_left, "closed workflow")
         );
     }
     if report.inactive_copies > 0 {
@@ -104,7 +104,7 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
     if report.merged > 0 {
         let verb = if is_plan { "would be merged" } else { "merged" };
         let whose = if report.merged == 1 { "its workflow" } else { "their workflows" };
-        text += &format!("  {} {verb} with {whose}\n", counted(report.merged, "duplicate run"));
+        text += &format!("  {} {verb} with {whose}\n", pluralize(report.merged, "duplicate run"));
     }
     text += &if is_plan { plan(report) } else { comparison(report) };
     if report.has_new_starts {
@@ -126,7 +126,7 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         ("warning", " about schedules", schedules(&report.schedule_warnings)),
     ] {
         if count > 0 {
-            text += &format!("  {}{rest}:\n", counted(count, noun));
+            text += &format!("  {}{rest}:\n", pluralize(count, noun));
         }
         for line in lines.iter().take(LISTED_MAX) {
             text += &format!("    {line}\n");
@@ -142,11 +142,11 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
 fn comparison(report: &Report) -> String {
     let mut text = format!(
         "  {} and {} verified on both servers\n",
-        counted(report.verified, "workflow"),
-        counted(report.verified_schedules, "schedule")
+        pluralize(report.verified, "workflow"),
+        pluralize(report.verified_schedules, "schedule")
     );
     if report.remaining > 0 {
-        text += &format!("  {} open on the old server\n", counted(report.remaining, "workflow"));
+        text += &format!("  {} open on the old server\n", pluralize(report.remaining, "workflow"));
     }
     if report.started_activities > 0 {
         text += &format!(
@@ -161,7 +161,7 @@ fn comparison(report: &Report) -> String {
 fn plan(report: &Report) -> String {
     let mut text = format!(
         "  {}, {:.1} MB: about {} s at this rate\n",
-        counted(report.events, "event"),
+        pluralize(report.events, "event"),
         report.bytes as f64 / 1e6,
         report.seconds
     );

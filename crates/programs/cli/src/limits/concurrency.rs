@@ -156,7 +156,7 @@ fn rates_flag(text: &str) -> Result<StartRates, String> {
 }
 
 /// Combines the values of a repeated `--rate`.
-fn combined(given: &[StartRates]) -> Result<StartRates, String> {
+fn combine_rates(given: &[StartRates]) -> Result<StartRates, String> {
     if given.len() > 1 && given.iter().any(|rates| rates.is_empty()) {
         return Err("--rate unlimited cannot be combined with another --rate".into());
     }
@@ -246,7 +246,7 @@ fn add_overrides(
         _ => {
             let given: Option<Vec<_>> = rates.iter().map(|flag| flag.0.clone()).collect();
             let given = given.ok_or("--rate default cannot be combined with another --rate")?;
-            let rates = StartRate::all(&combined(&given)?);
+            let rates = StartRate::all(&combine_rates(&given)?);
             let own = |key: &String| RateOverride { key: key.clone(), rates: rates.clone() };
             request.rate_overrides = keys.iter().map(own).collect();
         }
@@ -264,7 +264,8 @@ async fn current_limit(
     change: &SetConcurrencyLimitRequest,
 ) -> Result<Option<ConcurrencyLimit>, String> {
     let request = list_request(&change.namespace);
-    let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
+    let found =
+        call_with_retries(async || client.list_concurrency_limits(request.clone()).await).await;
     let found = found.map_err(user_message)?;
     if change.needs_several_rates() && !found.supports_several_rates {
         return Err(SEVERAL_RATES_UNSUPPORTED.into());
@@ -288,7 +289,8 @@ async fn replacement(
         count_replaced: Some(scope),
         ..list_request(&change.namespace)
     };
-    let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
+    let found =
+        call_with_retries(async || client.list_concurrency_limits(request.clone()).await).await;
     let limit = if old.is_some() { "the limit" } else { "a new limit" };
     let action = found.map_err(user_message)?.replacement();
     Ok(action
@@ -305,7 +307,8 @@ pub(super) async fn run(
     let namespace = args.namespace.name();
     if args.command.needs_rates() {
         let request = list_request(&namespace);
-        let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
+        let found =
+            call_with_retries(async || client.list_concurrency_limits(request.clone()).await).await;
         if !found.map_err(user_message)?.supports_rates {
             return Err(RATES_UNSUPPORTED.into());
         }
@@ -327,7 +330,7 @@ pub(super) async fn run(
                 ListConcurrencyLimitsRequest { include_usage: true, ..list_request(&namespace) };
             let found = client.list_concurrency_limits(request).await.map_err(user_message)?;
             let limits = found.into_inner().limits;
-            return output.show(&limits, || text::listed(&args.namespace.name(), &limits));
+            return output.show(&limits, || text::format_list(&args.namespace.name(), &limits));
         }
         ConcurrencyCommand::Remove { limit } => {
             let (scope, number) = limit.fields()?;
@@ -355,7 +358,7 @@ pub(super) async fn run(
             };
             let found = client.describe_concurrency_limit(request).await.map_err(user_message)?;
             let found = found.into_inner();
-            return output.show(&found, || text::described(&found));
+            return output.show(&found, || text::format_description(&found));
         }
         ConcurrencyCommand::Set { limit, settings, reason, .. } => {
             let request = SetConcurrencyLimitRequest {
@@ -366,7 +369,7 @@ pub(super) async fn run(
             };
             match settings.rate.as_slice() {
                 [] => request,
-                rates => request.with_rates(&combined(rates)?),
+                rates => request.with_rates(&combine_rates(rates)?),
             }
         }
         ConcurrencyCommand::Override { limit, key, places, rate, reason } => {
@@ -381,7 +384,8 @@ pub(super) async fn run(
     {
         CommandTarget::address(node).namespace(&request.namespace).confirm(&action, *yes)?;
     }
-    let limit = retried(async || client.set_concurrency_limit(request.clone()).await).await;
+    let limit =
+        call_with_retries(async || client.set_concurrency_limit(request.clone()).await).await;
     let mut limit = limit.map_err(user_message)?;
     let has_all_types =
         |scope: &ConcurrencyScope| !scope.counts_activities() && scope.workflow_type.is_empty();
@@ -417,7 +421,7 @@ pub(super) async fn run(
 }
 
 /// Makes an idempotent call, and repeats it if its connection breaks.
-async fn retried<T>(
+async fn call_with_retries<T>(
     mut call: impl AsyncFnMut() -> Result<Response<T>, Status>,
 ) -> Result<T, Status> {
     let mut retries = 0;

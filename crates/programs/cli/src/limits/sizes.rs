@@ -58,7 +58,7 @@ pub(super) async fn prepare(
 }
 
 /// A table of the namespaces with their own size limits, after an empty line. Empty if there is none.
-pub(super) fn listed(namespaces: &[NamespaceLimits]) -> String {
+pub(super) fn format_size_limits(namespaces: &[NamespaceLimits]) -> String {
     let mut rows = vec![cells(["NAMESPACE", "PAYLOAD BYTES", "HISTORY BYTES", "HISTORY EVENTS"])];
     for namespace in namespaces.iter().filter(|namespace| sizes(namespace.own) != [None; 3]) {
         let (own, in_force) = (sizes(namespace.own), sizes(namespace.in_force));

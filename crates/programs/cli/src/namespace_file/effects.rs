@@ -20,7 +20,7 @@ use crate::{
         printer,
         session::Session,
     },
-    plural::counted,
+    plural::pluralize,
     retention::{ApiClient, count_runs, expired_runs},
 };
 
@@ -65,7 +65,7 @@ pub(super) async fn add(
                 {
                     Some(0) => None,
                     Some(count) => {
-                        Some(format!("make {name} unsearchable in {}", counted(count, "run")))
+                        Some(format!("make {name} unsearchable in {}", pluralize(count, "run")))
                     }
                     None => Some(format!("make {name} unsearchable in an unknown number of runs")),
                 }

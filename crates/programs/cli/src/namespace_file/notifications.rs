@@ -105,7 +105,7 @@ impl Notification {
     }
 
     /// What can be compared with the server's subscription.
-    pub(super) fn compared(&self) -> TomlEntry {
+    pub(super) fn comparable_entry(&self) -> TomlEntry {
         self.entry_with("origin", self.origin.as_deref())
     }
 

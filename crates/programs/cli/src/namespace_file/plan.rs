@@ -115,11 +115,11 @@ impl ApplyPlan {
             let old = old.notifications.get(name);
             let mut new = new.clone();
             new.origin = new.origin.or(old.and_then(|old| old.origin.clone()));
-            let (entry, replaces) = (new.compared(), old.is_some());
+            let (entry, replaces) = (new.comparable_entry(), old.is_some());
             let action = PlannedAction::PutNotification { name: name.clone(), new, replaces };
             plan.put(
                 format!("notification {name}"),
-                old.map(Notification::compared),
+                old.map(Notification::comparable_entry),
                 &entry,
                 action,
             );

@@ -20,7 +20,7 @@ use crate::{
         printer,
         session::Session,
     },
-    plural::counted,
+    plural::pluralize,
 };
 
 /// Most times that a server lists.
@@ -140,7 +140,7 @@ pub(super) async fn backfill(session: &Session<'_>, flags: &BackfillFlags) -> Re
     let overlap_policy = OverlapPolicy::number(flags.trigger.overlap_policy);
     let range = BackfillRequest { start_time: Some(flags.start_time), end_time, overlap_policy };
     let more = if count >= TIMES_MAX { "at least " } else { "" };
-    let done = format!("Requested a backfill of {more}{} of", counted(count, "time"));
+    let done = format!("Requested a backfill of {more}{} of", pluralize(count, "time"));
     let change = SchedulePatch { backfill_request: vec![range], ..Default::default() };
     patch(session, id, change, &done).await
 }

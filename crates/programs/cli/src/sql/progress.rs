@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// Interval between two changes of the line. A command that ends sooner shows none.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ impl LoadProgress {
         if self.is_on && self.shown.unwrap_or(self.began).elapsed() >= INTERVAL {
             self.shown = Some(Instant::now());
             let source = if is_archived { "archived" } else { "live" };
-            let rows = counted(rows, "row");
+            let rows = pluralize(rows, "row");
             let seconds = self.began.elapsed().as_secs();
             let _ = write!(io::stderr(), "{ERASE}Reading {source} {table}: {rows}, {seconds} s");
         }

@@ -15,7 +15,7 @@ use super::{
     printer,
     session::Session,
 };
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// Longest time for which archived runs are counted before the question.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -140,7 +140,7 @@ async fn count(
     let spared = (replaced.count > 0)
         .then(|| format!(", but not {} that later runs have replaced,", replaced.count));
     let others = archived.or(spared).unwrap_or_default();
-    Ok(format!("{}{}{others}", replaced.qualifier(), counted(count, kind)))
+    Ok(format!("{}{}{others}", replaced.qualifier(), pluralize(count, kind)))
 }
 
 /// The number of archived runs that match, in words. None if the namespace has no archive.

@@ -25,7 +25,7 @@ use super::{
     session::{self, Session},
     text,
 };
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 #[derive(Debug, Args)]
 pub(crate) struct DescribeFlags {
@@ -59,7 +59,7 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
         Some(_) => RunCauses::default(),
     };
     if out.is_json() || flags.raw {
-        let mut object = JsonObject::extending(&out.to_json(&reply)?);
+        let mut object = JsonObject::from_object(&out.to_json(&reply)?);
         if let Some(close) = &close {
             object = outcome::with_close_event(out, object, close)?;
         }
@@ -215,7 +215,11 @@ fn print_workflow(
         ("Root", relative(info.root_execution)),
         (
             "History",
-            format!("{}, {} bytes", counted(info.history_length, "event"), info.history_size_bytes),
+            format!(
+                "{}, {} bytes",
+                pluralize(info.history_length, "event"),
+                info.history_size_bytes
+            ),
         ),
         ("Memo", text::entries(info.memo.as_ref().map(|memo| &memo.fields))),
         (

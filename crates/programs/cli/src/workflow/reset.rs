@@ -74,7 +74,7 @@ enum ReapplyTypeFlag {
 }
 
 impl ResetFlags {
-    fn excluded(&self) -> Vec<i32> {
+    fn reapply_exclude_types(&self) -> Vec<i32> {
         use ResetReapplyExcludeType as Kind;
         let kinds = self.reapply_exclude.iter().flat_map(|flag| match flag {
             ReapplyExcludeFlag::All => &[Kind::Signal, Kind::Update, Kind::Nexus][..],
@@ -84,7 +84,7 @@ impl ResetFlags {
         kinds.map(|kind| i32::from(*kind)).collect()
     }
 
-    fn reapplied(&self) -> i32 {
+    fn reapply_type_value(&self) -> i32 {
         i32::from(match self.reapply_type {
             None | Some(ReapplyTypeFlag::All) => ResetReapplyType::AllEligible,
             Some(ReapplyTypeFlag::Signal) => ResetReapplyType::Signal,
@@ -118,8 +118,8 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         reason: format!("{}: {}", flags::user(), flags.target.reason()),
         workflow_task_finish_event_id: event_id,
         request_id: flags.request_id.or_random(),
-        reset_reapply_type: flags.reapplied(),
-        reset_reapply_exclude_types: flags.excluded(),
+        reset_reapply_type: flags.reapply_type_value(),
+        reset_reapply_exclude_types: flags.reapply_exclude_types(),
         identity: session.identity(),
         ..Default::default()
     };
@@ -194,8 +194,8 @@ fn batch_operation(session: &Session<'_>, flags: &ResetFlags) -> Result<Operatio
     #[allow(deprecated)]
     let options = ResetOptions {
         target: Some(target),
-        reset_reapply_type: flags.reapplied(),
-        reset_reapply_exclude_types: flags.excluded(),
+        reset_reapply_type: flags.reapply_type_value(),
+        reset_reapply_exclude_types: flags.reapply_exclude_types(),
         ..Default::default()
     };
     let (identity, options) = (session.identity(), Some(options));

@@ -25,7 +25,7 @@ use super::{
     printer,
     session::{self, Session},
 };
-use crate::plural::counted;
+use crate::plural::pluralize;
 
 /// Runs that are read at a time.
 const AT_ONCE: usize = 8;
@@ -93,7 +93,7 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
         entry.skip("the retry of its parent starts it again");
     }
     let ready = entries.iter().filter(|entry| entry.status == RetryStatus::Planned).count();
-    let planned = counted(ready, if flags.now { "attempt" } else { "workflow" });
+    let planned = pluralize(ready, if flags.now { "attempt" } else { "workflow" });
     let action = match entries.len() - ready {
         0 => format!("Retry {planned}"),
         skipped => format!("Retry {planned}, and skip {skipped},"),

@@ -99,7 +99,7 @@ impl Pulses {
     }
 
     /// For how long callers have suffered since the measurement began.
-    pub(crate) fn suffered(&self) -> Duration {
+    pub(crate) fn disruption_time(&self) -> Duration {
         self.log
             .lock()
             .suffering

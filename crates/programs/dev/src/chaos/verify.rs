@@ -139,14 +139,14 @@ async fn read_runs(
     };
     let latest =
         patiently(async || client.api.clone().describe_workflow_execution(request.clone()).await);
-    if let Some(latest) = found(latest.await)? {
+    if let Some(latest) = none_if_missing(latest.await)? {
         let task = latest.pending_workflow_task.as_ref();
         is_busy = task.is_some_and(|task| task.state() == PendingWorkflowTaskState::Started);
         let info = latest.workflow_execution_info.and_then(|info| info.execution);
         left.extend(info.map(|execution| execution.run_id));
     }
     if has_list {
-        left.extend(listed(client, subject).await?);
+        left.extend(list_run_ids(client, subject).await?);
     }
     while let Some(run_id) = left.pop_first() {
         if let Some(facts) = read_run(client, subject, &run_id).await? {
@@ -163,7 +163,7 @@ fn execution(subject: &Subject, run_id: &str) -> WorkflowExecution {
 }
 
 /// All runs of a workflow that are in lists.
-async fn listed(client: &NodeClient, subject: &Subject) -> Result<Vec<String>, Status> {
+async fn list_run_ids(client: &NodeClient, subject: &Subject) -> Result<Vec<String>, Status> {
     let mut request = ListWorkflowExecutionsRequest {
         namespace: subject.namespace.clone(),
         page_size: 1_000,
@@ -174,7 +174,7 @@ async fn listed(client: &NodeClient, subject: &Subject) -> Result<Vec<String>, S
     loop {
         let page =
             patiently(async || client.api.clone().list_workflow_executions(request.clone()).await);
-        let page = found(page.await)?.unwrap_or_default();
+        let page = none_if_missing(page.await)?.unwrap_or_default();
         let executions = page.executions.into_iter().filter_map(|info| info.execution);
         runs.extend(executions.map(|execution| execution.run_id));
         // A page may be short, or empty, although more follow.
@@ -199,7 +199,7 @@ async fn read_run(
         })
     };
     while !pager.is_done() {
-        let Some(page) = found(pager.forward(call).await)? else { return Ok(None) };
+        let Some(page) = none_if_missing(pager.forward(call).await)? else { return Ok(None) };
         page.iter().flatten().for_each(|event| facts.take(event));
     }
     Ok(Some(facts))
@@ -224,7 +224,7 @@ fn is_passing(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded)
 }
 
-fn found<T>(answer: Result<T, Status>) -> Result<Option<T>, Status> {
+fn none_if_missing<T>(answer: Result<T, Status>) -> Result<Option<T>, Status> {
     match answer {
         Err(status) if status.code() == Code::NotFound => Ok(None),
         answer => answer.map(Some),

@@ -48,7 +48,7 @@ fn format_permits(count: Option<u32>) -> String {
     PermitCount::from(count).to_string()
 }
 
-pub(super) fn listed(namespace: &str, limits: &[ConcurrencyLimit]) -> String {
+pub(super) fn format_list(namespace: &str, limits: &[ConcurrencyLimit]) -> String {
     if limits.is_empty() {
         return format!("Namespace {} has no concurrency limit\n", escape(namespace));
     }
@@ -126,7 +126,7 @@ pub(super) fn overrides(limit: &ConcurrencyLimit) -> String {
     format!("\n{}", table(&rows))
 }
 
-pub(super) fn described(found: &ConcurrencyLimitDescription) -> String {
+pub(super) fn format_description(found: &ConcurrencyLimitDescription) -> String {
     let limit = found.limit.clone().unwrap_or_default();
     let mut text = summary(&limit);
     if let Some(gate) = &found.gate {

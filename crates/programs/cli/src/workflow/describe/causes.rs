@@ -8,7 +8,7 @@ use everspan_types::{remedy::RemedyCommands, stuck::rough};
 use tonic::Code;
 
 use crate::{
-    plural::counted,
+    plural::pluralize,
     stuck,
     workflow::{
         error::{ClientError, Result},
@@ -95,7 +95,7 @@ impl RunCauses {
                 let text = format!("{}\n{}{worker}", error.message, time(&error.time));
                 fields.push((format!("Attempt {}", error.attempt), text));
                 if error.omitted_after > 0 {
-                    fields.push(("Not kept".into(), counted(error.omitted_after, "error")));
+                    fields.push(("Not kept".into(), pluralize(error.omitted_after, "error")));
                 }
             }
             let title = format!(
