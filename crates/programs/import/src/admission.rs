@@ -5,7 +5,7 @@ use everspan_admin_api::ImportStage;
 use crate::{
     blockers,
     duplicate_runs::DuplicateRunAction,
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     migration::Migration,
     schedules::HeldSchedules,
     source::{Ending, Member, Source},
@@ -84,8 +84,8 @@ impl Migration {
     /// Explains a run that is open on the old server, although it has begun here.
     pub(crate) async fn on_both_servers(&self, member: &Member) -> Result<String> {
         let new_server = Source { remote: &self.to, namespace: &self.namespace };
-        let ending =
-            found(new_server.inspect(&member.execution, None).await)?.and_then(|run| run.ending);
+        let ending = none_if_missing(new_server.inspect(&member.execution, None).await)?
+            .and_then(|run| run.ending);
         Ok(match ending {
             Some(Ending::Moved(_)) => format!(
                 "it came from {0}, which still has its terminated run: delete the run {1} on {0}, and repeat the command",
@@ -102,7 +102,7 @@ impl Migration {
         }
         Err(Error::Invalid(format!(
             "this release does not know {}: upgrade Everspan, or pass --drop-unknown-fields",
-            unknown_fields::listed(fields)
+            unknown_fields::format_fields(fields)
         )))
     }
 }

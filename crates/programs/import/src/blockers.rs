@@ -70,7 +70,7 @@ impl Requests {
                 &a.workflow_execution
             }
             Some(answer) => {
-                self.unanswered.remove(&answered(answer));
+                self.unanswered.remove(&request_event_id(answer));
                 return;
             }
             None => return,
@@ -85,7 +85,7 @@ impl Requests {
 }
 
 /// ID of the event whose request this one answers, or 0.
-fn answered(attributes: &Attributes) -> i64 {
+fn request_event_id(attributes: &Attributes) -> i64 {
     match attributes {
         Attributes::ExternalWorkflowExecutionSignaledEventAttributes(a) => a.initiated_event_id,
         Attributes::SignalExternalWorkflowExecutionFailedEventAttributes(a) => a.initiated_event_id,

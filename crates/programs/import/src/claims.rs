@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     target::Target,
 };
 
@@ -38,7 +38,7 @@ impl Target<'_> {
     pub(crate) async fn remove_limit_of(&self, command: &str) -> Result<()> {
         let (namespace, scope) = (self.namespace.into(), Some(scope_of(command)));
         let request = RemoveConcurrencyLimitRequest { namespace, scope, number: 0 };
-        found(self.remote.remove_concurrency_limit(request).await).map(drop)
+        none_if_missing(self.remote.remove_concurrency_limit(request).await).map(drop)
     }
 
     /// Waits until the gates have the claims of all runs that are ready or have begun. A new limit counts until then,

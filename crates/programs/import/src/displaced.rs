@@ -7,7 +7,7 @@ use everspan_proto::{
 };
 
 use crate::{
-    error::{Result, found},
+    error::{Result, none_if_missing},
     histories, lists,
     merge::{is_signal, request_id},
     migration::Migration,
@@ -23,8 +23,8 @@ impl Migration {
         let (from, namespace) = (&self.from, &self.namespace);
         let is_match = |event: &HistoryEvent| event.event_id == 1 || is_signal(event);
         let mut missing =
-            histories::filtered(from, namespace, &duplicate_run.execution, is_match).await?;
-        let started = histories::started(&missing);
+            histories::matching_events(from, namespace, &duplicate_run.execution, is_match).await?;
+        let started = histories::start_attributes(&missing);
         if started.is_none_or(|a| a.original_execution_run_id != duplicate_run.execution.run_id) {
             // Another undo began it, so the same reset has brought its signals back.
             return Ok(Vec::new());
@@ -38,7 +38,9 @@ impl Migration {
             if missing.is_empty() {
                 break;
             }
-            let signals = found(histories::filtered(from, namespace, &run, is_signal).await)?;
+            let signals = none_if_missing(
+                histories::matching_events(from, namespace, &run, is_signal).await,
+            )?;
             for signal in signals.unwrap_or_default() {
                 if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) =
                     signal.attributes
@@ -73,11 +75,12 @@ impl Migration {
             // Unless the call names a run, an Everspan takes it for a repetition of the duplicate run's signal. That
             // run may continue as new meanwhile.
             while let Some(latest) =
-                found(self.source().inspect(&duplicate_run.sibling(""), None).await)?
+                none_if_missing(self.source().inspect(&duplicate_run.sibling(""), None).await)?
             {
                 let tried = request.workflow_execution.replace(latest.execution);
                 if tried == request.workflow_execution
-                    || found(self.from.signal_workflow_execution(request.clone()).await)?.is_some()
+                    || none_if_missing(self.from.signal_workflow_execution(request.clone()).await)?
+                        .is_some()
                 {
                     break;
                 }

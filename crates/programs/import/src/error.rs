@@ -91,7 +91,7 @@ impl Error {
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Turns the error for a missing entity into `None`.
-pub(crate) fn found<T>(answer: Result<T>) -> Result<Option<T>> {
+pub(crate) fn none_if_missing<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Err(error) if error.is_not_found() => Ok(None),
         answer => answer.map(Some),

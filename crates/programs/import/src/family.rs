@@ -9,7 +9,7 @@ use everspan_proto::{
 use tokio::time::sleep;
 
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     source::{Ending, Member, Source, execution},
     steps::SourceStatus,
 };
@@ -100,7 +100,7 @@ impl Source<'_> {
         pending: &PendingChildExecutionInfo,
     ) -> Result<Option<Member>> {
         let inspect_child = async |run_id: &str| {
-            found(self.inspect(&execution(&pending.workflow_id, run_id), None).await)
+            none_if_missing(self.inspect(&execution(&pending.workflow_id, run_id), None).await)
         };
         let latest = inspect_child("").await?.filter(|latest| latest.is_child(pending, parent));
         if pending.run_id.is_empty() {
@@ -140,7 +140,7 @@ impl Source<'_> {
             Ok(parent.on_source == SourceStatus::Open && parent.pending_child(child).is_some())
         };
         let id = &named.workflow_id;
-        Ok(match found(waits.await) {
+        Ok(match none_if_missing(waits.await) {
             Ok(Some(true)) => Some(format!("its parent {id:?} waits for it in another namespace")),
             Ok(_) => None,
             Err(error) => {

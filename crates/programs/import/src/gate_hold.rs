@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::{
     claims::scope_of,
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     source::IDENTITY,
     target::Target,
 };
@@ -30,7 +30,7 @@ pub(crate) struct GateHold {
 impl GateHold {
     /// Holds the gates, if there are limits. A repeated command has the same `selection`, and so takes its hold over.
     pub(crate) async fn begin(target: Target<'_>, selection: &str) -> Result<Self> {
-        if found(target.has_concurrency_limits().await)? != Some(true) {
+        if none_if_missing(target.has_concurrency_limits().await)? != Some(true) {
             return Ok(Self::default());
         }
         let name = format!("{IDENTITY} {}", Uuid::new_v5(&Uuid::nil(), selection.as_bytes()));
@@ -42,7 +42,7 @@ impl GateHold {
     }
 
     /// Renews the hold during `work`, and ends it afterwards. After an error, it ends with its lease.
-    pub(crate) async fn during(
+    pub(crate) async fn renew_during(
         self,
         target: Target<'_>,
         work: impl Future<Output = Result<()>>,

@@ -84,7 +84,7 @@ async fn read_page(
 }
 
 /// The events of a history that `is_match` accepts.
-pub(crate) async fn filtered(
+pub(crate) async fn matching_events(
     remote: &Remote,
     namespace: &str,
     execution: &WorkflowExecution,
@@ -112,7 +112,9 @@ async fn first_page(remote: &Remote, pager: HistoryPager) -> Result<Vec<HistoryE
 }
 
 /// The attributes of the start event, if these events begin with one.
-pub(crate) fn started(events: &[HistoryEvent]) -> Option<&WorkflowExecutionStartedEventAttributes> {
+pub(crate) fn start_attributes(
+    events: &[HistoryEvent],
+) -> Option<&WorkflowExecutionStartedEventAttributes> {
     match events.first()?.attributes.as_ref()? {
         Attributes::WorkflowExecutionStartedEventAttributes(a) => Some(a),
         _ => None,
@@ -152,7 +154,7 @@ pub(crate) fn parts(events: Vec<HistoryEvent>) -> Vec<Vec<HistoryEvent>> {
 }
 
 /// The encoded form of events.
-pub(crate) fn encoded(events: Vec<HistoryEvent>) -> Bytes {
+pub(crate) fn encode_events(events: Vec<HistoryEvent>) -> Bytes {
     History { events }.encode_to_vec().into()
 }
 

@@ -158,7 +158,7 @@ pub(crate) async fn visit_all(
 }
 
 /// The filter for runs whose import to this server is incomplete.
-pub(crate) fn pending() -> String {
+pub(crate) fn incomplete_imports() -> String {
     format!("TemporalNamespaceDivision = '{DIVISION}'")
 }
 
@@ -173,12 +173,12 @@ pub(crate) fn with_status(query: &str, status: &str) -> String {
 }
 
 /// Narrows a filter to closed runs.
-pub(crate) fn closed(query: &str) -> String {
+pub(crate) fn only_closed(query: &str) -> String {
     with(query, "CloseTime IS NOT NULL")
 }
 
 /// Narrows a filter to closed runs that were neither terminated nor continued.
-pub(crate) fn finished(query: &str) -> String {
+pub(crate) fn only_finished(query: &str) -> String {
     with(query, "ExecutionStatus IN ('Completed', 'Failed', 'Canceled', 'TimedOut')")
 }
 

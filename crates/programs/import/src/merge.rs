@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::{
     duplicate_runs::{self, DuplicateRun, DuplicateRunAction, Messages, Original},
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     histories,
     lists::{self, runs_of},
     migration::Migration,
@@ -30,7 +30,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(60);
 impl Migration {
     /// The latest run of a workflow ID on this server.
     pub(crate) async fn latest_on_target(&self, id: &str) -> Result<Option<WorkflowExecutionInfo>> {
-        let described = found(self.to.description(&self.namespace, &execution(id, "")).await)?;
+        let described =
+            none_if_missing(self.to.description(&self.namespace, &execution(id, "")).await)?;
         Ok(described.and_then(|(description, _)| description.workflow_execution_info))
     }
 
@@ -78,14 +79,16 @@ impl Migration {
     async fn has_moved(&self, on_target: &WorkflowExecutionInfo) -> Result<bool> {
         let latest = on_target.execution.clone().unwrap_or_default();
         let source = self.source();
-        if let Some(source_run) = found(source.inspect(&latest, None).await)? {
+        if let Some(source_run) = none_if_missing(source.inspect(&latest, None).await)? {
             return Ok(source_run.on_source == SourceStatus::Ended);
         }
         if self.is_listed(&latest.workflow_id, |run| run.on_source == SourceStatus::Ended).await? {
             return Ok(true);
         }
         let first = &on_target.first_run_id;
-        if first.is_empty() || found(source.describe(&latest.workflow_id, first).await)?.is_none() {
+        if first.is_empty()
+            || none_if_missing(source.describe(&latest.workflow_id, first).await)?.is_none()
+        {
             return Ok(false);
         }
         // Its chain began on the old server. It came from a file, or by a move that no list shows yet.
@@ -99,7 +102,10 @@ impl Migration {
         let query = lists::with_status(&runs_of(id), "Terminated");
         for run in lists::all(&self.from, &self.namespace, &query).await? {
             let run = run.execution.unwrap_or_default();
-            if found(self.source().inspect(&run, None).await)?.as_ref().is_some_and(&is_match) {
+            if none_if_missing(self.source().inspect(&run, None).await)?
+                .as_ref()
+                .is_some_and(&is_match)
+            {
                 return Ok(true);
             }
         }
@@ -111,12 +117,13 @@ impl Migration {
         member: &Member,
         on_target: &WorkflowExecutionInfo,
     ) -> Result<DuplicateRun> {
-        let events = histories::filtered(&self.from, &self.namespace, &member.execution, |event| {
-            event.event_id == 1
-                || is_message(event)
-                || event.event_type() == EventType::WorkflowTaskCompleted
-        })
-        .await?;
+        let events =
+            histories::matching_events(&self.from, &self.namespace, &member.execution, |event| {
+                event.event_id == 1
+                    || is_message(event)
+                    || event.event_type() == EventType::WorkflowTaskCompleted
+            })
+            .await?;
         let latest = on_target.execution.clone().unwrap_or_default();
         let mut is_same_start = false;
         // A client's request is in the first run of a chain. Either server may have that one, or none.
@@ -125,12 +132,15 @@ impl Migration {
             if is_same_start || run.run_id.is_empty() {
                 break;
             }
-            let original = found(histories::first_events(remote, &self.namespace, run).await)?;
-            let starts = original.as_deref().and_then(histories::started);
-            is_same_start = starts.zip(histories::started(&events)).is_some_and(|(one, other)| {
-                let input = |input: &Option<_>| input.clone().unwrap_or_default();
-                one.workflow_type == other.workflow_type && input(&one.input) == input(&other.input)
-            });
+            let original =
+                none_if_missing(histories::first_events(remote, &self.namespace, run).await)?;
+            let starts = original.as_deref().and_then(histories::start_attributes);
+            is_same_start =
+                starts.zip(histories::start_attributes(&events)).is_some_and(|(one, other)| {
+                    let input = |input: &Option<_>| input.clone().unwrap_or_default();
+                    one.workflow_type == other.workflow_type
+                        && input(&one.input) == input(&other.input)
+                });
         }
         let messages = match events.iter().find(|event| is_message(event)) {
             None => Messages::None,
@@ -177,7 +187,7 @@ impl Migration {
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        found(self.to.terminate_workflow_execution(request).await).map(drop)
+        none_if_missing(self.to.terminate_workflow_execution(request).await).map(drop)
     }
 
     /// Sends the messages of a duplicate run that its workflow here lacks, in their order.
@@ -225,7 +235,7 @@ impl Migration {
     ) -> Result<Option<Vec<HistoryEvent>>> {
         let namespace = &self.namespace;
         let mut messages =
-            histories::filtered(&self.from, namespace, &duplicate_run.execution, is_message)
+            histories::matching_events(&self.from, namespace, &duplicate_run.execution, is_message)
                 .await?;
         if messages.is_empty() {
             return Ok(Some(messages));
@@ -245,7 +255,9 @@ impl Migration {
                 continue;
             }
             let run = run.execution.unwrap_or_default();
-            let events = found(histories::filtered(&self.to, namespace, &run, is_message).await)?;
+            let events = none_if_missing(
+                histories::matching_events(&self.to, namespace, &run, is_message).await,
+            )?;
             for event in events.unwrap_or_default() {
                 match event.attributes {
                     Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => {

@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     family::SETTLE_POLL_INTERVAL,
     gate_hold::GateHold,
     lists::{self, CopyRule},
@@ -81,7 +81,7 @@ impl Migration {
             // Its move reports any other error.
             _ => Ok(()),
         };
-        lists::for_each(&self.to, &self.namespace, &lists::pending(), &settle).await?;
+        lists::for_each(&self.to, &self.namespace, &lists::incomplete_imports(), &settle).await?;
         let report = &movement.report;
         let passes = Box::pin(async {
             for _ in 0..PASSES_MAX {
@@ -89,7 +89,8 @@ impl Migration {
                 // Each pass finds the refused runs again: here if they have ended on the old server, or else there.
                 report.lock().forget_refusals();
                 movement.claimed.lock().clear();
-                lists::for_each(&self.to, &self.namespace, &lists::pending(), &move_one).await?;
+                lists::for_each(&self.to, &self.namespace, &lists::incomplete_imports(), &move_one)
+                    .await?;
                 let (from, namespace, query) = (&self.from, &self.namespace, &selection.query);
                 lists::for_each_open(from, namespace, query, CopyRule::Skip, &move_one).await?;
                 self.begin_ready(&movement).await?;
@@ -100,7 +101,7 @@ impl Migration {
             Ok(())
         });
         let target = self.target();
-        GateHold::begin(target, &selection.query).await?.during(target, passes).await?;
+        GateHold::begin(target, &selection.query).await?.renew_during(target, passes).await?;
         let mut released = report.lock().clone();
         self.release_schedules(&movement.held, &mut released).await?;
         *report.lock() = released;
@@ -163,7 +164,9 @@ impl Migration {
                     break;
                 }
                 // No list will show a run that was deleted.
-                if found(self.source().describe(&run.workflow_id, &run.run_id).await)?.is_none() {
+                if none_if_missing(self.source().describe(&run.workflow_id, &run.run_id).await)?
+                    .is_none()
+                {
                     break;
                 }
                 if Instant::now() >= until {
@@ -252,7 +255,7 @@ impl Migration {
         report: &Mutex<Report>,
         progress: &impl Fn(&Report),
     ) -> Result<()> {
-        let query = lists::closed(query);
+        let query = lists::only_closed(query);
         let retention =
             Retention::described(&self.namespace_of(&self.to).await?.unwrap_or_default());
         let mut token = Bytes::new();
@@ -293,7 +296,7 @@ impl Migration {
         if on_target.stage() == ImportStage::Ready && (is_child || !on_target.is_closed) {
             return Ok(false);
         }
-        let latest = found(self.source().describe(&run.workflow_id, "").await)?;
+        let latest = none_if_missing(self.source().describe(&run.workflow_id, "").await)?;
         let copied = self.copy_history(&member, on_target).await?;
         if let Err(error) = self.check_known(&copied.unknown_fields) {
             self.target().order(run, ImportOrder::Discard).await?;

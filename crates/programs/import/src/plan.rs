@@ -18,7 +18,7 @@ use crate::{
     admission::about,
     blockers,
     duplicate_runs::DuplicateRunAction,
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     histories::{self, HistoryReader},
     lists::{self, CopyRule},
     migration::{Migration, Selection},
@@ -134,7 +134,8 @@ impl Migration {
         self.check_blockers(family.iter(), held)?;
         let mut runs = Vec::new();
         for member in family {
-            let on_target = found(self.target().order(&member.execution, ImportOrder::Look).await)?;
+            let on_target =
+                none_if_missing(self.target().order(&member.execution, ImportOrder::Look).await)?;
             if on_target.is_some_and(|on_target| target_status(&on_target) == TargetStatus::Begun) {
                 return Err(about(member, Error::Invalid(self.on_both_servers(member).await?)));
             }
@@ -162,7 +163,7 @@ impl Migration {
         let mut queues = UsedQueues::default();
         while let Some(events) = reader.next().await? {
             events.iter().for_each(|event| queues.record(event));
-            let bytes = histories::encoded(events.clone()).len();
+            let bytes = histories::encode_events(events.clone()).len();
             let taken = state.import_events(&events, bytes, &limits);
             taken.map_err(|error| Error::Invalid(error.to_string()))?;
         }
@@ -181,7 +182,7 @@ impl Migration {
         if selection.closed {
             return 0;
         }
-        let (namespace, query) = (self.namespace.clone(), lists::finished(&selection.query));
+        let (namespace, query) = (self.namespace.clone(), lists::only_finished(&selection.query));
         let request = api::CountWorkflowExecutionsRequest { namespace, query };
         self.from.count_workflow_executions(request).await.map_or(0, |all| all.count.unsigned_abs())
     }
@@ -189,7 +190,7 @@ impl Migration {
     async fn count_closed(&self, query: &str) -> Result<u64> {
         let (mut count, mut token) = (0, bytes::Bytes::new());
         loop {
-            let query = lists::closed(query);
+            let query = lists::only_closed(query);
             let (runs, next) = lists::page(&self.from, &self.namespace, &query, token).await?;
             count += runs.len() as u64;
             token = next;

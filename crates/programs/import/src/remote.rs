@@ -62,7 +62,7 @@ macro_rules! calls {
         $(#[$doc])*
         pub(crate) async fn $name(&self, request: $request) -> Result<$response> {
             self.repeat(stringify!($name), async || {
-                self.$client.clone().$name(self.dressed(request.clone())).await
+                self.$client.clone().$name(self.request_with_metadata(request.clone())).await
             })
             .await
         }
@@ -142,7 +142,7 @@ impl Remote {
             .filter(|bytes| *bytes > 0))
     }
 
-    fn dressed<T>(&self, message: T) -> Request<T> {
+    fn request_with_metadata<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(ATTEMPT_TIMEOUT);
         let metadata = request.metadata_mut();
@@ -190,7 +190,8 @@ impl Remote {
             let mut grpc =
                 Grpc::new(self.access.channel.clone()).max_decoding_message_size(usize::MAX);
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            grpc.unary(self.dressed(request.encode_to_vec()), path.clone(), RawCodec).await
+            grpc.unary(self.request_with_metadata(request.encode_to_vec()), path.clone(), RawCodec)
+                .await
         };
         let raw = self.repeat(call, attempt).await?;
         let answer = T::decode(raw.clone()).map_err(|error| failed(error.to_string()))?;

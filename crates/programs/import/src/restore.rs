@@ -44,7 +44,7 @@ pub use self::{
     report::{NamespaceReport, ReportItem, RestoreStage},
 };
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     lists,
     remote::Remote,
     source::{Source, execution},
@@ -104,7 +104,7 @@ impl NamespaceRestore {
         order.check_names()?;
         let restore = Self { to: Remote::new(to, &order.new_name), order };
         let missing = execution("everspan-restore", "00000000-0000-4000-8000-000000000000");
-        found(restore.target().order(&missing, ImportOrder::Look).await)?;
+        none_if_missing(restore.target().order(&missing, ImportOrder::Look).await)?;
         let earlier = claim::find(&restore.to, &restore.order).await?;
         if restore.order.keeps_run_ids
             && earlier.is_some_and(|claim| claim.kept_ids != KeptIds::All)
@@ -120,7 +120,7 @@ impl NamespaceRestore {
     ///
     /// # Errors
     /// As [`Self::check`].
-    pub async fn completed(&self) -> Result<Option<NamespaceReport>> {
+    pub async fn earlier_report(&self) -> Result<Option<NamespaceReport>> {
         let claim = claim::find(&self.to, &self.order).await?;
         Ok(claim.filter(|claim| claim.stage == RestoreStage::Done).map(|claim| NamespaceReport {
             stage: RestoreStage::Done,
@@ -242,7 +242,7 @@ impl Copying<'_> {
     /// Names the runs that lists hide, because an import had not let them begin.
     async fn name_inactive_copies(&self) -> Result<()> {
         let Source { remote, namespace } = self.from;
-        lists::for_each(remote, namespace, &lists::pending(), &async |run| {
+        lists::for_each(remote, namespace, &lists::incomplete_imports(), &async |run| {
             self.record(|report| report.leave_out(ReportItem::workflow(&run, INACTIVE)));
             Ok(())
         })
@@ -254,7 +254,7 @@ impl Copying<'_> {
 async fn original(from: Source<'_>) -> Result<api::DescribeNamespaceResponse> {
     let request =
         api::DescribeNamespaceRequest { namespace: from.namespace.into(), ..Default::default() };
-    if let Some(original) = found(from.remote.describe_namespace(request).await)? {
+    if let Some(original) = none_if_missing(from.remote.describe_namespace(request).await)? {
         return Ok(original);
     }
     let mut names = from.remote.namespaces().await?;

@@ -47,7 +47,7 @@ use uuid::Uuid;
 
 use crate::{
     destination::Destination,
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     migration::Migration,
     remote::Remote,
 };
@@ -195,7 +195,7 @@ impl Migration {
     }
 
     /// The error for an original that a client took back before its copy began.
-    fn unpaused(&self) -> Error {
+    fn unpaused_error(&self) -> Error {
         Error::Invalid(format!(
             "it was unpaused or got another note during its migration: delete its copy on {}, and repeat the command",
             self.to.address()
@@ -226,7 +226,8 @@ impl Schedules<'_> {
                 next_page_token: token,
                 ..Default::default()
             };
-            let page = found(self.remote.list_schedules(request).await)?.unwrap_or_default();
+            let page =
+                none_if_missing(self.remote.list_schedules(request).await)?.unwrap_or_default();
             ids.extend(page.schedules.into_iter().map(|entry| entry.schedule_id));
             token = page.next_page_token;
             if token.is_empty() {
@@ -240,7 +241,7 @@ impl Schedules<'_> {
             namespace: self.namespace.to_owned(),
             schedule_id: id.to_owned(),
         };
-        found(self.remote.describe_schedule(request).await)
+        none_if_missing(self.remote.describe_schedule(request).await)
     }
 
     /// Waits until the description of a schedule meets a condition. `what` names it.
@@ -273,7 +274,7 @@ impl Schedules<'_> {
             schedule_id: id.to_owned(),
             identity: IDENTITY.into(),
         };
-        found(self.remote.delete_schedule(request).await).map(drop)
+        none_if_missing(self.remote.delete_schedule(request).await).map(drop)
     }
 
     /// Performs a step of an import on an Everspan server, and returns the schedule, if there is one.
@@ -287,7 +288,8 @@ impl Schedules<'_> {
             schedule_id: id.to_owned(),
             step: step.to_bytes(),
         };
-        let answer = found(self.remote.import_schedule(request).await)?.unwrap_or_default();
+        let answer =
+            none_if_missing(self.remote.import_schedule(request).await)?.unwrap_or_default();
         let snapshot = Some(answer.snapshot).filter(|raw| !raw.is_empty());
         snapshot.map(|raw| ScheduleSnapshot::from_bytes(&raw)).transpose().map_err(|error| {
             Error::Invalid(format!("{} has a newer release: {error}", self.remote.address()))
@@ -296,7 +298,7 @@ impl Schedules<'_> {
 
     /// Like [`Self::step`], for a schedule that must be there afterwards.
     pub(crate) async fn change(&self, id: &str, step: &ScheduleStep) -> Result<ScheduleSnapshot> {
-        self.step(id, step).await?.ok_or_else(|| self.deleted())
+        self.step(id, step).await?.ok_or_else(|| self.deleted_error())
     }
 
     /// Stores an inactive copy at this stage.
@@ -310,7 +312,7 @@ impl Schedules<'_> {
         self.change(id, &ScheduleStep::Put(Box::new(snapshot))).await
     }
 
-    fn deleted(&self) -> Error {
+    fn deleted_error(&self) -> Error {
         Error::Invalid(format!("it was deleted on {}", self.remote.address()))
     }
 }

@@ -14,7 +14,7 @@ use everspan_types::retention::{COMPLETED_KEY, Retention, period};
 use tonic::Code;
 
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     migration::Migration,
     remote::Remote,
     report::Report,
@@ -116,7 +116,7 @@ impl Migration {
             request_id: run_id.into(),
             ..Default::default()
         };
-        found(self.from.reset_workflow_execution(request).await).map(drop)
+        none_if_missing(self.from.reset_workflow_execution(request).await).map(drop)
     }
 
     pub(crate) async fn namespace_of(

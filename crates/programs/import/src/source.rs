@@ -12,7 +12,7 @@ use everspan_types::retention::Retention;
 
 use crate::{
     destination::Destination,
-    error::{Result, found},
+    error::{Result, none_if_missing},
     histories,
     remote::Remote,
     steps::SourceStatus,
@@ -208,14 +208,14 @@ impl Source<'_> {
         Ok(match run.on_source {
             SourceStatus::Open | SourceStatus::Ended => false,
             SourceStatus::Continued => true,
-            SourceStatus::Closed => found(self.described(&run.sibling("")).await)?
+            SourceStatus::Closed => none_if_missing(self.describe_member(&run.sibling("")).await)?
                 .is_some_and(|latest| latest.execution != run.execution),
         })
     }
 
     /// Reads the state of a run, without checking what closed its parent.
     async fn inspect_alone(&self, execution: &WorkflowExecution) -> Result<Member> {
-        let mut member = self.described(execution).await?;
+        let mut member = self.describe_member(execution).await?;
         if member.on_source == SourceStatus::Open {
             return Ok(member);
         }
@@ -237,7 +237,7 @@ impl Source<'_> {
     }
 
     /// A run as its description shows it: open or closed.
-    async fn described(&self, execution: &WorkflowExecution) -> Result<Member> {
+    async fn describe_member(&self, execution: &WorkflowExecution) -> Result<Member> {
         let (description, unknown_fields) =
             self.remote.description(self.namespace, execution).await?;
         let info = description.workflow_execution_info.as_ref();
@@ -261,7 +261,7 @@ impl Source<'_> {
             return Ok(Some(extended.reset_run_id.clone()).filter(|id| !id.is_empty()));
         }
         // Older servers, such as 1.24, do not name it. It has the first event of the run that was reset.
-        let Some(latest) = found(self.described(&member.sibling("")).await)? else {
+        let Some(latest) = none_if_missing(self.describe_member(&member.sibling("")).await)? else {
             return Ok(None);
         };
         if latest.execution == member.execution {
@@ -269,7 +269,9 @@ impl Source<'_> {
         }
         let original = async |run: &WorkflowExecution| {
             let first = histories::first_events(self.remote, self.namespace, run).await?;
-            Result::<_>::Ok(histories::started(&first).map(|a| a.original_execution_run_id.clone()))
+            Result::<_>::Ok(
+                histories::start_attributes(&first).map(|a| a.original_execution_run_id.clone()),
+            )
         };
         let is_reset = original(&member.execution).await? == original(&latest.execution).await?;
         Ok(is_reset.then_some(latest.execution.run_id))
@@ -283,16 +285,16 @@ impl Source<'_> {
         if self.foreign_namespace_id(child).await?.is_some() {
             return Ok(None);
         }
-        let mut parent = found(self.inspect_alone(named).await)?;
+        let mut parent = none_if_missing(self.inspect_alone(named).await)?;
         let mut is_missing = parent.is_none();
         while let Some(reset) = parent.take_if(|parent| parent.is_reset) {
             let next = reset.sibling(&reset.next_run.clone().unwrap_or_default());
-            parent = found(self.inspect_alone(&next).await)?;
+            parent = none_if_missing(self.inspect_alone(&next).await)?;
             is_missing = parent.is_none();
         }
         // A run that was reset expires before the one that replaces it.
         if is_missing {
-            parent = found(self.inspect_alone(&execution(&named.workflow_id, "")).await)?;
+            parent = none_if_missing(self.inspect_alone(&execution(&named.workflow_id, "")).await)?;
         }
         parent.take_if(|run| {
             Standstill::described(&run.description) == Some(Standstill::InactiveCopy)
@@ -319,7 +321,7 @@ impl Source<'_> {
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        if found(self.remote.terminate_workflow_execution(request).await)?.is_none() {
+        if none_if_missing(self.remote.terminate_workflow_execution(request).await)?.is_none() {
             return self.inspect(&run.execution, run.parent).await;
         }
         let on_source = if matches!(ending, Ending::Moved(_)) {
@@ -327,7 +329,7 @@ impl Source<'_> {
         } else {
             SourceStatus::Closed
         };
-        let ended = self.described(&run.execution).await?;
+        let ended = self.describe_member(&run.execution).await?;
         Ok(Member { parent: run.parent, on_source, ending: Some(ending), ..ended })
     }
 }

@@ -72,7 +72,7 @@ impl Target<'_> {
         for part in histories::parts(events) {
             let first_event_id = part.first().map_or(0, |event| event.event_id);
             let next_event_id = part.last().map_or(0, |event| event.event_id + 1);
-            let history = histories::encoded(part);
+            let history = histories::encode_events(part);
             let events = ImportEvents { first_event_id, history, is_closed };
             on_target = self.import(execution, ImportStep::Events(events)).await?;
             if on_target.next_event_id != next_event_id {

@@ -14,7 +14,7 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     histories,
     lists::{self, CopyRule},
     migration::{Migration, Selection},
@@ -95,24 +95,27 @@ impl Migration {
             Ok(())
         };
         let (from, namespace) = (&self.from, &self.namespace);
-        lists::for_each(&self.to, namespace, &lists::pending(), &give_back).await?;
+        lists::for_each(&self.to, namespace, &lists::incomplete_imports(), &give_back).await?;
         self.await_lists(began).await;
         // The lists of the old server lag: a run that has ended may be listed as open.
         lists::for_each_open(from, namespace, &selection.query, CopyRule::Skip, &give_back).await?;
         let ended = lists::with_status(&selection.query, "Terminated");
         lists::for_each(from, namespace, &ended, &give_back).await?;
         self.await_lists(Instant::now()).await;
-        let mend =
-            async |run: WorkflowExecution| match found(self.source().inspect(&run, None).await)? {
-                Some(duplicate_run) if duplicate_run.ending == Some(Ending::Displaced) => {
-                    self.forward_displaced_signals(&duplicate_run).await
-                }
-                _ => Ok(()),
-            };
+        let mend = async |run: WorkflowExecution| match none_if_missing(
+            self.source().inspect(&run, None).await,
+        )? {
+            Some(duplicate_run) if duplicate_run.ending == Some(Ending::Displaced) => {
+                self.forward_displaced_signals(&duplicate_run).await
+            }
+            _ => Ok(()),
+        };
         lists::for_each(from, namespace, &ended, &mend).await?;
         // An interrupted move may have left its limit. The namespace may not exist here.
         match self.target().remove_limit_of(IDENTITY).await {
-            Err(error) if found(self.target().has_concurrency_limits().await)? == Some(true) => {
+            Err(error)
+                if none_if_missing(self.target().has_concurrency_limits().await)? == Some(true) =>
+            {
                 return Err(error);
             }
             // Without other limits, the server may not support any.
@@ -123,7 +126,8 @@ impl Migration {
             namespace: namespace.clone(),
             query: "ExecutionStatus IN ('Running', 'Paused')".into(),
         };
-        let open = found(self.to.count_workflow_executions(request).await)?.unwrap_or_default();
+        let open =
+            none_if_missing(self.to.count_workflow_executions(request).await)?.unwrap_or_default();
         Ok(Report { open_here: open.count.unsigned_abs(), ..report.into_inner() })
     }
 
@@ -232,7 +236,7 @@ impl Migration {
             // A pause or new options leave no event, so the run does not count as gone on.
             let (on_target, _) = self.to.description(&self.namespace, &member.execution).await?;
             let scheduled =
-                histories::filtered(&self.to, &self.namespace, &member.execution, |e| {
+                histories::matching_events(&self.to, &self.namespace, &member.execution, |e| {
                     e.event_type() == EventType::ActivityTaskScheduled
                 })
                 .await?;

@@ -14,7 +14,7 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     source::IDENTITY,
     target::Target,
 };
@@ -36,7 +36,7 @@ impl Target<'_> {
             // The server has no activities without a workflow.
             Err(Error::Call { code: Code::FailedPrecondition | Code::Unimplemented, .. }) => None,
             // A namespace that is not here has nothing to give back.
-            started => found(started)?,
+            started => none_if_missing(started)?,
         };
         let Some(run_id) = started else { return undo.await };
         let poll = api::PollActivityTaskQueueRequest {

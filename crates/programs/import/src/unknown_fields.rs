@@ -53,7 +53,7 @@ fn collect_in(value: &Value, found: &mut UnknownFields) {
 }
 
 /// The fields as a readable list.
-pub(crate) fn listed(fields: &UnknownFields) -> String {
+pub(crate) fn format_fields(fields: &UnknownFields) -> String {
     fields.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
@@ -70,7 +70,7 @@ mod tests {
             let mut raw = Vec::new();
             bytes::encode(1, event, &mut raw);
             let history = History::decode(raw.as_slice()).unwrap();
-            listed(&find(&history, &raw, "temporal.api.history.v1.History", depth))
+            format_fields(&find(&history, &raw, "temporal.api.history.v1.History", depth))
         };
         let mut event = HistoryEvent { event_id: 1, ..HistoryEvent::default() }.encode_to_vec();
         assert_eq!(find_in(&event, Depth::Any), "");

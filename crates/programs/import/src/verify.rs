@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
 use crate::{
-    error::{Result, found},
+    error::{Result, none_if_missing},
     lists::{self, CopyRule},
     migration::{Migration, Selection},
     report::{Purpose, Report},
@@ -116,7 +116,9 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
         let Migration { from, to, namespace, .. } = self.migration;
         let visit = async |run: WorkflowExecution| self.compare_family(run).await;
         self.migration.await_lists(since).await;
-        found(lists::for_each(to, namespace, &lists::pending(), &visit).await)?;
+        none_if_missing(
+            lists::for_each(to, namespace, &lists::incomplete_imports(), &visit).await,
+        )?;
         let copies =
             lists::for_each_open(from, namespace, &selection.query, CopyRule::Skip, &visit).await?;
         self.report.lock().inactive_copies = copies;
@@ -215,7 +217,7 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
 
     async fn family_findings(&self, run: &WorkflowExecution) -> Result<Findings> {
         let source = self.migration.source();
-        let Some(top) = found(source.top(run).await)? else {
+        let Some(top) = none_if_missing(source.top(run).await)? else {
             // Its retention on the old server is over.
             let waits = matches!(
                 self.status_on_target(run).await?,

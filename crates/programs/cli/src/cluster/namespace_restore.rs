@@ -106,7 +106,7 @@ pub(crate) async fn restore(
         accepts_erased_runs,
     };
     let restore = NamespaceRestore::check(order.clone(), to).await?;
-    let report = match restore.completed().await? {
+    let report = match restore.earlier_report().await? {
         Some(report) => report,
         None => {
             if !accepts_erased_runs {

@@ -17,7 +17,7 @@ use super::{
     open_work::OpenWork,
 };
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     histories::HistoryReader,
     source::execution,
     target::Target,
@@ -132,7 +132,7 @@ impl Arrival<'_> {
     ) -> Result<Option<String>> {
         let (id, own) = (&child.workflow_id, self.target.namespace);
         let is_near = self.has_file_of_relative(id)
-            || found(self.latest(id).await)?
+            || none_if_missing(self.latest(id).await)?
                 .is_some_and(|latest| latest.first_run_id == child.run_id);
         Ok((!is_near).then(|| {
             format!("it cannot reach its child {id:?} in the namespace {namespace:?}, and waits until you import that into {own:?}")

@@ -34,7 +34,7 @@ pub(super) fn relation(
     on_target: &ImportedRun,
     events: &[HistoryEvent],
 ) -> Relation {
-    let (ours, theirs) = (settled(file), settled(events));
+    let (ours, theirs) = (without_transient_task(file), without_transient_task(events));
     let differing = |is_same: fn(&HistoryEvent, &HistoryEvent) -> bool| {
         let pair = ours.iter().zip(theirs).find(|(a, b)| !is_same(a, b));
         pair.map(|(event, _)| Relation::Differs(event.event_id))
@@ -53,7 +53,7 @@ pub(super) fn relation(
 }
 
 /// The events without a last workflow task that is not in history yet. Other events may get its IDs.
-fn settled(mut events: &[HistoryEvent]) -> &[HistoryEvent] {
+fn without_transient_task(mut events: &[HistoryEvent]) -> &[HistoryEvent] {
     let has_task_ids = events.iter().any(|event| event.task_id > 0);
     while let [rest @ .., last] = events
         && has_task_ids

@@ -113,7 +113,7 @@ pub async fn import(
         outage.take().map_or(Ok(()), |reason| Err(Error::Invalid(reason)))
     });
     // Each file has its result, and the server ends a hold that is left.
-    let _ = hold.during(target, imports).await;
+    let _ = hold.renew_during(target, imports).await;
 }
 
 /// Returns the number of files before the waiters, if concurrency limits must count their runs first.

@@ -111,16 +111,16 @@ impl PayloadReader {
             .is_some_and(|name| !name.is_empty() && name.iter().all(u8::is_ascii_graphic));
         self.has_shorthand |= encoding.is_none() && !unknown.is_empty();
         let payload = if prefers_shorthand {
-            encoded(&members, &metadata).filter(|_| is_encoded && unknown.is_empty())
+            parse_encoded(&members, &metadata).filter(|_| is_encoded && unknown.is_empty())
         } else if is_encoded {
-            Some(encoded(&members, &metadata).ok_or("a payload is only partly in base64")?)
+            Some(parse_encoded(&members, &metadata).ok_or("a payload is only partly in base64")?)
         } else if let Some(encoding) =
             encoding.and_then(parse::<String>).filter(|e| e.contains('/'))
         {
             self.rebuilt += 1;
             Some(readable(&members, &metadata, &encoding)?)
         } else {
-            encoded(&members, &metadata).filter(|_| unknown.is_empty())
+            parse_encoded(&members, &metadata).filter(|_| unknown.is_empty())
         };
         let Some(payload) = payload else { return Ok(self.shorthand(raw, Some(members))) };
         self.unknown = unknown;
@@ -149,7 +149,7 @@ fn member<'t>(members: &Object<'t>, name: &str) -> Option<&'t RawValue> {
 }
 
 /// Reads the encoded form. None if a part is not in base64.
-fn encoded(members: &Object<'_>, metadata: &Object<'_>) -> Option<Payload> {
+fn parse_encoded(members: &Object<'_>, metadata: &Object<'_>) -> Option<Payload> {
     if member(members, "metadata").is_some_and(|raw| !raw.get().starts_with('{')) {
         return None;
     }

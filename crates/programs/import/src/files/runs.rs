@@ -7,7 +7,7 @@ use everspan_proto::{common::WorkflowExecution, history::HistoryEvent};
 
 use super::export::{HistoryFile, file_name};
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     histories,
     lists::{self, CopyRule},
     remote::Remote,
@@ -30,7 +30,8 @@ impl RunHistory {
         namespace: &str,
         run: &WorkflowExecution,
     ) -> Result<Option<Self>> {
-        let events = found(histories::filtered(from, namespace, run, |_| true).await)?;
+        let events =
+            none_if_missing(histories::matching_events(from, namespace, run, |_| true).await)?;
         Ok(events.map(|events| Self { execution: run.clone(), events }))
     }
 
@@ -86,7 +87,9 @@ impl RunList {
             Self::Open => {
                 lists::for_each_open(from, namespace, query, CopyRule::Visit, &add).await?;
             }
-            Self::Closed => lists::for_each(from, namespace, &lists::closed(query), &add).await?,
+            Self::Closed => {
+                lists::for_each(from, namespace, &lists::only_closed(query), &add).await?
+            }
             Self::Archived => loop {
                 let (page, next) = lists::archived_page(from, namespace, query, token).await?;
                 runs.borrow_mut().extend(page.into_iter().filter_map(|info| info.execution));

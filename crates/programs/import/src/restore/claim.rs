@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{NamespaceReport, RestoreStage, namespace_id};
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     remote::Remote,
 };
 
@@ -131,7 +131,9 @@ pub(super) struct Claim {
 pub(super) async fn find(to: &Remote, order: &RestoreOrder) -> Result<Option<Claim>> {
     let name = &order.new_name;
     let request = api::DescribeNamespaceRequest { namespace: name.clone(), ..Default::default() };
-    let Some(existing) = found(to.describe_namespace(request).await)? else { return Ok(None) };
+    let Some(existing) = none_if_missing(to.describe_namespace(request).await)? else {
+        return Ok(None);
+    };
     let text = existing.namespace_info.as_ref().and_then(|info| info.data.get(KEY));
     let Some(record) = text.and_then(|text| serde_json::from_str::<RestoreRecord>(text).ok())
     else {

@@ -24,7 +24,7 @@ use tonic::Code;
 
 use super::{Copying, IDENTITY, ReportItem, selection::Selected};
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     source::{BY_PARENT, execution},
     steps::SourceStatus,
 };
@@ -175,7 +175,7 @@ impl Copying<'_> {
             return Ok(false);
         }
         let sender = execution(&sender.workflow_id, &sender.run_id.to_string());
-        let sender = found(self.from.inspect(&sender, None).await)?;
+        let sender = none_if_missing(self.from.inspect(&sender, None).await)?;
         Ok(sender.is_some_and(|run| run.on_source == SourceStatus::Open || run.is_reset))
     }
 
@@ -189,7 +189,7 @@ impl Copying<'_> {
             _ => return Ok(()),
         };
         if is_for_child && !is_for_new_child {
-            let child = found(self.from.inspect(&receiver, None).await)?;
+            let child = none_if_missing(self.from.inspect(&receiver, None).await)?;
             let parent = child.as_ref().and_then(|child| child.named_parent());
             if parent.is_none_or(|parent| parent.workflow_id != message.sender.workflow_id) {
                 return Ok(());
@@ -230,6 +230,6 @@ impl Copying<'_> {
             _ => Ok(()),
         };
         // The original would not have found a closed receiver either.
-        found(sent).map(drop)
+        none_if_missing(sent).map(drop)
     }
 }

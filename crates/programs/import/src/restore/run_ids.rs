@@ -53,7 +53,7 @@ pub(super) async fn is_upgraded(to: &Remote, namespace: NamespaceId) -> Result<b
 }
 
 /// Those of at most [`CHECKED_AT_ONCE`] runs that were erased.
-pub(super) async fn erased(
+pub(super) async fn erased_run_ids(
     from: Source<'_>,
     to: &Remote,
     namespace: NamespaceId,

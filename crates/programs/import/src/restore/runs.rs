@@ -16,7 +16,7 @@ use prost::Message;
 use super::{BACKUP_SOURCE, Copying, INACTIVE, ReportItem, selection::Selected};
 use crate::{
     blockers,
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     histories::HistoryReader,
     source::{Member, execution, is_replaced},
     steps::SourceStatus,
@@ -70,7 +70,7 @@ impl Copying<'_> {
                     self.record(|report| report.expired_runs += u64::from(wants_latest));
                     return self.discard_unfinished(&self.renaming.copy_of(&run)).await.map(drop);
                 }
-                let latest = found(self.from.describe(&run.workflow_id, "").await)?;
+                let latest = none_if_missing(self.from.describe(&run.workflow_id, "").await)?;
                 if latest.as_ref().is_some_and(|latest| describes(latest, &run)) != wants_latest {
                     has_earlier.set(true);
                     return Ok(());
@@ -104,7 +104,7 @@ impl Copying<'_> {
                 namespace: self.to.namespace.into(),
                 workflow_execution: Some(copy.clone()),
             };
-            found(self.to.remote.delete_workflow_execution(request).await)?;
+            none_if_missing(self.to.remote.delete_workflow_execution(request).await)?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     lists,
     source::{Member, Source, execution},
     steps::SourceStatus,
@@ -35,7 +35,7 @@ fn first_run(info: &WorkflowExecutionInfo) -> Uuid {
 }
 
 /// Describes a listed run, because lists do not name its first run.
-async fn described(
+async fn describe_listed_run(
     from: Source<'_>,
     listed: &WorkflowExecutionInfo,
 ) -> Result<WorkflowExecutionInfo> {
@@ -72,7 +72,8 @@ impl Selected {
                 }
                 page => page?,
             };
-            let mut runs = stream::iter(&runs).map(|run| described(from, run)).buffered(AT_ONCE);
+            let mut runs =
+                stream::iter(&runs).map(|run| describe_listed_run(from, run)).buffered(AT_ONCE);
             while let Some(info) = runs.try_next().await? {
                 insert(&mut first_runs, &info);
             }
@@ -131,7 +132,7 @@ impl Selected {
                 let (runs, next) = lists::page(from.remote, from.namespace, &query, token).await?;
                 let visit = async |info: WorkflowExecutionInfo| {
                     if let Some(chains) = chains
-                        && !chains.contains(&first_run(&described(from, &info).await?))
+                        && !chains.contains(&first_run(&describe_listed_run(from, &info).await?))
                     {
                         return Ok(());
                     }
@@ -163,7 +164,7 @@ async fn relatives_of(
     workflow_id: &str,
     chains: &[Uuid],
 ) -> Result<Vec<WorkflowExecutionInfo>> {
-    let latest = found(from.inspect(&execution(workflow_id, ""), None).await)?;
+    let latest = none_if_missing(from.inspect(&execution(workflow_id, ""), None).await)?;
     let is_selected = |run: &Member| run.info().is_some_and(|i| chains.contains(&first_run(i)));
     let is_open = |run: &Member| run.on_source == SourceStatus::Open;
     let Some(mut run) = latest.filter(is_open).filter(is_selected) else { return Ok(Vec::new()) };

@@ -24,7 +24,7 @@ use super::{
     settings::{PAGE, pages},
 };
 use crate::{
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     source::execution,
     task_queues::{self, UsedQueues},
 };
@@ -208,7 +208,8 @@ impl Copying<'_> {
     async fn copy_standalones(&self, all: &[ListedStandalone], at_once: usize) -> Result<()> {
         for some in all.chunks(run_ids::CHECKED_AT_ONCE) {
             let ids = some.iter().map(|listed| listed.run_id.clone()).collect();
-            let erased = run_ids::erased(self.from, self.to.remote, self.old_id, ids).await?;
+            let erased =
+                run_ids::erased_run_ids(self.from, self.to.remote, self.old_id, ids).await?;
             let is_upgraded = run_ids::is_upgraded(self.to.remote, self.old_id).await?;
             let copy = async |listed: &ListedStandalone| -> Result<()> {
                 let leave_out =
@@ -254,7 +255,7 @@ impl Copying<'_> {
         let mut on_target = None;
         if listed.earlier != EarlierCopy::None {
             let request = request(self.to.namespace, &copy.run_id);
-            on_target = found(self.to.remote.export_standalone(request).await)?;
+            on_target = none_if_missing(self.to.remote.export_standalone(request).await)?;
         }
         match (listed.earlier, &on_target) {
             (EarlierCopy::Recorded, None) => return Err(Error::Invalid(MAY_HAVE_RUN.into())),

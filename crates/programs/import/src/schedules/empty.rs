@@ -21,7 +21,7 @@ use prost_types::Timestamp;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::{IDENTITY, found, release::has_open_on_source};
+use super::{IDENTITY, none_if_missing, release::has_open_on_source};
 use crate::{error::Result, migration::Migration};
 
 /// Longer than the time between two starts of a scheduler that does not know of its deletion yet.
@@ -146,7 +146,8 @@ impl Migration {
         let mut times = vec![exact, Timestamp { nanos: 0, ..exact }];
         times.dedup();
         for time in times {
-            let described = found(self.source().describe(&format!("{prefix}-{time}"), "").await)?;
+            let described =
+                none_if_missing(self.source().describe(&format!("{prefix}-{time}"), "").await)?;
             if let Some(described) = described {
                 return Ok(described.workflow_execution_info);
             }

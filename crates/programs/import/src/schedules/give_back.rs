@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::{
     DELETED_ON_TARGET, HeldSchedules, IDENTITY, destination, has_moved,
     owed::OwedActions,
-    release::{WorkflowFate, closed, has_open_on_source},
+    release::{WorkflowFate, closed_workflows, has_open_on_source},
     scheduler::SchedulerRun,
     stage_of,
 };
@@ -80,7 +80,7 @@ impl Migration {
             (Some(true), _) | (Some(false), Some(Stage::Returning)) => {}
             (Some(false), None) if is_returning => {}
             (_, None) => return Ok(false),
-            (None, _) => return Err(old.deleted()),
+            (None, _) => return Err(old.deleted_error()),
             (Some(false), _) => return self.on_both().await,
         }
         // From here on, other notes mean that the original has resumed.
@@ -94,7 +94,7 @@ impl Migration {
     pub(super) async fn hand_back(&self, id: &str, returned: &mut u64) -> Result<()> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
         new.change(id, &ScheduleStep::Return).await?;
-        let copy = new.settled(id).await?;
+        let copy = new.settled_snapshot(id).await?;
         let original = old.snapshot(id).await?;
         let held_run = match copy.import.as_ref().filter(|import| !import.held_run.is_empty()) {
             Some(import) => old.scheduler(id, &import.held_run).await?,
@@ -111,7 +111,7 @@ impl Migration {
                 .iter()
                 .all(|f| matches!(f, WorkflowFate::OpenOnTarget(_) | WorkflowFate::Closed(_)))
             {
-                new.change(id, &ScheduleStep::Begin(closed(&fates))).await?;
+                new.change(id, &ScheduleStep::Begin(closed_workflows(&fates))).await?;
             }
             return Err(error);
         }
@@ -167,7 +167,7 @@ impl Migration {
         if !is_staged && !old.describe(id).await?.as_ref().is_some_and(has_moved) {
             return Ok(());
         }
-        let closed = closed(&self.fates(&copy).await?);
+        let closed = closed_workflows(&self.fates(&copy).await?);
         let import = old.change(id, &ScheduleStep::Return).await?.import;
         old.put(id, ScheduleSnapshot { import, ..copy }, Stage::Ready).await?;
         old.change(id, &ScheduleStep::Begin(closed)).await.map(drop)

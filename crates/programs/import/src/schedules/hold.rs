@@ -15,7 +15,7 @@ use tonic::Code;
 use super::{
     AT_ONCE, HeldSchedules,
     empty::has_manual_work,
-    found, has_moved, pause_snapshots,
+    has_moved, none_if_missing, pause_snapshots,
     read::{Reading, nominal_of, now},
     release::{has_open_on_source, is_open},
     stage_of,
@@ -143,7 +143,7 @@ impl Migration {
                 self.pause_original(id).await?;
                 copy
             }
-            (Some(false), Some(Stage::Held | Stage::Ready), _) => return Err(self.unpaused()),
+            (Some(false), Some(Stage::Held | Stage::Ready), _) => return Err(self.unpaused_error()),
             (Some(false), Some(Stage::Begun), _) => return self.on_both().await,
             (Some(false), ..) => {
                 let address = self.to.address();
@@ -169,7 +169,7 @@ impl Migration {
             return Err(Error::Invalid(why));
         }
         for run in &reading.snapshot.info.running_workflows {
-            let described = found(self.source().describe(&run.workflow_id, "").await)?;
+            let described = none_if_missing(self.source().describe(&run.workflow_id, "").await)?;
             if let Some(why) = described.filter(is_open).as_ref().and_then(blockers::blocker) {
                 let id = &run.workflow_id;
                 return Err(Error::Invalid(format!(
@@ -220,11 +220,11 @@ impl Migration {
         before: &ScheduleSnapshot,
         after: &ScheduleSnapshot,
     ) -> Result<Vec<Time>> {
-        if let Some(started) = pause_snapshots::started(before, after) {
+        if let Some(started) = pause_snapshots::started_times(before, after) {
             return Ok(started);
         }
         let mut started = Vec::new();
-        for due in pause_snapshots::pending(before, after).take(DOUBTS_MAX) {
+        for due in pause_snapshots::pending_actions(before, after).take(DOUBTS_MAX) {
             if self.workflow_of(before, &due).await?.is_some() {
                 started.push(due.actual);
             }

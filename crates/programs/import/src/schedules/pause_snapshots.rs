@@ -8,7 +8,7 @@ use everspan_proto::{enums::ScheduleOverlapPolicy as Policy, schedule::ScheduleS
 use everspan_types::Time;
 
 /// The actions of the spec that were pending in `before`, or became due until `after`.
-pub(super) fn pending<'s>(
+pub(super) fn pending_actions<'s>(
     before: &'s ScheduleSnapshot,
     after: &'s ScheduleSnapshot,
 ) -> impl Iterator<Item = DueAction> + 's {
@@ -17,7 +17,10 @@ pub(super) fn pending<'s>(
 }
 
 /// The times of the actions that started between the readings. None if `after` does not show all of them.
-pub(super) fn started(before: &ScheduleSnapshot, after: &ScheduleSnapshot) -> Option<Vec<Time>> {
+pub(super) fn started_times(
+    before: &ScheduleSnapshot,
+    after: &ScheduleSnapshot,
+) -> Option<Vec<Time>> {
     let count = usize::try_from(after.info.action_count - before.info.action_count).unwrap_or(0);
     let recent = &after.info.recent_actions;
     let new = &recent[recent.len().checked_sub(count)?..];
@@ -36,8 +39,9 @@ pub(super) fn join(
 ) -> ScheduleSnapshot {
     let has_started = |due: &DueAction| started.contains(&due.actual);
     let is_taken = |due: &DueAction| has_started(due) || after.buffer.contains(due);
-    let last_started = pending(before, after).filter(has_started).map(|due| due.actual).max();
-    let last_taken = pending(before, after).filter(is_taken).map(|due| due.actual).max();
+    let last_started =
+        pending_actions(before, after).filter(has_started).map(|due| due.actual).max();
+    let last_taken = pending_actions(before, after).filter(is_taken).map(|due| due.actual).max();
     // Actions before one that started had their turn.
     let is_dropped =
         |due: &&DueAction| !due.is_manual && !is_taken(due) && Some(due.actual) > last_started;
@@ -46,7 +50,7 @@ pub(super) fn join(
 
     let mut skips = skips(before, after);
     let mut reached = before.reached;
-    for due in pending(before, after).filter(|due| due.actual > before.reached) {
+    for due in pending_actions(before, after).filter(|due| due.actual > before.reached) {
         if !is_taken(&due) {
             if skips <= 0 && Some(due.actual) > last_taken {
                 break;

@@ -12,7 +12,7 @@ use everspan_proto::{
 };
 use everspan_types::Time;
 
-use super::{Schedules, found, lacks_steps, poll};
+use super::{Schedules, lacks_steps, none_if_missing, poll};
 use crate::{
     error::{Error, Result},
     histories,
@@ -36,7 +36,7 @@ impl Schedules<'_> {
     }
 
     /// The snapshot of a schedule on an Everspan, once all of its workflows have reported their start.
-    pub(super) async fn settled(&self, id: &str) -> Result<ScheduleSnapshot> {
+    pub(super) async fn settled_snapshot(&self, id: &str) -> Result<ScheduleSnapshot> {
         let settled =
             poll(async || Ok(self.snapshot(id).await?.filter(|found| !found.is_starting)));
         settled.await?.ok_or_else(|| Error::Invalid("it keeps starting workflows".into()))
@@ -46,15 +46,18 @@ impl Schedules<'_> {
     pub(super) async fn read(&self, id: &str, source: &str, is_plan: bool) -> Result<Reading> {
         let mut held_run = String::new();
         let mut reading = if self.snapshot(id).await?.is_some() {
-            Reading { snapshot: self.settled(id).await?, is_whole: true }
+            Reading { snapshot: self.settled_snapshot(id).await?, is_whole: true }
         } else {
             let run = match is_plan {
                 true => self.scheduler(id, "").await?,
                 false => self.renew_scheduler(id).await?,
             };
-            let shown = self.describe(id).await?.ok_or_else(|| self.deleted())?;
-            let described =
-                described(self.with_own_times(shown).await, format!("{source}-{id}"), now());
+            let shown = self.describe(id).await?.ok_or_else(|| self.deleted_error())?;
+            let described = snapshot_from_description(
+                self.with_own_times(shown).await,
+                format!("{source}-{id}"),
+                now(),
+            );
             match run {
                 Some(run) if !is_plan => {
                     held_run = run.run_id;
@@ -93,7 +96,9 @@ impl Schedules<'_> {
         let recent = snapshot.info.recent_actions.iter().rev();
         for run in recent.filter_map(|action| action.start_workflow_result.clone()) {
             let Some((latest, false)) = self.latest_run(&run).await? else { continue };
-            let closed = found(histories::close_event(self.remote, self.namespace, &latest).await)?;
+            let closed = none_if_missing(
+                histories::close_event(self.remote, self.namespace, &latest).await,
+            )?;
             match closed.flatten().and_then(|event| event.attributes) {
                 Some(Attributes::WorkflowExecutionCompletedEventAttributes(completed)) => {
                     last.result = completed.result;
@@ -123,7 +128,7 @@ fn with_definition(own: ScheduleSnapshot, described: ScheduleSnapshot) -> Schedu
 }
 
 /// The part of a schedule's state that its description shows.
-pub(super) fn described(
+pub(super) fn snapshot_from_description(
     found: api::DescribeScheduleResponse,
     seed: String,
     now: Time,

@@ -15,7 +15,7 @@ use everspan_proto::{
 use everspan_types::Time;
 use futures::{StreamExt, stream};
 
-use super::{AT_ONCE, HeldSchedules, Schedules, found, has_moved, state_of};
+use super::{AT_ONCE, HeldSchedules, Schedules, has_moved, none_if_missing, state_of};
 use crate::{
     error::{Error, Result},
     histories,
@@ -45,7 +45,7 @@ pub(super) fn has_open_on_source(fates: &[WorkflowFate]) -> bool {
 }
 
 /// The workflows that have closed.
-pub(super) fn closed(fates: &[WorkflowFate]) -> Vec<ClosedWorkflow> {
+pub(super) fn closed_workflows(fates: &[WorkflowFate]) -> Vec<ClosedWorkflow> {
     let closed = |fate: &WorkflowFate| match fate {
         WorkflowFate::Closed(closed) => Some((**closed).clone()),
         _ => None,
@@ -124,14 +124,14 @@ impl Migration {
         }
         if let Some(original) = self.original(id).await? {
             if !has_moved(&original) {
-                return Err(self.unpaused());
+                return Err(self.unpaused_error());
             }
             let original = self.old_schedules().with_own_times(original).await;
             if let Some(updated) = with_update(copy, original) {
                 new.put(id, updated, ScheduleStage::Ready).await?;
             }
         }
-        new.change(id, &ScheduleStep::Begin(closed(&fates))).await.map(drop)
+        new.change(id, &ScheduleStep::Begin(closed_workflows(&fates))).await.map(drop)
     }
 
     /// The status of each workflow that a schedule watches.
@@ -182,7 +182,8 @@ impl Schedules<'_> {
         first: &WorkflowExecution,
     ) -> Result<Option<(WorkflowExecution, bool)>> {
         let server = Source { remote: self.remote, namespace: self.namespace };
-        let described = found(server.describe(&first.workflow_id, "").await)?.unwrap_or_default();
+        let described =
+            none_if_missing(server.describe(&first.workflow_id, "").await)?.unwrap_or_default();
         let is_open = is_open(&described);
         let info = described.workflow_execution_info.unwrap_or_default();
         // Older servers do not tell the first run.

@@ -18,7 +18,7 @@ use prost::Message;
 use prost_types::Timestamp;
 use uuid::Uuid;
 
-use super::{IDENTITY, Schedules, found, poll};
+use super::{IDENTITY, Schedules, none_if_missing, poll};
 use crate::{error::Result, histories, source::Source};
 
 const CONTINUE_SIGNAL: &str = "force-continue-as-new";
@@ -123,10 +123,10 @@ fn execution(id: &str, run_id: &str) -> WorkflowExecution {
 }
 
 /// A result, or none if the server has no such workflow, or hides it from its users.
-fn shown<T>(answer: Result<T>) -> Result<Option<T>> {
+fn none_if_missing_or_hidden<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Err(error) if error.is_unsupported() => Ok(None),
-        answer => found(answer),
+        answer => none_if_missing(answer),
     }
 }
 
@@ -134,11 +134,15 @@ impl Schedules<'_> {
     /// A run of the schedule's workflow; the latest without `run_id`. None if the server shows none.
     pub(super) async fn scheduler(&self, id: &str, run_id: &str) -> Result<Option<SchedulerRun>> {
         let source = Source { remote: self.remote, namespace: self.namespace };
-        let described = shown(source.describe(&execution(id, run_id).workflow_id, run_id).await)?;
+        let described = none_if_missing_or_hidden(
+            source.describe(&execution(id, run_id).workflow_id, run_id).await,
+        )?;
         let Some(run) = described.and_then(|run| run.workflow_execution_info?.execution) else {
             return Ok(None);
         };
-        let events = shown(histories::first_events(self.remote, self.namespace, &run).await)?;
+        let events = none_if_missing_or_hidden(
+            histories::first_events(self.remote, self.namespace, &run).await,
+        )?;
         let first = events.and_then(|events| events.into_iter().next());
         Ok(first.and_then(|event| SchedulerRun::of(run.run_id, event)))
     }
@@ -154,7 +158,9 @@ impl Schedules<'_> {
             request_id: Uuid::new_v4().to_string(),
             ..Default::default()
         };
-        if shown(self.remote.signal_workflow_execution(request).await)?.is_none() {
+        if none_if_missing_or_hidden(self.remote.signal_workflow_execution(request).await)?
+            .is_none()
+        {
             return Ok(None);
         }
         poll(async || Ok(self.scheduler(id, "").await?.filter(|run| run.run_id != before.run_id)))

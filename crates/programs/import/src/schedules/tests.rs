@@ -12,7 +12,7 @@ use everspan_types::Time;
 use super::{
     hold::blocker,
     owed::OwedActions,
-    read::{Reading, described},
+    read::{Reading, snapshot_from_description},
     *,
 };
 
@@ -20,7 +20,7 @@ fn at(seconds: u64) -> Time {
     Time::from_millis(seconds * 1_000)
 }
 
-fn due(seconds: u64) -> DueAction {
+fn due_action(seconds: u64) -> DueAction {
     DueAction { nominal: at(seconds), actual: at(seconds), policy: 0, is_manual: false }
 }
 
@@ -45,11 +45,14 @@ fn with_jitter(seed: &str) -> ScheduleSnapshot {
 }
 
 /// Joins a schedule with itself, paused at second 135 and changed by `change`.
-fn joined(before: &ScheduleSnapshot, change: impl Fn(&mut ScheduleSnapshot)) -> ScheduleSnapshot {
+fn join_after_pause(
+    before: &ScheduleSnapshot,
+    change: impl Fn(&mut ScheduleSnapshot),
+) -> ScheduleSnapshot {
     let mut after = ScheduleSnapshot { reached: at(135), ..before.clone() };
     after.schedule.state = Some(ScheduleState { paused: true, ..Default::default() });
     change(&mut after);
-    pause_snapshots::join(before, &after, &pause_snapshots::started(before, &after).unwrap())
+    pause_snapshots::join(before, &after, &pause_snapshots::started_times(before, &after).unwrap())
 }
 
 fn start(snapshot: &mut ScheduleSnapshot, seconds: u64) {
@@ -70,13 +73,13 @@ fn owed(copy: &ScheduleSnapshot, kept: &ScheduleSnapshot) -> Vec<(i64, i64)> {
 
 #[test]
 fn times_that_the_pause_dropped_are_still_due() {
-    let found = joined(&schedule(Policy::AllowAll), |after| start(after, 110));
+    let found = join_after_pause(&schedule(Policy::AllowAll), |after| start(after, 110));
     assert_eq!((found.reached, found.state().paused), (at(110), false));
 }
 
 #[test]
 fn skipped_times_stay_skipped() {
-    let found = joined(&schedule(Policy::Skip), |after| {
+    let found = join_after_pause(&schedule(Policy::Skip), |after| {
         start(after, 110);
         after.info.overlap_skipped = 1;
     });
@@ -85,26 +88,29 @@ fn skipped_times_stay_skipped() {
 
 #[test]
 fn a_dropped_buffer_comes_back_with_its_workflow() {
-    let buffer = vec![due(80), due(90), due(100)];
+    let buffer = vec![due_action(80), due_action(90), due_action(100)];
     let mut before = ScheduleSnapshot { buffer: buffer.clone(), ..schedule(Policy::BufferAll) };
     before.info.running_workflows.push(WorkflowExecution::default());
-    let found = joined(&before, |after| {
+    let found = join_after_pause(&before, |after| {
         after.buffer.clear();
         after.info.running_workflows.clear();
     });
     assert_eq!((&found.buffer, found.info.running_workflows.len()), (&buffer, 1));
-    let found = joined(&before, |after| {
+    let found = join_after_pause(&before, |after| {
         start(after, 80);
-        after.buffer = vec![due(90), due(100), due(110)];
+        after.buffer = vec![due_action(90), due_action(100), due_action(110)];
     });
-    assert_eq!((found.buffer, found.reached), (vec![due(90), due(100), due(110)], at(110)));
+    assert_eq!(
+        (found.buffer, found.reached),
+        (vec![due_action(90), due_action(100), due_action(110)], at(110))
+    );
 }
 
 #[test]
 fn a_replaced_action_does_not_come_back() {
-    let buffer = vec![due(90), due(100)];
+    let buffer = vec![due_action(90), due_action(100)];
     let before = ScheduleSnapshot { buffer, ..schedule(Policy::CancelOther) };
-    let found = joined(&before, |after| {
+    let found = join_after_pause(&before, |after| {
         start(after, 100);
         after.buffer.clear();
     });
@@ -119,7 +125,7 @@ fn a_description_loses_no_action_whose_jitter_is_running() {
         ScheduleInfo { future_action_times: vec![next.actual.to_proto()], ..Default::default() };
     let (schedule, info) = (Some(original.schedule), Some(info));
     let found = api::DescribeScheduleResponse { schedule, info, ..Default::default() };
-    let read = |seed: &str| described(found.clone(), seed.into(), next.nominal);
+    let read = |seed: &str| snapshot_from_description(found.clone(), seed.into(), next.nominal);
     let snapshot = read("old");
     assert_eq!(snapshot.actions_after(snapshot.reached).next().as_ref(), Some(&next));
     assert_eq!(blocker(&Reading { snapshot, is_whole: false }), None);
@@ -138,11 +144,11 @@ fn the_policy_chooses_among_the_times_of_the_way_back() {
 
 #[test]
 fn what_the_original_has_is_not_owed() {
-    let manual = |seconds| DueAction { is_manual: true, ..due(seconds) };
+    let manual = |seconds| DueAction { is_manual: true, ..due_action(seconds) };
     let range = |after| Backfill { after: at(after), end: at(50), policy: 0 };
-    let buffer = vec![manual(10), due(90)];
+    let buffer = vec![manual(10), due_action(90)];
     let kept = ScheduleSnapshot { buffer, backfills: vec![range(10)], ..Default::default() };
-    let buffer = vec![manual(10), due(90), manual(20), due(100), manual(10)];
+    let buffer = vec![manual(10), due_action(90), manual(20), due_action(100), manual(10)];
     let copy =
         ScheduleSnapshot { buffer, backfills: vec![range(20)], ..schedule(Policy::BufferAll) };
     assert_eq!(owed(&copy, &kept), [(10, 10), (100, 140)]);
@@ -150,7 +156,8 @@ fn what_the_original_has_is_not_owed() {
 
 #[test]
 fn owed_actions_count_against_the_limit() {
-    let mut copy = ScheduleSnapshot { buffer: vec![due(100)], ..schedule(Policy::BufferAll) };
+    let mut copy =
+        ScheduleSnapshot { buffer: vec![due_action(100)], ..schedule(Policy::BufferAll) };
     let limited =
         ScheduleState { limited_actions: true, remaining_actions: 3, ..Default::default() };
     copy.schedule.state = Some(limited);

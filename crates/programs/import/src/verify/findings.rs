@@ -13,7 +13,7 @@ use super::Verification;
 use crate::{
     blockers::{self, Requests},
     duplicate_runs::DuplicateRunAction,
-    error::{Error, Result, found},
+    error::{Error, Result, none_if_missing},
     family::{SETTLE_ATTEMPTS_MAX, SETTLE_POLL_INTERVAL},
     histories::{self, HistoryReader},
     lists,
@@ -50,7 +50,8 @@ enum Side {
 
 impl<T> Verification<'_, T> {
     pub(super) async fn status_on_target(&self, run: &WorkflowExecution) -> Result<TargetStatus> {
-        let on_target = found(self.migration.target().order(run, ImportOrder::Look).await)?;
+        let on_target =
+            none_if_missing(self.migration.target().order(run, ImportOrder::Look).await)?;
         Ok(on_target.as_ref().map_or(TargetStatus::Missing, target_status))
     }
 
@@ -128,7 +129,8 @@ impl<T> Verification<'_, T> {
         run: &WorkflowExecution,
         is_match: impl Fn(&HistoryEvent) -> bool,
     ) -> Result<Vec<HistoryEvent>> {
-        histories::filtered(&self.migration.from, &self.migration.namespace, run, is_match).await
+        histories::matching_events(&self.migration.from, &self.migration.namespace, run, is_match)
+            .await
     }
 
     async fn compare_open(&self, member: &Member) -> Result<Finding> {
@@ -175,7 +177,7 @@ impl<T> Verification<'_, T> {
             _ => None,
         };
         let before = self.source_events(&member.execution, is_signal).await?;
-        let Some(after) = found(self.source_events(&next, is_signal).await)? else {
+        let Some(after) = none_if_missing(self.source_events(&next, is_signal).await)? else {
             return Ok(Finding::Verified);
         };
         self.later_runs.lock().push(next);
@@ -228,10 +230,14 @@ impl<T> Verification<'_, T> {
         while let Some(run_id) = next {
             let run = member.sibling(&run_id);
             let reader = HistoryReader::new(to, namespace, &run);
-            next = found(self.check_messages(reader, Vec::new(), &mut findings).await)?.flatten();
+            next = none_if_missing(self.check_messages(reader, Vec::new(), &mut findings).await)?
+                .flatten();
         }
         let dropped = (!old.unknown_fields.is_empty()).then(|| {
-            format!("it was migrated without {}", unknown_fields::listed(&old.unknown_fields))
+            format!(
+                "it was migrated without {}",
+                unknown_fields::format_fields(&old.unknown_fields)
+            )
         });
         let unsure = requests
             .in_progress()
@@ -272,7 +278,9 @@ impl<T> Verification<'_, T> {
         let Some(receiver) = receiver.as_ref().filter(|run| !run.workflow_id.is_empty()) else {
             return Ok(None);
         };
-        let Some(source_run) = found(self.migration.source().inspect(receiver, None).await)? else {
+        let Some(source_run) =
+            none_if_missing(self.migration.source().inspect(receiver, None).await)?
+        else {
             return Ok(None);
         };
         let at = time(event.event_time.as_ref());
@@ -294,7 +302,7 @@ impl<T> Verification<'_, T> {
     async fn closed_duplicate_runs(&self, member: &Member) -> Result<Vec<Finding>> {
         let Migration { from, to, namespace, .. } = self.migration;
         let source = self.migration.source();
-        let latest = found(source.describe(&member.execution.workflow_id, "").await)?;
+        let latest = none_if_missing(source.describe(&member.execution.workflow_id, "").await)?;
         let latest = latest.and_then(|latest| latest.workflow_execution_info);
         let Some(latest) = latest.filter(|info| info.execution.as_ref() != Some(&member.execution))
         else {
@@ -316,7 +324,9 @@ impl<T> Verification<'_, T> {
             if duplicate_run.close_time.is_none() || began < ended || run == member.execution {
                 continue;
             }
-            let Some(duplicate_run) = found(source.inspect(&run, None).await)? else { continue };
+            let Some(duplicate_run) = none_if_missing(source.inspect(&run, None).await)? else {
+                continue;
+            };
             if !matches!(duplicate_run.ending, None | Some(Ending::ByParent)) {
                 continue;
             }
