@@ -24,7 +24,7 @@ fn everspan(arguments: &[&str]) -> Command {
 }
 
 /// Checks that the process ended with this exit code and a message with these words.
-fn refused(output: &Output, code: i32, words: &[&str]) {
+fn assert_refused(output: &Output, code: i32, words: &[&str]) {
     let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{printed}");
     assert!(output.stdout.is_empty(), "{output:?}");
@@ -53,10 +53,10 @@ fn version() {
 
 #[test]
 fn flags() {
-    refused(&everspan(&["dev", "--no-such"]).output().unwrap(), 2, &["--no-such"]);
-    refused(&everspan(&["server"]).output().unwrap(), 2, &["--config"]);
+    assert_refused(&everspan(&["dev", "--no-such"]).output().unwrap(), 2, &["--no-such"]);
+    assert_refused(&everspan(&["server"]).output().unwrap(), 2, &["--config"]);
     let output = everspan(&["dev", "--search-attribute", "A=Blob"]).output().unwrap();
-    refused(&output, 2, &["Blob", "KeywordList"]);
+    assert_refused(&output, 2, &["Blob", "KeywordList"]);
 }
 
 #[test]
@@ -65,15 +65,15 @@ fn configuration() {
     let file = dir.path().join("node.toml");
     let path = file.to_str().unwrap();
     let server = || everspan(&["server", "--config", path]).output().unwrap();
-    refused(&server(), 1, &[path, "No such file"]);
+    assert_refused(&server(), 1, &[path, "No such file"]);
     std::fs::write(&file, "\n[grpc]\nadress = '127.0.0.1:1'\n").unwrap();
-    refused(&server(), 1, &["node.toml:3:", "grpc.adress", "did you mean `address`?"]);
+    assert_refused(&server(), 1, &["node.toml:3:", "grpc.adress", "did you mean `address`?"]);
     std::fs::write(&file, "").unwrap();
     let output = everspan(&["server", "--config", path])
         .env("EVERSPAN_GRPC_ADDRESS", "everywhere")
         .output()
         .unwrap();
-    refused(&output, 1, &["EVERSPAN_GRPC_ADDRESS", "everywhere"]);
+    assert_refused(&output, 1, &["EVERSPAN_GRPC_ADDRESS", "everywhere"]);
 }
 
 #[test]
@@ -89,14 +89,18 @@ fn data_directories() {
     let data = dir.path().join("data");
     let mine = DataDir::open(&data, Some(2)).unwrap();
     let pid = std::process::id().to_string();
-    refused(&dev(&data, &[]), 1, &["in use", data.to_str().unwrap(), &pid]);
+    assert_refused(&dev(&data, &[]), 1, &["in use", data.to_str().unwrap(), &pid]);
     drop(mine);
-    refused(&dev(&data, &["--shards", "3"]), 1, &["2 shards, not 3", data.to_str().unwrap()]);
+    assert_refused(
+        &dev(&data, &["--shards", "3"]),
+        1,
+        &["2 shards, not 3", data.to_str().unwrap()],
+    );
     let foreign = dir.path();
-    refused(&dev(foreign, &[]), 1, &["neither empty nor", foreign.to_str().unwrap()]);
+    assert_refused(&dev(foreign, &[]), 1, &["neither empty nor", foreign.to_str().unwrap()]);
     let file = dir.path().join("file");
     std::fs::write(&file, "x").unwrap();
-    refused(&dev(&file, &[]), 1, &[file.to_str().unwrap(), "is a file"]);
+    assert_refused(&dev(&file, &[]), 1, &[file.to_str().unwrap(), "is a file"]);
 }
 
 #[test]
@@ -104,5 +108,5 @@ fn a_port_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let other = ["dev", "--ephemeral", "--http-port", "0", "--port", &port];
-    refused(&everspan(&other).output().unwrap(), 1, &[&port, "gRPC", "in use"]);
+    assert_refused(&everspan(&other).output().unwrap(), 1, &[&port, "gRPC", "in use"]);
 }

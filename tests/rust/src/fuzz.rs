@@ -41,7 +41,7 @@ const NOW: Time = Time::from_millis(1_000_000);
 /// `body` as a record of version 1 with the right checksum. It has the header that `everspan_types::encode`
 /// and `Batch::encode` write.
 #[must_use]
-pub fn sealed(body: &[u8]) -> Vec<u8> {
+pub fn with_record_header(body: &[u8]) -> Vec<u8> {
     let mut record = vec![1];
     record.extend(crc32fast::hash(body).to_le_bytes());
     record.extend(body);
@@ -62,7 +62,7 @@ fn invalid(error: &Error) {
 
 /// Checks tokens of tasks, queries, histories and lists.
 pub fn tokens(raw: &[u8]) {
-    for raw in [raw.to_vec(), sealed(raw)] {
+    for raw in [raw.to_vec(), with_record_header(raw)] {
         match TaskToken::from_bytes(&raw) {
             Ok(token) => assert_eq!(TaskToken::from_bytes(&token.to_bytes()), Ok(token)),
             Err(error) => invalid(&error),
@@ -78,12 +78,12 @@ pub fn tokens(raw: &[u8]) {
             }
             Err(error) => invalid(&error),
         }
-        forged(&raw);
+        call_with_forged_token(&raw);
     }
 }
 
 /// Makes every call that takes a token, on an open run.
-fn forged(raw: &[u8]) {
+fn call_with_forged_token(raw: &[u8]) {
     let token = || Bytes::copy_from_slice(raw);
     let execution =
         || Some(WorkflowExecution { workflow_id: WORKFLOW.into(), run_id: RUN.to_string() });
@@ -174,7 +174,7 @@ fn shard_with(rows: &[(Vec<u8>, Vec<u8>)]) -> Shard {
 pub fn stored(raw: &[u8]) {
     // The bytes are tried as a value, and as a key with a value.
     let (key, value) = raw.split_at(raw.first().map_or(0, |n| usize::from(*n)).min(raw.len()));
-    for value in [value.to_vec(), sealed(value)] {
+    for value in [value.to_vec(), with_record_header(value)] {
         if let Ok(batch) = Batch::decode(&value.clone().into()) {
             assert_eq!(Batch::decode(&batch.encode()), Ok(batch));
         }

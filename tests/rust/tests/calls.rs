@@ -78,14 +78,14 @@ async fn send(
     Answer { http: head.status, headers: head.headers, body: body.to_bytes(), trailers }
 }
 
-fn framed(message: &impl Message) -> Bytes {
+fn grpc_frame(message: &impl Message) -> Bytes {
     let raw = message.encode_to_vec();
     let length = u32::try_from(raw.len()).unwrap().to_be_bytes();
     [&[0], &length[..], &raw].concat().into()
 }
 
 fn describe(namespace: &str) -> Bytes {
-    framed(&DescribeNamespaceRequest { namespace: namespace.into(), ..Default::default() })
+    grpc_frame(&DescribeNamespaceRequest { namespace: namespace.into(), ..Default::default() })
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn what_is_no_grpc_call_hears_so() {
         }
     }
     for kind in ["application/grpc+proto", "application/grpc;charset=utf-8"] {
-        let answer = send(HEALTH, &[("content-type", kind)], stream::iter([framed(&())])).await;
+        let answer = send(HEALTH, &[("content-type", kind)], stream::iter([grpc_frame(&())])).await;
         assert_eq!(answer.code(), Code::Ok);
     }
 }

@@ -172,12 +172,12 @@ proptest! {
 }
 
 /// Uses the same cases each time. A failure may depend on timing, and must be reproducible.
-fn seeded() -> ProptestConfig {
+fn fixed_seed_config() -> ProptestConfig {
     ProptestConfig { rng_seed: RngSeed::Fixed(21), ..ProptestConfig::default() }
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(fixed_seed_config())]
 
     #[test]
     fn tls_of_strangers(raw in bytes(clients::hellos())) {

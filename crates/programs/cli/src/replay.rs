@@ -236,7 +236,7 @@ async fn report(args: &ReplayArgs) -> Result<ReplayReport, String> {
     let show = |done, total| progress.borrow_mut().print(|| format!("{done} of {total} histories"));
     let ended = tokio::select! {
         report = replay(&server, source, options, &show) => report,
-        Some(error) = OptionFuture::from(worker.as_mut().map(WorkerProcess::ended)) => Err(error),
+        Some(error) = OptionFuture::from(worker.as_mut().map(WorkerProcess::wait_for_exit)) => Err(error),
     };
     let output = worker.map(WorkerProcess::stop).unwrap_or_default();
     ended.map_err(|error| match error {

@@ -19,7 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The scopes of the configuration's limits, each with its namespace's name.
-pub(crate) fn configured(config: &Config) -> Vec<(String, ConcurrencyScope)> {
+pub(crate) fn configured_scopes(config: &Config) -> Vec<(String, ConcurrencyScope)> {
     let limits = &config.concurrency_limits.create;
     let all = config.namespaces.create.iter().flat_map(|name| {
         limits.iter().map(move |limit| (name.as_str().to_owned(), limit.scope.clone()))

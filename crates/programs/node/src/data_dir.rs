@@ -43,7 +43,7 @@ pub use self::{
     lock::RowGenerations,
 };
 use self::{
-    files::{IDENTITY, JOINED, LOCK, SPARE, replace, unfinished},
+    files::{IDENTITY, JOINED, LOCK, SPARE, replace, temporary_name},
     identity::{identity_text, read_identity, repair_identity, write_identity},
     lock::{LOCK_TIMEOUT, lock},
 };
@@ -383,7 +383,7 @@ pub(crate) fn stored_identity(path: &Path) -> Option<Identity> {
 fn foreign_file(path: &Path) -> io::Result<Option<PathBuf>> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        if ![LOCK, LOST_AND_FOUND, FINDER_FILE, SPARE, &unfinished(IDENTITY)]
+        if ![LOCK, LOST_AND_FOUND, FINDER_FILE, SPARE, &temporary_name(IDENTITY)]
             .iter()
             .any(|known| name == **known)
         {
@@ -509,7 +509,7 @@ mod tests {
     #[test]
     fn a_first_start_that_was_killed_does_no_harm() {
         let dir = tempfile::tempdir().unwrap();
-        for name in [LOCK, LOST_AND_FOUND, &unfinished(IDENTITY)] {
+        for name in [LOCK, LOST_AND_FOUND, &temporary_name(IDENTITY)] {
             fs::write(dir.path().join(name), "{").unwrap();
         }
         DataDir::open(dir.path(), None).unwrap();

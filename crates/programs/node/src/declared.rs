@@ -58,7 +58,7 @@ fn warn_of_differences(snapshot: &Snapshot, config: &Config, names: &[String]) {
 }
 
 async fn follow(meta: MetaHandle, config: Config, names: Vec<String>, mut waiting: Vec<String>) {
-    let mut unreported = concurrency::configured(&config);
+    let mut unreported = concurrency::configured_scopes(&config);
     loop {
         // Subscribe before reading, so that no change is missed.
         let changed = meta.changed();

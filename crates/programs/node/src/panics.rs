@@ -71,7 +71,7 @@ pub(crate) fn message(payload: &(dyn Any + Send)) -> &str {
 }
 
 /// From this call on, a panic ends the process.
-pub(crate) fn serving() {
+pub(crate) fn abort_on_panic() {
     SERVING.store(true, Ordering::SeqCst);
 }
 
@@ -93,7 +93,7 @@ mod tests {
             install_hook();
             // Caught while starting.
             assert!(panic_elsewhere().is_err());
-            serving();
+            abort_on_panic();
             let _ = panic_elsewhere();
             unreachable!("the process went on");
         }

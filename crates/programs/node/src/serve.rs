@@ -134,7 +134,7 @@ fn serve_boxed(
                 () = signals.first() => return Ok(()),
                 () = input.ends() => return Ok(()),
             };
-            panics::serving();
+            panics::abort_on_panic();
             let becomes_ready = async {
                 node.become_ready().await;
                 info!(

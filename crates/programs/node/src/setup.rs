@@ -10,7 +10,7 @@ use everspan_types::checksum;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-fn sorted(values: &[impl ToString]) -> String {
+fn sorted_lines(values: &[impl ToString]) -> String {
     let mut texts: Vec<_> = values.iter().map(ToString::to_string).collect();
     texts.sort_unstable();
     texts.join("\n")
@@ -23,10 +23,10 @@ fn value(setting: SharedSetting, config: &Config, peers: &Peers) -> String {
     match setting {
         SharedSetting::AdminKey => is_set(auth.admin_key_file.path().is_some()),
         SharedSetting::TokenKeys => auth.jwt_keys.len().to_string(),
-        SharedSetting::TokenAudiences => sorted(&auth.jwt_audiences),
-        SharedSetting::TokenIssuers => sorted(&auth.jwt_issuers),
+        SharedSetting::TokenAudiences => sorted_lines(&auth.jwt_audiences),
+        SharedSetting::TokenIssuers => sorted_lines(&auth.jwt_issuers),
         SharedSetting::TokenClaim => auth.jwt_permissions_claim.clone(),
-        SharedSetting::CertificateGrants => sorted(&auth.certificates),
+        SharedSetting::CertificateGrants => sorted_lines(&auth.certificates),
         SharedSetting::ClientAuthority => {
             is_set(tls.client_authority.path().is_some() && tls.client_certificate_required)
         }

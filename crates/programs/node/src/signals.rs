@@ -108,7 +108,7 @@ impl Signals {
 mod tests {
     use super::*;
 
-    fn accepted(arrivals_ms: &[u64]) -> Vec<u64> {
+    fn accepted_arrivals(arrivals_ms: &[u64]) -> Vec<u64> {
         let (mut filter, start) = (InterruptFilter::default(), Instant::now());
         let arrivals = arrivals_ms.iter().copied();
         arrivals.filter(|ms| filter.accept(start + Duration::from_millis(*ms))).collect()
@@ -116,11 +116,11 @@ mod tests {
 
     #[test]
     fn a_ctrl_c_that_a_wrapper_repeats_counts_once() {
-        assert_eq!(accepted(&[0, 0, 5, 1_000, 1_005]), [0, 1_000]);
+        assert_eq!(accepted_arrivals(&[0, 0, 5, 1_000, 1_005]), [0, 1_000]);
     }
 
     #[test]
     fn duplicates_do_not_postpone_the_second_ctrl_c() {
-        assert_eq!(accepted(&[0, 100, 200, 300]), [0, 300]);
+        assert_eq!(accepted_arrivals(&[0, 100, 200, 300]), [0, 300]);
     }
 }

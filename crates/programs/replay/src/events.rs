@@ -40,20 +40,20 @@ pub(crate) fn next_id(events: &[HistoryEvent]) -> i64 {
 }
 
 /// The events through the commands of the last completed task. Empty if there is no such task.
-pub(crate) fn handled(events: &[HistoryEvent]) -> &[HistoryEvent] {
+pub(crate) fn handled_events(events: &[HistoryEvent]) -> &[HistoryEvent] {
     let Some(completed) = last_index(events, EventType::WorkflowTaskCompleted) else { return &[] };
     let commands = events[completed + 1..].iter().take_while(|e| is_of_command(e.event_type()));
     &events[..=completed + commands.count()]
 }
 
-/// What [`handled`] was before the last task completed.
+/// What [`handled_events`] was before the last task completed.
 pub(crate) fn before_last_task(events: &[HistoryEvent]) -> &[HistoryEvent] {
-    handled(&events[..last_index(events, EventType::WorkflowTaskCompleted).unwrap_or(0)])
+    handled_events(&events[..last_index(events, EventType::WorkflowTaskCompleted).unwrap_or(0)])
 }
 
 /// True if the worker may have completed its last task only to gain time for a local activity.
 pub(crate) fn ends_in_heartbeat(events: &[HistoryEvent]) -> bool {
-    let (done, rest) = events.split_at(handled(events).len());
+    let (done, rest) = events.split_at(handled_events(events).len());
     let scheduled = rest.iter().find(|e| e.event_type() == EventType::WorkflowTaskScheduled);
     let times = done.last().and_then(time_of).zip(scheduled.and_then(time_of));
     times
@@ -66,7 +66,7 @@ pub(crate) fn stuck_cause(events: &[HistoryEvent]) -> Option<StuckTaskCause> {
     if is_closed(events) {
         return None;
     }
-    let rest = &events[handled(events).len()..];
+    let rest = &events[handled_events(events).len()..];
     let mut inputs = rest.iter().take_while(|e| e.event_type() != EventType::WorkflowTaskStarted);
     let is_for_update = inputs.all(|event| {
         matches!(
@@ -101,7 +101,7 @@ pub(crate) fn with_pending_task(
     events: &[HistoryEvent],
     now: SystemTime,
 ) -> Option<Vec<HistoryEvent>> {
-    let done = handled(events).len();
+    let done = handled_events(events).len();
     let last = |kind| last_index(events, kind).filter(|index| *index >= done);
     let scheduled = last(EventType::WorkflowTaskScheduled);
     if is_closed(events) || (done > 0 && scheduled.is_none()) {

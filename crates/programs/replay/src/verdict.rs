@@ -61,11 +61,11 @@ pub(crate) struct RunCheck<'a> {
 
 impl RunCheck<'_> {
     pub(crate) fn has_tasks(&self) -> bool {
-        !self.handled().is_empty() || !events::is_closed(&self.run.events)
+        !self.handled_events().is_empty() || !events::is_closed(&self.run.events)
     }
 
-    fn handled(&self) -> &[HistoryEvent] {
-        let handled = events::handled(&self.run.events);
+    fn handled_events(&self) -> &[HistoryEvent] {
+        let handled = events::handled_events(&self.run.events);
         // A Go worker compares nothing once the workflow has returned.
         if self.sdk == SdkFamily::Go && events::is_closed(handled) {
             events::before_last_task(handled)
@@ -82,7 +82,7 @@ impl RunCheck<'_> {
     }
 
     async fn check(&self) -> Result<PassedRun, RunProblem> {
-        let handled = self.handled();
+        let handled = self.handled_events();
         if events::is_closed(handled) {
             self.query(handled).await?;
         } else if !handled.is_empty() {

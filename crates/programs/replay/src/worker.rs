@@ -111,7 +111,7 @@ impl WorkerProcess {
     }
 
     /// Waits until the worker ends by itself, and keeps its output from blocking it.
-    pub async fn ended(&mut self) -> ReplayError {
+    pub async fn wait_for_exit(&mut self) -> ReplayError {
         loop {
             self.output.read();
             if let Ok(Some(status)) = self.child.try_wait() {

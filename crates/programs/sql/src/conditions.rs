@@ -13,7 +13,7 @@ use crate::{
     schema::statuses,
     selects::TableUse,
     time,
-    tokens::{SqlToken, TokenKind, enclosed, outermost, split, split_at},
+    tokens::{SqlToken, TokenKind, inside_parentheses, outermost, split, split_at},
 };
 
 /// Deepest nesting of conditions that is looked at.
@@ -66,7 +66,7 @@ fn field_of(table: Table, column: &str) -> Option<FilterField> {
     })
 }
 
-fn joined(mut filters: Vec<String>, operator: &str) -> Option<String> {
+fn join_filters(mut filters: Vec<String>, operator: &str) -> Option<String> {
     filters.dedup();
     if filters.len() < 2 {
         return filters.pop();
@@ -76,11 +76,11 @@ fn joined(mut filters: Vec<String>, operator: &str) -> Option<String> {
 
 /// A filter for runs that pass any of these.
 pub(crate) fn any(filters: impl IntoIterator<Item = Option<String>>) -> Option<String> {
-    joined(filters.into_iter().collect::<Option<_>>()?, "OR")
+    join_filters(filters.into_iter().collect::<Option<_>>()?, "OR")
 }
 
 fn all(filters: impl IntoIterator<Item = Option<String>>) -> Option<String> {
-    joined(filters.into_iter().flatten().collect(), "AND")
+    join_filters(filters.into_iter().flatten().collect(), "AND")
 }
 
 /// The operands of the outermost OR or AND. `None` if they are not certain.
@@ -134,7 +134,7 @@ impl FilterBuilder<'_> {
                 return if (operator == "or") != is_negated { any(filters) } else { all(filters) };
             }
         }
-        match (tokens, enclosed(tokens)) {
+        match (tokens, inside_parentheses(tokens)) {
             (_, Some(inside)) => self.condition(inside, is_negated, depth + 1),
             ([not, rest @ ..], _) if not.is("not") => self.condition(rest, !is_negated, depth + 1),
             _ => self.predicate(tokens, is_negated),
@@ -158,7 +158,7 @@ impl FilterBuilder<'_> {
                     return None;
                 };
                 let (from, to) = (self.constant(from)?, self.constant(to)?);
-                all([compared(field, ">=", &from), compared(field, "<=", &to)])
+                all([comparison_filter(field, ">=", &from), comparison_filter(field, "<=", &to)])
             }
             ("glob", _) if !is_negated => {
                 let FilterField::Keyword(name) = self.field(left)? else { return None };
@@ -182,13 +182,13 @@ impl FilterBuilder<'_> {
         let row = |operator: &str| COMPARISONS.into_iter().find(|row| row.0 == operator);
         let (operator, _, mirrored) = row(if is_negated { row(operator)?.1 } else { operator })?;
         match self.field(left) {
-            Some(field) => compared(field, operator, &self.constant(right)?),
-            None => compared(self.field(right)?, mirrored, &self.constant(left)?),
+            Some(field) => comparison_filter(field, operator, &self.constant(right)?),
+            None => comparison_filter(self.field(right)?, mirrored, &self.constant(left)?),
         }
     }
 
     fn among(&mut self, left: &[SqlToken], list: &[SqlToken], is_negated: bool) -> Option<String> {
-        let (field, list) = (self.field(left)?, split(enclosed(list)?, &[","]));
+        let (field, list) = (self.field(left)?, split(inside_parentheses(list)?, &[","]));
         let values: Vec<String> =
             list.iter().map(|one| self.constant(one)).collect::<Option<_>>()?;
         let name = keyword_name(field, &values)?;
@@ -210,7 +210,9 @@ impl FilterBuilder<'_> {
             [column] => column,
             [table, dot, column] if dot.is(".") && table.name() == Some(self.used.alias) => column,
             [date, rest @ ..] if date.is("date") && rest.len() <= 5 => {
-                let FilterField::Time(name) = self.field(enclosed(rest)?)? else { return None };
+                let FilterField::Time(name) = self.field(inside_parentheses(rest)?)? else {
+                    return None;
+                };
                 return Some(FilterField::Day(name));
             }
             _ => return None,
@@ -254,7 +256,7 @@ fn keyword_name(field: FilterField, values: &[impl AsRef<str>]) -> Option<&'stat
     }
 }
 
-fn compared(field: FilterField, operator: &str, value: &str) -> Option<String> {
+fn comparison_filter(field: FilterField, operator: &str, value: &str) -> Option<String> {
     let (name, before, after) = match field {
         FilterField::Time(name) => (name, 0, 0),
         // date() may round up.

@@ -137,7 +137,7 @@ impl<'w> JsonWriter<'w> {
         Self { is_array: false, ..Self::new(out, is_unsafe) }
     }
 
-    fn quoted(&self, text: &str) -> String {
+    fn json_string(&self, text: &str) -> String {
         let mut quoted = String::with_capacity(text.len() + 2);
         quoted.push('"');
         for c in text.chars() {
@@ -162,10 +162,10 @@ impl RowWriter for JsonWriter<'_> {
     fn begin(&mut self, columns: &[String]) -> io::Result<()> {
         for name in columns {
             // Readers keep only one of two equal keys.
-            let (mut key, mut count) = (self.quoted(name), 1);
+            let (mut key, mut count) = (self.json_string(name), 1);
             while self.keys.contains(&key) {
                 count += 1;
-                key = self.quoted(&format!("{name}:{count}"));
+                key = self.json_string(&format!("{name}:{count}"));
             }
             self.keys.push(key);
         }
@@ -184,7 +184,7 @@ impl RowWriter for JsonWriter<'_> {
                 ResultValue::Null => "null".into(),
                 ResultValue::Integer(number) => number.to_string(),
                 ResultValue::Real(number) => real(*number),
-                ResultValue::Text(text) => self.quoted(text),
+                ResultValue::Text(text) => self.json_string(text),
             };
             write!(self.out, "{}{key}: {value}", if at == 0 { "" } else { ", " })?;
         }

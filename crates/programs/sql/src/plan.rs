@@ -41,7 +41,7 @@ pub struct StatementPlan {
 }
 
 /// The columns that a statement needs of a table. `None` if it does not read the table.
-fn needed(
+fn needed_columns(
     tokens: &[SqlToken],
     reported: &ReportedColumns,
     table: Table,
@@ -78,7 +78,7 @@ impl StatementPlan {
     ) -> Self {
         let (mut reads, mut constants) = (Vec::new(), Vec::new());
         for table in Table::ALL {
-            let Some(columns) = needed(tokens, reported, table) else { continue };
+            let Some(columns) = needed_columns(tokens, reported, table) else { continue };
             let filter = selects::uses(tokens, table.name()).and_then(|uses| {
                 conditions::any(uses.into_iter().map(|used| {
                     let constants = &mut constants;

@@ -32,7 +32,7 @@ const BEFORE_OPERAND: &str =
     "all and between by case distinct else from having is like not on or select then when where";
 
 /// The form that all spellings of a status share.
-fn folded(text: &str) -> String {
+fn canonical_form(text: &str) -> String {
     let text = text.to_ascii_lowercase().replace(['_', '-', ' '], "");
     text.trim_start_matches("workflowexecutionstatus").replace("cancelled", "canceled")
 }
@@ -174,7 +174,8 @@ pub(crate) fn normalize(
         let known: BTreeSet<&str> = tables.into_iter().flat_map(schema::statuses).collect();
         for at in literals {
             let literal = &uses.0[at];
-            let status = known.iter().find(|name| folded(name) == folded(&literal.text));
+            let status =
+                known.iter().find(|name| canonical_form(name) == canonical_form(&literal.text));
             let value = match (status, function) {
                 (Some(status), Some("lower")) => status.to_ascii_lowercase(),
                 (Some(status), Some(_)) => status.to_ascii_uppercase(),

@@ -113,7 +113,7 @@ pub(crate) fn split<'t>(tokens: &'t [SqlToken], separators: &[&str]) -> Vec<&'t 
 }
 
 /// What is inside, if one pair of parentheses encloses all tokens.
-pub(crate) fn enclosed(tokens: &[SqlToken]) -> Option<&[SqlToken]> {
+pub(crate) fn inside_parentheses(tokens: &[SqlToken]) -> Option<&[SqlToken]> {
     let [open, inside @ .., close] = tokens else { return None };
     let is_one = inside.iter().all(|token| token.depth > open.depth);
     (open.is("(") && close.is(")") && is_one).then_some(inside)

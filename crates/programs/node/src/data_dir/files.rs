@@ -16,13 +16,13 @@ pub(super) const SPARE: &str = "everspan.spare";
 pub(super) const LOCK: &str = "everspan.lock";
 pub(super) const JOINED: &str = "everspan.joined";
 
-pub(super) fn unfinished(name: &str) -> String {
+pub(super) fn temporary_name(name: &str) -> String {
     format!("{name}.new")
 }
 
 /// Replaces a file atomically: writes and syncs a new file, renames it, and syncs the rename.
 pub(super) fn replace(path: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let beside = path.join(unfinished(name));
+    let beside = path.join(temporary_name(name));
     let mut file = File::create(&beside)?;
     file.write_all(content)?;
     file.sync_all()?;

@@ -101,7 +101,7 @@ impl StartContext<'_> {
             placement,
             frontend: frontend.clone(),
             limits: limits.clone(),
-            configured_limits: crate::concurrency::configured(self.config),
+            configured_limits: crate::concurrency::configured_scopes(self.config),
             drills,
             backup,
         };
