@@ -67,7 +67,7 @@ const RUN_AUDITS: &[(Check, RunAudit)] = &[
     (Check::UpdateOrder, |run, _, _| events::updates(run)),
     (Check::Timers, |run, record, _| events::timers(run, record)),
     (Check::Causes, |run, record, _| events::causes(run, record)),
-    (Check::Fold, |run, _, _| events::folded(run)),
+    (Check::Fold, |run, _, _| events::replay_matches_state(run)),
     (Check::OneOpenRun, |run, _, _| {
         ensure(run.closed <= run.replaced, "a later run began beside it")
     }),
@@ -80,7 +80,7 @@ const RUN_AUDITS: &[(Check, RunAudit)] = &[
     (Check::AnswerOrder, messages::answers),
     (Check::Signals, messages::signals),
     (Check::Cancels, messages::cancels),
-    (Check::ChildStarts, children::requested),
+    (Check::ChildStarts, children::requested_once),
     (Check::ChildReports, children::reports),
     (Check::ClosePolicies, children::close_policies),
     (Check::Operations, operations::check),

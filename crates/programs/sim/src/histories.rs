@@ -59,7 +59,7 @@ pub(crate) fn time(event: &HistoryEvent) -> Time {
 }
 
 /// The status that an event gives to a run if it closes it.
-pub(crate) fn closing(kind: EventType) -> Option<Status> {
+pub(crate) fn closing_status(kind: EventType) -> Option<Status> {
     Some(match kind {
         EventType::WorkflowExecutionCompleted => Status::Completed,
         EventType::WorkflowExecutionFailed => Status::Failed,
@@ -299,7 +299,7 @@ impl Histories {
     }
 
     /// The commit by which all messages that were sent until `sent` had arrived, and those that they caused.
-    pub(crate) fn delivered(&self, sent: Commit) -> Commit {
+    pub(crate) fn delivered_by(&self, sent: Commit) -> Commit {
         let first = self.quiet.partition_point(|quiet| *quiet < sent);
         self.quiet.get(first).copied().unwrap_or(Commit::NEVER)
     }

@@ -70,7 +70,7 @@ impl NodeContext<'_> {
         self.sched.after(wait, SimEvent::Node(at, event));
     }
 
-    pub(crate) fn mutated(&self, mutation: Mutation) -> bool {
+    pub(crate) fn has_mutation(&self, mutation: Mutation) -> bool {
         self.setup.mutation == Some(mutation)
     }
 }
@@ -199,8 +199,8 @@ impl NodeProcess {
                 self.is_tick_due = true;
                 return Ok(self.log_retries || self.write_log(cx));
             }
-            NodeEvent::Broken { number, was_sent } => self.post.broken(cx, number, was_sent),
-            NodeEvent::Gone(node) => self.post.gone(cx, node),
+            NodeEvent::Broken { number, was_sent } => self.post.fail_request(cx, number, was_sent),
+            NodeEvent::Gone(node) => self.post.handle_disconnect(cx, node),
             NodeEvent::Retry(number) => self.post.retry_request(cx, number),
             NodeEvent::OfferSoft => {
                 for shard in self.shards.values_mut() {

@@ -106,7 +106,7 @@ pub(crate) struct CallRecord {
 
 impl CallRecord {
     /// Successful answers.
-    pub(crate) fn acknowledged(&self) -> impl DoubleEndedIterator<Item = &Reply> {
+    pub(crate) fn successful_replies(&self) -> impl DoubleEndedIterator<Item = &Reply> {
         self.left.iter().filter_map(|left| left.result.as_deref().ok())
     }
 }
@@ -390,7 +390,7 @@ impl Observations {
         match &task {
             None => {}
             Some(StartedTask::Workflow(task)) => {
-                let task = &decoded(task);
+                let task = &decode_task(task);
                 let execution = task.workflow_execution.clone().unwrap_or_default();
                 sched.log(|| {
                     let what = if task.query.is_some() { "query" } else { "workflow task" };
@@ -502,7 +502,7 @@ impl Observations {
 }
 
 /// A workflow task with decoded events.
-pub(crate) fn decoded(task: &PolledWorkflowTask) -> api::PollWorkflowTaskQueueResponse {
+pub(crate) fn decode_task(task: &PolledWorkflowTask) -> api::PollWorkflowTaskQueueResponse {
     task.clone().decode_events().unwrap_or_default()
 }
 

@@ -105,7 +105,7 @@ fn sum<'a>(parts: impl Iterator<Item = &'a Traffic>) -> Traffic {
 /// # Errors
 /// If the cluster does not do its work.
 pub fn measure_scale(nodes: u32) -> Result<ScaleReport, ScaleError> {
-    let mut cluster = CountedCluster::started(nodes)?;
+    let mut cluster = CountedCluster::new_running(nodes)?;
 
     cluster.run_for(IDLE_MEASUREMENT_TIME)?;
     let mut senders = std::mem::take(&mut cluster.traffic.by_sender);
@@ -169,7 +169,7 @@ struct CountedCluster {
 }
 
 impl CountedCluster {
-    fn started(nodes: u32) -> Result<Self, ScaleError> {
+    fn new_running(nodes: u32) -> Result<Self, ScaleError> {
         let world = Simulation::new(0, Scheduler::new(0, false), setup(nodes));
         let world = world.map_err(ScaleError::Violation)?;
         let mut cluster = Self { world, traffic: TrafficCounter::default(), closed: 0 };

@@ -162,7 +162,7 @@ impl Scheduler {
     }
 
     /// Time since the start, on a monotonic clock.
-    pub(crate) fn counted(&self) -> Duration {
+    pub(crate) fn monotonic_time(&self) -> Duration {
         self.now.since(BEGIN)
     }
 

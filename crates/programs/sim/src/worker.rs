@@ -29,7 +29,7 @@ use crate::{
     record::{
         Issuer, Observations,
         calls::{CallKind, RetryBudget, new_op},
-        decoded, own_events, uncertain,
+        decode_task, own_events, uncertain,
     },
     sched::{Scheduler, SimEvent},
     setup::{QUEUE, Setup},
@@ -164,7 +164,7 @@ impl Workers {
     pub(crate) fn take(&mut self, cx: &mut WorkerContext<'_>, worker: usize, task: StartedTask) {
         match task {
             StartedTask::Workflow(task) => {
-                let task = decoded(&task);
+                let task = decode_task(&task);
                 match task.query {
                     Some(_) => self.take_query(cx, worker, &task),
                     None => self.take_workflow_task(cx, worker, &task),
@@ -383,7 +383,7 @@ impl Workers {
     }
 
     /// Handles the answer to a worker's call.
-    pub(crate) fn answered(
+    pub(crate) fn handle_reply(
         &mut self,
         cx: &mut WorkerContext<'_>,
         worker: usize,
@@ -397,7 +397,7 @@ impl Workers {
                 self.cancel_requested.insert(r.task_token.to_vec());
             }
             (Call::StartWorkflowExecution(r), Reply::StartWorkflowExecution(reply)) => {
-                self.begun(cx, worker, &r.workflow_id, &reply.run_id)
+                self.notify_operation_started(cx, worker, &r.workflow_id, &reply.run_id)
             }
             (_, Reply::RespondWorkflowTaskCompleted(reply)) => {
                 if let Some(task) = &reply.workflow_task {

@@ -35,29 +35,29 @@ use crate::{
 
 /// Calls of clients in every seed.
 pub(crate) const CALLS: &[CallKind] = &[
-    row("start", 20, start, writes::started),
-    row("signal", 25, signal, writes::signaled),
+    row("start", 20, start, writes::check_start),
+    row("signal", 25, signal, writes::check_signal),
     row("signal-with-start", 12, signal_with_start, writes::started_and_signaled),
     row("cancel", 6, cancel, writes::cancel_requested),
-    row("terminate", 2, terminate, writes::terminated),
-    row("query", 8, query, reads::answered),
-    row("describe", 8, describe, reads::described),
+    row("terminate", 2, terminate, writes::check_terminate),
+    row("query", 8, query, reads::check_query),
+    row("describe", 8, describe, reads::check_describe),
     row("history", 8, history, reads::history_read),
     row("history-poll", 8, history_poll, reads::history_read),
     row("reset-sticky", 2, reset_sticky, writes::unstuck),
     row("history-reverse", 2, history_reverse, reads::reverse_read),
-    row("update", 10, update, writes::updated),
-    row("update-poll", 5, poll_update, writes::updated),
-    row("update-with-start", 5, update_with_start, writes::updated),
+    row("update", 10, update, writes::check_update),
+    row("update-poll", 5, poll_update, writes::check_update),
+    row("update-with-start", 5, update_with_start, writes::check_update),
     row("reset", 3, reset_run, writes::was_reset),
     row("workflow-options", 2, workflow_options, writes::options_set),
-    row("pause", 2, pause_run, writes::paused),
-    row("unpause", 4, unpause_run, writes::unpaused),
+    row("pause", 2, pause_run, writes::check_pause),
+    row("unpause", 4, unpause_run, writes::check_unpause),
 ];
 
 /// Further calls in some seeds. In the others, activities and closed runs take their course.
 pub(crate) const MEDDLING: &[CallKind] = &[
-    row("delete", 2, delete, writes::deleted),
+    row("delete", 2, delete, writes::check_delete),
     row("pause-activities", 3, pause_activities, writes::activities_paused),
     row("unpause-activities", 4, unpause_activities, writes::activities_unpaused),
     row("reset-activities", 3, reset_activities, writes::activities_reset),
@@ -74,10 +74,11 @@ const fn row(
 }
 
 /// The signal that ends an idle workflow after the faults.
-pub(crate) const CLOSER: CallKind = row("closing signal", 0, signal, writes::signaled);
+pub(crate) const CLOSER: CallKind = row("closing signal", 0, signal, writes::check_signal);
 /// Terminates a workflow that would never end.
-pub(crate) const TERMINATOR: CallKind = row("closing terminate", 0, terminate, writes::terminated);
-pub(crate) const UNPAUSE: CallKind = row("closing unpause", 0, unpause_run, writes::unpaused);
+pub(crate) const TERMINATOR: CallKind =
+    row("closing terminate", 0, terminate, writes::check_terminate);
+pub(crate) const UNPAUSE: CallKind = row("closing unpause", 0, unpause_run, writes::check_unpause);
 pub(crate) const UNPAUSE_ACTIVITIES: CallKind =
     row("closing unpause of activities", 0, unpause_activities, writes::activities_unpaused);
 

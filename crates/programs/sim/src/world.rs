@@ -78,7 +78,7 @@ pub struct Report {
 }
 
 impl Report {
-    fn failed(seed: u64, what: String) -> Self {
+    fn from_failure(seed: u64, what: String) -> Self {
         let counts = Counts::default();
         let violations = vec![Violation { check: Check::NodeFailures, what }];
         Self { seed, violations, digest: 0, lines: Vec::new(), counts }
@@ -151,7 +151,7 @@ pub fn run(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report {
     catch_unwind(|| simulate(seed, mutation, keeps_lines)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason");
-        Report::failed(seed, format!("panic: {text}"))
+        Report::from_failure(seed, format!("panic: {text}"))
     })
 }
 
@@ -180,7 +180,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     sched.log(|| format!("{setup:?}"));
     let mut world = match Simulation::new(seed, sched, setup) {
         Ok(world) => world,
-        Err(error) => return Report::failed(seed, error),
+        Err(error) => return Report::from_failure(seed, error),
     };
     world.live();
     world.report()
@@ -573,7 +573,8 @@ impl Simulation {
         let counts = Counts {
             runs: runs as u64,
             calls: ops.iter().filter(|op| op.attempts > 0).count() as u64,
-            acknowledged: ops.iter().filter(|op| op.acknowledged().next().is_some()).count() as u64,
+            acknowledged: ops.iter().filter(|op| op.successful_replies().next().is_some()).count()
+                as u64,
             crashes: self.machines.iter().map(|m| m.generation).sum(),
             activities: self.record.attempts.values().flatten().count() as u64,
             cuts: self.backup.cuts,

@@ -25,7 +25,10 @@ fn changes(run: &Run) -> impl Iterator<Item = (Commit, &Activity, &Activity)> {
 }
 
 /// The committed states of an attempt until it left its node.
-fn recorded<'a>(run: &'a Run, task: &'a DeliveredAttempt) -> impl Iterator<Item = &'a Activity> {
+fn committed_states<'a>(
+    run: &'a Run,
+    task: &'a DeliveredAttempt,
+) -> impl Iterator<Item = &'a Activity> {
     let states = run.states_in(TimeSpan { from: run.created.at, until: task.at });
     let states = states.filter_map(|state| state.activities.get(&task.scheduled_event_id));
     states.filter(|activity| stamp(activity) == Some(task.stamp))
@@ -34,7 +37,7 @@ fn recorded<'a>(run: &'a Run, task: &'a DeliveredAttempt) -> impl Iterator<Item 
 /// A worker gets only attempts whose start is committed. Their numbers ascend, within the retry policy.
 pub(super) fn numbers(run: &Run, record: &Observations, _: &Histories) -> CheckResult {
     for task in record.attempts.get(&run.id).into_iter().flatten() {
-        if !recorded(run, task).any(|activity| activity.attempt == task.attempt) {
+        if !committed_states(run, task).any(|activity| activity.attempt == task.attempt) {
             return Err(format!("no start was committed for {task:?}"));
         }
     }
@@ -65,7 +68,7 @@ pub(super) fn numbers(run: &Run, record: &Observations, _: &Histories) -> CheckR
 pub(super) fn heartbeats(run: &Run, record: &Observations, _: &Histories) -> CheckResult {
     let beat = |activity: &Activity| payload::number(activity.heartbeat_details.as_ref());
     for task in record.attempts.get(&run.id).into_iter().flatten() {
-        if !recorded(run, task).any(|activity| beat(activity) == task.heartbeat) {
+        if !committed_states(run, task).any(|activity| beat(activity) == task.heartbeat) {
             return Err(format!("{task:?} lacks the last heartbeat"));
         }
     }

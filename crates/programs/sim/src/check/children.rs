@@ -29,7 +29,7 @@ fn is_child(child: &Run, parent: &Run, initiated: i64, histories: &Histories) ->
 }
 
 /// A child's parent requested it, and it started once.
-pub(super) fn requested(run: &Run, _: &Observations, histories: &Histories) -> CheckResult {
+pub(super) fn requested_once(run: &Run, _: &Observations, histories: &Histories) -> CheckResult {
     let Some((parent, initiated)) = &run.parent else { return Ok(()) };
     let parent = histories.run(parent)?;
     if request(parent, *initiated)?.workflow_id != run.workflow_id {
@@ -135,7 +135,7 @@ pub(super) fn close_policies(
             continue;
         }
         let from = run.closed.max(child.created);
-        let span = TimeSpan::between(from, histories.delivered(from));
+        let span = TimeSpan::between(from, histories.delivered_by(from));
         let is_applied = histories.targets(id, "", span).any(|(latest, state)| {
             let is_asked =
                 policy == ParentClosePolicy::RequestCancel && state.info.cancel_requested;

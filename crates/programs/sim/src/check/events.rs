@@ -9,7 +9,7 @@ use everspan_proto::{
 };
 
 use crate::{
-    histories::{Run, SCHEDULER, closes_activity, closing, time},
+    histories::{Run, SCHEDULER, closes_activity, closing_status, time},
     record::{Observations, calls::CheckResult},
 };
 
@@ -27,7 +27,7 @@ pub(super) fn shape(run: &Run) -> CheckResult {
     let closes: Vec<i64> = run
         .events
         .iter()
-        .filter(|e| closing(e.event_type()).is_some())
+        .filter(|e| closing_status(e.event_type()).is_some())
         .map(|e| e.event_id)
         .collect();
     let last = run.events.last().map_or(0, |e| e.event_id);
@@ -205,7 +205,7 @@ pub(super) fn causes(run: &Run, record: &Observations) -> CheckResult {
 }
 
 /// Replaying the events gives the stored state.
-pub(super) fn folded(run: &Run) -> CheckResult {
+pub(super) fn replay_matches_state(run: &Run) -> CheckResult {
     let held = run.state.buffered.values().map(|b| &b.0);
     let (mut read, mut stored) = (fold::replay(&run.events, held), run.state.clone());
     for state in [&mut read, &mut stored] {

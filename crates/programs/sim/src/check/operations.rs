@@ -11,7 +11,7 @@ use everspan_proto::{
 use everspan_types::Time;
 
 use crate::{
-    commands::nexus::called,
+    commands::nexus::handler_workflow_id,
     histories::{Histories, Run, closes_operation, time},
     record::{Observations, calls::CheckResult},
 };
@@ -43,7 +43,7 @@ pub(super) fn check(run: &Run, record: &Observations, histories: &Histories) -> 
         let Some(scheduled) = closes_operation(event) else { continue };
         let operation =
             open.remove(&scheduled).ok_or_else(|| format!("event {id} closes no operation"))?;
-        let workflow_id = called(&operation.request.request_id);
+        let workflow_id = handler_workflow_id(&operation.request.request_id);
         let mut ends = histories.of(&workflow_id).filter(|run| run.next_run().is_none());
         if event.event_type() != EventType::NexusOperationTimedOut {
             if operation.is_started && !ends.any(|end| outcome_of(end) == event.event_type()) {
@@ -66,11 +66,11 @@ pub(super) fn check(run: &Run, record: &Observations, histories: &Histories) -> 
             .find(|(_, state)| state.started_operations().any(|id| id == scheduled));
         let arrival = |end: &Run| {
             if run.created < end.closed {
-                return Some(histories.delivered(end.closed));
+                return Some(histories.delivered_by(end.closed));
             }
             // A reset run asks for an earlier outcome, once it knows of the start.
             let asked = started.filter(|_| !record.is_before_upgrade(run.started_at))?.0;
-            Some(histories.delivered(asked)).filter(|arrival| *arrival < end.deleted)
+            Some(histories.delivered_by(asked)).filter(|arrival| *arrival < end.deleted)
         };
         if ends.filter_map(arrival).any(|arrival| arrival < timed_out) {
             return Err(format!(

@@ -160,12 +160,13 @@ fn is_outdated(
     histories: &Histories,
 ) -> bool {
     let Call::UpdateSchedule(update) = &op.request.call else { return false };
-    let described = ops.iter().flat_map(|op| op.acknowledged()).find_map(|reply| match reply {
-        Reply::DescribeSchedule(r) if r.conflict_token == update.conflict_token => {
-            r.schedule.as_ref()
-        }
-        _ => None,
-    });
+    let described =
+        ops.iter().flat_map(|op| op.successful_replies()).find_map(|reply| match reply {
+            Reply::DescribeSchedule(r) if r.conflict_token == update.conflict_token => {
+                r.schedule.as_ref()
+            }
+            _ => None,
+        });
     let mut states = histories.targets(&op.request.workflow_id, "", span);
     described.is_some_and(|described| states.any(|(_, state)| state_of(state) != described.state))
 }
@@ -233,7 +234,7 @@ impl ScheduleTimeline {
                 }
             }
             Call::DescribeSchedule(_) if op.kind.name == LAST_DESCRIBE.name => {
-                if let Some(Reply::DescribeSchedule(r)) = op.acknowledged().next_back() {
+                if let Some(Reply::DescribeSchedule(r)) = op.successful_replies().next_back() {
                     self.last = Some((**r).clone());
                 }
             }
@@ -262,7 +263,7 @@ impl ScheduleTimeline {
     }
 
     /// Most actions that can count against the limit of period `n` when the second `at` is due.
-    fn spent(&self, n: usize, at: i64, taken: &BTreeMap<(i64, i32), &Run>) -> i64 {
+    fn counted_actions_max(&self, n: usize, at: i64, taken: &BTreeMap<(i64, i32), &Run>) -> i64 {
         let since = self.periods[..=n]
             .iter()
             .rfind(|period| period.is_defined)
@@ -288,7 +289,7 @@ impl ScheduleTimeline {
                 let starts_later = at > seconds(period.by) + 1;
                 let is_due = next.is_some_and(|next| at + rule.jitter < seconds(next.from));
                 let is_spent = rule.state.limited_actions
-                    && self.spent(n, at, taken) >= rule.state.remaining_actions;
+                    && self.counted_actions_max(n, at, taken) >= rule.state.remaining_actions;
                 let is_sure = starts_later && is_due && !is_spent;
                 *times.entry(at).or_default() |= is_sure;
             }

@@ -18,7 +18,7 @@ const DEVIATION_MAX: f64 = 5.0;
 pub(crate) fn check(record: &Observations, histories: &Histories, wrong: &mut Vec<String>) {
     for task in &record.handed_out {
         let Some(run) = histories.runs.get(&task.run) else { continue };
-        if let Some(version) = pinned(run, task.event)
+        if let Some(version) = pinned_version(run, task.event)
             && task.by.as_ref() != Some(&version)
         {
             wrong.push(format!(
@@ -31,7 +31,7 @@ pub(crate) fn check(record: &Observations, histories: &Histories, wrong: &mut Ve
 }
 
 /// The version that a run was pinned to before an event.
-fn pinned(run: &Run, before: i64) -> Option<Version> {
+fn pinned_version(run: &Run, before: i64) -> Option<Version> {
     let mut pinned = None;
     for event in run.events.iter().take_while(|event| event.event_id < before) {
         match &event.attributes {

@@ -48,6 +48,6 @@ pub(crate) fn operation_cancel(d: &mut CommandDraft<'_>) -> Option<Command> {
 }
 
 /// ID of the workflow that a handler starts for an operation's request ID.
-pub(crate) fn called(request_id: &str) -> String {
+pub(crate) fn handler_workflow_id(request_id: &str) -> String {
     format!("called-{request_id}")
 }

@@ -9,7 +9,7 @@ use everspan_proto::{
 };
 use everspan_types::Time;
 
-use super::{Commit, SCHEDULER, StoredRuns, TimeSpan, closing, journal::JournaledRun, time};
+use super::{Commit, SCHEDULER, StoredRuns, TimeSpan, closing_status, journal::JournaledRun, time};
 
 /// The reset that created a run.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl Run {
     }
 
     fn read(&mut self, event: &HistoryEvent) {
-        if let Some(status) = closing(event.event_type()) {
+        if let Some(status) = closing_status(event.event_type()) {
             self.status = status as i32;
         }
         match &event.attributes {

@@ -29,7 +29,7 @@ impl NodeProcess {
                 }
                 MailboxMessage::Log(LogMessage::Received(messages)) => {
                     for (group, mut message) in messages {
-                        if cx.mutated(Mutation::TrustOldDisks) {
+                        if cx.has_mutation(Mutation::TrustOldDisks) {
                             message.deprecated_priority = 0;
                         }
                         if let Err(error) = self.log.receive(group, message) {
@@ -62,7 +62,7 @@ impl NodeProcess {
     /// Carries out a replica's request to the log.
     fn log_action(&mut self, cx: &mut NodeContext<'_>, shard: u32, action: LogAction) {
         let group = u64::from(shard);
-        let forgets_notes = cx.mutated(crate::setup::Mutation::ForgetStartNotes);
+        let forgets_notes = cx.has_mutation(crate::setup::Mutation::ForgetStartNotes);
         // Earlier proposals may wait for the same write.
         let drops = self.drops_proposal && cx.sched.rng.chance(40);
         let mut refuse = |post: &mut Mailboxes, seq, reason: String| {

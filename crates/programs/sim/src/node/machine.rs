@@ -125,13 +125,13 @@ impl Machine {
             return Ok(());
         }
         let setup = cx.setup;
-        if cx.mutated(Mutation::SkipFsync) {
+        if cx.has_mutation(Mutation::SkipFsync) {
             self.fs.skip_sync(true);
         }
-        if cx.mutated(Mutation::SkipFlush) {
+        if cx.has_mutation(Mutation::SkipFlush) {
             self.store.skip_flushes();
         }
-        if cx.mutated(Mutation::SkipChecksums) {
+        if cx.has_mutation(Mutation::SkipChecksums) {
             self.store.skip_checksums();
         }
         let mut log = self.open_log(setup)?;
@@ -164,7 +164,7 @@ impl Machine {
             log_hangs_until: Time::ZERO,
             rows_fail: false,
             drops_proposal: false,
-            takes_any_term: cx.mutated(Mutation::AnyTerm),
+            takes_any_term: cx.has_mutation(Mutation::AnyTerm),
         };
         up.open_replicas(cx, &self.store)?;
         self.up = Some(up);

@@ -173,7 +173,7 @@ impl Mailboxes {
     }
 
     /// Number of messages in a mailbox.
-    pub(crate) fn pending(&self, to: Addr) -> usize {
+    pub(crate) fn pending_count(&self, to: Addr) -> usize {
         self.boxes.get(&to).map_or(0, VecDeque::len)
     }
 }

@@ -162,7 +162,7 @@ impl NodeProcess {
                 settled.next().map(|s| s.committed)
             };
             let committed = others.iter().filter_map(of_shard).max();
-            let committed = committed.or(cx.mutated(Mutation::LeaveEarly).then_some(0));
+            let committed = committed.or(cx.has_mutation(Mutation::LeaveEarly).then_some(0));
             if let Some(committed) = committed
                 && !self.leave(cx, machine, id, committed)
             {

@@ -172,7 +172,7 @@ impl MetaShell {
         applied: u64,
     ) {
         post.meta.applied = applied;
-        if !cx.mutated(Mutation::ForgetShows) || cx.sched.rng.chance(90) {
+        if !cx.has_mutation(Mutation::ForgetShows) || cx.sched.rng.chance(90) {
             if snapshot.has_other_concurrency_limits(&self.known.snapshot()) {
                 let wait = cx.sched.rng.millis(1, REROUTED_MAX_MS);
                 cx.after(wait, NodeEvent::ConcurrencyChanged);
@@ -200,7 +200,7 @@ impl MetaShell {
         cx.sched.log(|| format!("change {number} done at entry {index}"));
         cx.record.changes.end(cx.sched.now, number, Ok(index));
         let shown = self.known.snapshot();
-        if let Some(name) = cx.record.changes.missing(number, &shown) {
+        if let Some(name) = cx.record.changes.missing_namespace(number, &shown) {
             let me = cx.at.node;
             cx.record.fail(
                 Check::MetaChanges,
@@ -315,7 +315,7 @@ impl Mailboxes {
         }
     }
 
-    pub(crate) fn changed(
+    pub(crate) fn handle_change_reply(
         &mut self,
         cx: &mut NodeContext<'_>,
         mut changing: PendingChange,

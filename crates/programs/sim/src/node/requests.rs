@@ -212,7 +212,7 @@ impl Mailboxes {
         outcome: ReplyResult,
     ) {
         if peer_request_id.at == cx.at {
-            self.answered(cx, peer_request_id.number, outcome);
+            self.complete_request(cx, peer_request_id.number, outcome);
         } else if peer_request_id.at.node != cx.at.node {
             cx.send(
                 peer_request_id.at.node,
@@ -234,7 +234,7 @@ impl Mailboxes {
             }
             PeerMessage::Answer(peer_request_id, outcome) => {
                 if peer_request_id.at == cx.at {
-                    self.answered(cx, peer_request_id.number, *outcome);
+                    self.complete_request(cx, peer_request_id.number, *outcome);
                 }
                 return;
             }
@@ -262,20 +262,20 @@ impl Mailboxes {
     }
 
     /// Ends a request with its answer or an error.
-    fn answered(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
+    fn complete_request(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
         match self.requests.open.remove(&number) {
             Some(PendingRequest::ToLeader(pending) | PendingRequest::Moving(pending)) => {
-                self.found(cx, pending, outcome)
+                self.handle_leader_reply(cx, pending, outcome)
             }
             Some(PendingRequest::Poll(poll)) => {
                 let polled = match outcome {
                     Ok(NodeReply::PollReply(polled)) => *polled,
                     _ => return self.search_task(cx, number, poll),
                 };
-                self.polled(cx, poll, polled);
+                self.handle_poll_reply(cx, poll, polled);
             }
             Some(PendingRequest::ForwardedPoll { origin, .. }) => {
-                if outcome.is_ok() || !cx.mutated(Mutation::ForgetForwardedPolls) {
+                if outcome.is_ok() || !cx.has_mutation(Mutation::ForgetForwardedPolls) {
                     self.answer(cx, origin, outcome);
                 }
             }
@@ -283,7 +283,9 @@ impl Mailboxes {
                 self.retry_later(cx, outgoing)
             }
             None | Some(PendingRequest::OutgoingRequest(_)) => {}
-            Some(PendingRequest::Change(changing)) => self.changed(cx, changing, outcome),
+            Some(PendingRequest::Change(changing)) => {
+                self.handle_change_reply(cx, changing, outcome)
+            }
             Some(PendingRequest::MetaRows { number, .. }) => self.fetched_meta(cx, number, outcome),
             Some(PendingRequest::Rows { shard, number, .. }) => {
                 let mut others = self.routes.replicas(shard);
@@ -295,7 +297,7 @@ impl Mailboxes {
     }
 
     /// Ends a request that gets no answer. `was_sent` is false if the request never arrived.
-    pub(crate) fn broken(&mut self, cx: &mut NodeContext<'_>, number: u64, was_sent: bool) {
+    pub(crate) fn fail_request(&mut self, cx: &mut NodeContext<'_>, number: u64, was_sent: bool) {
         let error = match self.requests.open.get(&number) {
             Some(PendingRequest::ToLeader(pending)) if !was_sent => {
                 Error::Moved { shard: pending.shard, leader: 0 }
@@ -305,16 +307,16 @@ impl Mailboxes {
             }
             _ => Error::unavailable("no answer came"),
         };
-        self.answered(cx, number, Err(error));
+        self.complete_request(cx, number, Err(error));
     }
 
     /// The connection to a node broke, so requests to it get no answer.
-    pub(crate) fn gone(&mut self, cx: &mut NodeContext<'_>, node: u64) {
+    pub(crate) fn handle_disconnect(&mut self, cx: &mut NodeContext<'_>, node: u64) {
         let open = self.requests.open.iter();
         let lost: Vec<u64> =
             open.filter(|(_, open)| open.target() == Some(node)).map(|(n, _)| *n).collect();
         for number in lost {
-            self.broken(cx, number, true);
+            self.fail_request(cx, number, true);
         }
     }
 
@@ -371,10 +373,10 @@ impl Mailboxes {
         cx.sched.log(|| format!("node {me} sees {:?}", view.nodes().collect::<Vec<_>>()));
         let before = self.nodes.see(view.clone());
         for node in before.nodes().filter(|node| !view.has(*node)) {
-            self.gone(cx, node);
+            self.handle_disconnect(cx, node);
         }
         self.send_to_broker(cx, BrokerMessage::AllLocal(Broadcast::NodesChanged));
-        let is_notified = !cx.mutated(Mutation::ForgetAbsence);
+        let is_notified = !cx.has_mutation(Mutation::ForgetAbsence);
         for node in came_back(&before, &view, me).into_iter().filter(|_| is_notified) {
             for shard in (1..=cx.setup.all_shards()).map(ShardId) {
                 let outgoing = OutgoingRequest::to(node, BrokerRequest::Refresh { shard });

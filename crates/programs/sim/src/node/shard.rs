@@ -169,7 +169,7 @@ impl ShardShell {
         };
         Self {
             id,
-            replica: Replica::new(shard, options, cx.sched.counted()),
+            replica: Replica::new(shard, options, cx.sched.monotonic_time()),
             runs: BTreeMap::new(),
             timers: 0,
             wake: 0,
@@ -187,7 +187,7 @@ impl ShardShell {
     ) -> SimReplicaDriver {
         // Wall time, but never backwards.
         self.last_now = self.last_now.max(cx.now());
-        let is_ahead = is_early && cx.mutated(Mutation::EarlyTimers);
+        let is_ahead = is_early && cx.has_mutation(Mutation::EarlyTimers);
         SimReplicaDriver {
             mutation: cx.setup.mutation,
             waiting: cx.record.waiting.clone(),
@@ -207,9 +207,9 @@ impl ShardShell {
     ) -> ReplicaContext<'a, SimReplicaDriver> {
         ReplicaContext {
             now: driver.now,
-            counted: cx.sched.counted(),
+            counted: cx.sched.monotonic_time(),
             stalled: post.stalled.clone(),
-            is_congested: post.pending(Addr::Log) >= CONGESTED,
+            is_congested: post.pending_count(Addr::Log) >= CONGESTED,
             leader: post.routes.leader(self.replica.shard.id),
             driver,
         }
@@ -283,10 +283,10 @@ impl ShardShell {
         }
         if let RunInput::Call(_, request) = &mut input {
             match &mut request.call {
-                Call::SignalWorkflowExecution(r) if cx.mutated(Mutation::ForgetDedupe) => {
+                Call::SignalWorkflowExecution(r) if cx.has_mutation(Mutation::ForgetDedupe) => {
                     r.request_id.clear();
                 }
-                Call::PatchSchedule(r) if cx.mutated(Mutation::RepeatPatches) => {
+                Call::PatchSchedule(r) if cx.has_mutation(Mutation::RepeatPatches) => {
                     r.request_id.clear();
                 }
                 _ => {}
@@ -376,7 +376,7 @@ impl ShardShell {
                 Action::Refresh { is_adopted } => {
                     let bug =
                         if is_adopted { Mutation::ForgetAdopted } else { Mutation::ForgetOffers };
-                    if !cx.mutated(bug) {
+                    if !cx.has_mutation(bug) {
                         post.send_each(cx, post.owners.refresh(shard));
                     }
                 }
@@ -424,7 +424,7 @@ impl ShardShell {
                 }
                 Action::SendToRun { number, input, .. } => {
                     let is_forgotten = matches!(input, RunInput::Wake)
-                        && cx.mutated(Mutation::ForgetWakes)
+                        && cx.has_mutation(Mutation::ForgetWakes)
                         && cx.sched.rng.chance(10);
                     let input = if is_forgotten { RunInput::Refresh } else { input };
                     post.send(cx, Addr::Run(id, number), MailboxMessage::Run(input));

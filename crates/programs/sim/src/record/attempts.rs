@@ -77,7 +77,7 @@ impl AttemptLedger {
     }
 
     /// Those that cannot have ended: no clock has reached their timeout, and no call can have been about them.
-    pub(super) fn unfinished(&self) -> impl Iterator<Item = &StartedAttempt> {
+    pub(super) fn unfinished_attempts(&self) -> impl Iterator<Item = &StartedAttempt> {
         self.started.values().flatten().filter(|attempt| {
             attempt.deadline > self.clock
                 && self.called.get(&attempt.workflow_id).is_none_or(|at| *at < attempt.seen)

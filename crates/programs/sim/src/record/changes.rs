@@ -42,7 +42,7 @@ impl Changes {
     }
 
     /// The namespace that a change created, if a snapshot lacks it.
-    pub(crate) fn missing(&self, number: usize, shown: &Snapshot) -> Option<&str> {
+    pub(crate) fn missing_namespace(&self, number: usize, shown: &Snapshot) -> Option<&str> {
         let name = self.0.get(number)?.namespace.as_deref()?;
         (!shown.by_name.contains_key(name)).then_some(name)
     }
@@ -59,8 +59,9 @@ impl Changes {
         for (number, requested) in self.0.iter().enumerate() {
             match &requested.ended {
                 Some((_, Ok(_))) => {
-                    let lacks =
-                        |(_, shown): &&(u64, Arc<Snapshot>)| self.missing(number, shown).is_some();
+                    let lacks = |(_, shown): &&(u64, Arc<Snapshot>)| {
+                        self.missing_namespace(number, shown).is_some()
+                    };
                     if let Some((node, _)) = shown.iter().find(lacks) {
                         wrong.push(format!("node {node} lost change {number}: {requested:?}"));
                     }

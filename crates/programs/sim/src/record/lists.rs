@@ -59,7 +59,7 @@ pub(crate) struct RunList {
 
 impl Observations {
     /// Records a list that a node returns.
-    pub(crate) fn listed(
+    pub(crate) fn record_list(
         &mut self,
         sched: &mut Scheduler,
         query: &Query,

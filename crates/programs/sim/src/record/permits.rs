@@ -284,7 +284,7 @@ impl PermitLedger {
     }
 
     /// How many run at a gate, and those of them that have lent to none of the others.
-    fn running(&self, limit: &ConcurrencyLimit, key: &str) -> (usize, Vec<&LimitedWork>) {
+    fn running_at_gate(&self, limit: &ConcurrencyLimit, key: &str) -> (usize, Vec<&LimitedWork>) {
         let here =
             self.rows.keys().filter_map(|(_, run)| self.work.get(run)).flat_map(BTreeMap::values);
         let all: Vec<_> =
@@ -301,7 +301,7 @@ impl PermitLedger {
         let is_open = |run: RunId| {
             self.work.contains_key(&run) && self.rows.keys().any(|(_, other)| *other == run)
         };
-        let counted = self.attempts.unfinished().filter(|attempt| {
+        let counted = self.attempts.unfinished_attempts().filter(|attempt| {
             attempt.seen > self.upgraded.max(*activated)
                 && (limit.scope.task_queue() == Some(attempt.task_queue.as_str())
                     || limit.scope.activity_type() == Some(attempt.activity_type.as_str()))
@@ -318,7 +318,7 @@ impl PermitLedger {
         let Some((work, key)) = work.and_then(|work| Some((work, self.key(work, limit)?))) else {
             return false;
         };
-        let (count, working) = self.running(limit, key);
+        let (count, working) = self.running_at_gate(limit, key);
         // An orphan may never have learned of its ancestors.
         let id = work.chain.map(|id| id.to_string()).unwrap_or_default();
         let has_lender =
@@ -341,9 +341,13 @@ impl PermitLedger {
             else {
                 continue;
             };
-            let count =
-                self.running(limit, key).1.iter().filter(|other| !self.is_old_child(other)).count()
-                    + self.running_without_run(limit, key);
+            let count = self
+                .running_at_gate(limit, key)
+                .1
+                .iter()
+                .filter(|other| !self.is_old_child(other))
+                .count()
+                + self.running_without_run(limit, key);
             self.last_permits += u64::from(count == permits as usize);
             // What ran before a limit has claimed its permit, even beyond the limit, and passes it on.
             let activation = self

@@ -36,7 +36,7 @@ pub fn measure_idle_workers(
     workers: usize,
     restarts: u32,
 ) -> Result<WorkerMessages, ScaleError> {
-    let mut cluster = CountedCluster::started(nodes)?;
+    let mut cluster = CountedCluster::new_running(nodes)?;
     let polls = || (0..workers).map(|n| PollId { poller: FIRST_POLLER + n, number: 0 });
     polls().for_each(|id| poll(&mut cluster.world, id));
     let arrival = settle(&mut cluster)?;

@@ -63,11 +63,11 @@ mutations! {
     /// A worker's answer to a query without history counts, although the run has changed since.
     TrustCaches: [Linearizability], |s| s.late_queries();
     /// A node acknowledges some calls of each kind, and drops them.
-    IgnoreCalls: [Acknowledged, Linearizability], |s| s.meddling().favor(&["activity-cancel", "operation-cancel"]).with(|s| s.keepers = 1);
+    IgnoreCalls: [Acknowledged, Linearizability], |s| s.with_meddling().favor(&["activity-cancel", "operation-cancel"]).with(|s| s.keepers = 1);
     /// A node acknowledges deletions, and drops them.
-    IgnoreDeletes: [Acknowledged], |s| s.meddling().favor(&["delete"]);
+    IgnoreDeletes: [Acknowledged], |s| s.with_meddling().favor(&["delete"]);
     /// A deletion removes the latest run instead of the named one.
-    DeleteLatest: [Deletions], |s| s.meddling().one_id();
+    DeleteLatest: [Deletions], |s| s.with_meddling().one_id();
     /// A cancel request does not find its run.
     MissOpenRuns: [TrueRefusals], |s| s;
     /// Signals lose their senders.
@@ -174,11 +174,11 @@ mutations! {
 
     // Lagging replicas.
     /// Entries that were retained on disk arrive without their data.
-    LoseRetainedData: [EqualReplicas], |s| s.lagging(64 << 20);
+    LoseRetainedData: [EqualReplicas], |s| s.with_lagging_node(64 << 20);
     /// A leader never sends the entries that it has retained on disk.
-    NeverSendRetained: [Progress], |s| s.lagging(64 << 20);
+    NeverSendRetained: [Progress], |s| s.with_lagging_node(64 << 20);
     /// A copy that had to wait for its turn never begins.
-    NeverAdmitCopies: [Progress], |s| s.lagging(0).many_copies();
+    NeverAdmitCopies: [Progress], |s| s.with_lagging_node(0).many_copies();
 
     // Gray faults.
     /// A dead link gets no relay.

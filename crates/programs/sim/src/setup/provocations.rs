@@ -82,7 +82,7 @@ impl Setup {
     }
 
     /// A node misses more entries than the others keep in memory.
-    pub(super) fn lagging(&mut self, retained_bytes_max: u64) -> &mut Self {
+    pub(super) fn with_lagging_node(&mut self, retained_bytes_max: u64) -> &mut Self {
         (self.lag_bytes_max, self.retained_bytes_max, self.faults_max) = (1, retained_bytes_max, 1);
         self.checkpoint_every = Duration::from_millis(200);
         self.cluster().faults(2_000, &["a node is cut off"])
@@ -100,7 +100,7 @@ impl Setup {
     /// Replicas catch up from retained entries or by copies, while leaders change and nodes crash.
     pub(crate) fn any_lag(&mut self) {
         let retained_bytes_max = self.retained_bytes_max;
-        self.plain().lagging(retained_bytes_max).many_copies().seconds(20).faults_max = 6;
+        self.plain().with_lagging_node(retained_bytes_max).many_copies().seconds(20).faults_max = 6;
         self.faults(3_000, &["a node is cut off", "leaders move", "crash"]);
     }
 
@@ -216,7 +216,7 @@ impl Setup {
         (self.loss, self.duplication, self.laziness, self.queue_rate) = (0, 20, 0, None);
         (self.clients, self.think_ms, self.table_bytes_max) =
             (4, 100 + self.think_ms / 4, 64 << 20);
-        self.meddling().seconds(20).faults(10_000, &["a proposal finds no room"]);
+        self.with_meddling().seconds(20).faults(10_000, &["a proposal finds no room"]);
     }
 
     pub(super) fn favor(&mut self, names: &'static [&'static str]) -> &mut Self {
@@ -224,7 +224,7 @@ impl Setup {
         self
     }
 
-    pub(super) fn meddling(&mut self) -> &mut Self {
+    pub(super) fn with_meddling(&mut self) -> &mut Self {
         self.meddles = true;
         self
     }

@@ -26,8 +26,8 @@ const fn row(name: &'static str, check: fn(&AcknowledgedCall<'_>) -> CheckResult
     CallKind { name, weight: 0, make: None, check: Some(check) }
 }
 
-pub(crate) const COMPLETE_TASK: CallKind = row("complete-task", completed);
-pub(crate) const FAIL_TASK: CallKind = row("fail-task", failed);
+pub(crate) const COMPLETE_TASK: CallKind = row("complete-task", check_task_completion);
+pub(crate) const FAIL_TASK: CallKind = row("fail-task", check_task_failure);
 /// The reply to the query shows its effect.
 pub(crate) const ANSWER_QUERY: CallKind =
     CallKind { name: "answer-query", weight: 0, make: None, check: None };
@@ -37,7 +37,7 @@ pub(crate) const COMPLETE_ACTIVITY_BY_ID: CallKind =
 pub(crate) const FAIL_ACTIVITY: CallKind = row("fail-activity", activity_failed);
 pub(crate) const CANCEL_ACTIVITY: CallKind = row("cancel-activity", activity_canceled);
 pub(crate) const ANSWER_REQUEST: CallKind = row("answer-request", request_answered);
-pub(crate) const BEGIN_OPERATION: CallKind = row("begin-operation", writes::started);
+pub(crate) const BEGIN_OPERATION: CallKind = row("begin-operation", writes::check_start);
 pub(crate) const END_OPERATION: CallKind = row("end-operation", writes::cancel_requested);
 pub(crate) const HEARTBEAT: CallKind = row("heartbeat", heartbeat);
 
@@ -61,7 +61,7 @@ fn run_of<'a>(p: &'a AcknowledgedCall<'_>, token: &[u8]) -> Result<(&'a Run, Tas
     Ok((p.histories.run(&token.run_id.to_string())?, token))
 }
 
-fn completed(p: &AcknowledgedCall<'_>) -> CheckResult {
+fn check_task_completion(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::RespondWorkflowTaskCompleted(r) = &p.op.request.call else { return Ok(()) };
     let (run, _) = run_of(p, &r.task_token)?;
     let is_it = |e: &&HistoryEvent| match &e.attributes {
@@ -101,7 +101,7 @@ fn refuses_only(r: &RespondWorkflowTaskCompletedRequest) -> bool {
         && messages.all(|body| body.type_url.ends_with("Rejection"))
 }
 
-fn failed(p: &AcknowledgedCall<'_>) -> CheckResult {
+fn check_task_failure(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::RespondWorkflowTaskFailed(r) = &p.op.request.call else { return Ok(()) };
     let (_, token) = run_of(p, &r.task_token)?;
     if token.attempt > 1

@@ -18,7 +18,7 @@ use everspan_types::NexusToken;
 
 use super::{WorkerContext, Workers, calls};
 use crate::{
-    commands::{failure, nexus::called},
+    commands::{failure, nexus::handler_workflow_id},
     payload,
     setup::QUEUE,
     violation::Check,
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// A worker's answer to a Nexus request.
-fn answered(task_token: bytes::Bytes, name: &str, variant: Variant) -> Call {
+fn nexus_response(task_token: bytes::Bytes, name: &str, variant: Variant) -> Call {
     Call::RespondNexusTaskCompleted(Box::new(api::RespondNexusTaskCompletedRequest {
         task_token,
         identity: name.to_owned(),
@@ -35,7 +35,7 @@ fn answered(task_token: bytes::Bytes, name: &str, variant: Variant) -> Call {
     }))
 }
 
-fn started(outcome: Outcome) -> Variant {
+fn start_response(outcome: Outcome) -> Variant {
     Variant::StartOperation(StartOperationResponse { variant: Some(outcome) })
 }
 
@@ -75,7 +75,7 @@ impl Workers {
                 });
                 cx.respond(by, &calls::ANSWER_REQUEST, &caller, wait, |name| {
                     let done = Variant::CancelOperation(CancelOperationResponse::default());
-                    answered(token, name, done)
+                    nexus_response(token, name, done)
                 });
             }
             None => cx.record.fail(Check::TaskContent, "a Nexus request asks for nothing"),
@@ -94,7 +94,7 @@ impl Workers {
         let answer = |cx: &mut WorkerContext<'_>, outcome: Outcome| {
             let token = token.clone();
             cx.respond(by, &calls::ANSWER_REQUEST, caller, wait, |name| {
-                answered(token, name, started(outcome))
+                nexus_response(token, name, start_response(outcome))
             });
         };
         match cx.sched.rng.below(if cx.is_winding_down { 8 } else { 11 }) {
@@ -121,7 +121,7 @@ impl Workers {
             _ => {}
         }
         // The ID derives from the operation, so that a repeated request starts no second workflow.
-        let workflow_id = called(&start.request_id);
+        let workflow_id = handler_workflow_id(&start.request_id);
         // Only one header field, without the handler's name: the order of a map's fields on the wire is
         // random, whatever the seed.
         let header = start.callback_header.clone();
@@ -147,7 +147,7 @@ impl Workers {
     }
 
     /// Notifies the caller that the operation's workflow has started.
-    pub(crate) fn begun(
+    pub(crate) fn notify_operation_started(
         &mut self,
         cx: &mut WorkerContext<'_>,
         worker: usize,
@@ -171,7 +171,7 @@ impl Workers {
         let links = link::to_nexus(&link).into_iter().collect();
         cx.respond(by, &calls::ANSWER_REQUEST, &caller.workflow_id, wait, |name| {
             let begun = Async { operation_token, links, ..Async::default() };
-            answered(token, name, started(Outcome::AsyncSuccess(begun)))
+            nexus_response(token, name, start_response(Outcome::AsyncSuccess(begun)))
         });
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// A query gets its own answer, from a worker that has seen all earlier signals. Only a paused run rejects it.
-pub(super) fn answered(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_query(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Reply::QueryWorkflow(r) = p.reply else { return Err("another reply".into()) };
     if r.query_rejected.is_some() {
         return p.must_have_state("was paused", |_, state| state.is_paused());
@@ -37,7 +37,7 @@ pub(super) fn answered(p: &AcknowledgedCall<'_>) -> CheckResult {
     })
 }
 
-pub(super) fn described(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_describe(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Reply::DescribeWorkflowExecution(r) = p.reply else { return Err("another reply".into()) };
     let Some(info) = &r.workflow_execution_info else { return Err("nothing described".into()) };
     p.must_have_state("was as described", |run, state| {

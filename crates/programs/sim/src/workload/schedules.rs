@@ -46,22 +46,22 @@ pub(crate) const BACKFILL: &str = "backfill";
 
 /// Calls for an existing schedule.
 pub(crate) const SCHEDULING: &[CallKind] = &[
-    row("describe-schedule", 30, describe, described),
-    row(TRIGGER, 14, trigger, triggered),
+    row("describe-schedule", 30, describe, check_describe),
+    row(TRIGGER, 14, trigger, check_trigger),
     // `check/schedules.rs` counts its actions.
     CallKind { name: BACKFILL, weight: 8, make: Some(backfill), check: None },
-    row("pause-schedule", 6, pause, changed),
-    row("unpause-schedule", 12, unpause, changed),
-    row("update-schedule", 10, update, changed),
-    row("delete-schedule", 4, delete, deleted),
+    row("pause-schedule", 6, pause, check_change),
+    row("unpause-schedule", 12, unpause, check_change),
+    row("update-schedule", 10, update, check_change),
+    row("delete-schedule", 4, delete, check_delete),
 ];
 
-pub(crate) const CREATE: CallKind = row("create-schedule", 0, create, changed);
+pub(crate) const CREATE: CallKind = row("create-schedule", 0, create, check_change);
 /// Pauses a schedule at the end.
-pub(crate) const STOP: CallKind = row("closing pause of a schedule", 0, pause, changed);
+pub(crate) const STOP: CallKind = row("closing pause of a schedule", 0, pause, check_change);
 /// Describes a schedule after its last action.
 pub(crate) const LAST_DESCRIBE: CallKind =
-    row("closing description of a schedule", 0, describe, described);
+    row("closing description of a schedule", 0, describe, check_describe);
 
 /// The schedule ID in the API, from the ID of the schedule's workflow.
 pub(crate) fn id_of(workflow_id: &str) -> &str {
@@ -207,19 +207,19 @@ pub(crate) fn state_of(state: &State) -> Option<ScheduleState> {
 }
 
 /// Each change of a schedule has its name in the notes.
-fn changed(p: &AcknowledgedCall<'_>) -> CheckResult {
+fn check_change(p: &AcknowledgedCall<'_>) -> CheckResult {
     p.must_have_state("had its notes", |_, state| {
         state_of(state).is_some_and(|s| s.notes == p.op.name)
     })
 }
 
-fn deleted(p: &AcknowledgedCall<'_>) -> CheckResult {
+fn check_delete(p: &AcknowledgedCall<'_>) -> CheckResult {
     let mut runs = p.histories.of(&p.op.request.workflow_id);
     ensure(runs.any(|run| p.span.has(run.closed)), "the schedule is still there")
 }
 
 /// A trigger that allows overlap starts its action at once.
-fn triggered(p: &AcknowledgedCall<'_>) -> CheckResult {
+fn check_trigger(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::PatchSchedule(r) = &p.op.request.call else { return Ok(()) };
     let Some(requested) = r.patch.as_ref().and_then(|patch| patch.trigger_immediately.as_ref())
     else {
@@ -233,7 +233,7 @@ fn triggered(p: &AcknowledgedCall<'_>) -> CheckResult {
 }
 
 /// Reported actions exist, and ended with the reported status.
-fn described(p: &AcknowledgedCall<'_>) -> CheckResult {
+fn check_describe(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Reply::DescribeSchedule(r) = p.reply else { return Err("another reply".into()) };
     let Some(info) = &r.info else { return Err("nothing described".into()) };
     for execution in &info.running_workflows {

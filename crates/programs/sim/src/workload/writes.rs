@@ -15,7 +15,7 @@ use crate::{
     record::calls::{AcknowledgedCall, CheckResult, ensure},
 };
 
-pub(crate) fn started(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(crate) fn check_start(p: &AcknowledgedCall<'_>) -> CheckResult {
     let (Call::StartWorkflowExecution(request), Reply::StartWorkflowExecution(r)) =
         (&p.op.request.call, p.reply)
     else {
@@ -39,7 +39,7 @@ fn began_or_found(
     ensure(p.span.overlaps(run.created, run.closed), "its run was closed")
 }
 
-pub(super) fn signaled(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_signal(p: &AcknowledgedCall<'_>) -> CheckResult {
     p.must_have_event(|a| signal_of(a).as_ref() == Some(&p.op.name))
 }
 
@@ -56,21 +56,21 @@ pub(crate) fn cancel_requested(p: &AcknowledgedCall<'_>) -> CheckResult {
     p.histories.must_be_canceling(&p.op.request.workflow_id, &p.op.named_run(), p.span)
 }
 
-pub(super) fn terminated(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_terminate(p: &AcknowledgedCall<'_>) -> CheckResult {
     p.must_have_event(|a| match a {
         Attributes::WorkflowExecutionTerminatedEventAttributes(a) => a.reason == p.op.name,
         _ => false,
     })
 }
 
-pub(super) fn paused(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_pause(p: &AcknowledgedCall<'_>) -> CheckResult {
     p.must_have_event(|a| match a {
         Attributes::WorkflowExecutionPausedEventAttributes(a) => a.identity == p.op.name,
         _ => false,
     })
 }
 
-pub(super) fn unpaused(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_unpause(p: &AcknowledgedCall<'_>) -> CheckResult {
     p.must_have_event(|a| match a {
         Attributes::WorkflowExecutionUnpausedEventAttributes(a) => a.identity == p.op.name,
         _ => false,
@@ -83,7 +83,7 @@ pub(super) fn was_reset(p: &AcknowledgedCall<'_>) -> CheckResult {
     ensure(reset.is_some_and(|reset| reset.by == p.op.name), "it did not begin that run")
 }
 
-pub(super) fn deleted(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_delete(p: &AcknowledgedCall<'_>) -> CheckResult {
     p.must_have_state("was deleted", |run, _| p.span.has(run.deleted))
 }
 
@@ -143,13 +143,13 @@ pub(super) fn activity_options_set(p: &AcknowledgedCall<'_>) -> CheckResult {
     })
 }
 
-pub(super) fn updated(p: &AcknowledgedCall<'_>) -> CheckResult {
+pub(super) fn check_update(p: &AcknowledgedCall<'_>) -> CheckResult {
     match p.reply {
         Reply::UpdateWorkflowExecution(r) => {
-            reached(p, r.update_ref.as_ref(), r.stage(), r.outcome.as_ref())
+            check_update_stage(p, r.update_ref.as_ref(), r.stage(), r.outcome.as_ref())
         }
         Reply::PollWorkflowExecutionUpdate(r) => {
-            reached(p, r.update_ref.as_ref(), r.stage(), r.outcome.as_ref())
+            check_update_stage(p, r.update_ref.as_ref(), r.stage(), r.outcome.as_ref())
         }
         Reply::ExecuteMultiOperation(r) => {
             let responses: Vec<_> = r.responses.iter().flat_map(|r| &r.response).collect();
@@ -158,14 +158,14 @@ pub(super) fn updated(p: &AcknowledgedCall<'_>) -> CheckResult {
                 return Err("the reply lacks an operation".into());
             };
             began_or_found(p, &start.run_id, &p.op.name, start.started)?;
-            reached(p, r.update_ref.as_ref(), r.stage(), r.outcome.as_ref())
+            check_update_stage(p, r.update_ref.as_ref(), r.stage(), r.outcome.as_ref())
         }
         _ => Err("another reply".into()),
     }
 }
 
 /// The run that the reply names had the update at this stage, with this outcome.
-fn reached(
+fn check_update_stage(
     p: &AcknowledgedCall<'_>,
     update: Option<&UpdateRef>,
     stage: Stage,

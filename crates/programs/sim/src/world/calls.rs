@@ -76,7 +76,7 @@ impl Simulation {
             let wait = self.sched.rng.millis(10, 1_000);
             self.sched.after(wait, SimEvent::Send(number));
         } else {
-            self.finished(number);
+            self.handle_call_end(number);
         }
     }
 
@@ -90,7 +90,7 @@ impl Simulation {
             Err(
                 Error::Unavailable(_) | Error::OutcomeUnknown | Error::ResourceExhausted { .. },
             ) => self.again(attempt.op),
-            Err(_) => self.finished(attempt.op),
+            Err(_) => self.handle_call_end(attempt.op),
             Ok(reply) => {
                 if let Issuer::Worker(worker, generation) = op.issuer
                     && self.workers.workers[worker].generation == generation
@@ -99,14 +99,14 @@ impl Simulation {
                     let Self { sched, record, setup, workers, is_winding_down, .. } = self;
                     let mut cx =
                         WorkerContext { sched, record, setup, is_winding_down: *is_winding_down };
-                    workers.answered(&mut cx, worker, &call, &reply);
+                    workers.handle_reply(&mut cx, worker, &call, &reply);
                 }
-                self.finished(attempt.op);
+                self.handle_call_end(attempt.op);
             }
         }
     }
 
-    pub(crate) fn finished(&mut self, number: usize) {
+    pub(crate) fn handle_call_end(&mut self, number: usize) {
         match self.record.ops[number].issuer {
             Issuer::Client(client) => {
                 let wait = self.sched.rng.millis(1, self.setup.think_ms);

@@ -35,7 +35,7 @@ type PermitFact = (u64, String, PermitId, bool);
 
 impl Simulation {
     fn concurrency_limits(&self) -> Option<Arc<ConcurrencyLimits>> {
-        self.decided().concurrency.get(&NAMESPACE).cloned()
+        self.latest_meta().concurrency.get(&NAMESPACE).cloned()
     }
 
     fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, action: ConcurrencyAction) {
@@ -86,7 +86,7 @@ impl Simulation {
         if !self.setup.has_concurrency_limits || (self.setup.has_rates && !knows_rates) {
             return;
         }
-        if !self.decided().by_id.contains_key(&NAMESPACE) {
+        if !self.latest_meta().by_id.contains_key(&NAMESPACE) {
             self.request_change(node, None, Change::Ensure(NAMESPACE, "simulated".into()));
             return;
         }

@@ -102,7 +102,7 @@ impl Simulation {
         if self.is_winding_down {
             return;
         }
-        let (kept, now) = (self.backup.timeline.kept(), self.sched.now);
+        let (kept, now) = (self.backup.timeline.log_retention_points(), self.sched.now);
         let mut reports = BTreeMap::new();
         for node in self.setup.nodes() {
             let machine = self.at(node).0;

@@ -26,7 +26,7 @@ const HEALING_TIMEOUT: Duration = Duration::from_secs(200);
 impl Simulation {
     /// True unless a disk is lost, or a group may still count on a lost one.
     pub(super) fn are_disks_healed(&self) -> bool {
-        let returned = self.decided().returned_ids();
+        let returned = self.latest_meta().returned_ids();
         let has_replaced = |machine: &Machine| {
             let Some(up) = &machine.up else { return false };
             let mut voters = up.log.statuses().into_iter().flat_map(|status| status.voters);
@@ -126,7 +126,7 @@ impl Simulation {
 
     /// Takes the next step for a node that has lost its log.
     pub(super) fn reincarnate(&mut self, node: u64) {
-        let decided = self.decided();
+        let decided = self.latest_meta();
         let (machine, cx) = self.at(node);
         if let Some(reason) = machine.up.as_ref().and_then(|up| up.log.amnesia()) {
             if !machine.identity.has_forgotten {
@@ -140,7 +140,7 @@ impl Simulation {
         if decided.nodes.get(&node) == Some(&dir) {
             (machine.identity.new_dir, machine.identity.has_forgotten) = (None, false);
             let incarnation =
-                if cx.mutated(Mutation::KeepIdentity) { 0 } else { decided.incarnation(node) };
+                if cx.has_mutation(Mutation::KeepIdentity) { 0 } else { decided.incarnation(node) };
             cx.sched.log(|| format!("node {node} returns as incarnation {incarnation}"));
             self.mount(node, &DiskImage { incarnation, ..DiskImage::default() });
             self.start_node(node);

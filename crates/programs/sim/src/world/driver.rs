@@ -143,7 +143,7 @@ impl Simulation {
         };
         let can_lead = |node: &u64, id| can_write(&self.machines, *node) && !is_damaged(*node, id);
         let facts = |id: ShardId| {
-            let wanted = self.placed(id).wanted;
+            let wanted = self.placement_of(id).wanted;
             let voters: BTreeSet<u64> = wanted.iter().copied().collect();
             let leader = leaders.get(&id);
             let caught_up = leader.map(|(_, s)| s.caught_up.iter().copied()).into_iter().flatten();
@@ -160,10 +160,10 @@ impl Simulation {
     }
 
     /// Where a shard's replicas belong now, and where they belonged before.
-    pub(crate) fn placed(&self, id: ShardId) -> ShardPlacement {
+    pub(crate) fn placement_of(&self, id: ShardId) -> ShardPlacement {
         let founded =
             || ShardPlacement { wanted: founding(&self.setup.nodes(), id), before: Vec::new() };
-        self.decided().placements.get(&id).cloned().unwrap_or_else(founded)
+        self.latest_meta().placements.get(&id).cloned().unwrap_or_else(founded)
     }
 
     fn act(&mut self, actions: Vec<PlacementAction>) {

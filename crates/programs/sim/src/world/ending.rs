@@ -162,7 +162,7 @@ impl Simulation {
 
     /// True until the meta group has recorded the end of each move. The last restart must find its rows unchanged.
     fn has_moving_replicas(&self) -> bool {
-        self.decided().placements.values().any(|placed| !placed.before.is_empty())
+        self.latest_meta().placements.values().any(|placed| !placed.before.is_empty())
     }
 
     /// True if messages between executions are not delivered yet.
@@ -188,15 +188,16 @@ impl Simulation {
 
     /// Open runs with their shards, as lists show them. None while a shard has no leader.
     fn open_runs(&self) -> Option<Vec<(u32, RunId)>> {
-        let runs = self.listed("ExecutionStatus = \"Running\" OR ExecutionStatus = \"Paused\"")?;
+        let runs =
+            self.list_runs("ExecutionStatus = \"Running\" OR ExecutionStatus = \"Paused\"")?;
         runs.into_iter().map(|(id, run)| Some((self.owner(&id)?, run))).collect()
     }
 
-    pub(crate) fn listed(&self, query: &str) -> Option<Vec<(String, RunId)>> {
+    pub(crate) fn list_runs(&self, query: &str) -> Option<Vec<(String, RunId)>> {
         // Only a leader has read all of its shard.
         let leaders = self.leaders()?;
         let slots = leaders.iter().map(|shell| shell.replica.shard.store.slot_record().slots);
-        if !Slots::are_all(slots) || !self.decided().moves.is_empty() {
+        if !Slots::are_all(slots) || !self.latest_meta().moves.is_empty() {
             return None;
         }
         let query = Query::parse(query, &|_| None).ok()?;
@@ -250,7 +251,7 @@ impl Simulation {
         }
         // The nodes have a minute to recover.
         let end = self.sched.now + Duration::from_secs(60);
-        while (self.listed("").is_none() || !self.meta_rests())
+        while (self.list_runs("").is_none() || !self.meta_rests())
             && let Some(event) = self.sched.pop(end)
         {
             if let SimEvent::Node(..)
@@ -289,7 +290,7 @@ impl Simulation {
         let faults = self.record.changes.faults(&shown);
         self.record.violations.extend(Check::MetaChanges.violations(faults));
         let mut stored = StoredRuns::new();
-        let Some(runs) = self.listed("") else {
+        let Some(runs) = self.list_runs("") else {
             return self.record.fail(Check::Progress, "the node does not come up at the end");
         };
         for (workflow_id, run) in runs {

@@ -17,7 +17,8 @@ pub(super) type LogStarts = BTreeMap<(NodeProcessId, u32), u64>;
 impl Simulation {
     /// Checks what a node's logs have dropped since its last log report.
     pub(super) fn check_kept_entries(&mut self, at: NodeProcessId, extents: &[LogExtent]) {
-        let needed: BTreeMap<u64, u64> = self.backup.timeline.kept().into_iter().collect();
+        let needed: BTreeMap<u64, u64> =
+            self.backup.timeline.log_retention_points().into_iter().collect();
         let bytes_of = |shard: u32| {
             let first = self.backup.log_starts.get(&(at, shard)).copied().unwrap_or(0);
             // The mirror ends with the last change. The node's log also keeps the empty entries of later elections.

@@ -43,7 +43,7 @@ impl Simulation {
 
     /// True if the task goes to this queue of workers, whether it takes part in a ramp or not.
     fn goes_to(&self, wait: &TaskWait, polled: &QueueKey) -> bool {
-        let (task, decided) = (&wait.task, self.decided());
+        let (task, decided) = (&wait.task, self.latest_meta());
         let queue =
             QueueKey { namespace: task.namespace, kind: task.kind, name: task.queue.clone() };
         let Some(route) = decided.route(&queue) else { return queue == *polled };
@@ -62,7 +62,7 @@ impl Simulation {
             && (self.is_winding_down || self.setup.queue_rate.is_none())
             && (self.setup.nodes == 1 || self.sched.network.is_healthy(now))
             && self.machines.iter().all(works)
-            && self.decided().moves.is_empty()
+            && self.latest_meta().moves.is_empty()
             && self.leaders().is_some_and(|all| {
                 all.iter().all(|s| !s.replica.shard.mode.is_frozen() && !s.replica.is_damaged())
             })

@@ -37,7 +37,7 @@ impl Simulation {
     /// former replicas.
     pub(crate) fn settle_members(&mut self, node: u64) {
         let mut settled = Vec::new();
-        for (id, placed) in &self.decided().placements {
+        for (id, placed) in &self.latest_meta().placements {
             if placed.before.is_empty() {
                 continue;
             }
@@ -62,7 +62,7 @@ impl Simulation {
     /// Moves two replicas of a shard in a row. Then their new nodes crash, and so does one of the old ones.
     pub(crate) fn shard_moves_twice(&mut self, _: u64) {
         let (id, mut others) = (ShardId(1), self.setup.nodes());
-        let placed = self.placed(id);
+        let placed = self.placement_of(id);
         others.retain(|node| !placed.wanted.contains(node));
         let leader = self.meta_leader().filter(|_| !self.setup.drives && placed.before.is_empty());
         let (Some(leader), &[a, b, c], &[d, e]) = (leader, &placed.wanted[..], &others[..]) else {
@@ -83,7 +83,7 @@ impl Simulation {
         }
         let is_drained = self.sched.rng.chance(30);
         for id in (1..=self.setup.all_shards()).map(ShardId) {
-            let placed = self.placed(id);
+            let placed = self.placement_of(id);
             let others: Vec<u64> =
                 self.setup.nodes().into_iter().filter(|n| !placed.wanted.contains(n)).collect();
             let position = placed.wanted.iter().position(|n| *n == node);

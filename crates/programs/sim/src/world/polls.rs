@@ -10,7 +10,7 @@ use everspan_types::{Poller as BrokerPoller, QueueKey, StartedTask};
 use super::Simulation;
 use crate::{
     message::{Packet, PollId},
-    record::decoded,
+    record::decode_task,
     sched::SimEvent,
     setup::{Mutation, NAMESPACE, QUEUE},
     versions,
@@ -84,7 +84,7 @@ impl Simulation {
         let worker = poller.worker;
         if poller.is_sticky
             && let Some(StartedTask::Workflow(task)) = &task
-            && let Some(queue) = scheduled_queue(&decoded(task))
+            && let Some(queue) = scheduled_queue(&decode_task(task))
             && queue == QUEUE
         {
             self.record.fail(Check::TaskContent, format!("a sticky poll got a task of {queue}"));

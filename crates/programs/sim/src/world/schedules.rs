@@ -41,7 +41,7 @@ impl Simulation {
             Some(op) if matches!(op.request.call, Call::DeleteSchedule(_)) => {
                 keeper.has_one = false;
             }
-            Some(op) => match op.acknowledged().next_back() {
+            Some(op) => match op.successful_replies().next_back() {
                 Some(Reply::DescribeSchedule(r)) => {
                     keeper.token = r.conflict_token.clone();
                 }
@@ -83,7 +83,7 @@ impl Simulation {
             return true;
         }
         let all = format!("TemporalNamespaceDivision = '{DIVISION}'");
-        let Some(all) = self.listed(&all) else { return false };
+        let Some(all) = self.list_runs(&all) else { return false };
         if settled_for < ACTIVE_AFTER_FAULTS || self.keepers.iter().any(|keeper| keeper.is_waiting)
         {
             return false;

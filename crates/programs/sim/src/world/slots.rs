@@ -13,7 +13,7 @@ const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Simulation {
     /// The latest state of the meta group that any node shows.
-    pub(crate) fn decided(&self) -> Arc<Snapshot> {
+    pub(crate) fn latest_meta(&self) -> Arc<Snapshot> {
         let latest = self.machines.iter().max_by_key(|machine| machine.versions.applied());
         latest.map(|machine| machine.versions.snapshot()).unwrap_or_default()
     }
@@ -87,7 +87,7 @@ impl Simulation {
 
     /// Reports to the meta group which slots have finished moving.
     fn report_moved_slots(&mut self, node: u64) {
-        for order in self.decided().moves.clone() {
+        for order in self.latest_meta().moves.clone() {
             let SlotMove { slots, from, to } = order;
             let holds = |shard: ShardId| {
                 let shell = self.leader(shard.0).filter(|shell| shell.replica.is_settled())?;
@@ -104,7 +104,7 @@ impl Simulation {
 
 /// Moves some slots to another shard.
 pub(crate) fn slots_move(world: &mut Simulation, node: u64) {
-    let decided = world.decided();
+    let decided = world.latest_meta();
     let Simulation { sched, setup, .. } = world;
     let map = decided.slots.clone().unwrap_or_else(|| SlotMap::founded(setup.shards));
     let is_free = |id: &ShardId| !decided.moves.iter().any(|m| m.from == *id || m.to == *id);

@@ -75,7 +75,7 @@ impl Default for SimTimeline {
 
 impl SimTimeline {
     /// The entry from which each group must keep its log.
-    pub(super) fn kept(&self) -> Vec<(u64, u64)> {
+    pub(super) fn log_retention_points(&self) -> Vec<(u64, u64)> {
         let shards = self.manifests.last().into_iter().flat_map(|last| &last.shards);
         shards.map(|at| (u64::from(at.shard.0), at.index)).collect()
     }

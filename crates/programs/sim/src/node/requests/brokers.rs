@@ -72,7 +72,7 @@ impl Mailboxes {
 
     fn post(&mut self, cx: &mut NodeContext<'_>, outgoing: OutgoingRequest) {
         // The node that had the queue meanwhile notifies its owner too.
-        if cx.mutated(Mutation::ForgetAbsence)
+        if cx.has_mutation(Mutation::ForgetAbsence)
             && matches!(outgoing.question, BrokerRequest::ToPartition { .. })
         {
             return;
@@ -144,7 +144,7 @@ impl Mailboxes {
     }
 
     /// Ends a poll with a partition's answer, or polls again.
-    pub(super) fn polled(
+    pub(super) fn handle_poll_reply(
         &mut self,
         cx: &mut NodeContext<'_>,
         mut poll: PendingPoll,

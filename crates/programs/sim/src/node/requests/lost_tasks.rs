@@ -77,7 +77,7 @@ impl Mailboxes {
                 format!("{:?} does not get the task that it started: {started:?}", poll.id),
             );
         }
-        self.polled(
+        self.handle_poll_reply(
             cx,
             poll,
             started.and_then(Result::ok).map_or(PollReply::Moved, PollReply::Task),

@@ -102,7 +102,7 @@ impl Mailboxes {
     }
 
     /// Adds a shard's part to a list. Drops the list if the shard did not answer.
-    fn listed(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
+    fn handle_list_part(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
         let Some(listing) = self.requests.lists.get_mut(&number) else { return };
         let Ok(part) = answer_of(outcome) else {
             self.requests.lists.remove(&number);
@@ -124,7 +124,7 @@ impl Mailboxes {
             api_bugs::on_list(cx.setup.mutation, &mut list.records);
             // A long search ends early.
             if list.next.is_none() {
-                cx.record.listed(cx.sched, &query, requested_at, &list.records);
+                cx.record.record_list(cx.sched, &query, requested_at, &list.records);
             }
         } else if cx.sched.now.since(requested_at) < ANSWER_TIMEOUT {
             // Slots moved meanwhile, so that no shard had them, or two did.
@@ -184,11 +184,11 @@ impl Mailboxes {
             }
             Some(_) => self.routes.elsewhere(shard),
         };
-        self.answered(cx, peer_request_id.number, Err(failed));
+        self.complete_request(cx, peer_request_id.number, Err(failed));
     }
 
     /// Handles the answer of a shard's leader, or of a replica that does not lead.
-    pub(super) fn found(
+    pub(super) fn handle_leader_reply(
         &mut self,
         cx: &mut NodeContext<'_>,
         mut pending: Box<LeaderRequest>,
@@ -239,7 +239,7 @@ impl Mailboxes {
             Purpose::LostTask(poll) => {
                 return self.started_again(cx, *poll, answer_of(outcome).ok());
             }
-            Purpose::List(number) => return self.listed(cx, number, outcome),
+            Purpose::List(number) => return self.handle_list_part(cx, number, outcome),
             Purpose::Call(attempt, mut slots) => {
                 let outcome = match outcome {
                     Err(Error::Elsewhere { slots: moved, shard: owner }) => {
