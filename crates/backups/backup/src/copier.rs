@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_ends_at_the_index_of_its_cut() {
+    fn shard_copy_stops_at_log_index_of_cut() {
         let end = CopyEnd::Index(7);
         let advance = |applied, indices: &[u64]| {
             let entries = indices.iter().map(|index| (*index, Batch::default().encode())).collect();

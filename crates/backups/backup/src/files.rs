@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn backup_directory_round_trips() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("a/b");
         let manifest = write(&dir);
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unfinished_is_none() {
+    fn unfinished_backup_is_unreadable_and_leaves_no_files() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("b");
         let mut writer = BackupWriter::new(&dir).unwrap();
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_one_for_each_shard() {
+    fn backup_with_wrong_or_missing_shard_files_is_rejected() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("b");
         let whole = write(&dir);
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn any_damage_is_seen_and_named() {
+    fn damaged_backup_file_is_detected_and_named_in_error() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("b");
         write(&dir);

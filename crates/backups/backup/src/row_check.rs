@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_serves_only_the_requests_before_it() {
+    fn row_check_completes_only_requests_made_before_it_started() {
         let (mut requests, [early, late]) = (CheckRequests::default(), [1, 2].map(Uuid::from_u128));
         assert!(requests.add(early) && requests.add(late) && !requests.add(early));
         requests.finish(1);

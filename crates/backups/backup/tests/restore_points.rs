@@ -125,7 +125,7 @@ fn numbers(faults: &[Fault]) -> Vec<(u64, u64)> {
 }
 
 #[tokio::test]
-async fn searches_need_few_requests_and_name_what_they_pass() {
+async fn restore_point_search_uses_few_requests_and_reports_unreadable_manifests() {
     let last = std::env::var("EVERSPAN_MANIFESTS").map_or(3_000, |text| text.parse().unwrap());
     let store = TestStore::new();
     let with_gaps = |number| {
@@ -195,7 +195,7 @@ async fn changes_are_merged_into_bounded_batches() {
 }
 
 #[tokio::test]
-async fn a_follower_needs_the_snapshot_only_if_its_way_is_broken() {
+async fn standby_plan_uses_snapshot_only_if_manifest_chain_is_broken() {
     let store = TestStore::with_rows(1).await;
     let plan = store.timeline().plan(manifest(30, 15), Some(5)).await.unwrap();
     assert_eq!((plan.objects(), plan.refilled), (25, vec![]));
@@ -205,7 +205,7 @@ async fn a_follower_needs_the_snapshot_only_if_its_way_is_broken() {
 }
 
 #[tokio::test]
-async fn the_newest_whole_restore_point_lacks_each_faulty_object() {
+async fn search_for_intact_restore_point_skips_those_with_damaged_objects() {
     let store = TestStore::with_rows(1).await;
     let timeline = store.timeline();
     let newest = async || timeline.newest_whole(manifest(30, 15)).await.unwrap();
@@ -229,7 +229,7 @@ async fn the_newest_whole_restore_point_lacks_each_faulty_object() {
 }
 
 #[test]
-fn the_audit_finds_lost_and_doubled_messages_and_slots_without_an_owner() {
+fn audit_finds_lost_or_duplicated_messages_and_unowned_slots() {
     use everspan_admin_api::{BackupInfo, BackupPart};
     let (five, four) = (5_u64.to_be_bytes(), 4_u64.to_be_bytes());
     let (message, taken) = (&[&b"o\0\0\0\x02"[..], &five].concat()[..], &b"i\0\0\0\x01"[..]);

@@ -529,14 +529,14 @@ fn promotions_fence_the_primary_and_no_epoch_has_two_writers() {
 }
 
 #[test]
-fn the_model_notices_a_missing_safeguard() {
+fn standby_model_detects_planted_bugs() {
     for bug in [Bug::OfferWithAnyNumber, Bug::ShardsTakeAnyFollower] {
         assert!((0..SEEDS * 10).any(|seed| Model::new(seed, false, bug).run().is_err()));
     }
 }
 
 #[test]
-fn a_standby_stays_behind_a_newer_protocol_until_it_is_upgraded() {
+fn standby_stops_following_newer_protocol_until_upgraded() {
     let mut model = Model::new(0, false, Bug::None);
     model.settle().unwrap();
     let newest = Manifest { protocol: 13, ..withdrawal(&model.head().newest) };
@@ -570,7 +570,7 @@ fn a_standby_stays_behind_a_newer_protocol_until_it_is_upgraded() {
 }
 
 #[test]
-fn a_claim_to_an_offer_lapses_with_the_offer() {
+fn standby_withdraws_take_over_when_hand_over_offer_expires() {
     let mut model = Model::new(0, false, Bug::None);
     model.settle().unwrap();
     let (mut head, until) = (model.head(), model.now + INTERVAL);

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_continues_only_an_entry_that_the_survey_has_reached() {
+    fn log_diverges_from_manifest_if_entry_is_missing_or_differs() {
         let of = |index, kept_fingerprint, reached| {
             let (shard, leader) = (ShardId(1), 1);
             let log =

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_copy_of_a_shard_counts() {
+    fn single_file_backup_uses_only_last_copy_of_each_shard() {
         let dir = tempfile::tempdir().unwrap();
         let parts = [
             part(1, true, b"of a copy that broke off"),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_download_that_broke_off_is_no_backup() {
+    fn truncated_single_file_backup_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = save(dir.path(), &[part(1, true, b"rows"), part(0, true, b"all")], 1);
         assert!(BackupReader::open(&path).is_ok());

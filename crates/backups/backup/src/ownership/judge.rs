@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_never_wins_against_a_living_original_and_a_restart_is_no_copy() {
+    fn heartbeats_distinguish_cloned_cluster_from_restarted_original() {
         for copied in 100..110 {
             for started in copied..copied + 20 {
                 for claim in [Some(copied), None] {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_original_counts_unless_the_store_is_behind_the_claim() {
+    fn old_heartbeat_marks_rival_only_if_newer_than_claim() {
         assert_eq!(verdict("original", Some(100), 900, 110), (Authorship::Rival, 0));
         assert_eq!(verdict("original", Some(100), 900, 105), (Authorship::Own, 0));
         assert_eq!(verdict("original", Some(100), 900, 50), (Authorship::Own, 0));
