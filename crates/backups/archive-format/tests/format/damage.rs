@@ -55,7 +55,7 @@ fn a_damaged_index_or_catalogue_is_refused() {
 }
 
 #[test]
-fn a_root_of_a_later_release_says_so() {
+fn root_from_later_release_fails_with_newer_version_error() {
     let root = br#"{"version":3,"anything":[]}"#;
     assert_eq!(Root::decode(root), Err(FormatError::NewerVersion(3)));
 }
@@ -75,7 +75,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn no_row_causes_a_panic(changes in collection::vec((0..25_usize, cells()), 0..3), length in 0..100_usize) {
+    fn reading_malformed_row_does_not_panic(changes in collection::vec((0..25_usize, cells()), 0..3), length in 0..100_usize) {
         let mut row = workflow_row(&record(1), None, None);
         changes.into_iter().for_each(|(at, cell)| row[at] = cell);
         row.truncate(length);
@@ -83,7 +83,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_cause_a_panic(bytes in any::<Vec<u8>>()) {
+    fn decoding_arbitrary_bytes_does_not_panic(bytes in any::<Vec<u8>>()) {
         let framed = [&[0x28, 0xb5, 0x2f, 0xfd][..], &bytes].concat();
         prop_assert!(decode_block(&framed).is_err() && Root::decode(&bytes).is_err());
         let _ = Steps::new(&record(1)).add_encoded(&[&[0x0a][..], &bytes].concat().into());

@@ -163,7 +163,7 @@ fn golden_root_with_deletions() {
 }
 
 #[test]
-fn the_manual_has_every_column() {
+fn manual_documents_every_archive_column() {
     let manual =
         fs::read_to_string(Path::new(MANIFEST_DIR).join("../../../docs/reference/tables.md"))
             .unwrap();

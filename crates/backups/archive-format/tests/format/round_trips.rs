@@ -52,7 +52,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn lists_show_an_archived_run_as_before(mut all in collection::vec(records(), 1..6)) {
+    fn visibility_record_round_trips_through_archive_table(mut all in collection::vec(records(), 1..6)) {
         all.sort_by_key(RunKey::of);
         let rows: Vec<Row> = all.iter().map(|record| workflow_row(record, None, None)).collect();
         let (bytes, file) = file_of(Table::Workflows, &rows, 1);
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn histories_of_any_size_come_back(sizes in collection::vec(prop_oneof![0..50_usize, 0..400_000_usize], 0..8)) {
+    fn histories_of_any_size_round_trip(sizes in collection::vec(prop_oneof![0..50_usize, 0..400_000_usize], 0..8)) {
         let all: Vec<Vec<u8>> = sizes.iter().map(|size| vec![*size as u8; *size]).collect();
         let mut writer = HistoriesWriter::new(9);
         for history in &all {
@@ -84,7 +84,7 @@ proptest! {
 
     /// Few hashes, so that the entries of one span pages.
     #[test]
-    fn the_pages_of_a_hash_have_all_its_entries(counts in collection::vec(0..6000_i64, 1..5)) {
+    fn index_pages_for_hash_contain_all_its_entries(counts in collection::vec(0..6000_i64, 1..5)) {
         let of_hash = |workflow_hash: u64, count: i64| {
             (0..count).rev().map(move |close_micros| IndexEntry { workflow_hash, close_micros, run_hash: 1 })
         };
@@ -102,7 +102,7 @@ proptest! {
 }
 
 #[test]
-fn a_group_is_read_alone_and_by_columns() {
+fn single_row_group_decodes_with_selected_columns_only() {
     let rows: Vec<Row> = (0..5000).map(|n| workflow_row(&record(n), None, None)).collect();
     let (bytes, file) = file_of(Table::Workflows, &rows, 1);
     let part = |range: std::ops::Range<u64>| bytes.slice(range.start as usize..range.end as usize);
@@ -117,7 +117,7 @@ fn a_group_is_read_alone_and_by_columns() {
 }
 
 #[test]
-fn a_file_refuses_rows_that_readers_could_not_find() {
+fn table_writer_rejects_unordered_or_malformed_rows() {
     let row = |record: &Record| workflow_row(record, None, None);
     let mut writer = TableWriter::new(Table::Workflows).unwrap();
     writer.push(row(&record(2))).unwrap();
@@ -131,7 +131,7 @@ fn a_file_refuses_rows_that_readers_could_not_find() {
 }
 
 #[test]
-fn a_description_gets_its_memo_back() {
+fn run_description_round_trips_with_memo_and_history_location() {
     let record = record(1);
     let mut info = record.to_info();
     info.worker_deployment_name = "only in the description".into();
@@ -153,7 +153,7 @@ fn a_history_splits_into_its_events() {
 }
 
 #[test]
-fn days_have_their_dates() {
+fn day_numbers_map_to_dates_and_time_ranges() {
     let dates = [0, 59, 11_016, 20_816, -1].map(|day| Day(day).to_string());
     assert_eq!(dates, ["1970-01-01", "1970-03-01", "2000-02-29", "2026-12-29", "1969-12-31"]);
     let key = |close_micros| RunKey { close_micros, run_id: RunId::FIRST };

@@ -27,7 +27,7 @@ fn format_rows(rows: &[Row]) -> Vec<String> {
 }
 
 #[test]
-fn each_step_of_a_closed_run_has_a_row() {
+fn closed_run_has_row_for_each_activity_child_and_timer() {
     let mut steps = Steps::new(&record(1));
     steps.add_encoded(&history().encode_to_vec().into()).unwrap();
     let rows = steps.finish();
@@ -51,7 +51,7 @@ fn each_step_of_a_closed_run_has_a_row() {
 }
 
 #[test]
-fn the_steps_of_an_open_run_are_pending() {
+fn open_run_shows_unfinished_activities_and_children_as_in_progress() {
     let mut steps = Steps::new(&Record { close_time: None, ..record(1) });
     history().events[..9].iter().for_each(|event| steps.add(event));
     let rows = steps.finish();
@@ -61,14 +61,14 @@ fn the_steps_of_an_open_run_are_pending() {
 }
 
 #[test]
-fn an_end_without_its_beginning_is_ignored() {
+fn completion_event_without_scheduled_event_is_ignored() {
     let mut steps = Steps::new(&record(1));
     history().events[2..6].iter().for_each(|event| steps.add(event));
     assert_eq!(steps.finish(), Default::default());
 }
 
 #[test]
-fn an_activity_without_an_end_has_the_attempts_of_the_description() {
+fn unfinished_activity_takes_attempts_from_run_description() {
     let activities = |id: &str, attempt: i32, has_started: bool| {
         let mut steps = Steps::new(&record(1));
         history().events.iter().for_each(|event| steps.add(event));
@@ -93,7 +93,7 @@ fn an_activity_without_an_end_has_the_attempts_of_the_description() {
 }
 
 #[test]
-fn a_clock_that_goes_back_gives_no_negative_duration() {
+fn out_of_order_event_times_give_no_negative_duration() {
     let (mut steps, mut events) = (Steps::new(&record(1)), history().events);
     events[10].event_time = Some(Time::from_millis(NOON_MILLIS).to_proto());
     events.iter().for_each(|event| steps.add(event));
@@ -102,7 +102,7 @@ fn a_clock_that_goes_back_gives_no_negative_duration() {
 
 /// SQL and the web UI's page for a workflow type both count these rows.
 #[test]
-fn an_activity_that_ended_before_a_reset_has_no_second_row() {
+fn activity_completed_before_reset_has_no_row_in_new_run() {
     let activities = |new_run_id: &str| {
         let (mut steps, mut history) = (Steps::new(&record(1)), history());
         let reset = WorkflowTaskFailedEventAttributes {
