@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_files_of_past_roots_are_settled() {
+    fn only_files_written_up_to_current_root_count_as_settled() {
         let name = |root| format!("index/{}.idx", file_number(root, u64::MAX));
         assert_eq!([6, 7, 8].map(|root| is_settled(&name(root), 7)), [true, true, false]);
         assert!(!is_settled("index/notes.txt", 7) && !is_settled("index/2026.parquet", 7));
@@ -192,7 +192,7 @@ mod tests {
 
     /// Files with evenly spread hashes stand in for the entries.
     #[test]
-    fn a_lookup_among_ten_million_runs_reads_few_files() {
+    fn index_lookup_among_ten_million_runs_reads_few_files() {
         let file = |number, level, entries, (first, last_hash)| IndexFile {
             number,
             level,

@@ -192,7 +192,7 @@ async fn scans_return_what_the_filter_matches_in_order() {
 }
 
 #[tokio::test]
-async fn a_workflow_with_more_runs_than_a_page_takes_from_the_index_is_listed_whole() {
+async fn scan_lists_all_runs_of_workflow_spanning_several_index_pages() {
     let run =
         |n: u64| Record { close_time: Some(Time::from_millis(DAY_MILLIS - n)), ..record(2 * n) };
     let (mut archive, runs) = (TestArchive::new(), Vec::from_iter((0..5000).map(run)));
@@ -204,7 +204,7 @@ async fn a_workflow_with_more_runs_than_a_page_takes_from_the_index_is_listed_wh
 }
 
 #[tokio::test]
-async fn a_filter_gets_its_columns_although_the_scan_wants_none() {
+async fn scan_filters_on_columns_that_it_does_not_return() {
     let mut runs = latest_first(90);
     for (n, run) in runs.iter_mut().enumerate() {
         (run.status, run.task_queue) = ([2, 3][n % 2], format!("q{}", n % 7));
@@ -230,7 +230,7 @@ async fn a_filter_gets_its_columns_although_the_scan_wants_none() {
 }
 
 #[tokio::test]
-async fn a_slow_filter_does_not_test_a_whole_row_group_for_each_row() {
+async fn scan_with_slow_filter_returns_several_rows_per_page() {
     let run =
         |n: u64| Record { close_time: Some(Time::from_millis(DAY_MILLIS - 1 - n)), ..record(n) };
     let (mut archive, runs) = (TestArchive::new(), Vec::from_iter((0..2000).map(run)));
@@ -245,7 +245,7 @@ async fn a_slow_filter_does_not_test_a_whole_row_group_for_each_row() {
 }
 
 #[tokio::test]
-async fn the_steps_of_a_run_stay_together_across_row_groups() {
+async fn scan_keeps_timer_rows_of_one_run_together_across_row_groups() {
     let runs = [1, 3, 5].map(|n| Record { history_length: 3000, ..record(n) });
     let mut runs = runs.map(|run| Record { close_time: Some(Time::from_millis(5)), ..run });
     runs.sort_by_key(|run| std::cmp::Reverse(run.run_id));
@@ -258,7 +258,7 @@ async fn the_steps_of_a_run_stay_together_across_row_groups() {
 }
 
 #[tokio::test]
-async fn a_scan_goes_on_after_a_merge() {
+async fn scan_page_token_stays_valid_after_files_are_merged() {
     let (mut archive, runs) = (TestArchive::new(), latest_first(300));
     archive.write(&runs, 7, history);
     let first = archive.reader.scan(&request(Table::Workflows, "", 130)).await.unwrap();
@@ -269,7 +269,7 @@ async fn a_scan_goes_on_after_a_merge() {
 }
 
 #[tokio::test]
-async fn neighbours_are_found_without_another_read_of_their_row_group() {
+async fn lookup_of_adjacent_run_uses_cached_row_group() {
     let (mut archive, runs) = (TestArchive::new(), latest_first(15_000));
     archive.write(&runs, 1, |_| History::default());
     let finds = async |run: &Record| {
@@ -334,7 +334,7 @@ async fn a_history_larger_than_the_cache_window_reads_in_both_directions() {
 }
 
 #[tokio::test]
-async fn a_broken_archive_is_an_error_and_reads_again_once_it_is_repaired() {
+async fn damaged_archive_fails_reads_until_repaired() {
     let mut archive = TestArchive::new();
     archive.write(&[record(1)], 1, history);
     let read = async || {

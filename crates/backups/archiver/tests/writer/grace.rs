@@ -51,7 +51,7 @@ fn delete(session: &mut ArchiveSession, numbers: &[u64]) {
 }
 
 #[test]
-fn each_deletion_has_its_own_grace_period_through_merges() {
+fn each_deleted_run_keeps_own_grace_period_across_merges() {
     let (store, mut session) = upgraded_archive();
     delete(&mut session, &[0, 1, 2]);
     session.set_policy(policy_on(12));
@@ -69,7 +69,7 @@ fn each_deletion_has_its_own_grace_period_through_merges() {
 }
 
 #[test]
-fn expired_days_come_back_with_a_longer_retention() {
+fn longer_retention_restores_expired_days_within_grace_period() {
     let (store, mut session) = upgraded_archive();
     for (day, first_day, kept, visible) in
         [(10, 2, 8, 0), (11, 1, 8, 4), (12, 2, 8, 0), (17, 2, 4, 0), (18, 0, 4, 4), (30, 0, 4, 4)]
@@ -125,7 +125,7 @@ fn a_deleted_namespace_keeps_its_archive_for_the_grace_period() {
 }
 
 #[test]
-fn a_deleted_namespace_leaves_an_archive_that_another_has_attached() {
+fn deleted_namespace_does_not_remove_archive_attached_to_another() {
     let (store, _) = upgraded_archive();
     let mut session = session(&store, 9);
     session.set_policy(ArchivePolicy { namespace_id: "former".into(), ..policy_on(10) });
@@ -134,7 +134,7 @@ fn a_deleted_namespace_leaves_an_archive_that_another_has_attached() {
 }
 
 #[test]
-fn a_store_of_histories_that_has_gone_back_is_noticed() {
+fn rolled_back_history_storage_is_detected() {
     let (tables, histories) = (Arc::new(Store::default()), Arc::new(Store::default()));
     let mut session = ArchiveSession::new(tables, histories.clone(), 1 << 20, 0);
     let begun = WriterClaim { is_begun: true, ..claim("east") };
@@ -150,7 +150,7 @@ fn a_store_of_histories_that_has_gone_back_is_noticed() {
 }
 
 #[test]
-fn a_damaged_catalogue_is_rebuilt_only_from_all_its_files() {
+fn damaged_catalogue_is_rebuilt_only_when_all_table_files_exist() {
     let (store, mut first) = upgraded_archive();
     delete(&mut first, &[1]);
     let timers = store.objects().into_iter().find(|(name, _)| name.starts_with("timers")).unwrap();

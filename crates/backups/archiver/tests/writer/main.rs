@@ -189,7 +189,7 @@ fn play(seed: u64) -> (usize, usize) {
 }
 
 #[test]
-fn runs_are_archived_once_whatever_happens_to_writers() {
+fn runs_are_archived_exactly_once_despite_writer_failures() {
     let mut totals = (0, 0);
     for seed in 0..std::env::var("EVERSPAN_SEEDS").map_or(SEEDS, |n| n.parse().unwrap()) {
         println!("seed {seed}");
@@ -212,7 +212,7 @@ fn filled_archive(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
 }
 
 #[test]
-fn objects_that_arrive_again_after_an_erasure_are_swept() {
+fn sweep_deletes_objects_that_reappear_after_erasure() {
     let (store, mut session) = filled_archive(0..1);
     let mut late = store.objects();
     late.retain(|name, _| !name.starts_with("roots/"));
@@ -230,7 +230,7 @@ fn objects_that_arrive_again_after_an_erasure_are_swept() {
 }
 
 #[test]
-fn files_stay_few_and_days_expire_whole() {
+fn merges_bound_file_count_and_expiry_removes_whole_days() {
     let (store, mut session) = filled_archive(0..40);
     let count =
         |folder: &str| beside_roots(&store).iter().filter(|n| n.starts_with(folder)).count();
@@ -251,7 +251,7 @@ fn files_stay_few_and_days_expire_whole() {
 }
 
 #[test]
-fn a_writer_leaves_what_is_not_its_own() {
+fn writer_does_not_modify_foreign_or_rootless_archive() {
     let (store, _) = filled_archive(0..2);
     let before = store.objects();
     assert_eq!(finish(session(&store, 9).refresh(&claim("west"))), Err(WriteError::Foreign));
@@ -294,7 +294,7 @@ fn count(store: &Store, prefix: &str) -> usize {
 }
 
 #[test]
-fn runs_get_their_histories_later() {
+fn runs_archived_without_history_gain_it_when_added_again() {
     let (store, mut session) = filled_archive(0..1);
     for (numbers, keeps_histories, new) in [(4..8, false, 4), (8..12, false, 4), (0..14, true, 2)] {
         let runs: Vec<_> = numbers.map(run).collect();
@@ -307,7 +307,7 @@ fn runs_get_their_histories_later() {
 }
 
 #[test]
-fn a_damaged_day_holds_up_no_other() {
+fn damaged_day_does_not_block_work_on_other_days() {
     for folder in ["catalogue", "workflows", "timers", "histories"] {
         for is_missing in [true, false] {
             let (store, _) = filled_archive(0..3);
@@ -364,7 +364,7 @@ fn a_damaged_index_is_rebuilt_once_all_days_can_be_read() {
 }
 
 #[test]
-fn a_large_erasure_takes_several_changes() {
+fn large_erasure_is_split_into_several_commits() {
     let (store, _) = filled_archive(0..6);
     let mut session = ArchiveSession::new(store.clone(), store.clone(), 1 << 10, 99);
     finish(session.refresh(&claim("east"))).unwrap();
@@ -375,7 +375,7 @@ fn a_large_erasure_takes_several_changes() {
 }
 
 #[test]
-fn a_store_of_histories_that_is_gone_is_noticed() {
+fn missing_history_storage_is_detected() {
     let (tables, histories) = (Arc::new(Store::default()), Arc::new(Store::default()));
     let mut session = ArchiveSession::new(tables.clone(), histories.clone(), 1 << 20, 0);
     let begun = WriterClaim { is_begun: true, ..claim("east") };
@@ -395,7 +395,7 @@ fn a_store_of_histories_that_is_gone_is_noticed() {
 
 /// The older object has the only copy of some histories, and also that of an erased run.
 #[test]
-fn histories_that_have_gone_back_are_not_swept() {
+fn sweep_keeps_objects_of_rolled_back_history_storage() {
     let (store, mut first) = filled_archive(0..1);
     let histories = |store: &Store| {
         Objects::from_iter(store.objects().into_iter().filter(|(n, _)| n.starts_with("histories/")))
@@ -421,7 +421,7 @@ fn histories_that_have_gone_back_are_not_swept() {
 }
 
 #[test]
-fn a_deposed_writer_brings_no_removed_archive_back() {
+fn deposed_writer_cannot_recreate_removed_archive() {
     let (store, mut deposed) = filled_archive(0..0);
     let mut remover = session(&store, 9);
     while finish(remover.remove_some(&claim("east"))).unwrap() {}
@@ -430,7 +430,7 @@ fn a_deposed_writer_brings_no_removed_archive_back() {
 }
 
 #[test]
-fn lost_histories_are_written_again() {
+fn adding_runs_again_rewrites_lost_histories() {
     let (store, mut session) = filled_archive(0..2);
     store.0.lock().unwrap().objects.retain(|name, _| !name.starts_with("histories/"));
     for numbers in [0..3, 0..8] {

@@ -31,7 +31,7 @@ pub(crate) fn advance<T>(
 
 /// The store goes back, and may get the root of a commit in progress. The first take-over stops at any request.
 #[test]
-fn a_take_over_continues_from_the_older_state() {
+fn take_over_of_rolled_back_archive_continues_from_older_state() {
     for (has_unfounded_root, steps) in
         [false, true].into_iter().flat_map(|b| (0..20).map(move |n| (b, n)))
     {
@@ -61,7 +61,7 @@ fn a_take_over_continues_from_the_older_state() {
 
 /// The new owner knows nothing of the newer roots: its backup is as old as the store.
 #[test]
-fn roots_of_the_former_owner_that_return_replace_none() {
+fn late_roots_of_former_owner_do_not_override_new_owner() {
     let at = |minute: u64| Time::from_millis(1_800_000_000_000 + minute * 60_000);
     for (is_inheriting, is_lost) in [(false, false), (false, true), (true, false)] {
         let (store, _) = filled_archive(0..1);
@@ -98,7 +98,7 @@ fn roots_of_the_former_owner_that_return_replace_none() {
 }
 
 #[test]
-fn a_promoted_standby_leaves_what_its_primary_has_lost_to_another_cluster() {
+fn promoted_standby_does_not_inherit_archive_taken_by_third_cluster() {
     let (store, _) = filled_archive(0..1);
     finish(session(&store, 8).take_over(&claim("north"))).unwrap();
     let (heir, before) =
@@ -110,7 +110,7 @@ fn a_promoted_standby_leaves_what_its_primary_has_lost_to_another_cluster() {
 
 /// The owner adds a run between any two requests of a take-over, which then stops at any later one.
 #[test]
-fn a_take_over_loses_nothing_of_an_owner_at_work() {
+fn take_over_keeps_concurrent_commits_of_former_owner() {
     for (before, after) in (0..12).flat_map(|before| (0..12).map(move |after| (before, after))) {
         let (store, mut east) = filled_archive(0..1);
         let (mut west, claim_of_west) = (session(&store, 9), claim("west"));
@@ -136,7 +136,7 @@ fn a_take_over_loses_nothing_of_an_owner_at_work() {
 
 /// An erasure has moved the other histories to a new object, which the older tables do not name.
 #[test]
-fn a_take_over_deletes_no_histories_that_older_tables_need() {
+fn take_over_refuses_tables_older_than_history_storage() {
     let (tables, histories) = (Arc::new(Store::default()), Arc::new(Store::default()));
     let mut session = ArchiveSession::new(tables.clone(), histories.clone(), 1 << 20, 0);
     finish(session.refresh(&claim("east"))).unwrap();
