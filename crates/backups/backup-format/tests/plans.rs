@@ -172,7 +172,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_restore_has_each_change_once(events in events()) {
+    fn restore_plan_applies_each_change_exactly_once(events in events()) {
         let model = Model::of(&events);
         for (number, manifest) in &model.manifests {
             match model.plan(*number, None) {
@@ -187,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn a_follower_gets_snapshots_only_after_gaps(events in events()) {
+    fn standby_plan_uses_snapshots_only_after_log_gaps(events in events()) {
         let model = Model::of(&events);
         for (&number, manifest) in &model.manifests {
             for applied in 1..=number {
@@ -207,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn no_lost_doubled_or_swapped_part_goes_unnoticed(
+    fn lost_duplicated_or_reordered_segment_parts_never_restore_wrong_rows(
         events in events(),
         (first, second) in any::<(usize, usize)>(),
         damage in 0..4,
@@ -231,7 +231,7 @@ proptest! {
 }
 
 #[test]
-fn manifests_that_do_not_fit_are_refused() {
+fn planner_rejects_inconsistent_manifests() {
     let events = [Event::Changes(vec![0]), Event::Changes(vec![1])];
     let damages: [fn(&mut Manifest); 5] = [
         |manifest| manifest.timeline = Uuid::max(),

@@ -319,7 +319,7 @@ impl World {
 }
 
 #[test]
-fn every_kept_restore_point_restores_its_cut() {
+fn every_retained_restore_point_restores_correct_rows() {
     let mut checked = 0;
     for seed in 0..150 {
         eprintln!("seed {seed}");
