@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_read_as_it_was_made() {
+    fn api_key_round_trips_and_malformed_keys_are_rejected() {
         let key = ApiKey::new([0xab; ID_BYTES], &[7; SECRET_BYTES]);
         assert_eq!(key.reveal().len(), LENGTH);
         assert_eq!(key.id(), "abababababababab");

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_for_subjects_with_its_attributes() {
+    fn certificate_grant_applies_only_to_matching_subjects() {
         let grants: Vec<Grant> =
             ["/O=Acme Corp/cn=worker -> a:worker b:read", "OU=ops->system:admin"]
                 .iter()
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_reads_back() {
+    fn certificate_grant_round_trips_through_text() {
         for text in ["O = Acme, CN = a/b -> a:read", "/O=Acme/CN=b -> a:read"] {
             let grant: Grant = text.parse().unwrap();
             assert_eq!(grant.to_string().parse(), Ok(grant), "{text}");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_grant_is_refused() {
+    fn malformed_certificate_grant_is_rejected() {
         for text in [
             "",
             "CN=a",
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_has_no_subject() {
+    fn reading_subject_of_invalid_certificate_fails() {
         assert!(CertificateSubject::of(b"0\x03\x02\x01\x00").is_err());
     }
 }

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_files_and_addresses() {
+    fn key_source_parses_as_file_or_url() {
         let file = |text: &str| match text.parse() {
             Ok(KeyLocation::File(path)) => path.to_string_lossy().into_owned(),
             other => panic!("{other:?}"),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_configuration_has_the_secrets_of_an_address() {
+    fn key_source_hides_url_secrets_in_display_and_debug() {
         for issuer in ["", " -> https://idp.example.com/"] {
             let text = format!("https://me:hidden@idp.example.com/jwks?key=hidden{issuer}");
             let source: KeySource = text.parse().unwrap();

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn each_role_allows_what_the_lesser_ones_do() {
+    fn each_role_includes_permissions_of_lower_roles() {
         let all = [Nothing, Credentials, ReadOrWorker, Read, Worker, Write, Admin];
         for (roles, allowed) in [
             (Roles::default(), &all[..2]),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_hold_where_they_were_given() {
+    fn roles_apply_only_in_their_granted_scope() {
         let some = permissions(&["a:write", "a:Worker", "b:READ", "system:worker"]);
         let may = |needs, namespace| some.roles(namespace).allow(needs);
         assert!(may(Write, Some("a")) && !may(Write, Some("b")) && !may(Write, None));

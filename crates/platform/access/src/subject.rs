@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_is_the_same_in_every_form() {
+    fn certificate_subject_parses_in_all_common_notations() {
         for (text, expected) in [
             ("/O=Acme/CN=worker", "O=Acme|CN=worker"),
             ("O=Acme/CN=worker", "O=Acme|CN=worker"),

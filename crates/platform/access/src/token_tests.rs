@@ -79,7 +79,7 @@ fn why(outcome: Result<VerifiedCaller, AccessError>) -> String {
 }
 
 #[test]
-fn a_token_says_who_may_do_what() {
+fn token_claims_give_caller_name_permissions_and_expiry() {
     let provider = Provider::new();
     let claims = json!({
         "sub": "me", "aud": "anybody", "exp": NOW + 5.0,
@@ -93,7 +93,7 @@ fn a_token_says_who_may_do_what() {
 
 /// That of <https://docs.temporal.io/self-hosted-guide/security>, at its time.
 #[test]
-fn the_example_of_the_documentation_works() {
+fn example_token_from_documentation_is_accepted() {
     let provider = Provider::new();
     let claims = json!({
         "permissions": ["temporal-system:read", "namespace1:write"],
@@ -109,7 +109,7 @@ fn the_example_of_the_documentation_works() {
 }
 
 #[test]
-fn what_is_not_good_is_refused_with_its_reason() {
+fn invalid_token_is_rejected_with_reason() {
     let (provider, other) = (Provider::new(), Provider::new());
     let keys = provider.keys();
     let check = |claims: &Value| why(tokens().check(&provider.token(claims), &keys, NOW));
@@ -248,7 +248,7 @@ fn vouch(listed: &[&str], provider: Option<&str>, sets: &[KeySetCase]) -> usize 
 }
 
 #[test]
-fn each_setting_names_issuers() {
+fn issuer_can_be_configured_by_any_of_its_settings() {
     assert_eq!(vouch(&[A], None, &[set(FILE, 0, &[A])]), 0);
     assert_eq!(vouch(&[], Some(A), &[set(FILE, 0, &[A])]), 0);
     assert_eq!(vouch(&[], Some("https://idp.test/realms/a/"), &[set(A_KEYS, 0, &[A])]), 0);
@@ -257,7 +257,7 @@ fn each_setting_names_issuers() {
 }
 
 #[test]
-fn keys_for_which_no_issuer_is_named_vouch_for_all() {
+fn keys_without_configured_issuer_verify_tokens_of_any_issuer() {
     assert_eq!(vouch(&[], None, &[set(A_KEYS, 0, EVERYONE), set(FILE, 1, EVERYONE)]), 2);
     // People sign in with one provider, and workers have tokens of another.
     for workers in [FILE, B_KEYS] {
@@ -267,7 +267,7 @@ fn keys_for_which_no_issuer_is_named_vouch_for_all() {
 }
 
 #[test]
-fn a_key_vouches_for_its_own_issuer() {
+fn key_verifies_only_tokens_of_its_own_issuer() {
     vouch(&[A, B], None, &[set(A_KEYS, 0, &[A]), set(B_KEYS, 1, &[B])]);
     vouch(&[B], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[A, B])]);
     vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[B]).with_configured_issuer(B)]);
@@ -286,7 +286,7 @@ fn a_key_vouches_for_its_own_issuer() {
 }
 
 #[test]
-fn tenants_of_entra_count_only_if_they_are_named() {
+fn entra_tenants_are_accepted_only_if_configured() {
     const US: &[&str] = &[OURS, OURS_V1];
     const BOTH: &[&str] = &[OURS, OURS_V1, THEIRS];
     for address in [OURS_KEYS, FILE] {
@@ -305,13 +305,13 @@ fn tenants_of_entra_count_only_if_they_are_named() {
 }
 
 #[test]
-fn a_key_of_another_issuer_with_the_same_id_may_be_new() {
+fn bad_signature_with_known_key_id_requests_key_refresh() {
     let token = Provider::new().token(&json!({ "sub": "me" }));
     assert!(tokens().check(&token, &Provider::new().keys(), NOW).unwrap_err().wants_new_keys());
 }
 
 #[test]
-fn an_access_token_of_the_page_s_client_is_for_that_client() {
+fn access_token_issued_to_web_ui_client_matches_client_id_audience() {
     let provider = Provider::new();
     let is_good = |audience: &str, issuer: &str, client: &str| {
         let tokens = Tokens {
@@ -338,7 +338,7 @@ fn an_access_token_of_the_page_s_client_is_for_that_client() {
 }
 
 #[test]
-fn an_id_token_answers_one_sign_in() {
+fn id_token_must_match_nonce_client_and_issuer_of_sign_in() {
     let provider = Provider::new();
     let check = |change: &Value| {
         let mut claims = json!({
@@ -374,7 +374,7 @@ fn an_id_token_answers_one_sign_in() {
 }
 
 #[test]
-fn permissions_may_have_another_form() {
+fn custom_claim_and_pattern_extract_permissions() {
     let provider = Provider::new();
     let pattern = "^temporal/(?P<namespace>[^/]+)/(?P<role>.+)$".parse().unwrap();
     let own = Tokens { claim: "groups".into(), pattern: Some(pattern), ..tokens() };
@@ -388,7 +388,7 @@ fn permissions_may_have_another_form() {
 }
 
 #[test]
-fn permissions_are_found_where_providers_put_them() {
+fn permissions_are_read_from_nested_string_and_url_named_claims() {
     let provider = Provider::new();
     let check = |claim: &str, claims: &Value| {
         let tokens = Tokens { claim: claim.into(), ..tokens() };
@@ -418,14 +418,14 @@ fn permissions_are_found_where_providers_put_them() {
 }
 
 #[test]
-fn a_key_set_may_be_saved_with_a_mark() {
+fn key_set_with_byte_order_mark_is_accepted() {
     let provider = Provider::new();
     let document = format!("\u{feff}{}", json!({ "keys": [provider.key("one")] }));
     assert_eq!(Keys::default().add(0, document.as_bytes()), Ok(()));
 }
 
 #[test]
-fn a_key_set_has_the_keys_that_sign_tokens() {
+fn key_set_keeps_only_usable_signing_keys() {
     let provider = Provider::new();
     let add = |keys: &[Value]| {
         let mut found = Keys::default();
