@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_ahead_is_followed_and_told_once() {
+    fn forward_clock_jump_is_followed_and_reported_once() {
         let mut clock = Clock::default();
         assert_eq!(clock.now(at(10_000), after(0)), (at(10_000), None));
         assert_eq!(clock.now(at(10_005), after(5)), (at(10_005), None));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_cluster_a_jump_counts_once_it_is_confirmed() {
+    fn clock_jump_in_cluster_is_ignored_until_confirmed() {
         let mut clock = Clock::default();
         clock.confirm(ClockOffset::new(at(10_000), after(0)));
         assert_eq!(clock.now(at(13_601), after(1)), (at(10_001), None));
@@ -227,14 +227,14 @@ mod tests {
     }
 
     #[test]
-    fn a_weekend_of_sleep_is_no_jump() {
+    fn long_machine_sleep_is_not_reported_as_clock_jump() {
         let (mut clock, weekend) = (Clock::default(), 3 * 24 * 3_600);
         clock.now(at(10_000), after(0));
         assert_eq!(clock.now(at(10_000 + weekend), after(weekend)), (at(10_000 + weekend), None));
     }
 
     #[test]
-    fn a_leap_is_followed_once_it_lasts() {
+    fn very_large_clock_jump_is_followed_only_after_one_minute() {
         let (mut clock, year) = (Clock::default(), 365 * 24 * 3_600);
         clock.now(at(10_000), after(0));
         assert_eq!(clock.now(at(10_001 + year), after(1)), (at(10_001), None));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_jump_back_time_goes_on_at_half_speed() {
+    fn clock_runs_at_half_speed_after_backward_jump() {
         let mut clock = Clock::default();
         clock.now(at(10_000), after(0));
         assert_eq!(clock.now(at(6_400), after(0)), (at(10_000), Some(Jump::Back(HOUR))));
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn it_never_runs_backwards() {
+    fn clock_never_runs_backwards() {
         let mut clock = Clock::default();
         let (mut wall, mut counted, mut last) = (1_000_000_000_u64, 0_u64, Time::ZERO);
         for step in 0..10_000_u64 {

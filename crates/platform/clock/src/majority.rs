@@ -75,7 +75,7 @@ mod tests {
     use super::{ClockVerdict::*, *};
 
     #[test]
-    fn the_majority_decides() {
+    fn clock_offset_is_judged_by_majority_of_nodes() {
         let cases: [(&[i64], _); 9] = [
             (&[], Unchecked),
             (&[9], Agreed),

@@ -33,7 +33,7 @@ impl Skipping {
 }
 
 #[test]
-fn locks_are_counted() {
+fn time_skips_only_after_every_lock_is_released() {
     let mut skipping = locked_state();
     assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Locked);
     skipping.lock(None);
@@ -50,7 +50,7 @@ fn locks_are_counted() {
 }
 
 #[test]
-fn several_clients_await_results_at_a_time() {
+fn time_skips_while_any_of_several_clients_awaits_result() {
     let mut skipping = locked_state();
     for waiting in 1..=3 {
         skipping.unlock(ms(0), None).unwrap();
@@ -65,7 +65,7 @@ fn several_clients_await_results_at_a_time() {
 }
 
 #[test]
-fn time_stands_before_and_after_the_wait_that_it_was_unlocked_for() {
+fn unlocked_time_skips_only_while_client_awaits_result() {
     let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(20), 0), SkipDecision::Stays, "the client is about to wait");
@@ -76,7 +76,7 @@ fn time_stands_before_and_after_the_wait_that_it_was_unlocked_for() {
 }
 
 #[test]
-fn who_unlocks_by_hand_does_not_wait() {
+fn manual_unlock_skips_time_after_delay_without_waiting_client() {
     let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(4_900), 0), SkipDecision::Stays);
@@ -89,7 +89,7 @@ fn who_unlocks_by_hand_does_not_wait() {
 }
 
 #[test]
-fn who_sleeps_unlocked_locks_at_the_end() {
+fn sleep_with_unlock_relocks_time_when_it_ends() {
     let mut skipping = locked_state();
     let long = skipping.sleep(at(50), ms(0), false).unwrap();
     assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Locked, "it waits as time goes on");
@@ -107,7 +107,7 @@ fn who_sleeps_unlocked_locks_at_the_end() {
 }
 
 #[test]
-fn an_activity_holds_time_unless_it_sleeps_itself() {
+fn running_activity_blocks_time_skipping_unless_it_sleeps() {
     let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     skipping.set_attempts(RUN, ms(10), &[(5, 1)]);
@@ -136,7 +136,7 @@ fn with_sleeper() -> Skipping {
 }
 
 #[test]
-fn the_sleep_of_an_abandoned_activity_releases_no_lock() {
+fn sleep_of_abandoned_activity_does_not_unlock_time() {
     // The test terminates the workflow.
     let mut skipping = with_sleeper();
     skipping.record_change(ms(30));
@@ -157,7 +157,7 @@ fn the_sleep_of_an_abandoned_activity_releases_no_lock() {
 }
 
 #[test]
-fn the_sleep_of_a_test_outlasts_activities() {
+fn sleep_of_test_keeps_skipping_time_after_activities_end() {
     type Steps = fn(&mut Skipping);
     let cases: [(&str, Steps, Steps); 5] = [
         ("nobody else acts", |_| {}, |_| {}),
@@ -194,7 +194,7 @@ fn the_sleep_of_a_test_outlasts_activities() {
 }
 
 #[test]
-fn an_activity_may_await_a_result() {
+fn activity_awaiting_result_does_not_block_time_skipping() {
     let mut skipping = Skipping::new(0);
     skipping.set_attempts(RUN, ms(10), &[(5, 1), (6, 1)]);
     skipping.unlock(ms(20), None).unwrap();
@@ -207,7 +207,7 @@ fn an_activity_may_await_a_result() {
 }
 
 #[test]
-fn what_a_client_did_ends_when_it_is_cut_off() {
+fn interrupted_connection_undoes_its_locks_and_unlocks() {
     let mut skipping = locked_state();
     let (test, other) = (skipping.connect(), skipping.connect());
     skipping.unlock(ms(0), Some(test)).unwrap();
@@ -231,7 +231,7 @@ fn what_a_client_did_ends_when_it_is_cut_off() {
 }
 
 #[test]
-fn an_activity_does_not_outlive_its_worker() {
+fn activity_stops_blocking_time_skipping_when_worker_disconnects() {
     let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     let worker = skipping.connect();
@@ -247,7 +247,7 @@ fn an_activity_does_not_outlive_its_worker() {
 }
 
 #[test]
-fn callers_are_limited() {
+fn sleeps_and_unlocks_beyond_caller_limit_are_rejected() {
     let mut skipping = locked_state();
     for _ in 0..CALLERS_MAX {
         skipping.sleep(at(5), ms(0), false).unwrap();

@@ -208,7 +208,7 @@ fn events() -> impl Strategy<Value = Vec<CallerEvent>> {
 proptest! {
     /// Every caller that waits for the clock makes progress, no call is refused, and time is locked at the end.
     #[test]
-    fn callers_get_on_and_leave_time_locked(events in events()) {
+    fn random_callers_all_finish_and_leave_time_locked(events in events()) {
         let mut world = Simulation::new();
         let is_activity =
             |event: &CallerEvent| matches!(event, CallerEvent::Begin { timeout: Some(_), .. });
