@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_are_named_exist() {
+    fn dynamic_config_keys_map_to_existing_settings() {
         let reference = crate::reference();
         for (_, name) in NUMBERS.iter().chain(TIMES).chain(SWITCHES).chain(LISTS) {
             assert!(reference.contains(&format!("# EVERSPAN_{name}\n")), "{name}");
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn each_known_key_is_applied_or_named() {
+    fn each_known_dynamic_config_key_is_applied_or_reported() {
         for (key, _) in [NUMBERS, TIMES, SWITCHES, LISTS, DIFFERENT].concat() {
             let all = translate_pairs(&[(key, "7")]);
             assert_ne!(all.settings.is_empty(), all.unused.is_empty(), "{key}");
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_means_no_limit() {
+    fn zero_in_dynamic_config_limit_means_unlimited() {
         let is_meant = |key: &&str| ZERO_IS_UNLIMITED.iter().any(|start| key.starts_with(start));
         let keys = NUMBERS.iter().map(|(key, _)| *key).filter(is_meant);
         let all = translate_pairs(&keys.map(|key| (key, "0")).collect::<Vec<_>>());
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_one_meaning() {
+    fn dynamic_config_keys_are_unique_and_lowercase() {
         let known = [NUMBERS, TIMES, SWITCHES, LISTS, DIFFERENT].concat();
         let known = known.iter().map(|(key, _)| *key).chain(ALWAYS_ON.iter().copied());
         let mut seen = std::collections::BTreeSet::new();
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longer_of_two_times_counts_for_drainage() {
+    fn drainage_interval_is_longer_of_refresh_interval_and_grace_period() {
         let drainage = |refresh, grace| {
             let all = translate_pairs(&[
                 ("matching.wv.VersionDrainageStatusRefreshInterval", refresh),
@@ -495,13 +495,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_value_of_a_key_counts() {
+    fn last_value_of_repeated_dynamic_config_key_wins() {
         let all = translate_pairs(&[("worker.batcherRPS", "5"), ("WORKER.batcherrps", "7.5")]);
         assert_eq!(all.settings["EVERSPAN_LIMITS_BATCH_EXECUTIONS_PER_SECOND_MAX"], "8");
     }
 
     #[test]
-    fn fewer_updates_suggest_continue_as_new_earlier() {
+    fn lower_update_limit_lowers_continue_as_new_suggestion() {
         let suggested = |given: &[(&str, &str)]| {
             let name = "EVERSPAN_LIMITS_SUGGEST_CONTINUE_AS_NEW_UPDATES";
             translate_pairs(given).settings.get(name).cloned()
@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_named() {
+    fn only_dynamic_config_values_that_differ_from_behaviour_are_reported() {
         let quiet = translate_pairs(&[
             ("frontend.enableUpdateWorkflowExecution", "true"),
             ("frontend.ListWorkersEnabled", "True"),

@@ -88,7 +88,7 @@ fn errors_name_key_and_line() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn missing_config_file_error_names_path() {
     let missing = Path::new("/nowhere/everspan.toml");
     let error = Config::load(Some(missing), NONE).unwrap_err().to_string();
     assert!(error.contains("/nowhere/everspan.toml"), "{error}");
@@ -111,7 +111,7 @@ fn sizes_and_durations_may_have_units() {
 }
 
 #[test]
-fn a_bad_variable_is_named_and_a_foreign_one_left_alone() {
+fn invalid_environment_variable_is_reported_and_unrelated_one_ignored() {
     let bad = |pairs: &[(&str, &str)]| Config::load(None, env(pairs)).unwrap_err().to_string();
     assert_eq!(
         bad(&[("EVERSPAN_STORAGE_CACHE_BYTES", "1,5 GB")]),
@@ -127,7 +127,7 @@ fn a_bad_variable_is_named_and_a_foreign_one_left_alone() {
 }
 
 #[test]
-fn services_of_kubernetes_set_nothing() {
+fn kubernetes_service_variables_are_ignored() {
     for service in ["EVERSPAN", "EVERSPAN_GRPC", "EVERSPAN_HTTP", "EVERSPAN_CLUSTER_PEERS"] {
         let name = |rest: &str| format!("{service}_{rest}");
         let variables = [
@@ -168,7 +168,7 @@ fn every_setting_can_be_set_by_file_and_by_environment() {
 }
 
 #[test]
-fn units_are_in_the_names() {
+fn setting_names_include_units_and_numbers_have_bounds() {
     let defaults = Config::default();
     for setting in settings() {
         let doc = setting.doc.join(" ");
@@ -181,7 +181,7 @@ fn units_are_in_the_names() {
 }
 
 #[test]
-fn the_reference_is_valid_and_says_the_defaults() {
+fn reference_config_is_valid_and_shows_defaults() {
     assert_eq!(load(&reference(), &[]), Ok(Config::default()));
     let uncommented: String = reference()
         .lines()
@@ -197,7 +197,7 @@ fn the_reference_is_valid_and_says_the_defaults() {
 }
 
 #[test]
-fn the_local_nodes_are_three_of_one_cluster() {
+fn local_example_configs_form_one_three_node_cluster() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../config/local");
     let nodes =
         [1, 2, 3].map(|n| Config::load(Some(&dir.join(format!("node-{n}.toml"))), NONE).unwrap());
@@ -211,7 +211,7 @@ fn the_local_nodes_are_three_of_one_cluster() {
 }
 
 #[test]
-fn the_provider_s_settings_belong_together() {
+fn openid_settings_are_validated_together_and_hide_secret() {
     let load = |more: &str| load(&format!("[openid]\nissuer = 'https://idp.test'\n{more}"), &[]);
     let refused = |more: &str| load(more).unwrap_err();
     assert!(refused("").contains("e.toml:2: openid.issuer: openid.client_id must"));
@@ -229,7 +229,7 @@ fn the_provider_s_settings_belong_together() {
 }
 
 #[test]
-fn ports_are_open_that_others_reach_without_credentials() {
+fn open_ports_lists_public_addresses_without_authentication() {
     let open = |environment: &[(&str, &str)]| {
         let config = load("", environment).unwrap();
         config.open_ports().iter().map(|port| port.what).collect::<Vec<_>>()
@@ -252,14 +252,14 @@ fn ports_are_open_that_others_reach_without_credentials() {
 }
 
 #[test]
-fn a_standby_writes_to_the_store_that_it_follows() {
+fn standby_of_and_backup_to_must_name_same_storage() {
     let both = |of: &str| format!("[backup]\nto = 's3://b/p'\n[standby]\nof = '{of}'\n");
     assert_eq!(load(&both("s3://b/p/"), &[]).unwrap().store_url(), Some("s3://b/p"));
     assert!(error(&both("s3://b/q")).starts_with("e.toml:4: standby.of: backup.to names other"));
 }
 
 #[test]
-fn the_time_to_keep_has_a_unit() {
+fn backup_keep_requires_valid_duration_with_unit() {
     let config = load("backup.keep = '1d12h'", &[]).unwrap();
     assert_eq!(config.backup.keep.get(), Duration::from_secs(36 * 3_600));
     assert_eq!(to_toml(&config), "\n[backup]\nkeep = \"36h\"\n");

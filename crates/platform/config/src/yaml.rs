@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn all_styles_mean_the_same() {
+    fn block_flow_and_json_styles_parse_to_same_value() {
         let expected = json!({"a.b": [{"value": 1000, "constraints": {}}, {"value": "it's # 2"}]});
         for text in [
             "---\na.b:\n  - value: 1000 # kB\n    constraints: {}\n\n  - value: \"it's # 2\"\n",
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn other_yaml_is_refused_with_its_line() {
+    fn unsupported_yaml_is_rejected_with_line_number() {
         let deep = ["a:\n".to_owned() + &"- ".repeat(9_000), format!("\na: {}", "[".repeat(9_000))];
         let texts = ["a:\n  - !b c", "a:\n  <<: 1", "a:\n  b: c: 2", "a: 1\nb", "\n- a"];
         for text in texts.into_iter().chain(deep.iter().map(String::as_str)) {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_release_0_4_read_stays_readable() {
+    fn lenient_yaml_accepted_by_release_0_4_still_parses() {
         let all = entries("a: b: 'c\n'd':\n\t- value: 1\n").unwrap_or_default();
         let d = ("d".to_owned(), Ok(json!([{"value": 1}])));
         assert_eq!(all, [("a".to_owned(), Err(YamlError::Syntax(1))), d]);

@@ -49,7 +49,7 @@ mod tests {
     use super::{Protection::*, *};
 
     #[test]
-    fn only_what_protects_the_frontend_counts() {
+    fn only_frontend_security_settings_are_detected_in_temporal_config() {
         let cases: [(&str, &[Protection]); 7] = [
             (
                 "global:\r\n  authorization:\r\n# on:\r\n    authorizer: \"default\"\r\n",
