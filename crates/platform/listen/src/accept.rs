@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_goaway_is_as_long_as_it_says() {
+    fn goaway_frame_length_matches_its_body() {
         for reason in ["", "full", &"long ".repeat(99)] {
             let frames = goaway(reason);
             let (head, body) = frames[9..].split_at(9);

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_numbers_are_read_and_written() {
+    fn address_round_trips_and_malformed_ones_are_rejected() {
         for text in
             ["127.0.0.1:7233", "[::1]:0", "localhost:1", "node-1.internal:7253", "a_b:65535"]
         {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_may_be_left_out_where_there_is_a_default() {
+    fn address_without_port_gets_default_port() {
         let read = |text| Address::with_default_port(text, 7233).map(|address| address.to_string());
         for (text, address) in [
             ("localhost", "localhost:7233"),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_this_machine_reaches() {
+    fn loopback_and_unspecified_addresses_are_recognised() {
         for text in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "LocalHost:1"] {
             assert!(address(text).is_loopback(), "{text}");
         }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn localhost_is_both() {
+    fn localhost_binds_ipv4_and_ipv6_on_same_port() {
         let sockets: Vec<String> =
             address("localhost:7").sockets().unwrap().iter().map(ToString::to_string).collect();
         assert_eq!(sockets, ["127.0.0.1:7", "[::1]:7"]);

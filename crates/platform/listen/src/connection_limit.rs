@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_files_are_kept() {
+    fn connection_limit_reserves_file_descriptors_for_other_uses() {
         for (files, connections) in
             [(64, 32), (1024, 512), (4096, 3072), (1 << 20, (1 << 20) - 1024)]
         {
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_is_free_again_once_it_is_left() {
+    fn dropping_connection_permit_frees_it() {
         let permits = Permits::new(2);
         let (one, two) = (permits.take(), permits.take());
         assert!(one.is_some() && two.is_some() && permits.take().is_none());

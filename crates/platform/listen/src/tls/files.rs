@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn new_contents_are_told_once_and_only_when_they_stay() {
+    fn file_change_is_reported_once_after_contents_stabilise() {
         let mut watch = FileWatch::new(contents("a"));
         assert!(watch.observe(contents("a")).is_none());
         assert!(watch.observe(contents("half")).is_none());

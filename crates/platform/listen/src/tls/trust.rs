@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_may_be_its_own_authority() {
+    fn self_signed_ca_certificate_is_accepted_as_peer_certificate() {
         let (own, other) = (own_authority(), own_authority());
         let authorities = Authorities::new(vec![own.clone()]).unwrap();
         let (servers, clients) =

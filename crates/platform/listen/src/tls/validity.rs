@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_near_in_the_last_part_of_a_life() {
+    fn certificate_expires_soon_in_last_part_of_its_lifetime() {
         use ValidityState::{EndsSoon, Expired, NotYet, Valid};
         for (lifetime, day, state) in [
             (365, 0, NotYet),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_says_it_when_it_changes_and_once_a_day() {
+    fn certificate_validity_is_logged_on_change_and_daily() {
         let mut watch = ValidityWatch::default();
         let validity = Validity { from: days(0), until: days(10) };
         assert_eq!(watch.observe(days(1), validity), Some(ValidityState::Valid));
