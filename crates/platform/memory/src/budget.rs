@@ -194,7 +194,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_pool_uses_what_the_others_leave() {
+    fn pool_may_exceed_its_share_until_memory_pressure_rises() {
         let budget = hundred_mb();
         let (mut runs, mut queues) = (budget.account(Pool::Runs), budget.account(Pool::Queues));
         runs.set(34 * MB);
@@ -206,7 +206,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_burst_wakes_the_thread_that_measures() {
+    fn allocation_burst_wakes_measuring_thread() {
         let (budget, (sender, woken)) = (hundred_mb(), std::sync::mpsc::channel());
         thread::spawn(move || {
             for timeout in [Duration::ZERO, Duration::from_secs(1_000)] {
@@ -220,7 +220,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn memory_that_nobody_counts_raises_the_pressure() {
+    fn untracked_resident_memory_raises_pressure() {
         let budget = hundred_mb();
         let mut runs = budget.account(Pool::Runs);
         runs.set(10 * MB);

@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_system_reports_both_in_bytes() {
+    fn resident_memory_and_limit_are_reported_in_bytes() {
         assert!((1 << 19..limit().unwrap()).contains(&resident().unwrap()));
     }
 }

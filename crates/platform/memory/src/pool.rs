@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn under_pressure_all_pools_together_leave_room() {
+    fn pool_shares_leave_headroom_under_highest_pressure() {
         let shares = Pool::ALL.map(|pool| pool.share(BUDGET, Pressure::Refuse));
         assert!(shares.iter().all(|share| *share > 0));
         assert!(2 * shares.iter().sum::<usize>() < BUDGET * 2 / 3);

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_counts() {
+    fn memory_limit_is_lowest_of_machine_and_cgroups() {
         let machine = Some(1_024_000);
         assert_eq!(limit_with("0::/\n", &[("memory.max", "max\n")]), machine);
         assert_eq!(limit_with("0::/\n", &[("memory.max", "5000\n")]), Some(5_000));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn cgroups_of_the_first_version_count() {
+    fn cgroup_v1_memory_limit_is_read() {
         let cgroups = "5:cpu,cpuacct:/docker/1\n4:memory:/docker/1\n0::/\n";
         let with = |limit| limit_with(cgroups, &[("memory/memory.limit_in_bytes", limit)]);
         assert_eq!((with("4096\n"), with("9223372036854771712\n")), (Some(4_096), Some(1_024_000)));

@@ -35,7 +35,7 @@ fn count_granted(calls: &mut [Call]) -> usize {
 }
 
 #[test]
-fn a_heavy_sender_waits_and_a_light_one_passes() {
+fn heavy_connection_waits_for_memory_while_light_one_is_served() {
     let (budget, heavy, light) = (hundred_mb(), Arc::default(), Arc::default());
     let mut calls = flood(budget, &request(&heavy, MB, Urgency::Normal));
     assert_eq!((count_granted(&mut calls), budget.waiting(Pool::Requests)), (8, 92));
@@ -61,7 +61,7 @@ fn a_namespace_with_many_connections_leaves_room_for_another() {
 }
 
 #[test]
-fn work_finishes_while_new_work_holds_the_pool() {
+fn requests_that_finish_work_get_memory_when_pool_is_full() {
     let (budget, connection) = (hundred_mb(), Arc::default());
     let mut giant = Call::begin(budget, request(&connection, 50 * MB, Urgency::Normal));
     assert!(giant.is_granted());
@@ -73,7 +73,7 @@ fn work_finishes_while_new_work_holds_the_pool() {
 }
 
 #[test]
-fn requests_wait_for_checkpoints() {
+fn requests_wait_for_memory_while_table_pool_is_overfull() {
     let (budget, connection) = (hundred_mb(), Arc::default());
     let mut tables = budget.account(Pool::Tables);
     tables.set(12 * MB);
@@ -102,7 +102,7 @@ fn waiting_calls_leave_room_for_workers_and_for_other_connections() {
 proptest! {
     /// Calls begin, and end or give up, in any order.
     #[test]
-    fn memory_is_bounded_and_everybody_is_served(
+    fn reservations_stay_bounded_and_all_are_eventually_granted(
         steps in prop::collection::vec((0..4_usize, 1..MB, any::<bool>(), any::<Option<usize>>()), 0..300),
     ) {
         let budget = hundred_mb();
