@@ -37,7 +37,7 @@ async fn a_store_without_credentials_does_not_open() {
 }
 
 #[tokio::test]
-async fn strange_variables_are_refused_and_not_quoted() {
+async fn invalid_credential_variables_are_rejected_without_leaking_values() {
     let mock = Mock::start().await;
     for (url, name, value) in [
         (URL, "AWS_ACCESS_KEY_ID", "hidden\nkey"),
@@ -82,7 +82,7 @@ async fn a_web_identity_token_is_exchanged_for_keys() {
 }
 
 #[tokio::test]
-async fn new_credentials_in_the_file_count_at_once() {
+async fn changed_credentials_file_takes_effect_immediately() {
     let (mock, dir) = (Mock::start().await, tempfile::tempdir().unwrap());
     let file = dir.path().join("credentials");
     let options = StoreOptions { credentials_file: Some(file.clone()), ..mock.options(&S3_KEYS) };
@@ -101,7 +101,7 @@ async fn new_credentials_in_the_file_count_at_once() {
 }
 
 #[tokio::test]
-async fn a_missing_bucket_is_not_an_empty_one() {
+async fn missing_bucket_is_reported_as_unavailable() {
     let mock = Mock::start().await;
     let azure = mock.open("az://other", &[AZURE_ACCOUNT, AZURE_KEY]);
     for (store, code) in
@@ -154,7 +154,7 @@ async fn create_recognises_its_own_object_after_lost_replies() {
 }
 
 #[tokio::test]
-async fn stores_without_conditions_fail_the_probe_and_take_backups() {
+async fn store_without_conditional_writes_fails_probe_but_accepts_objects() {
     for conditions in [Conditions::Ignored, Conditions::Rejected] {
         let mock = Mock::start().await;
         mock.state().conditions = conditions;
@@ -169,7 +169,7 @@ async fn stores_without_conditions_fail_the_probe_and_take_backups() {
 }
 
 #[tokio::test]
-async fn after_a_passed_probe_create_never_drops_its_condition() {
+async fn create_stays_conditional_after_successful_probe() {
     let mock = Mock::start().await;
     let store = mock.open(URL, &S3_KEYS);
     mock.state().faults.push_back(Fault::LoseReply);
@@ -193,7 +193,7 @@ async fn a_failing_store_gets_three_attempts() {
 }
 
 #[tokio::test]
-async fn a_hung_store_costs_seconds_and_a_slow_one_gets_its_time() {
+async fn hung_request_times_out_but_slow_upload_succeeds() {
     let began = Instant::now();
     let hang = async |fault: Fault| {
         let mock = Mock::start().await;
@@ -217,7 +217,7 @@ async fn a_hung_store_costs_seconds_and_a_slow_one_gets_its_time() {
 }
 
 #[tokio::test]
-async fn a_copy_of_a_bucket_reads_as_a_directory() {
+async fn objects_copied_from_bucket_are_readable_from_directory() {
     let (mock, dir) = (Mock::start().await, tempfile::tempdir().unwrap());
     mock.open("s3://bucket/a=b/c+d", &S3_KEYS).put("a", body("1")).await.unwrap();
     let (_, stored) = mock.state().objects.pop_first().unwrap();
@@ -227,7 +227,7 @@ async fn a_copy_of_a_bucket_reads_as_a_directory() {
 }
 
 #[tokio::test]
-async fn a_busy_store_gets_some_seconds() {
+async fn slow_down_responses_are_retried_for_several_seconds() {
     let (mock, began) = (Mock::start().await, Instant::now());
     let store = mock.open(URL, &S3_KEYS);
     mock.state().faults = vec![Fault::Reply(503, error("SlowDown")); 12].into();
@@ -238,7 +238,7 @@ async fn a_busy_store_gets_some_seconds() {
 }
 
 #[tokio::test]
-async fn one_write_a_second_for_a_name_is_enough() {
+async fn store_limited_to_one_write_per_second_per_object_works() {
     let mock = Mock::start().await;
     mock.state().written_at = Some([].into());
     let store = mock.open(URL, &S3_KEYS);

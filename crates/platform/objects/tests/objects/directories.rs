@@ -78,7 +78,7 @@ async fn writes_succeed_while_deletions_remove_their_folder() {
 }
 
 #[tokio::test]
-async fn names_stay_in_the_directory() {
+async fn object_names_cannot_escape_store_directory() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("outside"), "").unwrap();
     let store = open(&dir.path().join("store"), true);

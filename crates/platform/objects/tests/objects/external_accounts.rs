@@ -46,7 +46,7 @@ impl Federation {
 }
 
 #[tokio::test]
-async fn a_token_from_a_file_is_exchanged_kept_and_renewed() {
+async fn file_token_is_exchanged_cached_and_renewed() {
     let google = Federation::start().await;
     google.reply(200, r#"{"access_token": "short", "expires_in": 0}"#);
     google.reply(200, r#"{"access_token": "long", "expires_in": 3600}"#);
@@ -62,7 +62,7 @@ async fn a_token_from_a_file_is_exchanged_kept_and_renewed() {
 }
 
 #[tokio::test]
-async fn a_token_from_a_url_needs_permission_and_impersonates() {
+async fn url_token_source_needs_opt_in_and_supports_impersonation() {
     let mut google = Federation::start().await;
     google.account["credential_source"] = json!({
         "url": format!("{}source?a=b", google.tokens.url),
@@ -85,7 +85,7 @@ async fn a_token_from_a_url_needs_permission_and_impersonates() {
 }
 
 #[tokio::test]
-async fn failures_name_their_cause_and_no_secret() {
+async fn token_exchange_errors_name_cause_without_secrets() {
     let mut google = Federation::start().await;
     for (status, reply, cause) in [
         (400, r#"{"error": "invalid_grant", "error_description": "hidden-1"}"#, "invalid_grant"),

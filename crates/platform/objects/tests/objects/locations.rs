@@ -5,7 +5,7 @@ use everspan_objects::StoreLocation;
 use crate::invalid;
 
 #[test]
-fn spellings_of_one_store_are_equal() {
+fn equivalent_store_urls_parse_to_equal_locations() {
     let parse = |text| StoreLocation::parse(text).unwrap();
     assert_eq!(parse("s3://bucket/a/b/"), parse("S3A://bucket/a/b"));
     assert_eq!(parse("file:///var/my%20backup"), parse("/var/my backup/"));
@@ -14,7 +14,7 @@ fn spellings_of_one_store_are_equal() {
 }
 
 #[test]
-fn wrong_urls_are_refused_and_not_quoted() {
+fn invalid_store_urls_are_rejected_without_leaking_them() {
     for text in [
         "",
         "s3://",

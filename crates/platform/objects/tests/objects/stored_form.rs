@@ -92,7 +92,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn every_changed_or_cut_byte_is_damage(
+    fn any_changed_byte_or_truncation_of_object_is_detected(
         body in prop::collection::vec(0_u8..4, 0..300), mask in 1_u8.., has_key: bool,
     ) {
         let fixture = Fixture::new();
@@ -114,7 +114,7 @@ proptest! {
 }
 
 #[test]
-fn a_misplaced_object_is_damaged_and_a_newer_one_is_not() {
+fn renamed_object_is_damaged_and_newer_format_is_reported_separately() {
     let fixture = Fixture::new();
     for keys in [None, Some(KEY)] {
         let store = fixture.open(keys, false).unwrap();
@@ -127,7 +127,7 @@ fn a_misplaced_object_is_damaged_and_a_newer_one_is_not() {
 }
 
 #[test]
-fn keys_rotate_without_a_restart_and_a_wrong_one_is_named() {
+fn encryption_keys_rotate_without_restart_and_missing_key_is_named() {
     let (fixture, old, new) = (Fixture::new(), new_key_line().unwrap(), new_key_line().unwrap());
     let id = |line: &str| line.rsplit(' ').next().unwrap().to_owned();
     let store = fixture.open(Some(&old), false).unwrap();
@@ -157,7 +157,7 @@ fn keys_rotate_without_a_restart_and_a_wrong_one_is_named() {
 }
 
 #[test]
-fn with_a_key_an_unencrypted_object_needs_permission() {
+fn encrypted_store_reads_unencrypted_object_only_if_allowed() {
     let fixture = Fixture::new();
     let stored = fixture.seal(&fixture.open(None, false).unwrap(), b"1");
     let strict = fixture.open(Some(KEY), false).unwrap();
