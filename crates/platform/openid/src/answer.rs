@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_comes_from_the_provider_that_was_asked() {
+    fn authorization_code_from_another_issuer_is_rejected() {
         let answer =
             |iss: &str| CodeAnswer { code: "c".into(), iss: iss.into(), ..CodeAnswer::default() };
         assert_eq!(answer("").code("https://idp.test"), Ok("c"));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_is_wrong() {
+    fn provider_errors_map_to_actionable_messages() {
         let reported = |error: &str, description: &str| {
             let answer = CodeAnswer {
                 error: error.into(),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_may_be_missing() {
+    fn token_response_may_omit_id_and_refresh_tokens() {
         let found = ProviderTokens::read(200, br#"{"access_token":"a","expires_in":"300"}"#);
         let tokens = ProviderTokens { identity: None, access: Some("a".into()), refresh: None };
         assert_eq!(found, Ok(tokens));

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_provider_says_where_it_is() {
+    fn discovery_document_gives_endpoints_and_auth_method() {
         let found = read("https://idp.test", |_| ()).unwrap();
         assert_eq!(found.issuer, "https://idp.test/");
         assert_eq!(found.token.as_str(), "https://tokens.idp.test/token");
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_that_leads_elsewhere_is_refused() {
+    fn discovery_rejects_wrong_issuer_and_insecure_endpoints() {
         let other = read("https://idp.test/tenant", |_| ()).unwrap_err();
         assert!(other.contains("it reports the issuer \"https://idp.test/\""), "{other}");
         let plain = |document: &mut Value| {
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_is_below_the_issuer() {
+    fn discovery_url_is_well_known_path_under_issuer() {
         let at = |issuer: &str| address(&issuer.parse().unwrap()).unwrap().to_string();
         assert_eq!(at("https://idp.test"), "https://idp.test/.well-known/openid-configuration");
         assert_eq!(

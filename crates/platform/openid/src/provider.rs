@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_may_have_any_characters() {
+    fn basic_auth_encodes_special_characters_in_client_secret() {
         // "my+app:a%3Ab%2F%C3%A4"
         let expected = "Basic bXkrYXBwOmElM0FiJTJGJUMzJUE0";
         assert_eq!(basic("my app", "a:b/ä").map(|value| value == expected), Ok(true));

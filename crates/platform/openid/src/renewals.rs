@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tabs_share_a_renewal() {
+    async fn concurrent_renewals_of_one_token_share_one_request() {
         let (renewals, requests) = (Renewals::default(), AtomicU32::new(0));
         let renew = async |token: &str, is_there: bool| {
             renewals

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_and_its_state_belong_together() {
+    fn sign_in_cookie_is_valid_only_with_its_own_state() {
         let begun = SignIn::new([7; SEED_BYTES], "/ui/default/workflows?query=a b");
         let (cookie, state) = (begun.cookie(), begun.state());
         assert_eq!(SignIn::of_cookie(&cookie, &state), Some(begun.clone()));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_provider_is_asked_for_a_code() {
+    fn authorization_url_requests_code_with_pkce() {
         let begun = SignIn::new([7; SEED_BYTES], "/");
         let url = begun.address(
             &"https://idp.test/authorize?tenant=a".parse().unwrap(),
