@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_follower_gets_its_entries_once_a_period() {
+    fn busy_follower_receives_buffered_entries_once_per_period() {
         let (mut held, start, none) = (holdable(), Instant::now(), GroupEvents::default);
         assert_eq!(held.pass(start, of(7, [entry(1)])), of(7, [entry(1)]));
         assert_eq!(held.pass(start, of(7, [entry(2)])), none());
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn other_groups_never_wait() {
+    fn entries_are_not_buffered_for_groups_that_do_not_allow_it() {
         let (mut held, now) = (holdable(), Instant::now());
         for index in 1..4 {
             assert_eq!(held.pass(now, of(0, [entry(index)])), of(0, [entry(index)]));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn other_events_come_at_once_and_in_order() {
+    fn urgent_event_flushes_buffered_entries_in_order() {
         let own = LogEvent::Committed { index: 3, term: 2, seq: Some(1), data: Bytes::new() };
         for urgent in [own, LogEvent::Leader { term: 2 }, LogEvent::Follows { leader: 0 }] {
             let (mut held, now) = (holdable(), Instant::now());

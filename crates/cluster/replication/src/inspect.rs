@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_end_is_no_damage() {
+    fn torn_last_write_is_not_reported_as_corruption() {
         let whole = file(7);
         let second = FILE_HEADER + batch_of(b"one", 7).len();
         let last = second + batch_of(b"two", 7).len();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_before_a_whole_batch_is_found_wherever_it_is() {
+    fn corruption_before_an_intact_batch_is_detected_at_any_offset() {
         let whole = file(7);
         let last = FILE_HEADER + batch_of(b"one", 7).len() + batch_of(b"two", 7).len();
         // No checksum covers the compression type. With a wrong one, entries do not decode.
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_of_another_file_are_not_whole() {
+    fn batches_signed_for_another_log_file_do_not_count_as_intact() {
         let mut raw = file(7);
         raw[FILE_HEADER] ^= 1;
         assert_eq!(check(&raw, 8), Ok(0..FILE_HEADER));

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn one_step_follows_the_other() {
+    fn replacing_a_voter_adds_a_learner_and_promotes_it_once_caught_up() {
         use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
         let desired = members(&[1, 2, 4], &[]);
         let (now, all) = (conf(&[1, 2, 3], &[]), &[2, 3, 4][..]);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_counts_once_the_change_is_through() {
+    fn new_voter_counts_only_after_joint_membership_ends() {
         let mut members = conf(&[1, 2, 3], &[]);
         members.voters_outgoing = vec![1];
         let votes = Votes::of(&members);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_goes_hands_over_first() {
+    fn leaving_leader_transfers_leadership_before_its_removal() {
         use ConfChangeType::{AddLearnerNode, RemoveNode};
         let desired = members(&[2, 4], &[3]);
         let now = conf(&[1, 2, 3, 4], &[5]);

@@ -91,7 +91,7 @@ mod tests {
     const CONTEXT: &[u8] = b"\x07\0\0\0\0\0\0\0\x04polltask";
 
     #[test]
-    fn a_note_has_these_bytes_and_goes_with_its_proposal_alone() {
+    fn entry_note_has_stable_encoding_and_attaches_only_to_its_proposal() {
         let (mut notes, note) = (EntryNotes::default(), EntryNote::new(b"poll", b"task").unwrap());
         notes.annotate(1, 7, note.clone());
         assert_eq!(notes.context(2, 7).len(), SEQ_BYTES);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_remembers_a_note_for_a_whole_generation() {
+    fn entry_note_survives_one_generation_and_expires_after_the_second() {
         let mut notes = EntryNotes::default();
         (0..=CONTEXT.len()).for_each(|length| notes.record(3, &CONTEXT[..length]));
         notes.tick(GENERATION_TICKS);

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_overtakes_deferred_messages_and_they_wait_only_once() {
+    fn deferred_messages_are_sent_first_and_are_deferred_only_once() {
         let (mut outbox, sent) = outbox();
         outbox.defer(of(1));
         outbox.defer(of(2));

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_busy_log_without_peers_waits_for_a_fast_disk() {
+    fn writes_are_paced_only_for_a_busy_single_node_with_a_fast_disk() {
         let micros = Duration::from_micros;
         assert_eq!(pause(BUSY, micros(300), false), micros(700));
         assert_eq!(pause(BUSY, micros(1_200), false), Duration::ZERO);

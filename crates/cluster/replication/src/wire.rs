@@ -149,7 +149,7 @@ mod tests {
 
     /// RUSTSEC-2024-0437: later versions of the parser recurse for each unknown group.
     #[test]
-    fn nested_groups_are_an_error() {
+    fn deeply_nested_protobuf_groups_fail_to_decode() {
         let groups = [0xa3, 0x06].repeat(1_000_000);
         let mut out = BytesMut::new();
         out.put_u8(MESSAGE);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_heard() {
+    fn peer_messages_round_trip_through_encoding() {
         let mut message = Message { from: 1, to: 2, term: 3, ..Message::default() };
         let entry = Entry { data: Bytes::from_static(b"data"), ..Entry::default() };
         message.set_entries(vec![entry].into());

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_lacks_one_write_is_found_out_despite_later_writes_and_restarts() {
+    fn peer_detects_rolled_back_log_despite_later_writes_and_restarts() {
         let [mut one, mut two] = [1, 2].map(|id| Witness::open(id, None).unwrap());
         send(&one, &mut two);
         let (older, latest) = (write(&mut two), write(&mut two));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_message_during_a_write_gets_no_count_that_the_disk_lacks() {
+    fn peer_that_connects_during_a_write_is_sent_only_durable_write_counts() {
         let [mut one, mut two] = [1, 2].map(|id| Witness::open(id, None).unwrap());
         let record = two.next_record();
         send(&one, &mut two);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn incarnations_do_not_answer_for_each_other() {
+    fn messages_to_or_from_another_incarnation_are_detected() {
         let [mut one, mut old, mut new] =
             [1, 2, replica_id(2, 1)].map(|id| Witness::open(id, None).unwrap());
         assert_eq!(send(&one, &mut new), Testimony::ToFormer);

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn one_small_write_prepares_the_space_of_many() {
+    fn small_write_zero_fills_space_for_later_writes() {
         let mut writer = allocated_writer(2 * AHEAD, false);
         writer.write_all(&[DATA; 100]).unwrap();
         writer.write_all(&[DATA; 200]).unwrap();
@@ -167,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn a_large_write_gets_no_zeros() {
+    fn large_write_skips_zero_filling() {
         let mut writer = allocated_writer(2 * WRITE_MAX, false);
         writer.write_all(&vec![DATA; WRITE_MAX + 1]).unwrap();
         assert_eq!(runs(&writer), [(DATA, WRITE_MAX + 1), (UNWRITTEN, WRITE_MAX - 1)]);
     }
 
     #[test]
-    fn a_rewrite_file_gets_no_zeros() {
+    fn rewrite_files_are_not_zero_filled() {
         let mut writer = ZeroingWriter::new(MarkedFile::default(), Path::new("1.rewrite"));
         writer.allocate(0, 1_000).unwrap();
         writer.write_all(&[DATA; 100]).unwrap();
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_keeps_its_place_if_the_zeros_fail() {
+    fn write_lands_at_its_offset_when_zero_filling_fails() {
         let mut writer = allocated_writer(1_000, true);
         writer.write_all(&[DATA; 100]).unwrap();
         assert_eq!(runs(&writer), [(DATA, 100), (UNWRITTEN, 900)]);
@@ -193,7 +193,7 @@ mod tests {
 
         /// raft-engine allocates when a write does not fit, and truncates after a failed one.
         #[test]
-        fn zeros_cover_no_data_and_make_no_file_longer(
+        fn zero_filling_neither_overwrites_data_nor_extends_the_file(
             steps in prop::collection::vec((1..2 * WRITE_MAX, 0..2 * AHEAD, any::<bool>()), 1..20)
         ) {
             let (mut writer, mut written, mut length) = (allocated_writer(0, false), 0, 0);

@@ -34,7 +34,7 @@ fn diverge(mut nodes: [&mut Node; 2], ticks: usize) -> bool {
 }
 
 #[test]
-fn histories_with_the_same_terms_do_not_mix() {
+fn replicas_with_equal_terms_and_different_entries_report_divergence() {
     for case in 0..36 {
         let (lost, later) = (case % 3, case / 3 % 3);
         // Either the data or the process differs.

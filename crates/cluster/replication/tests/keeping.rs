@@ -26,7 +26,7 @@ fn firsts(node: &RaftNode<FaultyFs>) -> Vec<u64> {
 }
 
 #[test]
-fn nothing_is_kept_without_a_backup_or_of_the_meta_group() {
+fn compaction_keeps_no_entries_without_backup_or_for_the_metadata_group() {
     for (bytes_max, group) in [(0, 1), (1 << 20, 0)] {
         let disk = Disk::new();
         let mut node = open(&disk, bytes_max, &[(group, 0)]);
@@ -37,7 +37,7 @@ fn nothing_is_kept_without_a_backup_or_of_the_meta_group() {
 }
 
 #[test]
-fn entries_stay_across_a_restart_until_they_are_freed() {
+fn entries_kept_for_backup_survive_restart_until_released() {
     let disk = Disk::new();
     let mut node = open(&disk, 1 << 20, &[(1, 0)]);
     fill(&mut node, 1);
@@ -66,7 +66,7 @@ fn entries_stay_across_a_restart_until_they_are_freed() {
 }
 
 #[test]
-fn a_backup_frees_no_entry_that_the_rows_lack() {
+fn backup_progress_does_not_compact_entries_beyond_the_checkpoint() {
     let disk = Disk::new();
     let mut node = open(&disk, 1 << 20, &[(1, 0)]);
     (1..=10).for_each(|seq| propose(&mut node, 1, seq));
@@ -77,7 +77,7 @@ fn a_backup_frees_no_entry_that_the_rows_lack() {
 }
 
 #[test]
-fn beyond_the_limit_the_largest_log_goes() {
+fn largest_group_drops_its_backup_entries_when_over_the_limit() {
     let disk = Disk::new();
     let mut node = open(&disk, 50_000, &[(1, 0), (2, 0)]);
     (1..=5).for_each(|seq| node.propose(2, seq, noise(seq)).unwrap());

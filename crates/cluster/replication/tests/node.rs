@@ -14,7 +14,7 @@ const EIO: i32 = 5;
 const EROFS: i32 = 30;
 
 #[test]
-fn a_new_group_leads_and_commits() {
+fn new_single_replica_group_elects_itself_and_commits() {
     let disk = Disk::new();
     let (mut node, events) = disk.open_group(1, 0);
     assert!(leads(&events));
@@ -32,7 +32,7 @@ fn a_new_group_leads_and_commits() {
 /// A group moves away from its only initial member, and later returns. The other replicas have the committed
 /// entries.
 #[test]
-fn who_comes_back_does_not_lead_with_nothing() {
+fn removed_replica_does_not_lead_after_returning_with_an_empty_log() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     propose(&mut node, 1, 1);
@@ -47,7 +47,7 @@ fn who_comes_back_does_not_lead_with_nothing() {
 }
 
 #[test]
-fn a_restart_tells_what_was_not_applied_and_then_leads() {
+fn restarted_group_replays_unapplied_entries_before_leading() {
     let disk = Disk::new();
     let mut node = disk.open();
     for group in 1..=3 {
@@ -67,7 +67,7 @@ fn a_restart_tells_what_was_not_applied_and_then_leads() {
 }
 
 #[test]
-fn many_groups_share_a_write() {
+fn proposals_of_many_groups_share_one_write_and_sync() {
     let disk = Disk::new();
     let mut node = disk.open();
     for group in 0..200 {
@@ -86,7 +86,7 @@ fn many_groups_share_a_write() {
 }
 
 #[test]
-fn compaction_lets_go_and_a_restart_goes_on_from_there() {
+fn restart_after_compaction_replays_only_the_remaining_entries() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     for seq in 1..=10 {
@@ -115,7 +115,7 @@ fn compaction_lets_go_and_a_restart_goes_on_from_there() {
 }
 
 #[test]
-fn files_are_given_back() {
+fn purge_deletes_log_files_after_compaction() {
     let disk = Disk::new();
     let mut node = disk.open();
     for group in 1..=3 {
@@ -158,7 +158,7 @@ fn files_are_given_back() {
 }
 
 #[test]
-fn rows_and_log_that_do_not_fit_are_an_error() {
+fn opening_a_group_fails_when_the_database_is_ahead_of_the_log() {
     let disk = Disk::new();
     let error = disk.open().add_group(1, 5).unwrap_err().to_string();
     assert!(error.contains("group 1") && error.contains('5'), "{error}");
@@ -169,7 +169,7 @@ fn rows_and_log_that_do_not_fit_are_an_error() {
 }
 
 #[test]
-fn a_crash_keeps_what_was_told_in_order() {
+fn committed_entries_survive_random_crashes_in_order() {
     for seed in 0..300u64 {
         let disk = Disk::new();
         let mut state = seed;
@@ -233,7 +233,7 @@ fn a_crash_keeps_what_was_told_in_order() {
 }
 
 #[test]
-fn a_sync_that_lies_is_noticed() {
+fn simulated_crash_loses_entries_when_fsync_is_skipped() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     let mut lost = 0;
@@ -251,7 +251,7 @@ fn a_sync_that_lies_is_noticed() {
 }
 
 #[test]
-fn a_disk_that_refuses_is_waited_for() {
+fn failed_writes_are_retried_until_the_disk_recovers() {
     for errno in [ENOSPC, EIO, EROFS] {
         let disk = Disk::new();
         let (mut node, _) = disk.open_group(1, 0);
@@ -277,7 +277,7 @@ fn a_disk_that_refuses_is_waited_for() {
 }
 
 #[test]
-fn a_disk_that_fills_up_in_the_middle_of_a_write_is_waited_for() {
+fn partial_write_to_a_full_disk_is_retried_without_losing_entries() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     let mut reported = 0;
@@ -309,7 +309,7 @@ fn a_disk_that_fills_up_in_the_middle_of_a_write_is_waited_for() {
 }
 
 #[test]
-fn what_cannot_wait_is_refused_and_the_group_leads_anew() {
+fn proposals_over_the_wait_limit_are_refused_until_a_new_term() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     node.add_group(2, 0).unwrap();
@@ -337,7 +337,7 @@ fn what_cannot_wait_is_refused_and_the_group_leads_anew() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_written_or_told() {
+fn log_neither_writes_nor_commits_after_a_failed_sync() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     propose(&mut node, 1, 1);
@@ -362,7 +362,7 @@ fn after_a_failed_sync_nothing_is_written_or_told() {
 
 /// The log reads unsynced data as if it were on disk, and acknowledges it from then on.
 #[test]
-fn what_is_there_after_a_restart_outlives_a_crash() {
+fn unsynced_entries_found_at_restart_survive_a_later_power_loss() {
     for seed in 0..20 {
         let disk = Disk::new();
         let (mut node, _) = disk.open_group(1, 0);
@@ -383,7 +383,7 @@ fn what_is_there_after_a_restart_outlives_a_crash() {
 }
 
 #[test]
-fn damage_is_an_error_and_never_a_loss() {
+fn corruption_before_the_last_write_is_an_error_instead_of_silent_loss() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     for seq in 1..=30 {
@@ -421,7 +421,7 @@ fn damage_is_an_error_and_never_a_loss() {
 }
 
 #[test]
-fn a_missing_file_is_an_error_that_names_it() {
+fn missing_log_file_is_an_error_that_names_the_file() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     for seq in 1..=40 {
@@ -439,7 +439,7 @@ fn a_missing_file_is_an_error_that_names_it() {
 }
 
 #[test]
-fn damage_in_an_older_file_is_an_error() {
+fn corruption_in_an_older_log_file_is_an_error() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     for seq in 1..=20 {
@@ -464,7 +464,7 @@ fn damage_in_an_older_file_is_an_error() {
 }
 
 #[test]
-fn a_stopped_replica_asks_for_a_restart_unless_it_has_diverged() {
+fn failed_replica_requests_a_restart_unless_it_has_diverged() {
     // The log has one committed entry, of term 1.
     for (log_term, diverges) in [(1, false), (5, true)] {
         let disk = Disk::new();
@@ -492,7 +492,7 @@ fn a_stopped_replica_asks_for_a_restart_unless_it_has_diverged() {
 }
 
 #[test]
-fn only_a_learner_gives_up_committed_entries_and_only_to_a_recovered_leader() {
+fn only_learners_discard_committed_entries_after_a_quorum_loss_recovery() {
     for case in 0..16 {
         let [is_learner, is_recovered, is_ahead, offers_rows] = [1, 2, 4, 8].map(|b| case & b > 0);
         let disk = Disk::new();

@@ -69,7 +69,7 @@ fn commits(node: &PacedNode) -> Vec<u64> {
 }
 
 #[test]
-fn a_commit_needs_one_sync_on_any_two_disks() {
+fn entry_commits_once_any_two_of_three_replicas_have_synced() {
     for [first, second, third] in [[1, 2, 3], [2, 1, 3], [2, 3, 1]] {
         let mut nodes = nodes_with_leader();
         propose(&mut nodes, 7);

@@ -248,7 +248,7 @@ impl World {
 }
 
 #[test]
-fn three_replicas_agree_whatever_happens() {
+fn three_replicas_agree_under_random_faults() {
     let (mut acknowledged, mut crashes, mut elections, mut copies, mut requested) = (0, 0, 0, 0, 0);
     let mut slept = 0;
     // For more seeds: EVERSPAN_SEEDS=20000 cargo test --release -p everspan-replication replicas::

@@ -142,7 +142,7 @@ impl Cluster {
 }
 
 #[test]
-fn catching_up_costs_what_was_missed_even_if_messages_get_lost() {
+fn catch_up_transfers_only_missed_entries_even_with_message_loss() {
     for losses in [0, 7] {
         let mut cluster = Cluster::new(6, AMPLE);
         cluster.write(1, 50);
@@ -180,7 +180,7 @@ fn a_node_that_lacks_a_few_large_entries_has_not_caught_up() {
 }
 
 #[test]
-fn a_new_leader_sends_the_entries_of_several_terms() {
+fn new_leader_catches_up_a_lagging_node_across_several_terms() {
     let mut cluster = Cluster::new(1, AMPLE);
     for (leader, next) in [(1, 2), (2, 1)] {
         cluster.write(leader, 20);
@@ -196,7 +196,7 @@ fn a_new_leader_sends_the_entries_of_several_terms() {
 }
 
 #[test]
-fn nothing_is_retained_while_all_replicas_keep_up() {
+fn no_entries_are_retained_on_disk_while_all_replicas_keep_up() {
     let mut cluster = Cluster::new(1, AMPLE);
     cluster.reconnect();
     for _ in 0..30 {
@@ -206,7 +206,7 @@ fn nothing_is_retained_while_all_replicas_keep_up() {
 }
 
 #[test]
-fn a_node_that_stays_away_is_given_up_and_copies_once() {
+fn node_that_lags_beyond_the_retention_limit_copies_its_shard_once() {
     let limit = 40 * ENTRY_BYTES as u64;
     let mut cluster = Cluster::new(1, limit);
     for _ in 0..60 {
@@ -254,7 +254,7 @@ fn only_the_second_secure_deletion_drops_retained_entries() {
 }
 
 #[test]
-fn a_secure_deletion_spares_a_copy_and_reports_that() {
+fn secure_deletion_keeps_and_reports_entries_needed_by_a_shard_copy() {
     let mut cluster = Cluster::new(1, AMPLE);
     cluster.write(1, 10);
     cluster.nodes[0].log.set_retained_bytes_max(0);
@@ -270,7 +270,7 @@ fn a_secure_deletion_spares_a_copy_and_reports_that() {
 }
 
 #[test]
-fn a_file_that_cannot_be_created_costs_only_a_copy() {
+fn lagging_node_copies_its_shard_when_retention_file_cannot_be_created() {
     let mut cluster = Cluster::new(1, AMPLE);
     let dir = cluster.nodes[0].disk.config().dir;
     std::fs::rename(&dir, dir.with_extension("moved")).unwrap();

@@ -72,7 +72,7 @@ fn committed_seq(event: &LogEvent) -> Option<u64> {
 }
 
 #[test]
-fn commits_from_many_threads_and_stops() {
+fn runner_commits_proposals_from_many_threads_and_flushes_on_stop() {
     let disk = Disk::new();
     let runner = Runner::start(disk.open(), Box::new(|_, _| {})).unwrap();
     let mut group = Group::register(&runner);
@@ -105,7 +105,7 @@ fn commits_from_many_threads_and_stops() {
 }
 
 #[test]
-fn a_full_disk_is_told_and_got_over() {
+fn runner_reports_a_full_disk_and_commits_once_there_is_space() {
     let disk = Disk::new();
     let runner = Runner::start(disk.open(), Box::new(|_, _| {})).unwrap();
     let mut group = Group::register(&runner);
@@ -122,7 +122,7 @@ fn a_full_disk_is_told_and_got_over() {
 }
 
 #[test]
-fn what_cannot_wait_is_refused_and_leadership_comes_back() {
+fn runner_refuses_proposals_over_the_wait_limit_and_regains_leadership() {
     let disk = Disk::new();
     let mut node = disk.open();
     node.set_waiting_bytes_max(0);
@@ -150,7 +150,7 @@ fn what_cannot_wait_is_refused_and_leadership_comes_back() {
 }
 
 #[test]
-fn a_failed_sync_ends_it_until_a_restart() {
+fn runner_refuses_all_proposals_after_a_failed_sync() {
     let disk = Disk::new();
     let runner = Runner::start(disk.open(), Box::new(|_, _| {})).unwrap();
     let mut group = Group::register(&runner);
@@ -175,7 +175,7 @@ fn start_node(disk: &Disk, node_id: u64) -> (Runner, UnboundedReceiver<Bytes>) {
 }
 
 #[test]
-fn a_task_on_the_logs_thread_sends_entries_while_the_leaders_write_is_blocked() {
+fn leader_sends_entries_to_followers_while_its_own_write_is_blocked() {
     const DATA: &[u8] = b"on its way";
     let has_data = |bytes: &[u8]| bytes.windows(DATA.len()).any(|part| part == DATA);
     let is_written = move |fs: &FaultyFs| {
@@ -214,7 +214,7 @@ fn a_task_on_the_logs_thread_sends_entries_while_the_leaders_write_is_blocked() 
 }
 
 #[test]
-fn a_dropped_runner_ends_although_its_own_task_has_a_handle() {
+fn dropping_the_runner_ends_its_thread_even_if_a_task_holds_a_handle() {
     let disk = Disk::new();
     let (runner, _) = start_node(&disk, 1);
     let (handle, (alive, ended)) = (runner.handle(), mpsc::channel::<()>());

@@ -35,7 +35,7 @@ fn node_with_entries(disk: &Disk, kept_bytes_max: usize) -> RaftNode<FaultyFs> {
 }
 
 #[test]
-fn only_entries_that_the_rows_lack_stay() {
+fn secure_deletion_keeps_only_entries_after_the_checkpoint() {
     let disk = Disk::new();
     let mut node = node_with_entries(&disk, 0);
     node.compact(1, 9).unwrap();
@@ -48,7 +48,7 @@ fn only_entries_that_the_rows_lack_stay() {
 }
 
 #[test]
-fn a_backup_continues_after_a_scrub_and_a_restart() {
+fn backup_entries_stay_readable_after_secure_deletion_and_restart() {
     let disk = Disk::new();
     let mut node = node_with_entries(&disk, 1 << 20);
     node.compact(1, 11).unwrap();
@@ -64,7 +64,7 @@ fn a_backup_continues_after_a_scrub_and_a_restart() {
 }
 
 #[test]
-fn a_full_disk_only_delays_a_scrub() {
+fn secure_deletion_fails_on_a_full_disk_and_succeeds_on_retry() {
     let disk = Disk::new();
     let mut node = node_with_entries(&disk, 0);
     disk.fs.fail_writes(Some(28));
@@ -74,7 +74,7 @@ fn a_full_disk_only_delays_a_scrub() {
 }
 
 #[test]
-fn a_power_cut_at_any_step_loses_nothing() {
+fn power_loss_during_secure_deletion_loses_no_entries() {
     let expected: Vec<String> = (7..=12).map(|seq| format!("1/{seq}")).collect();
     for seed in 0.. {
         let disk = Disk::new();

@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_that_follow_each_other_are_one() {
+    fn consecutive_appends_to_a_replica_merge_into_one_message() {
         let messages = vec![
             append(1, 5, 2, 4),
             append(2, 5, 1, 4),

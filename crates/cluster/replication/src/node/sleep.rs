@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_a_set() {
+    fn group_set_supports_intersection_difference_and_removal() {
         let of = |ids: &[u64]| {
             let mut groups = GroupSet::default();
             ids.iter().for_each(|id| groups.insert(*id));

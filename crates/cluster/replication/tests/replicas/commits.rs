@@ -78,7 +78,7 @@ impl ThreeReplicas {
 }
 
 #[test]
-fn followers_of_a_busy_group_are_told_with_the_next_entries() {
+fn busy_leader_sends_commit_index_with_the_next_entries_or_heartbeat() {
     let mut three = ThreeReplicas::new();
     let leader = three.leader.unwrap();
     three.tick();
@@ -104,7 +104,7 @@ fn followers_of_a_busy_group_are_told_with_the_next_entries() {
 }
 
 #[test]
-fn groups_that_allow_holding_are_busy_together() {
+fn groups_that_allow_delayed_commit_messages_count_their_load_together() {
     for allows in [false, true] {
         let mut three = ThreeReplicas::new();
         let node = &mut three.nodes[three.leader.unwrap()].0;
@@ -129,7 +129,7 @@ fn groups_that_allow_holding_are_busy_together() {
 }
 
 #[test]
-fn a_leader_learns_of_a_commit_from_a_replica_that_fetches_its_rows() {
+fn leader_learns_of_a_commit_from_a_replica_that_fetches_a_snapshot() {
     for is_same_entry in [true, false] {
         let mut three = ThreeReplicas::new();
         let leader = three.leader.unwrap();
@@ -154,7 +154,7 @@ fn a_leader_learns_of_a_commit_from_a_replica_that_fetches_its_rows() {
 }
 
 #[test]
-fn a_restarted_replica_knows_the_commit_of_its_membership() {
+fn restarted_replica_knows_its_last_membership_change_is_committed() {
     let mut three = ThreeReplicas::new();
     let desired = Members { voters: REPLICAS.into(), learners: [9].into(), ..Members::default() };
     three.nodes[three.leader.unwrap()].0.set_members(GROUP, desired);

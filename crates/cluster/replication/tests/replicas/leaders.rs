@@ -8,7 +8,7 @@ use super::{GROUP, NODES, REPLICAS, WAIT_MAX, World};
 use crate::common::Disk;
 
 #[test]
-fn a_replica_that_does_not_sync_is_found_out() {
+fn fault_simulation_detects_replicas_that_skip_fsync() {
     let found = (0..150).find(|seed| {
         let mut world = World::new(*seed);
         for replica in &world.replicas {
@@ -20,7 +20,7 @@ fn a_replica_that_does_not_sync_is_found_out() {
 }
 
 #[test]
-fn a_majority_goes_on_and_a_minority_does_not() {
+fn group_commits_only_while_a_majority_is_up() {
     let mut world = World::new(1);
     world.are_faults_on = false;
     while world.acknowledged.len() < 5 {
@@ -52,7 +52,7 @@ fn a_majority_goes_on_and_a_minority_does_not() {
 }
 
 #[test]
-fn a_replica_with_damaged_rows_leads_only_where_no_other_can() {
+fn damaged_replica_leads_only_when_no_other_replica_can() {
     for seed in 0..20 {
         let mut world = World::new(seed);
         world.are_faults_on = false;
@@ -88,7 +88,7 @@ fn a_replica_with_damaged_rows_leads_only_where_no_other_can() {
 }
 
 #[test]
-fn what_is_not_for_this_node_is_refused() {
+fn misaddressed_messages_and_proposals_to_a_follower_are_refused() {
     let disk = Disk::new();
     let mut node = disk.open();
     node.add_replica(8, RowsAt::default(), &[2, 3, 4]).unwrap();

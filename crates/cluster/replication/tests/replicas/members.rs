@@ -65,7 +65,7 @@ impl World {
 }
 
 #[test]
-fn members_change_whatever_happens() {
+fn membership_changes_complete_under_random_faults() {
     let (mut acknowledged, mut changes, mut removals, mut copies) = (0, 0, 0, 0);
     let seeds = std::env::var("EVERSPAN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(150);
     for seed in 0..seeds {
@@ -87,7 +87,7 @@ fn members_change_whatever_happens() {
 }
 
 #[test]
-fn a_replica_counts_as_caught_up_for_as_long_as_it_answers() {
+fn replica_counts_as_caught_up_until_it_stops_responding() {
     let mut world = World::new(0);
     world.run(0).unwrap();
     let counts = |world: &mut World, ticks: usize| -> Vec<usize> {

@@ -15,7 +15,7 @@ enum WakeCause {
 }
 
 #[test]
-fn a_group_that_sleeps_is_silent_and_wakes() {
+fn idle_group_sends_no_raft_messages_and_wakes_on_proposal_or_failure() {
     use WakeCause::{FollowerDies, FollowerIsCutOff, LeaderDies, LeaderIsCutOff, Proposal};
     let (mut waits, mut commits) = (Vec::new(), 0);
     let all = [Proposal, LeaderDies, FollowerDies, FollowerIsCutOff, LeaderIsCutOff];
