@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_and_its_answer() {
+    async fn post_sends_headers_and_credentials_and_limits_response_size() {
         let (port, mut requests) =
             server("HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno")
                 .await;
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_redirect_is_an_answer() {
+    async fn post_returns_redirect_without_following_it() {
         let (port, mut requests) = server(
             "HTTP/1.1 307 Temporary Redirect\r\nlocation: /b\r\ncontent-length: 2\r\n\r\nno",
         )
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_sent_where_the_settings_do_not_allow_it() {
+    async fn request_denied_by_policy_is_never_sent() {
         let (port, mut requests) = server("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
         for (rule, url) in [
             ("http://*", format!("http://127.0.0.1:{port}")),

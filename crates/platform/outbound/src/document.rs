@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_stay_with_tls() {
+    fn redirects_cannot_downgrade_from_https() {
         let next = |from: &str, to: &'static str| {
             let header = HeaderMap::from_iter([(LOCATION, HeaderValue::from_static(to))]);
             redirect_target(&from.parse().unwrap(), &header).map(String::from)
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_document_is_limited_too() {
+    fn document_size_limit_applies_after_decompression() {
         let mut packed = GzEncoder::new(Vec::new(), Compression::default());
         packed.write_all(&[b'a'; 1_000]).unwrap();
         let packed = Bytes::from(packed.finish().unwrap());

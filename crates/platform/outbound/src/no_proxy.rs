@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_match_names_ports_and_ranges() {
+    fn no_proxy_entries_match_names_ports_and_ranges() {
         for (list, exempt, proxied) in [
             ("corp.test", "a.corp.test", "acorp.test"),
             ("other, Corp.Test,", "corp.test", "test"),

@@ -108,14 +108,14 @@ mod tests {
     const PUBLIC: &str = "1.0.0.1";
 
     #[test]
-    fn nothing_is_allowed_by_default() {
+    fn empty_policy_denies_every_url() {
         for url in ["https://example.com", "http://127.0.0.1:80", "https://1.0.0.1"] {
             assert_eq!(check(&[], url, PUBLIC), Err(PolicyError::Unknown), "{url}");
         }
     }
 
     #[test]
-    fn names_are_matched_with_their_ports() {
+    fn host_rules_match_name_and_port() {
         for (rule, url, is_allowed) in [
             ("example.com", "https://example.com/a?b", true),
             ("example.com", "https://EXAMPLE.com.:443", true),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_http_is_allowed_on_its_own() {
+    fn plain_http_needs_explicit_http_rule() {
         for url in ["http://example.com", "http://example.com:8080"] {
             assert_eq!(check(&["example.com:*"], url, PUBLIC), Err(PolicyError::Insecure), "{url}");
             assert_eq!(check(&["http://example.com:*"], url, PUBLIC), Ok(()), "{url}");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_does_not_lead_into_the_network_of_the_server() {
+    fn host_rules_do_not_allow_private_or_loopback_addresses() {
         for address in ["127.0.0.1", "10.0.0.1", "169.254.1.1", "::1", "::ffff:10.0.0.1", "fe80::1"]
         {
             let refused = Err(PolicyError::Special(address.parse().unwrap()));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_are_named_are_allowed() {
+    fn address_rules_allow_matching_private_addresses() {
         for (rule, url, address, is_allowed) in [
             ("http://127.0.0.1:8080", "http://127.0.0.1:8080", "127.0.0.1", true),
             ("http://127.0.0.1:8080", "http://127.0.0.1:8081", "127.0.0.1", false),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn localhost_names_the_machine_itself() {
+    fn localhost_rule_allows_only_localhost_resolving_to_loopback() {
         let rule = ["http://localhost:*"];
         assert_eq!(check(&rule, "http://localhost:8080", "127.0.0.1"), Ok(()));
         assert_eq!(check(&rule, "http://localhost:8080", "::1"), Ok(()));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_web_address_is_refused() {
+    fn non_http_schemes_are_rejected() {
         assert_eq!(check(&["*"], "temporal://system", PUBLIC), Err(PolicyError::Scheme));
         assert_eq!(check(&["*"], "file:///etc/passwd", PUBLIC), Err(PolicyError::Scheme));
     }

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proxy_resolves_only_names_that_the_operator_chose() {
+    async fn proxy_resolves_only_hosts_allowed_by_exact_name() {
         for (rule, may_resolve) in [
             ("a.test", true),
             ("a.test:*", true),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_other_machines_are_reached_through_a_proxy() {
+    async fn proxy_tunnels_only_remote_hosts_and_gets_credentials() {
         let received = proxy_request(None).await;
         assert!(received.starts_with("CONNECT a.test:443 HTTP/1.1\r\n"), "{received}");
         assert!(

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_public() {
+    fn addresses_outside_special_ranges_are_public() {
         for address in [
             "1.0.0.1",
             "9.255.255.255",
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_have_what_begins_as_they_do() {
+    fn address_range_contains_addresses_with_its_prefix() {
         let has = |range: &str, address: &str| {
             AddressRange::parse(range).unwrap().has(address.parse().unwrap())
         };
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range() {
+    fn malformed_address_range_is_rejected() {
         for text in ["", "10.0.0", "10.0.0.0/33", "::/129", "10.0.0.0/x", "example.com", "10.0.*"] {
             assert_eq!(AddressRange::parse(text), None, "{text}");
         }

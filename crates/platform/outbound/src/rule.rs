@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_anything() {
+    fn wildcard_matches_any_substring() {
         for (pattern, text, is_match) in [
             ("*", "a.example:443", true),
             ("a", "a", true),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_written_as_they_are_read() {
+    fn address_rules_round_trip_through_text() {
         for text in ["example.com", "http://*.example.com:*", "[::1]:8080", "http://10.0.0.0/8:*"] {
             assert_eq!(text.parse::<AddressRule>().unwrap().to_string(), text);
         }
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_matches_nothing_is_refused() {
+    fn malformed_address_rule_is_rejected() {
         for text in [
             "",
             ":80",

@@ -45,14 +45,14 @@ mod tests {
     const AT_ONE_MEGABIT: Duration = Duration::from_secs(68);
 
     #[test]
-    fn a_fast_link_repeats_soon_and_adapts_when_it_slows_down() {
+    fn upload_timeout_is_short_on_fast_link_and_grows_after_timeouts() {
         let fast = UploadPace::after_success(BYTES, Duration::ZERO);
         assert_eq!(fast.time_for(BYTES), Duration::from_secs(8));
         assert_eq!(fast.after_timeout().after_timeout(), UploadPace::SLOWEST);
     }
 
     #[test]
-    fn a_slow_link_repeats_nothing() {
+    fn upload_timeout_allows_for_one_megabit_link() {
         for pace in [UploadPace::FIRST, UploadPace::after_success(BYTES, AT_ONE_MEGABIT)] {
             assert!(pace.time_for(BYTES) > AT_ONE_MEGABIT);
         }
