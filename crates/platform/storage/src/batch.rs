@@ -156,7 +156,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reads_back_what_was_written(
+        fn batch_round_trips(
             ops in prop::collection::vec(
                 (any::<Vec<u8>>(), any::<Option<Vec<u8>>>()), 0..20)
         ) {
@@ -170,7 +170,7 @@ mod tests {
         }
 
         #[test]
-        fn shared_values_are_the_same(
+        fn encode_shared_matches_encode_for_large_values(
             ops in prop::collection::vec(
                 (any::<Vec<u8>>(), any::<Option<u8>>(), 4_090usize..4_100), 0..30)
         ) {
@@ -183,7 +183,7 @@ mod tests {
         }
 
         #[test]
-        fn refuses_what_was_damaged(
+        fn batch_with_flipped_bit_is_rejected(
             key in any::<Vec<u8>>(), value in any::<Vec<u8>>(), at in any::<usize>(), bit in 0u8..8
         ) {
             let mut batch = Batch::default();
@@ -195,7 +195,7 @@ mod tests {
         }
 
         #[test]
-        fn never_panics(raw in any::<Vec<u8>>()) {
+        fn decoding_arbitrary_bytes_as_batch_does_not_panic(raw in any::<Vec<u8>>()) {
             let _ = Batch::decode(&raw.into());
         }
     }

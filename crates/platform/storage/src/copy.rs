@@ -250,7 +250,7 @@ mod tests {
         /// A replica continues while another copies its rows, with and without crashes. Once the second has
         /// applied the later entries, both have the same rows.
         #[test]
-        fn a_copy_and_what_came_since_is_the_state(
+        fn table_copy_plus_later_log_entries_equals_source(
             log in prop::collection::vec(
                 prop::collection::vec((any::<u8>(), any::<Option<u8>>()), 1..6), 1..60),
             behind in 0usize..60,
@@ -314,7 +314,7 @@ mod tests {
         /// A replica with damaged rows copies another's while both logs continue. Once it has applied the
         /// same entries as the source, both have the same rows.
         #[test]
-        fn a_copy_over_damage_is_the_state(
+        fn table_copy_over_damaged_rows_equals_source(
             log in prop::collection::vec(
                 prop::collection::vec((any::<u8>(), any::<Option<u8>>()), 1..6), 1..60),
             damage in prop::collection::vec((any::<u8>(), any::<Option<u8>>()), 1..20),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_key_holds_up_neither_a_copy_nor_a_removal() {
+    fn damaged_key_blocks_neither_table_copy_nor_removal() {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::open_store(&dir.path().join("store"), None, 1 << 20).unwrap();
         let write = |table: &mut Table| {
@@ -392,7 +392,7 @@ mod tests {
 
     /// Rows of a table on sled, one with a wrong checksum.
     #[test]
-    fn what_is_damaged_is_written_over() {
+    fn table_copy_overwrites_damaged_rows() {
         let dir = tempfile::tempdir().unwrap();
         let store =
             Arc::new(SledStore::open(dir.path(), &SledOptions { cache_bytes: 1 << 20 }).unwrap());

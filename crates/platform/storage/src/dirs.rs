@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_are_missing_are_created() {
+    fn create_makes_all_missing_parent_directories() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("a/b/c");
         for _ in 0..2 {

@@ -167,7 +167,7 @@ mod tests {
     use crate::{MemStore, conformance};
 
     #[test]
-    fn a_full_disk_takes_nothing_until_it_has_room() {
+    fn full_disk_rejects_writes_until_space_returns() {
         let disk = DiskSwitch::default();
         let store = SwitchedStore::new(Arc::new(MemStore::default()), disk.clone());
         conformance(&store);

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_that_is_set_aside_leaves_missing_rows() {
+    fn rows_read_as_damaged_after_database_is_set_aside() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("store");
         std::fs::create_dir(&path).unwrap();

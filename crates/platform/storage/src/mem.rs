@@ -141,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn conforms() {
+    fn memory_store_passes_conformance_checks() {
         crate::conformance(&MemStore::default());
     }
 
     #[test]
-    fn forgets_what_was_not_flushed() {
+    fn simulated_crash_loses_unflushed_writes() {
         let store = MemStore::default();
         assert_eq!(store.write(&[row("kept")]), Ok(()));
         assert_eq!(store.flush(), Ok(()));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn fails_on_demand() {
+    fn injected_failures_fail_writes_and_flushes() {
         let store = MemStore::default();
         store.fail_after(Some(1));
         assert_eq!(store.write(&[row("a")]), Ok(()));

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_is_asked_in_turn() {
+    fn row_copy_tries_next_node_after_refusal() {
         let mut table = table();
         let mut copy = RowCopy::new(TableCopy::new(5, 1), 9);
         let mut requested = Vec::new();
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn all_rows_arrive() {
+    fn row_copy_transfers_all_rows() {
         let (mut source, mut table) = (table(), table());
         let mut batch = Batch::default();
         for n in 1..=200u8 {

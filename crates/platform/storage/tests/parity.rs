@@ -153,7 +153,7 @@ fn a_flipped_bit_in_a_cell_loses_no_row() {
 }
 
 #[test]
-fn it_undoes_the_loss_of_four_pages_again_and_again() {
+fn parity_recovers_four_lost_pages_repeatedly() {
     let (mut dir, mut model) = filled();
     for round in 1..4 {
         dir = without_leaves(&dir, 4);
@@ -164,7 +164,7 @@ fn it_undoes_the_loss_of_four_pages_again_and_again() {
 }
 
 #[test]
-fn it_undoes_the_loss_of_the_end_of_the_file() {
+fn parity_recovers_truncated_file() {
     let (dir, mut model) = (tempfile::tempdir().unwrap(), Model::new());
     let ops: Vec<_> = (5..200).map(|n| (key(n), Some(vec![7; 300].into()))).collect();
     write(&open(dir.path()), &mut model, &ops);
@@ -174,7 +174,7 @@ fn it_undoes_the_loss_of_the_end_of_the_file() {
 }
 
 #[test]
-fn what_it_cannot_undo_reads_as_damaged() {
+fn rows_that_parity_cannot_recover_read_as_damaged() {
     let (dir, model) = filled();
     let large = pages(&dir, "name = 'large' AND pagetype = 'leaf'")[1];
     let without_values = damaged_copy(&dir, |file| file[large..][..PAGE].fill(0));
@@ -189,7 +189,7 @@ fn what_it_cannot_undo_reads_as_damaged() {
 }
 
 #[test]
-fn a_row_that_was_deleted_while_hidden_does_not_return() {
+fn rebuild_does_not_resurrect_rows_deleted_while_hidden_by_damage() {
     let (dir, mut model) = filled();
     let leaf = pages(&dir, LEAVES)[0];
     let copy = damaged_copy(&dir, |file| file[leaf + 4] -= 8);
@@ -201,7 +201,7 @@ fn a_row_that_was_deleted_while_hidden_does_not_return() {
 }
 
 #[test]
-fn it_is_computed_again_after_an_earlier_release_has_written() {
+fn parity_is_recomputed_after_write_by_earlier_release() {
     let (dir, mut model) = filled();
     let many: Vec<_> = (0..25_000)
         .map(|n| (format!("\0\0\0\x01r000100-{n}").into(), Some(Bytes::new())))

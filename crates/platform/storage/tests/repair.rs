@@ -222,7 +222,7 @@ fn a_repair_with_an_io_error_loses_nothing() {
 }
 
 #[test]
-fn a_repair_that_is_cut_short_loses_nothing() {
+fn power_cut_during_repair_loses_no_rows() {
     let (faults, _) = repair_with_each("cut", |left| {
         left.check(&left.after_power_cut(true));
         left.check(&left.after_power_cut(false));

@@ -91,17 +91,17 @@ fn flip_bits(spare_kinds: &'static [u8], stride: usize) {
 }
 
 #[test]
-fn hidden_rows_read_as_damaged() {
+fn rows_hidden_by_flipped_bits_read_as_damaged() {
     flip_bits(b"", 5);
 }
 
 #[test]
-fn spares_restore_hidden_rows() {
+fn redundant_copies_restore_rows_hidden_by_flipped_bits() {
     flip_bits(b"o", 11);
 }
 
 #[test]
-fn misplaced_pages_and_cells_hide_no_row() {
+fn misplaced_pages_and_cells_lose_no_row_silently() {
     let sound = fs::read(filled(b"").path().join("rows.db")).unwrap();
     let is_leaf = |at: &usize| sound[*at] == 10 && sound[at + 4] >= 2;
     let leaves: Vec<usize> = (2 * PAGE..sound.len()).step_by(PAGE).filter(is_leaf).collect();
@@ -120,7 +120,7 @@ fn misplaced_pages_and_cells_hide_no_row() {
 }
 
 #[test]
-fn a_damaged_free_list_gives_no_used_page_away() {
+fn damaged_free_list_does_not_reallocate_used_pages() {
     let (dir, later) = (filled(b""), ROWS..2 * ROWS);
     let puts: Vec<_> = later.clone().map(row).collect();
     open(dir.path()).write(&puts).unwrap();
@@ -139,7 +139,7 @@ fn a_damaged_free_list_gives_no_used_page_away() {
 }
 
 #[test]
-fn writes_between_steps_raise_no_alarm() {
+fn writes_during_structure_check_trigger_no_rebuild() {
     let dir = filled(b"");
     // A rebuild would drop this table.
     let sql = |text| Connection::open(dir.path().join("rows.db")).unwrap().execute_batch(text);

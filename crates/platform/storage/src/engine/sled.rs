@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_its_place_is_a_clear_error() {
+    fn opening_file_instead_of_directory_fails_with_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         fs::write(&path, b"not a directory").unwrap();
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_database_is_a_clear_error() {
+    fn opening_invalid_database_fails_with_path() {
         let dir = tempfile::tempdir().unwrap();
         drop(SledStore::open(dir.path(), &OPTIONS).unwrap());
         fs::write(dir.path().join("conf"), b"segment_size: none").unwrap();
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_write_it_is_opened_again() {
+    fn database_reopens_after_failed_write() {
         let dir = tempfile::tempdir().unwrap();
         let store = SledStore::open(dir.path(), &OPTIONS).unwrap();
         store.write(&[put(b"kept", b"1")]).unwrap();

@@ -49,7 +49,7 @@ fn apply(model: &mut BTreeMap<Bytes, Bytes>, batch: &Batch) {
 
 proptest! {
     #[test]
-    fn sees_what_a_plain_map_would(steps in prop::collection::vec(step(), 1..60)) {
+    fn table_reads_match_reference_map(steps in prop::collection::vec(step(), 1..60)) {
         let store = Arc::new(MemStore::default());
         let open = |store: &Arc<MemStore>| {
             let mut table = Table::open(ShardId(7), store.clone()).unwrap();
@@ -174,7 +174,7 @@ impl Store for ReadCounter {
 }
 
 #[test]
-fn new_rows_need_no_store() {
+fn reading_new_ascending_keys_skips_database() {
     let store = Arc::<ReadCounter>::default();
     let mut table = Table::open(ShardId(7), store.clone()).unwrap();
     table.expect_ascending(|key| (key.first() == Some(&b'a')).then_some(1));

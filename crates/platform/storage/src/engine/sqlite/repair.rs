@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repairs_that_fail_become_rare() {
+    fn failed_repairs_back_off_exponentially() {
         let mut attempts = RepairBackoff::default();
         let mut refused_after_failure = || {
             attempts.fail(&Error::Io("no disk".into()));

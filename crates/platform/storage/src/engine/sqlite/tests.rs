@@ -55,7 +55,7 @@ fn conforms_and_reads_back_after_reopening() {
 }
 
 #[test]
-fn a_long_write_reaches_the_database_in_parts() {
+fn large_write_keeps_write_ahead_log_small() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     let ops: Vec<_> = (0..30_000).map(|n| put(numbered(n), vec![n as u8; 300])).collect();
@@ -68,7 +68,7 @@ fn a_long_write_reaches_the_database_in_parts() {
 }
 
 #[test]
-fn large_values_come_and_go() {
+fn large_values_round_trip_and_free_space_when_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     let large = |byte| Bytes::from(vec![byte; 3 << 20]);
@@ -89,7 +89,7 @@ fn large_values_come_and_go() {
 }
 
 #[test]
-fn reads_go_on_beside_a_write() {
+fn reads_proceed_during_write_transaction() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     store.write(&[put("a", "1")]).unwrap();
@@ -108,7 +108,7 @@ fn reads_go_on_beside_a_write() {
 }
 
 #[test]
-fn damage_of_a_value_is_its_own() {
+fn damaged_value_affects_only_its_own_row() {
     let dir = tempfile::tempdir().unwrap();
     let (store, rows) = filled(&dir, 100);
     drop(store);
@@ -135,7 +135,7 @@ fn damage_of_a_value_is_its_own() {
 }
 
 #[test]
-fn a_damaged_key_is_no_missing_row() {
+fn damaged_key_reads_as_corrupt_instead_of_missing() {
     for with in [[0u8, 0, 0, 0], [0, 9, 9, 9], [0xf0, 0, 0, 0]] {
         let dir = tempfile::tempdir().unwrap();
         let store = open(&dir);
@@ -166,7 +166,7 @@ proptest! {
     /// After any page is overwritten, no row is silently missing or wrong, and most remain. Writes work, also
     /// after a restart.
     #[test]
-    fn damage_is_local(page in 2i64..60, seed in any::<u64>()) {
+    fn damaged_page_yields_no_wrong_values_and_can_be_overwritten(page in 2i64..60, seed in any::<u64>()) {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut rows) = filled(&dir, 400);
         drop(store);
@@ -203,7 +203,7 @@ proptest! {
 }
 
 #[test]
-fn a_repair_keeps_what_reads_and_knows_what_may_be_missing() {
+fn repair_keeps_readable_rows_and_marks_lost_ranges_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let (store, rows) = filled(&dir, 2_000);
     drop(store);
@@ -241,7 +241,7 @@ fn a_repair_keeps_what_reads_and_knows_what_may_be_missing() {
 }
 
 #[test]
-fn a_repair_that_broke_off_is_ended() {
+fn interrupted_repair_completes_on_open() {
     let dir = tempfile::tempdir().unwrap();
     let (store, rows) = filled(&dir, 50);
     store.with(|db| RepairBackoff::default().salvage(dir.path(), db)).unwrap();
@@ -254,7 +254,7 @@ fn a_repair_that_broke_off_is_ended() {
 }
 
 #[test]
-fn an_unchecked_copy_of_an_earlier_release_is_discarded() {
+fn unverified_repair_file_from_earlier_release_is_discarded() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (store, rows) = filled(&dir, 50);
     drop((store, filled(&other, 5)));
@@ -278,7 +278,7 @@ fn files_are_written_again_after_a_failed_sync() {
 }
 
 #[test]
-fn what_is_not_a_database_is_a_clear_error() {
+fn opening_invalid_database_fails_with_path() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(FILE), [7; 20_000]).unwrap();
     let error = SqliteStore::open(dir.path(), &OPTIONS).unwrap_err();
@@ -287,7 +287,7 @@ fn what_is_not_a_database_is_a_clear_error() {
 }
 
 #[test]
-fn tables_of_a_later_release_are_a_clear_error() {
+fn database_from_later_release_fails_with_format_error() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     store
@@ -355,7 +355,7 @@ fn a_scrub_removes_deleted_rows_and_keeps_all_others() {
 }
 
 #[test]
-fn damage_makes_no_row_look_unused() {
+fn flipped_bit_never_marks_live_row_as_unused_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     store.write(&(0..20).map(|n| put(numbered(n), vec![b'v'; 99])).collect::<Vec<_>>()).unwrap();

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_long_list_shortens_the_steps() {
+    fn vacuum_steps_shrink_only_for_long_free_list() {
         assert_eq!(steps(200, i64::MAX), [0; 3]);
         assert_eq!(steps(15_000, i64::MAX), [STEP_PAGES; 3]);
         assert_eq!(steps(1_500_000, i64::MAX), [11, 0, 11]);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_gets_its_space_back_at_full_speed() {
+    fn vacuum_uses_full_steps_when_disk_is_nearly_full() {
         assert_eq!(steps(1_500_000, 100_000), [STEP_PAGES; 3]);
     }
 }
