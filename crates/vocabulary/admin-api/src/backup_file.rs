@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn backup_file_round_trips() {
         assert_eq!(read(&file()).unwrap(), [part(0), part(1), part(2)]);
         assert!(BackupParts::begin(&b"everspan"[..]).unwrap().is_none());
         assert!(BackupParts::begin(&b"something else entirely"[..]).unwrap().is_none());
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_an_error() {
+    fn damaged_or_truncated_backup_file_is_detected() {
         let whole = file();
         for at in BEGIN.len()..whole.len() {
             let mut other = whole.clone();

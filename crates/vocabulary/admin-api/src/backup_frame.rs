@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_beyond_the_limit_is_an_error_and_not_cut_off() {
+    fn oversized_frame_content_fails_instead_of_being_truncated() {
         let read = |bytes| BackupFrame::new(&vec![0; bytes]).unwrap().content().map(|c| c.len());
         assert_eq!(read(PART_BYTES_MAX).unwrap(), PART_BYTES_MAX);
         assert!(read(PART_BYTES_MAX + 1).unwrap_err().to_string().contains("more than"));

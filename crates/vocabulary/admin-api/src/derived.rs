@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_never_said_to_be_emptier_than_it_is() {
+    fn disk_used_percent_handles_unknown_and_inconsistent_sizes() {
         let of = |all, free| {
             let (disk_bytes, disk_free_bytes) = (Some(all), Some(free));
             Node { disk_bytes, disk_free_bytes, ..Node::default() }.disk_used_percent()
