@@ -482,7 +482,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_begins_anew_once_for_each_loss() {
+    fn lost_shard_is_recreated_only_once_per_loss() {
         let (mut meta, shard, now) = (Meta::default(), ShardId(1), Time::from_millis(9));
         meta.renew(now, 4, shard, &[1, 2, 3], &[4]).unwrap();
         let again = meta.renew(now, 4, shard, &[1, 2, 3], &[5]);

@@ -66,7 +66,7 @@ fn golden_meta_archive_orders() {
 }
 
 #[test]
-fn a_move_leaves_no_promised_root_behind() {
+fn archive_move_is_refused_if_the_copy_lacks_the_latest_commit() {
     let mut meta = meta_with_archive();
     let mut passes = |change| meta.change_archive(NAMESPACE, &change).is_ok();
     let copy = |root| ArchiveChange::Move(ArchiveLocation { root, ..ArchiveLocation::default() });
@@ -76,7 +76,7 @@ fn a_move_leaves_no_promised_root_behind() {
 }
 
 #[test]
-fn the_promised_root_only_rises() {
+fn recorded_archive_root_number_never_decreases() {
     let mut meta = meta_with_archive();
     let mut after = |change| {
         meta.change_archive(NAMESPACE, &change).unwrap();
@@ -88,7 +88,7 @@ fn the_promised_root_only_rises() {
 }
 
 #[test]
-fn a_take_over_gets_the_result_of_its_own_try() {
+fn archive_takeover_ignores_results_of_earlier_attempts() {
     let mut meta = meta_with_archive();
     let mut after = |change| {
         meta.change_archive(NAMESPACE, &change).unwrap();
@@ -107,7 +107,7 @@ fn a_take_over_gets_the_result_of_its_own_try() {
 }
 
 #[test]
-fn a_promoted_standby_writes_only_what_its_primary_wrote() {
+fn promoted_standby_inherits_only_the_archives_of_its_primary() {
     for (cluster_id, is_inherited) in [(WRITER, true), (Uuid::from_u128(9), false)] {
         let mut meta = meta_with_archive();
         let standby = ClusterRole::Standby {
@@ -125,7 +125,7 @@ fn a_promoted_standby_writes_only_what_its_primary_wrote() {
 }
 
 #[test]
-fn an_archive_is_known_until_its_namespace_is_removed() {
+fn archive_record_can_be_dropped_only_after_its_namespace_is_purged() {
     let mut meta = meta_with_archive();
     assert!(!meta.snapshot().is_archive_removed(NAMESPACE));
     meta.delete(NAMESPACE, Time::ZERO).unwrap();

@@ -22,7 +22,7 @@ fn blocked_claim(cause: BlockCause) -> StoreClaim {
 }
 
 #[test]
-fn only_the_store_of_the_backup_stops_the_cluster() {
+fn block_on_backup_storage_stops_the_cluster_but_one_on_archives_does_not() {
     let (mut meta, claim) = (Meta::default(), blocked_claim(BlockCause::Copy));
     let state = |meta: &Meta| {
         let now = meta.snapshot();

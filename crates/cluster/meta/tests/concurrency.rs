@@ -122,7 +122,7 @@ fn override_action(
 }
 
 #[test]
-fn limits_count_again_under_new_numbers_after_a_loss() {
+fn concurrency_limits_are_renumbered_and_recounted_after_data_loss() {
     let mut stored = Stored::new();
     stored.set(queue("mail"), 3).unwrap();
     let overrides = vec![("a".into(), Some(PermitCount::AtMost(9)))];
@@ -190,7 +190,7 @@ fn golden_meta_several_rates() {
 }
 
 #[test]
-fn a_rate_and_debounce_stay_until_they_are_removed() {
+fn rate_and_debounce_settings_survive_other_changes_until_removed() {
     let mut stored = Stored::new();
     stored.change(by_customer(), configure_action(Some(RATE), true)).unwrap();
     stored.set(by_customer(), 2).unwrap();
@@ -224,7 +224,7 @@ fn check_golden(stored: &Stored, name: &str) {
 }
 
 #[test]
-fn gates_by_key_come_before_whole_ones() {
+fn per_key_limits_are_ordered_before_limits_without_keys() {
     let stored = Stored::with_all_kinds();
     let limits = stored.limits();
     let names = |gates: Vec<everspan_types::concurrency::GateName>| -> Vec<String> {
@@ -247,14 +247,14 @@ fn gates_by_key_come_before_whole_ones() {
 }
 
 #[test]
-fn long_keys_are_cut_and_stay_apart() {
+fn long_limit_keys_are_truncated_and_stay_distinct() {
     let [a, b] = ["a", "b"].map(|end| gate_key(&("ä".repeat(500) + end)).unwrap());
     assert!(a != b && a.len() <= GATE_KEY_MAX);
     assert_eq!(gate_key(&a).unwrap(), a, "a key that a list shows names its gate");
 }
 
 #[test]
-fn a_number_is_never_used_again() {
+fn recreated_concurrency_limit_gets_a_new_number() {
     let mut stored = Stored::new();
     assert_eq!(stored.meta.snapshot().known_limits(NAMESPACE), KnownLimits::None);
     stored.set(queue("mail"), 1).unwrap();
@@ -273,7 +273,7 @@ fn a_number_is_never_used_again() {
 }
 
 #[test]
-fn limits_and_overrides_are_bounded() {
+fn number_of_concurrency_limits_and_overrides_is_bounded() {
     let mut stored = Stored::new();
     let keys = (0..CONCURRENCY_OVERRIDES_MAX).map(|n| n.to_string());
     for n in 2..CONCURRENCY_LIMITS_MAX {
@@ -289,7 +289,7 @@ fn limits_and_overrides_are_bounded() {
 }
 
 #[test]
-fn limits_end_with_their_namespace() {
+fn purging_a_namespace_removes_its_concurrency_limits() {
     let mut stored = Stored::with_all_kinds();
     let other = NamespaceId(Uuid::from_u128(3));
     assert_eq!(stored.meta.snapshot().known_limits(other), KnownLimits::Unknown);
@@ -303,7 +303,7 @@ fn limits_end_with_their_namespace() {
 
 /// The shards of the backup may be from before they counted.
 #[test]
-fn a_limit_that_became_active_during_a_cut_counts_again() {
+fn limit_activated_during_a_backup_is_recounted_after_restore() {
     let mut stored = Stored::new();
     stored.set(queue("a"), 1).unwrap();
     stored.activate(1);

@@ -26,7 +26,7 @@ fn cluster_of(nodes: u64) -> Meta {
 }
 
 #[test]
-fn a_join_after_the_check_refuses_the_reduction() {
+fn set_nodes_is_refused_if_a_node_just_joined_or_no_member_stays() {
     let refused = cluster_of(3).set_nodes([1].into(), &[1, 2].into(), Time::ZERO);
     assert_eq!(refused.unwrap_err(), Error::FailedPrecondition("node 3 has just joined".into()));
     assert!(
@@ -36,7 +36,7 @@ fn a_join_after_the_check_refuses_the_reduction() {
 }
 
 #[test]
-fn other_nodes_get_nothing_until_they_are_admitted() {
+fn excluded_nodes_cannot_join_or_gain_replicas_until_admitted() {
     let mut meta = cluster_of(4);
     meta.set_nodes([1, 2, 3].into(), &[1, 2, 3, 4].into(), Time::ZERO).unwrap();
     assert!(matches!(join(&mut meta, 5), Err(Error::NotFound(_))));
@@ -52,7 +52,7 @@ fn other_nodes_get_nothing_until_they_are_admitted() {
 }
 
 #[test]
-fn the_exclusion_lapses_unless_it_is_renewed() {
+fn excluded_node_may_join_a_minute_after_the_last_set_nodes() {
     let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
     let mut meta = cluster_of(1);
     for set_at in [0, 100] {
@@ -65,7 +65,7 @@ fn the_exclusion_lapses_unless_it_is_renewed() {
 }
 
 #[test]
-fn golden_wanted_nodes() {
+fn golden_desired_nodes() {
     let ops =
         cluster_of(1).set_nodes([1, 3].into(), &[1].into(), Time::ZERO).unwrap().ops.into_iter();
     let rows = ops.map(|(key, value)| (key.to_vec(), value.unwrap().to_vec())).collect();

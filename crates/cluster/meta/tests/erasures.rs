@@ -21,7 +21,7 @@ fn add(numbers: Range<u128>) -> ErasureChange {
 }
 
 #[test]
-fn only_the_largest_namespace_forgets_runs() {
+fn full_erasure_record_drops_oldest_runs_of_the_largest_namespace() {
     let mut meta = Meta::default();
     meta.change_erasures(SHOP, add(0..2));
     meta.change_erasures(SHOP, add(1..3));
@@ -35,7 +35,7 @@ fn only_the_largest_namespace_forgets_runs() {
 }
 
 #[test]
-fn another_cluster_repeats_erasures_once() {
+fn erasures_inherited_from_another_cluster_stay_pending_until_repeated() {
     let mut meta = Meta::default();
     meta.ensure(SHOP, "shop").unwrap();
     meta.change_erasures(SHOP, add(0..1));
@@ -48,7 +48,7 @@ fn another_cluster_repeats_erasures_once() {
 }
 
 #[test]
-fn inherited_runs_exceed_the_bound_until_they_are_deleted() {
+fn inherited_erasures_may_exceed_the_size_limit_until_repeated() {
     let mut meta = Meta::default();
     meta.found(Uuid::from_u128(9));
     meta.ensure(SHOP, "shop").unwrap();

@@ -43,7 +43,7 @@ fn check(meta: &Meta, batches: Vec<Batch>) {
 }
 
 #[test]
-fn a_deleted_namespace_goes_in_steps() {
+fn deleted_namespace_is_renamed_then_purged_then_forgotten() {
     let mut meta = Meta::default();
     let mut batches = vec![meta.register(ID, &request("a"), 2).unwrap()];
     let queue = QueueName { namespace: ID, kind: TaskQueueType::Activity as i32, name: "q".into() };
@@ -77,7 +77,7 @@ fn a_deleted_namespace_goes_in_steps() {
 }
 
 #[test]
-fn attributes_are_a_namespaces_own() {
+fn search_attributes_are_validated_and_scoped_to_their_namespace() {
     let mut meta = Meta::default();
     let mut batches = vec![meta.register(ID, &request("a"), 2).unwrap()];
     batches.push(meta.register(NamespaceId(Uuid::from_u128(8)), &request("b"), 2).unwrap());
@@ -106,7 +106,7 @@ fn attributes_are_a_namespaces_own() {
 }
 
 #[test]
-fn who_had_a_shard_before_is_known_until_it_is_settled() {
+fn placement_keeps_previous_replicas_until_the_move_settles() {
     let mut meta = Meta::default();
     let shard = ShardId(1);
     let before = |meta: &Meta| meta.snapshot().placements[&shard].before.clone();

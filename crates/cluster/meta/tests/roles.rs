@@ -81,7 +81,7 @@ fn standby() -> ClusterRole {
 }
 
 #[test]
-fn a_role_changes_only_from_the_one_that_was_seen() {
+fn role_change_is_refused_for_a_stale_role_or_an_unfinished_restore() {
     let (mut meta, primary) = (Meta::default(), ClusterRole::default());
     assert!(!meta.snapshot().has_stored_role());
     meta.set_role(&primary, ClusterRole::Frozen).unwrap();
@@ -96,7 +96,7 @@ fn a_role_changes_only_from_the_one_that_was_seen() {
 }
 
 #[test]
-fn a_standby_has_the_primarys_rows_and_its_own_keys() {
+fn standby_mirrors_primary_metadata_and_keeps_its_own_api_keys() {
     let (mut primary, mut other) = (Stored::default(), Stored::default());
     primary.change(|meta| meta.ensure(id(1), "default"));
     primary.change(|meta| meta.create_api_key(key("theirs", None)));
@@ -125,7 +125,7 @@ fn a_standby_has_the_primarys_rows_and_its_own_keys() {
 }
 
 #[test]
-fn another_founding_gets_an_explicit_map() {
+fn backup_with_another_initial_shard_count_gets_an_explicit_slot_map() {
     let rows = with_explicit_slots(Vec::new(), 4).unwrap();
     let map = Meta::load(&rows).unwrap().snapshot().slots.clone().unwrap();
     assert_eq!(map.by_shard(), SlotMap::founded(4).by_shard());
@@ -133,7 +133,7 @@ fn another_founding_gets_an_explicit_map() {
 }
 
 #[test]
-fn a_standby_with_a_renewed_shard_has_no_moment() {
+fn recreating_a_shard_resets_the_standbys_applied_restore_point() {
     let mut standby = Stored::default();
     standby.change(|meta| meta.join(2, Uuid::from_u128(2), "two:1", None));
     standby.set_role(ClusterRole::Standby {

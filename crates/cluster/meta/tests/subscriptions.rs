@@ -31,7 +31,7 @@ fn add() -> SubscriptionChange {
 }
 
 #[test]
-fn they_end_with_their_namespace() {
+fn purging_a_namespace_removes_its_subscriptions() {
     let mut meta = Meta::default();
     meta.ensure(SHOP, "shop").unwrap();
     let (key, _) = meta.change_subscriptions(add()).unwrap().ops.remove(0);

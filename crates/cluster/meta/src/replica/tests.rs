@@ -88,7 +88,7 @@ fn namespace(name: &str, caller: CallerId) -> Input<CallerId> {
 }
 
 #[test]
-fn changes_are_decided_one_at_a_time() {
+fn change_waits_until_the_previous_entry_is_committed() {
     let mut node = TestReplica::new(1);
     node.lead(1);
     let (seq, data) = find_proposal(&node.take(namespace("a", 1))).unwrap();
@@ -104,7 +104,7 @@ fn changes_are_decided_one_at_a_time() {
 
 /// An entry and its sync cost more than a change. A refusal waits for the change that causes it.
 #[test]
-fn changes_that_wait_share_an_entry() {
+fn queued_changes_are_batched_into_one_log_entry() {
     let mut node = TestReplica::new(1);
     node.lead(1);
     let (seq, data) = find_proposal(&node.take(namespace("a", 1))).unwrap();
@@ -149,7 +149,7 @@ fn changes_that_wait_share_an_entry() {
 
 /// A follower must have the same state as one that reads all rows.
 #[test]
-fn a_follower_takes_changes_over() {
+fn follower_state_matches_the_leader_after_each_change() {
     let (mut leader, mut follower) = (TestReplica::new(1), TestReplica::new(2));
     leader.lead(1);
     let id = |n: u128| NamespaceId(Uuid::from_u128(n));
@@ -188,7 +188,7 @@ fn a_follower_takes_changes_over() {
 }
 
 #[test]
-fn who_loses_the_term_forgets_what_was_under_way() {
+fn deposed_leader_fails_pending_changes_and_redirects_new_ones() {
     let mut node = TestReplica::new(1);
     node.lead(1);
     let (_, data) = find_proposal(&node.take(namespace("a", 1))).unwrap();
@@ -210,7 +210,7 @@ fn who_loses_the_term_forgets_what_was_under_way() {
 }
 
 #[test]
-fn a_change_that_is_refused_goes_to_the_next_leader() {
+fn refused_proposal_is_redirected_unless_the_disk_is_full() {
     let mut node = TestReplica::new(1);
     node.lead(1);
     let (seq, _) = find_proposal(&node.take(namespace("a", 1))).unwrap();
@@ -227,7 +227,7 @@ fn a_change_that_is_refused_goes_to_the_next_leader() {
 }
 
 #[test]
-fn a_replica_that_is_behind_copies_rows() {
+fn lagging_replica_copies_metadata_from_another_replica() {
     let (mut source, mut node) = (TestReplica::new(1), TestReplica::new(2));
     source.lead(1);
     let (seq, data) = find_proposal(&source.take(namespace("a", 1))).unwrap();

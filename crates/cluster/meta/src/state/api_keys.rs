@@ -196,7 +196,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_key_is_good_until_it_expires_or_is_revoked() {
+    fn api_key_is_valid_until_it_expires_or_is_revoked() {
         let mut meta = Meta::default();
         let batch = meta.create_api_key(key("a", None)).unwrap();
         assert!(meta.create_api_key(key("a", None)).unwrap().is_empty(), "the same call again");
@@ -212,7 +212,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keys_go_with_their_namespace() {
+    fn purging_a_namespace_revokes_its_api_keys() {
         let mut meta = Meta::default();
         let id = NamespaceId(Uuid::from_u128(1));
         assert!(meta.create_api_key(key("a", Some(id))).is_err(), "it is not there yet");

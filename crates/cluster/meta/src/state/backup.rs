@@ -241,7 +241,7 @@ mod tests {
     use crate::state::api_keys;
 
     #[test]
-    fn progress_is_as_of_before_the_cut() {
+    fn backup_takes_batch_progress_from_before_the_restore_point() {
         let rows = |rows: &[(&'static str, &'static str)]| -> Vec<(Bytes, Bytes)> {
             rows.iter().map(|(key, value)| (Bytes::from(*key), Bytes::from(*value))).collect()
         };
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_takes_all_but_nodes() {
+    fn restore_imports_all_metadata_except_nodes_and_cluster_id() {
         let id = |n| NamespaceId(Uuid::from_u128(n));
         let mut old = Meta::default();
         let mut ops = old.found(Uuid::from_u128(1)).ops;

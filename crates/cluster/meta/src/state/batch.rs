@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_run_and_a_name_is_taken_once() {
+    fn starting_a_batch_rejects_duplicate_names_and_too_many_running_jobs() {
         let mut meta = meta();
         meta.start_batch(name("a"), order(1), 2).unwrap();
         let taken = meta.start_batch(name("a"), order(2), 2);
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_alone_notes_what_it_does() {
+    fn batch_rejects_stale_progress_and_stays_stopped_after_late_progress() {
         let mut meta = meta();
         meta.start_batch(name("a"), order(1), 2).unwrap();
         let (id, partial) = (Uuid::from_u128(1), BatchProgress { done: 3, ..Default::default() });
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_jobs_are_forgotten() {
+    fn ended_batch_jobs_are_removed_beyond_the_limit_or_after_retention() {
         let mut meta = meta();
         for job in 0..u32::try_from(ENDED_MAX).unwrap() + 5 {
             let id = u128::from(job);

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_taken_once_and_changes_are_of_what_was_seen() {
+    fn endpoint_changes_reject_duplicate_names_and_stale_versions() {
         let (mut meta, now) = (Meta::default(), Time::from_millis(1));
         let [one, two] = [1, 2].map(Uuid::from_u128);
         assert!(matches!(
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_outside_the_cluster_needs_no_namespace() {
+    fn endpoint_with_an_external_target_needs_no_namespace() {
         let (mut meta, id) = (Meta::default(), Uuid::from_u128(1));
         let url = "https://example.com/nexus";
         let spec = EndpointSpec { namespace: OWN_NAMESPACE, queue: url.into(), ..spec("out") };

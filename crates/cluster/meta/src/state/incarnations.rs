@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn no_incarnation_is_given_twice() {
+    fn rejoining_node_never_reuses_an_incarnation_number() {
         assert!(matches!(returns(&mut Meta::default(), 7), Err(Error::Unavailable(_))));
         let mut meta = meta_with_incarnations();
         let given = [7, 7, 8, 7].map(|dir| {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_begins_with_the_incarnations_of_its_time() {
+    fn initial_voters_of_a_shard_keep_the_incarnations_at_its_creation() {
         let mut meta = meta_with_incarnations();
         returns(&mut meta, 7).unwrap();
         meta.snapshot.added.insert(ShardId(6), vec![2]);

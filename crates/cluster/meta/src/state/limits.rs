@@ -92,7 +92,7 @@ mod tests {
     const T0: Time = Time::from_millis(1_700_000_000_000);
 
     #[test]
-    fn what_is_not_set_is_as_in_the_configuration() {
+    fn unset_namespace_limits_fall_back_to_the_configuration() {
         let mut meta = Meta::default();
         let id = NamespaceId(Uuid::from_u128(1));
         let set = |kind, limit| vec![(kind, limit)];
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_go_with_their_namespace() {
+    fn purging_a_namespace_removes_its_limits() {
         let mut meta = Meta::default();
         let id = NamespaceId(Uuid::from_u128(1));
         meta.ensure(id, "n").unwrap();

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_odd_number_votes() {
+    fn metadata_group_has_an_odd_number_of_voters() {
         let mut snapshot = Snapshot::default();
         let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
         assert_eq!(snapshot.meta_members(&[1, 2, 3]), (set(&[1, 2, 3]), set(&[])));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn three_vote_where_there_are_three() {
+    fn metadata_group_keeps_three_voters_when_nodes_are_draining_or_lost() {
         let mut snapshot = Snapshot::default();
         let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
         let draining = Member { state: MemberState::Draining, ..Member::default() };
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn no_zone_has_most_votes_where_that_can_be() {
+    fn metadata_voters_are_spread_across_zones() {
         let mut snapshot = Snapshot::default();
         for (node, zone) in [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b"), (6, "c"), (7, "")] {
             snapshot.members.insert(node, Member { zone: zone.into(), ..Member::default() });

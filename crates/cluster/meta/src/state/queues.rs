@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_keeps_what_an_update_does_not_name() {
+    fn queue_config_update_keeps_omitted_fields() {
         let mut meta = Meta::default();
         let mut change = |r: &api::UpdateTaskQueueConfigRequest, at| {
             let batch = meta.configure_queue(Time::from_millis(at), queue(), r, 1_000).unwrap();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_updates_change_nothing() {
+    fn invalid_queue_config_updates_are_rejected_without_effect() {
         let mut workflow = update();
         workflow.task_queue_type = TaskQueueType::Workflow as i32;
         workflow.update_queue_rate_limit = limit(Some(5.0));

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_request_makes_one_rule() {
+    fn creating_a_rule_is_idempotent_by_request_id() {
         let (mut meta, now) = (meta(), Time::from_millis(5));
         meta.create_rule(now, rule("a", None, "request")).unwrap();
         assert!(meta.create_rule(now, rule("a", None, "request")).unwrap().ops.is_empty());
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_whose_time_is_over_makes_room() {
+    fn new_rule_replaces_an_expired_rule_at_the_limit() {
         let (mut meta, now) = (meta(), Time::from_millis(5));
         meta.create_rule(now, rule("old", Some(5), "")).unwrap();
         for n in 1..RULES_MAX {

@@ -90,7 +90,7 @@ fn a_version_has_no_tasks_until_it_is_made_current() {
 }
 
 #[test]
-fn an_old_conflict_token_changes_nothing() {
+fn deployment_change_with_a_stale_conflict_token_is_rejected() {
     let mut world = DeploymentHarness::new();
     world.poll("orders", "1", "q");
     let token = world.deployment("orders").conflict_token();
@@ -113,7 +113,7 @@ fn only_the_manager_changes_a_managed_deployment() {
 }
 
 #[test]
-fn a_ramp_ends_when_its_version_is_current() {
+fn ramp_ends_when_the_ramping_version_becomes_current() {
     let mut world = DeploymentHarness::new();
     for build_id in ["1", "2"] {
         world.poll("orders", build_id, "q");
@@ -135,7 +135,7 @@ fn a_ramp_ends_when_its_version_is_current() {
 }
 
 #[test]
-fn a_queue_follows_the_deployment_that_has_it() {
+fn task_queue_routes_to_the_latest_current_version_that_polls_it() {
     let mut world = DeploymentHarness::new();
     world.poll("old", "1", "q");
     world.poll("old", "1", "rest");
@@ -152,7 +152,7 @@ fn a_queue_follows_the_deployment_that_has_it() {
 }
 
 #[test]
-fn what_is_in_use_is_not_deleted() {
+fn versions_and_deployments_in_use_cannot_be_deleted() {
     let mut world = DeploymentHarness::new();
     world.poll("orders", "1", "q");
     world.poll("orders", "2", "q");
@@ -176,7 +176,7 @@ fn what_is_in_use_is_not_deleted() {
 }
 
 #[test]
-fn there_are_only_so_many() {
+fn deployments_versions_and_task_queues_are_limited_in_number() {
     let mut world = DeploymentHarness::new();
     for n in 0..VERSIONS_MAX {
         world.poll("orders", &n.to_string(), "q");
