@@ -69,26 +69,26 @@ mod tests {
     }
 
     #[test]
-    fn the_default_is_short_and_on_one_line() {
+    fn default_json_is_compact_with_payload_shorthand() {
         assert_eq!(of("", "", &[]), (Form::DEFAULT, Form::DEFAULT));
         assert_eq!(of("application/json", "*/*", &[]), (Form::DEFAULT, Form::DEFAULT));
     }
 
     #[test]
-    fn accept_names_the_form_of_the_answer_only() {
+    fn accept_header_sets_only_response_format() {
         let accept = "text/html, application/json+pretty;q=0.9";
         assert_eq!(of("application/json", accept, &[]), (Form::DEFAULT, PRETTY));
     }
 
     #[test]
-    fn the_body_s_form_is_the_answer_s_unless_said_otherwise() {
+    fn response_format_follows_content_type_unless_accept_overrides() {
         let long = "application/json+no-payload-shorthand; charset=utf-8";
         assert_eq!(of(long, "application/json", &[]), (LONG, LONG));
         assert_eq!(of(long, "application/json+pretty", &[]), (LONG, PRETTY));
     }
 
     #[test]
-    fn parameters_come_before_headers() {
+    fn query_parameters_override_format_headers() {
         let accept = "application/json+no-payload-shorthand";
         assert_eq!(of("", accept, &["pretty"]), (Form::DEFAULT, PRETTY));
         let both = Form { pretty: true, shorthand: false };

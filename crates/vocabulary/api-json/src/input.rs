@@ -373,7 +373,7 @@ mod tests {
     const EVENT: &str = "history.v1.HistoryEvent";
 
     #[test]
-    fn every_kind_of_field() {
+    fn every_field_kind_round_trips_through_json() {
         for (name, text) in [
             (
                 START,
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn other_spellings() {
+    fn alternative_json_spellings_normalise_to_canonical_form() {
         for (name, text, canonical) in [
             (START, r#"{"workflow_id":"w","input":null}"#, r#"{"workflowId":"w"}"#),
             (
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_give_the_position() {
+    fn json_errors_give_line_and_column() {
         for (text, expected) in [
             ("{\"input\": ", "(line 1:10): EOF while parsing a value"),
             ("{\n  \"nobodyKnowsThis\": 1}", "(line 2:19): unknown field \"nobodyKnowsThis\""),
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_do_not_fit() {
+    fn out_of_range_or_mistyped_json_values_are_rejected() {
         for (name, text) in [
             (HISTORY, r#"{"maximumPageSize":2147483648}"#),
             (HISTORY, r#"{"maximumPageSize":1.5}"#),
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_in_full_when_shorthand_is_off() {
+    fn payloads_use_full_form_when_shorthand_is_off() {
         let long = r#"{"input":{"payloads":[{"metadata":{"encoding":"anNvbi9wbGFpbg=="},"data":"MQ=="}]}}"#;
         let form = Form { pretty: false, shorthand: false };
         let kind = kind(START);
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_is_bounded() {
+    fn deeply_nested_json_is_rejected() {
         let deep = format!(r#"{{"input":{}1{}}}"#, "[".repeat(500), "]".repeat(500));
         assert!(round_trip(START, &deep).unwrap_err().contains("recursion limit"));
     }

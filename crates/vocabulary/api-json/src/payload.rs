@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn long_values_stay_text_unless_they_may_be_payloads() {
+    fn long_json_values_keep_their_text_unless_they_are_full_payloads() {
         let list = format!("[{}0]", "{\"b\": 1, \"a\": 2}, ".repeat(5_000));
         for text in [list.clone(), format!("{{\"z\": {list}}}")] {
             let payload = of("json/plain", &text);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_values_go_there_and_back() {
+    fn plain_json_values_round_trip_as_payloads() {
         for value in [json!(1), json!("a"), json!([]), json!({"a": [null, 1.5]}), json!(false)] {
             assert_eq!(back(&value), value);
             let payload = expand_json(&value).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_binary_null() {
+    fn json_null_maps_to_binary_null_payload() {
         let null = json!({"metadata": {"encoding": "YmluYXJ5L251bGw="}});
         assert_eq!(expand_json(&Json::Null).unwrap(), of("binary/null", ""));
         assert_eq!(back(&Json::Null), null);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn protobuf_values_name_their_type() {
+    fn protobuf_payload_shorthand_includes_message_type() {
         let value = json!({"_protoMessageType": "a.B", "x": 1});
         let payload = expand_json(&value).unwrap();
         assert_eq!(payload.data, r#"{"x":1}"#);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn full_payloads_are_taken_as_such() {
+    fn full_payload_is_not_wrapped_again() {
         // "encoding": "json/plain", unpadded and in the other alphabet too.
         for metadata in ["anNvbi9wbGFpbg==", "anNvbi9wbGFpbg"] {
             let value = json!({"metadata": {"encoding": metadata}, "data": "Im9uZSI="});
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_like_a_payload_is_a_value() {
+    fn object_resembling_payload_is_treated_as_plain_value() {
         for value in [
             json!({"metadata": {"encoding": "anNvbi9wbGFpbg=="}}),
             json!({"metadata": {"encoding": 5}, "data": "Im9uZSI="}),

@@ -195,7 +195,7 @@ mod tests {
     const OPEN: &str = "workflowservice.v1.ListOpenWorkflowExecutionsRequest";
 
     #[test]
-    fn fields_by_either_name() {
+    fn query_accepts_snake_case_and_camel_case_field_names() {
         let parameters = [
             ("execution.run_id", "r"),
             ("maximumPageSize", "5"),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_path_holds_and_what_is_unknown_is_skipped() {
+    fn query_ignores_unknown_and_path_bound_fields() {
         let parameters =
             [("namespace", "x"), ("execution.workflowId", "w"), ("pretty", ""), ("a.b", "c")];
         let bound = ["namespace", "execution.workflow_id"];
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn times_durations_and_maps() {
+    fn query_parses_times_durations_and_maps() {
         let times = [("startTimeFilter.earliestTime", "2026-01-02T03:04:05.5Z")];
         assert_eq!(
             set_all(OPEN, &times, &[]).unwrap(),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_do_not_fit_are_told_with_their_field() {
+    fn invalid_query_value_error_names_field() {
         let wrong = |name, text| set_all(HISTORY, &[(name, text)], &[]).unwrap_err();
         assert_eq!(
             wrong("maximumPageSize", "many"),

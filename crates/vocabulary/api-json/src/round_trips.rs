@@ -203,7 +203,7 @@ fn first_difference(a: &DynamicMessage, b: &DynamicMessage) -> Option<String> {
 }
 
 #[test]
-fn every_message_comes_back_from_json() {
+fn every_api_message_round_trips_through_json() {
     let pool = pool().unwrap();
     let services = pool.services().filter(|s| s.full_name().starts_with("temporal."));
     let methods: Vec<_> =
@@ -230,7 +230,7 @@ fn percent_encode(text: &str) -> String {
 }
 
 #[test]
-fn every_route_has_its_ids_whole() {
+fn ids_with_special_characters_survive_every_route() {
     let routes = Routes::new(&pool().unwrap()).unwrap();
     let mut dice = SeededRandom(2);
     let mut seen = 0;

@@ -268,13 +268,13 @@ mod tests {
     }
 
     #[test]
-    fn every_annotation_is_understood() {
+    fn all_http_annotations_parse_into_routes() {
         let all: usize = routes().by_length.values().map(Vec::len).sum();
         assert!(all > 200, "{all}");
     }
 
     #[test]
-    fn what_is_read_by_get_changes_nothing() {
+    fn get_routes_map_only_to_read_only_rpcs() {
         let routes = routes();
         for route in routes.all().filter(|route| route.method == "GET") {
             let row = RPCS.iter().find(|rpc| rpc.path == route.rpc).unwrap();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn both_paths_of_an_rpc() {
+    fn routes_match_with_and_without_api_v1_prefix() {
         for prefix in ["", "/api/v1"] {
             assert_eq!(
                 describe_match("GET", &format!("{prefix}/namespaces/n/workflows/w/history")),
@@ -314,13 +314,13 @@ mod tests {
     }
 
     #[test]
-    fn no_route_or_no_such_method() {
+    fn unknown_path_is_distinguished_from_wrong_method() {
         assert_eq!(describe_match("GET", "/no/such/route/at/all"), "Nothing");
         assert_eq!(describe_match("DELETE", "/namespaces/n/workflows/w/history"), "OtherMethod");
     }
 
     #[test]
-    fn templates() {
+    fn path_template_accepts_only_literals_and_plain_fields() {
         assert_eq!(segment("a-b"), Some(Segment::Literal("a-b".into())));
         assert_eq!(segment("{a.b}"), Some(Segment::Field("a.b".into())));
         for unknown in ["", "*", "**", "{a=*}", "x:verb", "{a"] {

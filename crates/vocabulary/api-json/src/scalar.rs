@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn camel_to_screaming() {
+    fn camel_case_converts_to_screaming_snake_case() {
         for (camel, expected) in [
             ("TimedOut", "TIMED_OUT"),
             ("WorkflowIdReusePolicy", "WORKFLOW_ID_REUSE_POLICY"),

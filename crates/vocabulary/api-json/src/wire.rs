@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nested_messages_of_any_length() {
+    fn nested_messages_of_any_length_encode_like_prost() {
         for length in [0, 1, 125, 126, 127, 128, 20_000] {
             let payload = Payload { data: vec![7; length].into(), ..Payload::default() };
             let mut out = Vec::new();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_of_packed_lists() {
+    fn packed_lists_split_into_elements() {
         let of = |kind: Kind, value: WireValue<'_>| {
             let mut numbers = Vec::new();
             elements(&kind, value, |element| match element {
