@@ -217,7 +217,7 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
-fn any_history_ends_in_copysets() {
+fn placement_converges_to_copysets_after_random_cluster_changes() {
     for seed in seeds(60) {
         let draw = |salt: u64, bound: u64| splitmix::scramble(seed * 8 + salt) % bound;
         let replicas = [3, 5][draw(0, 2) as usize];
@@ -259,7 +259,7 @@ fn any_history_ends_in_copysets() {
 }
 
 #[test]
-fn equal_zones_get_equal_shares() {
+fn replicas_and_leaders_are_balanced_across_zones_of_equal_size() {
     for (nodes, replicas, zones) in [(9, 3, 3), (30, 3, 3), (12, 3, 4), (15, 5, 3), (20, 5, 5)] {
         let mut cluster = GrowingCluster::new(nodes, nodes, nodes as u32 * 4, replicas, zones);
         cluster.scatter();
@@ -272,7 +272,7 @@ fn equal_zones_get_equal_shares() {
 }
 
 #[test]
-fn one_node_more_or_less_moves_a_few_times_its_share() {
+fn adding_or_draining_a_node_moves_a_bounded_number_of_replicas() {
     for (nodes, replicas) in (6..=20).chain([31, 32, 99]).flat_map(|n| [(n, 3), (n, 5)]) {
         let mut cluster = GrowingCluster::new(nodes, nodes, nodes as u32 * 4, replicas, 0);
         cluster.settle();
@@ -291,7 +291,7 @@ fn one_node_more_or_less_moves_a_few_times_its_share() {
 }
 
 #[test]
-fn an_absent_node_keeps_its_place() {
+fn unreachable_node_keeps_its_copyset_and_replicas() {
     let mut cluster = GrowingCluster::new(0, 10, 40, 3, 0);
     cluster.settle();
     for node in 1..=10 {
@@ -303,7 +303,7 @@ fn an_absent_node_keeps_its_place() {
 }
 
 #[test]
-fn figures() {
+fn figures_for_fatal_node_pairs_and_repair_rounds_stay_within_bounds() {
     for nodes in [9, 30, 100] {
         let mut cluster = GrowingCluster::new(1, nodes, nodes as u32 * 16, 3, 0);
         let founded = cluster.fatal_pairs();

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_node_gives_a_busy_shard_for_a_quiet_one() {
+    fn overloaded_node_swaps_leadership_of_a_busy_shard_for_a_quiet_one() {
         let mut shards = shards(&[(1, 500), (1, 500), (2, 10), (2, 90), (3, 200), (3, 300)]);
         assert_eq!(planned_transfers(&shards), [(2, 2), (3, 1)]);
         for (id, to) in planned_transfers(&shards) {
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_where_it_would_help_little_or_is_not_known() {
+    fn leaders_are_not_swapped_for_small_gain_or_unknown_load() {
         assert_eq!(
             planned_transfers(&shards(&[(1, 30), (1, 30), (2, 0), (3, 0)])),
             [],
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_is_the_mean_of_a_minute() {
+    fn shard_load_is_averaged_over_a_minute() {
         let (began, mut loads) = (Instant::now(), Loads::default());
         let mut committed = 0;
         for second in 0..=200 {

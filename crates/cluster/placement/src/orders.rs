@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_go_to_a_shard_that_gave_its_own_away_before_a_new_one() {
+    fn split_reuses_an_empty_shard_before_creating_a_new_one() {
         let mut map = SlotMap::founded(2);
         let mut snapshot = Snapshot::default();
         assert_eq!(spare(&snapshot, &map, 2), ShardId(3));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_needed_while_a_shard_may_have_its_replica() {
+    fn node_cannot_be_removed_while_it_may_hold_a_replica() {
         let replicas = [(ShardId(1), vec![1, 2, 3]), (ShardId(2), vec![2, 3, 4])].into();
         let led = [(2, vec![status(1, 2, &[1, 2, 3], 9), status(2, 2, &[2, 3], 9)])];
         let check = |node, led: &Statuses| check_unneeded(node, led, &replicas);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_begins_anew_only_where_nobody_can_have_its_data() {
+    fn shard_is_recreated_only_if_no_node_can_still_have_its_data() {
         use MemberState::{Draining, Up};
         let statuses: Statuses = [(4, vec![]), (5, vec![status(2, 5, &[5], 9)])].into();
         let orphaned = |lost: &[u64], states: [MemberState; 5], statuses| OrphanedShard {

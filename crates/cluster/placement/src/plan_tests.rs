@@ -81,7 +81,7 @@ fn a_slow_node_keeps_its_replicas_and_leads_nothing() {
 }
 
 #[test]
-fn nothing_is_done_where_all_is_well() {
+fn balanced_cluster_needs_no_placement_actions() {
     assert_eq!(ClusterModel::new(3, 12).settle(), 0);
     let mut alone = ClusterModel::new(1, 4);
     for shard in alone.shards.values_mut() {
@@ -91,7 +91,7 @@ fn nothing_is_done_where_all_is_well() {
 }
 
 #[test]
-fn a_new_node_gets_its_part() {
+fn new_nodes_get_an_equal_share_of_replicas_and_leaders() {
     let mut world = ClusterModel::new(5, 20);
     assert!(world.settle() > 10);
     for node in 1..=5 {
@@ -125,7 +125,7 @@ fn shards_have_as_many_replicas_as_the_operator_wants() {
 }
 
 #[test]
-fn a_drained_node_has_nothing_in_the_end() {
+fn drained_node_ends_without_replicas_or_leaders() {
     let mut world = ClusterModel::new(4, 8);
     world.settle();
     world.nodes.entry(2).or_default().state = MemberState::Draining;
@@ -143,7 +143,7 @@ fn with_too_few_nodes_a_drained_one_keeps_its_replicas_and_leads_nothing() {
 }
 
 #[test]
-fn what_a_lost_node_had_is_elsewhere_and_a_silent_one_is_waited_for() {
+fn replicas_move_off_a_lost_node_but_not_off_an_unreachable_one() {
     let mut world = ClusterModel::new(4, 8);
     world.settle();
     let had = world.replicas(1);
@@ -164,7 +164,7 @@ fn what_a_lost_node_had_is_elsewhere_and_a_silent_one_is_waited_for() {
 }
 
 #[test]
-fn shards_without_a_leader_stay_and_hold_nobody_up() {
+fn leaderless_shards_stay_in_place_and_do_not_block_other_repairs() {
     let mut world = ClusterModel::new(6, 12);
     world.settle();
     for node in [1, 2] {
@@ -198,7 +198,7 @@ fn with_most_nodes_drained_replicas_stay() {
 }
 
 #[test]
-fn who_cannot_write_is_given_nothing() {
+fn node_that_cannot_write_gets_no_new_replicas_or_leaders() {
     let mut world = ClusterModel::new(4, 8);
     world.nodes.entry(4).or_default().can_take = false;
     world.nodes.entry(1).or_default().can_take = false;
@@ -211,7 +211,7 @@ fn who_cannot_write_is_given_nothing() {
 }
 
 #[test]
-fn thousands_of_leaders_spread_soon() {
+fn thousands_of_leaders_are_balanced_within_a_hundred_rounds() {
     let mut world = ClusterModel::new(3, 3_000);
     for shard in world.shards.values_mut() {
         shard.leader = 1;
@@ -234,7 +234,7 @@ fn thousands_of_leaders_spread_soon() {
 }
 
 #[test]
-fn what_came_to_nothing_is_not_in_the_way_of_others() {
+fn plan_skips_recently_tried_leader_transfers_and_picks_others() {
     let mut world = ClusterModel::new(3, 3);
     for shard in world.shards.values_mut() {
         shard.leader = 1;
@@ -285,7 +285,7 @@ fn no_two_replicas_are_in_one_zone_where_that_can_be_avoided() {
 }
 
 #[test]
-fn shards_that_a_full_node_cannot_take_hold_nobody_up() {
+fn moves_to_a_full_node_do_not_block_other_moves() {
     let mut world = ClusterModel::new(5, 10);
     world.settle();
     world.nodes.entry(5).or_default().can_take = false;
@@ -310,7 +310,7 @@ fn shards_that_a_full_node_cannot_take_hold_nobody_up() {
 }
 
 #[test]
-fn few_move_at_a_time() {
+fn no_optional_move_starts_while_the_move_limit_is_reached() {
     let mut world = ClusterModel::new(4, 8);
     for shard in world.shards.values_mut().take(MOVES_MAX) {
         shard.is_settled = false;

@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_away_for_long_is_lost_until_it_returns() {
+    fn node_is_marked_lost_after_a_long_absence_until_it_returns() {
         let (mut memory, began) = (DriverMemory::default(), Instant::now());
         let mut scene = Scene::new(&[1, 2]);
         let at = |seconds| began + Duration::from_secs(seconds);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_continues_the_wait_for_an_absent_node() {
+    fn new_metadata_leader_keeps_the_timer_for_replacing_an_absent_node() {
         let (mut memory, began) = (DriverMemory::default(), Instant::now());
         let at = |seconds| began + Duration::from_secs(seconds);
         let scene = Scene::new(&[1, 2]);
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn the_protocol_rises_once_all_nodes_speak_it() {
+    fn protocol_version_rises_once_all_nodes_support_it() {
         let newer = PROTOCOL_OLDEST + 1;
         let updates =
             |scene: &Scene| scene.decide(&mut DriverMemory::default(), Instant::now()).updates;
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_arrived_is_noted_once() {
+    fn completed_replica_and_slot_moves_are_recorded() {
         let updates =
             |scene: &Scene| scene.decide(&mut DriverMemory::default(), Instant::now()).updates;
         let mut scene = Scene::new(&[1, 2, 3]);
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_to_lead_is_not_asked_again_at_once() {
+    fn leader_transfer_to_the_same_node_is_retried_only_after_a_delay() {
         let (mut memory, now) = (DriverMemory::default(), Instant::now());
         let scene = Scene::new(&[1, 2, 3]);
         let lead = |to| vec![PlacementAction::Lead { shard: ShardId(1), leader: 1, to }];

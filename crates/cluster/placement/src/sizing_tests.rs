@@ -108,7 +108,7 @@ impl SizedCluster {
 }
 
 #[test]
-fn shards_follow_the_cores_up_to_a_limit() {
+fn shard_count_grows_with_cpu_cores_up_to_a_limit() {
     let mut cluster = SizedCluster::new(3, 2, 4);
     assert_eq!(cluster.settle(), (12, None));
     cluster.add_node();
@@ -122,7 +122,7 @@ fn shards_follow_the_cores_up_to_a_limit() {
 }
 
 #[test]
-fn an_unused_cluster_stays_as_founded_and_takes_a_restore() {
+fn unused_cluster_does_not_split_and_accepts_a_restore() {
     let mut cluster = SizedCluster { slot_bytes: 0, ..SizedCluster::new(3, 96, 4) };
     assert_eq!(cluster.settle(), (4, Some(SplitObstacle::Small)));
     let backup = cluster.meta.snapshot().cluster_id;
@@ -134,7 +134,7 @@ fn an_unused_cluster_stays_as_founded_and_takes_a_restore() {
 }
 
 #[test]
-fn a_chosen_count_grows_only_with_the_cores() {
+fn configured_shard_count_grows_only_when_cores_are_added() {
     let mut cluster = SizedCluster::new(3, 8, 6);
     cluster.policy.is_count_chosen = true;
     assert_eq!(cluster.settle(), (6, None));
@@ -156,7 +156,7 @@ fn large_shards_split_up_to_a_limit() {
 }
 
 #[test]
-fn a_merge_stands_until_the_cluster_grows() {
+fn merged_shards_do_not_split_until_cores_or_data_grow() {
     let mut cluster = SizedCluster { slot_bytes: 8 * MIB, ..SizedCluster::new(3, 4, 32) };
     cluster.settle();
     cluster.merge();
@@ -184,7 +184,7 @@ fn one_huge_workflow_causes_one_split_each_time_it_doubles() {
 }
 
 #[test]
-fn nothing_splits_in_a_disturbed_cluster() {
+fn no_split_during_upgrade_outage_backup_moves_or_low_disk() {
     let obstacle = |disturb: &dyn Fn(&mut SizedCluster)| {
         let mut cluster = SizedCluster::new(3, 2, 4);
         disturb(&mut cluster);
@@ -204,7 +204,7 @@ fn nothing_splits_in_a_disturbed_cluster() {
 }
 
 #[test]
-fn a_split_waits_for_calm_and_for_the_one_before() {
+fn split_waits_for_settled_cluster_and_previous_split() {
     let mut cluster = SizedCluster::new(3, 2, 4);
     let splits = |cluster: &mut SizedCluster| cluster.round().0.filter(|r| r.split.is_some());
     assert_eq!((splits(&mut cluster), splits(&mut cluster)), (None, None));

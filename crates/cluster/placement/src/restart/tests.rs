@@ -72,7 +72,7 @@ fn clusters(count: u32, states: &[State]) -> impl Iterator<Item = Vec<State>> {
 }
 
 #[test]
-fn nodes_that_stop_together_leave_a_majority_or_all_go() {
+fn concurrent_stops_preserve_a_majority_whenever_waiting_can() {
     for states in [3, 5].into_iter().flat_map(|n| clusters(n, &[Gone, Lags, Serves, Waits, Leaves]))
     {
         let count = |kinds: &[State]| states.iter().filter(|state| kinds.contains(state)).count();
@@ -90,14 +90,14 @@ fn nodes_that_stop_together_leave_a_majority_or_all_go() {
 }
 
 #[test]
-fn of_two_nodes_that_wait_one_goes() {
+fn higher_numbered_of_two_waiting_nodes_stops_first() {
     let states = [Waits, Serves, Waits];
     assert!(may_stop(&report(3, &states)));
     assert!(!may_stop(&report(1, &states)));
 }
 
 #[test]
-fn a_stopping_node_names_what_it_waits_for() {
+fn stopping_node_reports_the_shards_and_nodes_that_block_it() {
     for other in [Gone, Lags] {
         let reported = report(2, &[Serves, Leaves, other]);
         let found =
@@ -111,13 +111,13 @@ fn a_stopping_node_names_what_it_waits_for() {
 }
 
 #[test]
-fn one_or_two_replicas_are_never_waited_for() {
+fn shards_with_one_or_two_replicas_never_block_a_stop() {
     assert!(may_stop(&report(1, &[Leaves])));
     assert!(may_stop(&report(1, &[Leaves, Serves])));
 }
 
 #[test]
-fn a_replica_that_is_unfit_or_starts_does_not_help() {
+fn full_damaged_or_starting_replica_does_not_let_another_node_stop() {
     let whole = report(1, &[Leaves, Serves, Serves]);
     assert!(may_stop(&whole));
     let (mut full, mut damaged, mut starting) = (whole.clone(), whole.clone(), whole);
@@ -130,7 +130,7 @@ fn a_replica_that_is_unfit_or_starts_does_not_help() {
 }
 
 #[test]
-fn a_moment_of_silence_does_not_end_the_wait() {
+fn stopping_node_keeps_waiting_while_a_peer_is_briefly_silent() {
     let (mut memory, now, meta) = (RestartMemory::default(), Instant::now(), MetaReport::default());
     assert!(!memory.before_stop(now, &report(1, &[Leaves, Serves, Gone]), &meta).is_empty());
     let alone = report(1, &[Waits, Gone, Gone]);
@@ -139,7 +139,7 @@ fn a_moment_of_silence_does_not_end_the_wait() {
 }
 
 #[test]
-fn a_node_is_ready_once_it_has_what_was_committed_when_it_began() {
+fn starting_node_is_ready_once_it_reaches_the_commit_index_at_its_start() {
     assert!(!is_ready(&report(3, &[Serves, Serves, Lags])));
     let (mut memory, now) = (RestartMemory::default(), Instant::now());
     let mut reported = report(3, &[Serves, Serves, Serves]);
@@ -164,7 +164,7 @@ fn a_node_is_not_ready_before_the_others_reach_it() {
 }
 
 #[test]
-fn only_shards_that_can_work_and_count_on_the_node_delay_it() {
+fn only_shards_with_a_quorum_in_which_the_node_votes_delay_readiness() {
     assert!(!is_ready(&report(3, &[Gone, Lags, Lags])), "they elect a leader");
     assert!(is_ready(&report(3, &[Gone, Gone, Lags])));
     let mut learns = report(3, &[Serves, Serves, Lags]);
@@ -173,7 +173,7 @@ fn only_shards_that_can_work_and_count_on_the_node_delay_it() {
 }
 
 #[test]
-fn silence_does_not_make_a_node_ready() {
+fn lagging_node_does_not_become_ready_when_its_leader_is_silent() {
     let mut late = report(3, &[Serves, Serves, Lags]);
     late.statuses.retain(|node, _| *node == 3);
     assert!(!is_ready(&late));
@@ -188,7 +188,7 @@ fn silence_does_not_make_a_node_ready() {
 }
 
 #[test]
-fn after_a_recovery_an_emptied_node_is_ready_once_it_has_copied() {
+fn emptied_node_is_ready_after_recovery_once_it_has_copied_its_shards() {
     for (state, expected) in [(Lags, false), (Serves, true)] {
         let mut reported = report(3, &[Serves, Gone, state]);
         reported.assigned.insert(SHARD, 3);
