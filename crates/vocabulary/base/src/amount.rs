@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_type_them() {
+    fn sizes_parse_with_units_and_digit_separators() {
         for (text, bytes) in [
             ("10GB", 10_000_000_000),
             (" 10 gb ", 10_000_000_000),
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_groups_of_three_digits_are_separated() {
+    fn digit_separators_require_groups_of_three() {
         assert_eq!(["100,000", "1_000_000", "7"].map(count), [100_000, 1_000_000, 7].map(Some));
         assert_eq!(["1,5", "1000,000", ",500", "1,+50", "", "1.000"].map(count), [None; 6]);
     }

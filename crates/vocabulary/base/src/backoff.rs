@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_the_longest() {
+    fn backoff_doubles_up_to_maximum() {
         let (backoff, mut delay) = (Backoff::from_millis(10, 50), Duration::ZERO);
         for (doublings, millis) in [(0, 10), (1, 20), (2, 40), (3, 50), (u32::MAX, 50)] {
             delay = backoff.after(delay);

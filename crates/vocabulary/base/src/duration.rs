@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_go_reads_them() {
+    fn go_duration_syntax_parses_as_in_go() {
         let good = [
             ("0", 0),
             ("-0", 0),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn people_type_days_and_spaces() {
+    fn durations_parse_with_days_words_and_spaces() {
         for (text, millis) in [
             ("0", 0),
             ("250ms", 250),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_may_be_a_number_of_seconds() {
+    fn duration_flag_accepts_bare_seconds() {
         assert_eq!(flag("1.5"), Ok(Duration::from_millis(1_500)));
         assert_eq!(flag("1m30s"), Ok(Duration::from_secs(90)));
         assert!(flag("").is_err() && flag("true").is_err());

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_as_text() {
+    fn rows_round_trip_through_golden_file_text() {
         let rows = vec![(vec![], vec![0, 255]), (vec![1], vec![])];
         assert_eq!(to_text(&rows), "- 00ff\n01 -\n");
         assert_eq!(from_text(&to_text(&rows)).unwrap(), rows);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_say_what_to_do() {
+    fn mismatch_with_golden_file_explains_how_to_fix_it() {
         let dir = tempfile::tempdir().unwrap();
         let golden = dir.path().join("tests/golden");
         let value = |rows: &Rows| rows[0].1.get(1).copied();

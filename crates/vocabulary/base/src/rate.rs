@@ -97,7 +97,7 @@ mod tests {
     const BURST: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_second_at_once_then_the_rate() {
+    fn rate_limiter_allows_one_second_burst_then_steady_rate() {
         let limit = AllowedRate::of(Some(10.0));
         let mut limiter = RateLimiter::default();
         let mut now = T0;
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_is_a_pause_that_ends_when_the_rate_changes() {
+    fn zero_rate_blocks_until_rate_changes() {
         let never = AllowedRate::of(Some(0.0));
         let mut limiter = RateLimiter::default();
         assert_eq!(limiter.ready(never), Time::MAX);

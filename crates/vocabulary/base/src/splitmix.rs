@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_numbers_are_those_of_the_reference_implementation() {
+    fn splitmix_matches_reference_implementation() {
         let mut state = 1_234_567;
         let expected = [
             6_457_827_717_110_365_317,

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_is_saved() {
+    fn text_decodes_from_utf8_and_utf16_with_byte_order_mark() {
         for text in ["", "a", "[grpc]\r\naddress = \"ü😀\"\r\n"] {
             for raw in in_each_encoding(text, true) {
                 assert_eq!(read(&raw).as_deref(), Ok(text));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_utf8_is_named() {
+    fn utf8_check_names_detected_utf16_encoding() {
         for mark in [true, false] {
             let [utf8_, little, big] = in_each_encoding("{}", mark);
             assert_eq!(utf8(&utf8_), Ok(&b"{}"[..]));
