@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_speaks_another_protocol_or_is_of_another_cluster_is_told_so() {
+    fn caller_with_incompatible_protocol_or_cluster_is_refused_with_a_reason() {
         let outcome = |protocol: u8, speaks: u8, cluster: &str| {
             let mut head = MetadataMap::new();
             head.insert(PROTOCOL_HEADER, u64::from(protocol).into());

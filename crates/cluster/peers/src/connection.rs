@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_opens_with_these_bytes_in_every_release() {
+    async fn connection_handshake_has_a_stable_encoding() {
         let (mut connection, mut far) = greeted_pair().await;
         let (cluster, founded) = ("c".into(), "f".into());
         let by = Introduction { node: 2, cluster, founded, protocol: 7, speaks: 8 };
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_opening_is_not_read() {
+    async fn oversized_handshake_message_is_rejected() {
         let (mut connection, mut far) = greeted_pair().await;
         far.write_u32(1 << 20).await.unwrap();
         assert_eq!(
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_go_both_ways_until_one_end_goes() {
+    async fn connection_carries_messages_both_ways_until_one_end_closes() {
         let (near, far) = duplex(1 << 10);
         let (near, far) = tokio::join!(PeerConnection::greet(near), PeerConnection::greet(far));
         let messages: Vec<Bytes> = [1, 1 << 20, 3].map(|size| vec![7; size].into()).into();
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_gives_signs_of_life_and_ends_without_any() {
+    async fn connection_sends_keepalives_and_times_out_without_any() {
         let (connection, mut far) = greeted_pair().await;
         let (running, mut taken) = run(connection, Vec::new());
         assert_eq!(far.read_u32().await.unwrap(), 0);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_message_is_no_silence() {
+    fn slowly_arriving_message_does_not_time_out_the_connection() {
         let mut silence = Silence::default();
         assert!((1..100).all(|bytes| !silence.tick(bytes) && !silence.tick(bytes)));
         assert_eq!([99; 3].map(|bytes| silence.tick(bytes)), [false, false, true]);

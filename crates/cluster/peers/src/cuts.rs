@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_holds_bytes_back_until_it_ends() {
+    async fn injected_partition_delays_bytes_until_it_ends() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("its address");
         let (near, far) = tokio::join!(TcpStream::connect(address), listener.accept());

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_request_has_its_answer_whatever_its_length() {
+    async fn concurrent_requests_of_any_size_get_their_own_responses() {
         let sender = pair(|topic, body| async move {
             if topic == 2 { Err("not now".into()) } else { Ok(body) }
         });
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_nobody_waits_for_is_dropped_at_the_other_end_too() {
+    async fn abandoned_request_is_cancelled_on_the_responding_node() {
         let (gone, is_gone) = oneshot::channel::<()>();
         let gone = Mutex::new(Some(gone));
         let sender = pair(move |_, _| {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_on_a_stream_that_ends_are_open_and_later_ones_were_not_asked() {
+    async fn closed_stream_fails_pending_requests_as_unknown_and_later_ones_as_not_sent() {
         let sender = pair(|_, _| std::future::pending());
         let open = {
             let sender = sender.clone();
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_more_is_asked_than_the_way_takes() {
+    async fn requests_are_refused_while_the_send_queue_is_full() {
         let sender = RequestSender::default();
         let (out, requests) = FrameSender::new();
         let queued = out.queued.clone();

@@ -235,13 +235,13 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_node_gives_up_soon_and_returns_after_its_probation() {
+    fn slow_node_sheds_work_within_seconds_and_resumes_after_probation() {
         let found = changes(200, |node, at, _| slow_if(node == 1 && (10..60).contains(&at)));
         assert_eq!(found, [(15, vec![1]), (93, vec![])]);
     }
 
     #[test]
-    fn nothing_moves_unless_one_node_stays_far_slower_than_two_others() {
+    fn node_is_slow_only_if_it_stays_far_slower_than_two_others() {
         let is_still = |disk: fn(usize, u64, bool) -> u64| changes(120, disk).is_empty();
         assert!(is_still(|node, at, _| slow_if((10..60).contains(&(at + node as u64)))), "all");
         assert!(is_still(|node, _, _| slow_if(node > 0)), "a majority");
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_slow_only_under_load_returns_ever_more_rarely() {
+    fn probation_doubles_each_time_a_node_becomes_slow_again() {
         let found = changes(3_600, |node, _, is_idle| slow_if(node == 0 && !is_idle));
         let away: Vec<u64> =
             found.chunks_exact(2).map(|pair| (pair[1].0 - pair[0].0) / 30).collect();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probation_ends_when_another_node_is_slow() {
+    fn probation_ends_early_when_another_node_becomes_slow() {
         let found = changes(35, |node, at, _| slow_if(node == usize::from(at >= 20)));
         let slow: Vec<_> = found.into_iter().map(|(_, slow)| slow).collect();
         assert_eq!(slow, [vec![0], vec![], vec![1]]);

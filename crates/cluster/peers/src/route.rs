@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_returns_after_a_long_calm_or_without_its_relay() {
+    fn direct_link_is_restored_after_long_stability_or_relay_failure() {
         let flapping = format!("xx{}", ".".repeat(99)).repeat(5);
         assert_eq!(choice(&flapping, ""), Relay);
         assert_eq!(choice(&(flapping + "."), ""), Direct);

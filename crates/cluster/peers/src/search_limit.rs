@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_counts_from_the_loss_of_the_leader() {
+    fn leader_search_timeout_counts_from_the_loss_of_the_leader() {
         let mut search_limit = SearchLimit::new(at(0), Duration::from_secs(8));
         search_limit.record_attempt(at(0));
         assert_eq!(search_limit.refused(at(20)), at(28), "the leader had the question for 20 s");
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_no_leader_takes_ends() {
+    fn leader_search_deadline_is_not_extended_by_immediate_refusals() {
         let mut search_limit = SearchLimit::new(at(3), Duration::from_secs(8));
         for second in 3..11 {
             search_limit.record_attempt(at(second));

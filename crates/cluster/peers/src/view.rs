@@ -361,7 +361,7 @@ mod tests {
     const T0: Time = Time::from_millis(1_000);
 
     #[test]
-    fn who_is_silent_or_leaves_is_not_there() {
+    fn view_omits_silent_and_stopping_nodes() {
         let mut watch = PeerTable::new(1, [2, 3]);
         assert_eq!(watch.view(T0), View::default(), "it starts");
         watch.open(true);
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_node_owns_nothing_unless_it_is_the_last() {
+    fn slow_node_owns_no_hashes_unless_it_is_the_only_node() {
         let (slow, without) = (View::of([1, 2, 3]).with_slow([2]), View::of([1, 3]));
         assert!((0..99).all(|n| slow.owner_of_part(n, n % 4) == without.owner_of_part(n, n % 4)));
         assert!(slow.has(2));
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_node_owned_moves_when_it_goes() {
+    fn removing_a_node_reassigns_only_the_hashes_that_it_owned() {
         let (all, fewer) = (View::of([1, 2, 3]), View::of([1, 3]));
         let mut owned = [0; 4];
         for hash in 0..3_000_u32 {

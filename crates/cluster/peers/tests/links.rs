@@ -123,7 +123,7 @@ async fn exchange(from: &Peers, to: &mut TestNode) {
 }
 
 #[tokio::test]
-async fn nodes_use_connections_if_both_have_them() {
+async fn nodes_use_raw_connections_only_if_both_support_them() {
     for (near, far) in [(LINES, LINES), (LINES, LINES - 1), (LINES - 1, LINES)] {
         let (mut one, mut two) = (node(1, near).await, node(2, far).await);
         let (address, connections) = relay(two.listener.address()).await;
@@ -136,7 +136,7 @@ async fn nodes_use_connections_if_both_have_them() {
 }
 
 #[tokio::test]
-async fn a_connection_opens_only_for_a_member() {
+async fn raw_connection_opens_only_for_a_cluster_member() {
     let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
     // Node 1 of the cluster `test`, which speaks protocol 8, asks for a connection for the log.
@@ -156,7 +156,7 @@ async fn a_connection_opens_only_for_a_member() {
 }
 
 #[tokio::test]
-async fn the_wait_for_a_page_grows_until_it_arrives_on_a_connection() {
+async fn bulk_request_timeout_grows_until_the_response_arrives() {
     for topic in [Topic::Shards, Topic::Meta] {
         let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
         let (address, connections) = relay(two.listener.address()).await;
@@ -195,7 +195,7 @@ async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
 }
 
 #[tokio::test]
-async fn open_connections_need_only_their_own_threads() {
+async fn log_messages_are_delivered_while_other_threads_are_blocked() {
     let [links, log, requests] = [(); 3].map(|()| thread());
     let runtimes = ConnectionRuntimes { log: log.0.clone(), questions: requests.0.clone() };
     let start = |me| links.0.spawn(node_on(me, LINES, Some(runtimes.clone())));
@@ -211,7 +211,7 @@ async fn open_connections_need_only_their_own_threads() {
 }
 
 #[tokio::test]
-async fn a_log_that_hangs_stops_no_requests_and_gets_its_messages_afterwards() {
+async fn blocked_log_thread_does_not_block_requests_and_receives_messages_later() {
     let (log, _alive) = thread();
     let held = block(&log).await;
     let runtimes = ConnectionRuntimes { log, questions: Handle::current() };

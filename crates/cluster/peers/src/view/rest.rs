@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn all_drop_a_silent_node_when_its_watcher_does() {
+    fn all_nodes_mark_a_silent_node_unreachable_when_its_watcher_does() {
         let (mut watcher, mut other) = (calm(1, 9), calm(5, 9));
         let (late, gone) = (T0 + LATE_AFTER, T0 + SILENCE_MAX);
         assert_eq!(round(&mut watcher, late, &[2]).len(), 8, "all get the news");
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_watchers_fail_with_it_is_reported() {
+    fn failed_node_is_reported_even_if_its_watchers_fail_too() {
         let (mut table, silent) = (calm(1, 9), [2, 3, 4]);
         for step in 1..=2 {
             round(&mut table, T0 + step * LATE_AFTER, &silent);
