@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_loses_an_item_to_a_namespace_that_keeps_more() {
+    fn fair_share_drops_items_only_from_largest_namespaces() {
         let all_sizes = (0..7 * 7 * 7).map(|n: usize| [n % 7, n / 7 % 7, n / 49 * 3]);
         for (sizes, limit) in all_sizes.flat_map(|sizes| (1..12).map(move |limit| (sizes, limit))) {
             let items = (0..3).flat_map(|of| (0..sizes[of]).map(move |n| (of, n)));

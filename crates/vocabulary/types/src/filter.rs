@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_final_clause_is_split_off() {
+    fn only_trailing_order_by_clause_is_split_from_filter() {
         let order = ListOrder::CloseDescending;
         assert_eq!(ListOrder::split(&order.append_to("A = 1")), Some(("A = 1", order)));
         assert_eq!(ListOrder::split("order  by StartTime "), Some(("", ListOrder::StartAscending)));

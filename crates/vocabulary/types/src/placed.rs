@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_and_first_leaders_spread() {
+    fn initial_replicas_and_leaders_are_spread_over_nodes() {
         let at = |nodes: &[u64]| (1..=4).map(|n| founding(nodes, ShardId(n))).collect::<Vec<_>>();
         assert_eq!(at(&[1]), [[1]; 4]);
         assert_eq!(at(&[1, 2, 3]), [[1, 2, 3], [2, 3, 1], [3, 1, 2], [1, 2, 3]]);
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_nodes_may_still_have_a_shard() {
+    fn placement_remembers_previous_nodes_after_move() {
         let founded = ShardPlacement { wanted: vec![1, 2, 3], before: vec![] };
         let moved = founded.moved(&[2, 3, 4]);
         assert_eq!(moved, ShardPlacement { wanted: vec![2, 3, 4], before: vec![1, 2, 3] });

@@ -84,7 +84,7 @@ mod tests {
     use crate::wire::{from_bytes, to_bytes};
 
     #[test]
-    fn all_options_arrive() {
+    fn poller_options_round_trip() {
         let full = Poller {
             identity: "worker".into(),
             sdk: Sdk { name: "go".into(), version: "1".into() },

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encoded_it_is_an_ordinary_response() {
+    fn polled_task_encodes_as_ordinary_poll_response() {
         let event = |event_id| HistoryEvent { event_id, ..HistoryEvent::default() };
         let history = |ids: &[i64]| History { events: ids.iter().copied().map(event).collect() };
         let response = PollWorkflowTaskQueueResponse { attempt: 3, ..Default::default() };

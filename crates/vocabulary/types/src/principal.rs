@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_name_is_cut_between_characters() {
+    fn long_principal_name_is_truncated_at_character_boundary() {
         assert_eq!(Principal::new("jwt", &"a".repeat(255)).name, "a".repeat(255));
         let cut = Principal::new("jwt", &format!("a{}", "ä".repeat(200))).name;
         assert_eq!(cut, format!("a{}…", "ä".repeat(125)));

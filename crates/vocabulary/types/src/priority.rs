@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn each_field_is_inherited_by_itself() {
+    fn priority_fields_are_inherited_independently() {
         let workflow = api(1, "tenant", 2.5);
         let all = Priority::of(None, Some(&workflow));
         assert_eq!((all.key, &*all.fairness_key, all.fairness_weight), (1, "tenant", 2_500));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_counts_as_the_default() {
+    fn invalid_priority_values_are_defaulted_or_clamped() {
         assert_eq!(Priority::of(Some(&api(0, "", f32::NAN)), None), Priority::default());
         assert_eq!(Priority::of(Some(&api(7, "", 0.0)), None).key, PRIORITY_LAST);
         assert_eq!(Priority::of(Some(&api(0, "", 1e-9)), None).fairness_weight, 1);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_are_stable() {
+    fn fairness_key_hash_is_stable_and_zero_only_for_empty_key() {
         assert_eq!(lane(""), 0);
         assert_eq!(lane("tenant-1"), lane("tenant-1"));
         assert!((0..10_000).all(|n| lane(&n.to_string()) > 0));

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_passes_each_value_unchanged() {
+    fn suggested_command_flags_are_quoted_for_shell() {
         assert_eq!(flag("-w", "order-7"), "-w order-7");
         assert_eq!(flag("-w", "-7"), "-w=-7");
         assert_eq!(flag("--query", "A = 'b'"), r#"--query "A = 'b'""#);

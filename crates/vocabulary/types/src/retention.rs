@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invalid_entry_from_an_earlier_release_is_ignored() {
+    fn invalid_stored_retention_from_earlier_release_is_ignored() {
         let day = RETENTION_MIN * 24;
         for text in ["", "soon", "0", "1s", "2d", "off"] {
             assert_eq!(Retention::stored(day, Some(&text.to_owned())), Retention::uniform(day));

@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn every_rpc_has_a_row_that_knows_its_request_id() {
+    fn rpc_table_lists_every_rpc_and_whether_it_has_request_id() {
         let set = FileDescriptorSet::decode(DESCRIPTORS).unwrap();
         let messages = set.file.iter().flat_map(|f| f.message_type.iter().map(move |m| (f, m)));
         let bearing: Vec<String> = messages
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_name_executions_in_several_forms() {
+    fn execution_ids_are_extracted_from_each_request_shape() {
         let run = Some(RunId(Uuid::parse_str(RUN).unwrap()));
         let signal = |run_id| api::SignalWorkflowExecutionRequest {
             workflow_execution: execution(run_id),
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_id_is_given_where_the_server_may() {
+    fn request_id_is_settable_only_where_server_may_generate_it() {
         let mut signal = api::SignalWorkflowExecutionRequest::default();
         "s".clone_into(signal.request_id_mut().unwrap());
         assert_eq!(signal.request_id(), "s");
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn some_calls_wait_by_their_requests() {
+    fn long_polls_are_recognised_from_request_fields() {
         let mut history = api::GetWorkflowExecutionHistoryRequest::default();
         assert!(!history.waits());
         history.set_history_event_filter_type(HistoryEventFilterType::CloseEvent);

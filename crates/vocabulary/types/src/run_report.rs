@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_and_the_latest_errors_are_kept() {
+    fn activity_errors_keep_first_and_latest_attempts() {
         let attempts =
             |errors: &ActivityErrors| errors.kept.iter().map(|e| e.attempt).collect::<Vec<_>>();
         assert_eq!((attempts(&errors_after(4)), errors_after(4).omitted), (vec![1, 2, 3, 4], 0));

@@ -304,7 +304,7 @@ mod tests {
     };
 
     #[test]
-    fn dependent_limits_follow() {
+    fn size_overrides_scale_dependent_limits() {
         let configured = Limits::default();
         assert_eq!(configured.blob_size_max, PAYLOAD_BYTES_DEFAULT);
         assert!(matches!(configured.with_sizes(SizeOverrides::default()), Cow::Borrowed(_)));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_budget_bounds_the_limits() {
+    fn size_overrides_are_bounded_by_memory_budget() {
         let refusal = |own: SizeOverrides, budget_mib: u64, is_archived| {
             own.check(&Limits::default(), budget_mib << 20, is_archived)
                 .err()
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_suggest_a_sufficient_limit() {
+    fn size_limit_messages_suggest_sufficient_new_limit() {
         let limits = Limits::default();
         assert_eq!(limits.exceeded_payload(2 << 20), None);
         assert_eq!(

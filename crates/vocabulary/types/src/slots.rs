@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn founding_shards_have_all_slots_in_order() {
+    fn initial_shards_cover_all_slots_in_order() {
         for count in [1, 3, 4, 7, 32, 500] {
             let map = SlotMap::founded(count);
             assert!(Slots::are_all((1..=count).map(|n| map.slots(ShardId(n)))), "{count}");
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_go_from_one_end_to_a_neighbour_and_back() {
+    fn slots_move_only_from_range_edge_to_adjacent_shard() {
         let mut map = SlotMap::founded(2);
         let (one, two, three) = (ShardId(1), ShardId(2), ShardId(3));
         assert!(map.give(order((0, 10), two, three)).is_err(), "not its own");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_or_an_overlap_is_seen() {
+    fn slot_coverage_check_detects_gaps_and_overlaps() {
         assert!(Slots::are_all([slots(10, ALL), Slots::default(), slots(0, 10)]));
         assert!(!Slots::are_all([slots(0, 10), slots(11, ALL)]));
         assert!(!Slots::are_all([slots(0, 10), slots(9, ALL)]));

@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cause_is_a_sentence() {
+    fn stuck_causes_format_as_sentences() {
         let of = |cause, detail: &str| StuckGroup {
             cause,
             subject: "mail".into(),

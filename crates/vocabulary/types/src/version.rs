@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_versions_queue_tells_whose_it_is_whatever_the_names() {
+    fn versioned_queue_name_round_trips_with_special_characters() {
         for build_id in ["1.0", "a/b:c", "é", "7/x", " "] {
             for queue in ["queue", "a/1", "/x", "", "ü"] {
                 let name = version(build_id).queue(queue);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn text_reads_in_both_forms() {
+    fn version_parses_with_colon_or_legacy_dot_separator() {
         assert_eq!(Version::from_text("orders:1.0"), Some(version("1.0")));
         assert_eq!(Version::from_text("orders.1:0"), Some(version("1:0")));
         assert_eq!(Version::old_text(Some(&version("1.0"))), "orders.1.0");
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ramp_moves_its_share_and_keeps_whom_it_had() {
+    fn ramp_routes_its_percentage_and_keeps_ids_as_it_grows() {
         let ids: Vec<String> = (0..20_000).map(|n| format!("order-{n}")).collect();
         let mut before = BTreeSet::new();
         for percentage in [0.0, 0.5, 10.0, 50.0, 90.0, 100.0_f32] {
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_never_change() {
+    fn ramp_hash_of_workflow_id_is_stable() {
         for (id, share) in [("", 88), ("order-1", 95), ("order-2", 41)] {
             assert_eq!(share_of(id) as u32, share, "{id}");
         }

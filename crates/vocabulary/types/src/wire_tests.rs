@@ -19,7 +19,7 @@ fn again<T: Serialize + DeserializeOwned>(value: &T) -> T {
 }
 
 #[test]
-fn what_holds_messages_comes_back() {
+fn types_containing_protobuf_messages_round_trip() {
     let failure = Failure { message: "no".into(), ..Failure::default() };
     for error in [
         Error::QueryFailed { message: "no".into(), failure: Some(Box::new(failure)) },

@@ -19,7 +19,7 @@ fn error(kind: &str, message: &str, cause: Option<Failure>) -> Failure {
 }
 
 #[test]
-fn codes_make_another_cause_and_ids_do_not() {
+fn failure_cause_depends_on_error_codes_but_not_ids() {
     let long = format!("POST /{}/ID: CODE", "path/".repeat(99));
     let statuses = [
         "HTTP CODE for ID",
@@ -50,12 +50,12 @@ fn codes_make_another_cause_and_ids_do_not() {
 }
 
 #[test]
-fn stored_causes_stay_the_same() {
+fn failure_cause_hash_is_stable() {
     assert_eq!(cause_of("charge", "HttpError", "HTTP 402 for order-7"), "83bab03bc6f78ae9");
 }
 
 #[test]
-fn the_innermost_error_is_named_once() {
+fn failure_headline_mentions_innermost_error_once() {
     let inner = || Some(error("HttpError", "\nHTTP 402\nmore", None));
     let headline = |message| FailureRecord::of(&error("Unpaid", message, inner())).headline();
     assert_eq!(headline("gave up"), "Unpaid: gave up: HttpError: HTTP 402");
@@ -64,7 +64,7 @@ fn the_innermost_error_is_named_once() {
 }
 
 #[test]
-fn a_record_is_bounded_and_reads_back() {
+fn failure_record_is_bounded_and_round_trips() {
     let huge = "é\"\0".repeat(9_999);
     let mut record = FailureRecord::of_step(&huge, &error(&huge, &huge, None));
     (0..50).for_each(|n| record.add_running(&format!("{n}{huge}")));

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_rate_says_what_is_wrong() {
+    fn invalid_rate_error_gives_reason() {
         for (texts, reason) in [
             (["", "100", "100/", "/1s"], "such as 100/1m"),
             (["1.5/1s", "-1/1s", "1/-1s", "1/60"], "such as 100/1m"),
