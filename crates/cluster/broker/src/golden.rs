@@ -27,7 +27,7 @@ fn partition() -> PartitionKey {
 }
 
 #[test]
-fn golden_broker_questions() {
+fn golden_broker_requests() {
     let offer = Offer {
         queue: queue(),
         shard: ShardId(7),

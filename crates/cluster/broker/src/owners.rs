@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_stays_with_the_leader_of_its_shard_while_that_is_there() {
+    fn task_is_routed_to_its_shards_leader_while_that_node_is_reachable() {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         let (queue, first) = queue(&owners);
         let leaders = ShardLeaders { me: first, nodes: vec![1, 2, 3, 1] };
@@ -358,14 +358,14 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_earlier_releases_get_no_layouts() {
+    fn partition_layouts_are_not_used_with_an_older_protocol() {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         assert!(owners.leaders(wire::PARTITION_LAYOUTS - 1, vec![1, 2]).is_none());
         assert!(owners.leaders(wire::PARTITION_LAYOUTS, vec![1, 2]).is_some());
     }
 
     #[test]
-    fn who_is_back_is_told_and_nobody_else() {
+    fn only_other_nodes_that_returned_or_recovered_count_as_back() {
         let (all, without) = (View::of([1, 2, 3]), View::of([1, 3]));
         assert_eq!(came_back(&without, &all, 1), [2]);
         assert_eq!(came_back(&all.clone().with_slow([2]), &all, 1), [2]);
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_does_not_arrive_goes_to_the_next_owner_and_at_last_all_ask_its_shard() {
+    fn undelivered_task_is_retried_at_its_owner_then_triggers_a_shard_reread() {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         let (queue, owner) = queue(&owners);
         let task = Offer { queue, ..offer(7, 1, 3, "") };
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_for_another_owner_is_passed_on_once() {
+    fn task_for_another_nodes_queue_is_forwarded_only_once() {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         let (queue, owner) = queue(&owners);
         let offers = vec![Offer { queue, ..offer(7, 1, 3, "") }];

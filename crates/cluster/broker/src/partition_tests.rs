@@ -420,7 +420,7 @@ proptest! {
     /// In the end, no task waits while a poll does, whatever happened before. With enough polls, all tasks
     /// start. The shards ensure that each starts only once.
     #[test]
-    fn no_task_is_forgotten_and_no_poll_waits_beside_one(of in 1..6_u32, events in events()) {
+    fn tasks_and_polls_match_across_partitions_under_random_faults(of in 1..6_u32, events in events()) {
         let mut world = PartitionHarness::new(of);
         for event in events {
             world.happen(event);
@@ -436,7 +436,7 @@ proptest! {
 }
 
 #[test]
-fn partitions_with_tasks_and_polls_speak_to_nobody() {
+fn partitions_with_both_tasks_and_polls_request_no_polls_from_others() {
     let mut world = PartitionHarness::new(4);
     (0..40).for_each(|_| world.poll());
     world.rest();
@@ -452,7 +452,7 @@ fn partitions_with_tasks_and_polls_speak_to_nobody() {
 }
 
 #[test]
-fn a_single_poll_goes_where_the_tasks_are_at_once() {
+fn single_poll_moves_promptly_to_the_partition_with_tasks() {
     let mut world = PartitionHarness::new(4);
     world.poll();
     world.rest();
@@ -471,7 +471,7 @@ fn a_single_poll_goes_where_the_tasks_are_at_once() {
 }
 
 #[test]
-fn the_rate_of_the_queue_is_that_of_all_partitions_together() {
+fn queue_rate_limit_applies_to_all_partitions_together() {
     let config = crate::QueueConfig { rate: Some(40.0), ..crate::QueueConfig::default() };
     let mut world = PartitionHarness::new(4);
     for (partition, _) in world.partitions.values_mut() {
@@ -491,7 +491,7 @@ fn the_rate_of_the_queue_is_that_of_all_partitions_together() {
 }
 
 #[test]
-fn a_partition_whose_shard_does_not_answer_has_something_to_do_later_only() {
+fn partition_with_an_unresponsive_shard_does_not_busy_loop() {
     let mut partition =
         Partition::new(T0, (1, Partitioning::plain(2)), &SHARDS, Arc::default(), RATE_MAX);
     let until = T0 + Duration::from_millis(10);
@@ -511,7 +511,7 @@ fn a_partition_whose_shard_does_not_answer_has_something_to_do_later_only() {
 }
 
 #[test]
-fn a_task_that_went_to_another_shard_goes_with_that_one() {
+fn repartitioning_assigns_a_moved_task_by_its_latest_shard() {
     let halves = Partitioning::plain(2);
     let of = |number| SHARDS.into_iter().find(|shard| halves.partition_of(*shard) == number);
     let (here, there) = (of(0).expect("a shard"), of(1).expect("a shard"));

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_go_to_the_leaders_of_their_shards() {
+    fn partitions_are_placed_on_the_nodes_that_lead_their_shards() {
         for me in 1..=3 {
             let leaders = leaders(me, &[1, 2, 3, 1]);
             assert_eq!(Partitioning::beside(&leaders, 4).at_home(&leaders), 4);

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_plan_holds_and_is_forgotten_unless_told_again() {
+    fn newest_partition_plan_wins_and_expires_unless_renewed() {
         let plans = Plans::default();
         assert_eq!(plans.partitions(&queue()), 1);
         assert!(plans.learn(T0, &queue(), Partitioning::plain(4), 7));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_of_an_owner_that_returns_replaces_one_from_its_absence() {
+    fn returning_owners_plan_replaces_the_one_made_in_its_absence() {
         for meanwhile in [Partitioning::WHOLE, Partitioning::plain(4)] {
             let (owner, other) = (Plans::default(), Plans::default());
             owner.decide(T0, &queue(), Partitioning::plain(2));
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn polls_go_where_the_fewest_wait() {
+    fn poll_goes_to_the_partition_with_the_fewest_waiting_polls() {
         let plans = Plans::default();
         assert_eq!(plans.open_poll(&queue(), None).number, 0);
         plans.learn(T0, &queue(), Partitioning::plain(3), 1);

@@ -77,7 +77,7 @@ mod tests {
     use crate::partitioning::Partitioning;
 
     #[test]
-    fn a_poll_goes_where_it_is_sent_until_its_time_is_over() {
+    fn poll_follows_redirects_until_its_deadline() {
         let namespace = NamespaceId(RunId::FIRST.0);
         let queue = QueueKey { namespace, kind: TaskKind::Activity, name: "queue".into() };
         let (plans, at) = (Plans::default(), Time::from_millis);

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shutdown_refuses_no_poll_of_another_namespace() {
+    fn worker_shutdown_does_not_affect_polls_in_another_namespace() {
         let limits = PartitionLimits { max: 1, tasks_per_second: 1e9 };
         let mut broker: Broker<()> = Broker::new(T0, RATE_MAX, limits);
         let at = BrokerContext { now: T0, driver: &OneNode::default() };
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_and_quiet_queues_are_left_out() {
+    fn queue_list_omits_sticky_and_idle_queues() {
         let (node, limits) =
             (OneNode::default(), PartitionLimits { max: 1, tasks_per_second: 1e9 });
         let mut broker: Broker<PollReply> = Broker::new(T0, RATE_MAX, limits);

@@ -65,7 +65,7 @@ mod tests {
     const T0: Time = Time::from_millis(1_000_000);
 
     #[test]
-    fn a_young_rate_divides_by_its_age() {
+    fn rate_in_the_first_window_is_divided_by_elapsed_time() {
         let mut rate = Rate::new(T0);
         let now = T0 + Duration::from_secs(2);
         for _ in 0..10 {

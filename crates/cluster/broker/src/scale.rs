@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn it_grows_with_load_that_lasts_and_shrinks_long_after() {
+    fn partition_count_grows_under_sustained_load_and_shrinks_slowly() {
         let (mut scale, mut now, mut current) = (Scale::default(), Time::from_millis(1), 1);
         let mut step = |load, seconds| {
             under(&mut scale, &mut now, &mut current, load, seconds);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_is_silent_counts_no_more_and_a_lower_bound_holds_at_once() {
+    fn stale_partition_load_expires_and_a_lowered_maximum_applies_at_once() {
         let mut scale = Scale::default();
         let now = Time::from_millis(1);
         scale.record_load(now, 1, 1_000.0);

@@ -220,7 +220,7 @@ fn many_shards_do_not_multiply_the_rows_read() {
 }
 
 #[test]
-fn priority_first_then_time() {
+fn tasks_are_dispatched_by_priority_then_by_time() {
     let mut world = QueueHarness::new(2);
     for (n, priority) in [(1, 3), (2, 5), (3, 1), (4, 3), (5, 1)] {
         world.offer(offer(n as u32 % 2 + 1, n, priority, ""));
@@ -232,7 +232,7 @@ fn priority_first_then_time() {
 }
 
 #[test]
-fn a_query_whose_shard_cannot_be_asked_now_goes_out_later() {
+fn query_task_is_retried_when_its_shard_is_unavailable() {
     let shard = ShardId(1);
     let mut queue = Queue::new(T0, &[shard], Arc::default(), 1e6);
     let mut query = offer(1, 1, 3, "");
@@ -262,7 +262,7 @@ fn a_query_whose_shard_cannot_be_asked_now_goes_out_later() {
 }
 
 #[test]
-fn keys_take_turns_by_weight() {
+fn fairness_keys_are_served_in_proportion_to_their_weights() {
     let mut world = QueueHarness::new(1);
     for n in 1..=400 {
         for (at, key, weight) in [(0, "heavy", 3_000), (1_000, "light", 1_000)] {
@@ -279,7 +279,7 @@ fn keys_take_turns_by_weight() {
 }
 
 #[test]
-fn configured_weights_win() {
+fn configured_fairness_weights_override_task_weights() {
     let config =
         QueueConfig { weights: BTreeMap::from([("b".to_owned(), 9.0)]), ..QueueConfig::default() };
     let mut world = QueueHarness::with(1, config);
@@ -295,7 +295,7 @@ fn configured_weights_win() {
 }
 
 #[test]
-fn a_newcomer_does_not_wait_for_a_long_backlog_of_another_key() {
+fn new_fairness_key_does_not_wait_for_another_keys_backlog() {
     let mut world = QueueHarness::new(3);
     // More tasks than fit into memory, over all shards.
     for n in 1..=(OFFERS_MAX as u64 * 3) {
@@ -315,7 +315,7 @@ fn a_newcomer_does_not_wait_for_a_long_backlog_of_another_key() {
 }
 
 #[test]
-fn a_backlog_larger_than_memory_goes_out_whole_and_in_order() {
+fn backlog_larger_than_memory_is_dispatched_completely_and_in_order() {
     let mut world = QueueHarness::new(3);
     let count = OFFERS_MAX as u64 * 3;
     // A fixed shuffle: 7,919 is prime to the count.
@@ -338,7 +338,7 @@ fn a_backlog_larger_than_memory_goes_out_whole_and_in_order() {
 }
 
 #[test]
-fn many_keys_beyond_memory_are_all_served_and_evenly() {
+fn fairness_keys_are_served_evenly_when_the_backlog_exceeds_memory() {
     let mut world = QueueHarness::new(2);
     let (keys, each) = (500u64, 60u64);
     for n in 0..keys * each {
@@ -363,7 +363,7 @@ fn many_keys_beyond_memory_are_all_served_and_evenly() {
 }
 
 #[test]
-fn rates_are_obeyed_and_the_api_wins() {
+fn rate_limit_is_enforced_and_the_api_setting_overrides_workers() {
     let mut world = QueueHarness::new(1);
     for n in 1..=1_000 {
         world.offer(offer(1, n, 3, ""));
@@ -394,7 +394,7 @@ fn rates_are_obeyed_and_the_api_wins() {
 }
 
 #[test]
-fn a_key_at_its_rate_lets_others_pass() {
+fn rate_limited_fairness_key_does_not_block_other_keys() {
     let config = QueueConfig { fairness_key_rate: Some(5.0), ..QueueConfig::default() };
     let mut world = QueueHarness::with(1, config);
     for n in 1..=100 {
@@ -413,7 +413,7 @@ fn a_key_at_its_rate_lets_others_pass() {
 }
 
 #[test]
-fn a_stale_task_costs_neither_poll_nor_token() {
+fn stale_task_consumes_neither_a_poll_nor_rate_limit() {
     let mut world = QueueHarness::new(1);
     world.stale = (1..=50).collect();
     for n in 1..=60 {
@@ -427,7 +427,7 @@ fn a_stale_task_costs_neither_poll_nor_token() {
 }
 
 #[test]
-fn a_pending_start_hides_no_later_offer_of_its_task() {
+fn task_offered_again_during_a_stale_start_is_still_dispatched() {
     let mut harness = QueueHarness::new(1);
     harness.poll();
     // This offer's change is never committed. The next leader schedules the same task.
@@ -440,7 +440,7 @@ fn a_pending_start_hides_no_later_offer_of_its_task() {
 }
 
 #[test]
-fn a_repeated_offer_waits_once_and_names_the_latest_shard() {
+fn task_offered_twice_is_queued_once_with_its_latest_shard() {
     let mut harness = QueueHarness::new(2);
     harness.poll();
     harness.tick(Duration::from_secs(60));
@@ -452,7 +452,7 @@ fn a_repeated_offer_waits_once_and_names_the_latest_shard() {
 }
 
 #[test]
-fn sticky_tasks_go_back_when_nobody_polls() {
+fn sticky_tasks_return_to_their_shard_when_nobody_polls() {
     let mut world = QueueHarness::new(1);
     let sticky = |n| Offer { sticky: true, ..offer(1, n, 3, "") };
     world.offer(sticky(1));
@@ -474,7 +474,7 @@ fn sticky_tasks_go_back_when_nobody_polls() {
 }
 
 #[test]
-fn a_worker_that_shuts_down_gets_its_polls_back() {
+fn worker_shutdown_ends_its_polls_with_empty_replies() {
     let mut world = QueueHarness::new(1);
     let poller = |key: &str| Poller {
         identity: key.into(),
@@ -494,7 +494,7 @@ fn a_worker_that_shuts_down_gets_its_polls_back() {
 }
 
 #[test]
-fn advice_on_the_number_of_polls() {
+fn poller_scaling_advises_down_after_long_waits_and_up_for_old_tasks() {
     let delta = |task: &StartedTask| match task {
         StartedTask::Activity(task) => {
             task.poller_scaling_decision.as_ref().map(|d| d.poll_request_delta_suggestion)
@@ -516,7 +516,7 @@ fn advice_on_the_number_of_polls() {
 }
 
 #[test]
-fn a_shard_that_cannot_answer_is_asked_again_and_holds_nobody_up() {
+fn failed_backlog_read_is_retried_without_blocking_other_shards() {
     let shards = [ShardId(1), ShardId(2)];
     let mut queue = Queue::new(T0, &shards, Arc::default(), RATE_MAX);
     let actions = queue.poll(T0, 1, Poller::default(), T0 + Duration::from_secs(60));
@@ -536,7 +536,7 @@ fn a_shard_that_cannot_answer_is_asked_again_and_holds_nobody_up() {
 }
 
 #[test]
-fn the_worker_that_had_an_eviction_is_preferred_once() {
+fn worker_that_evicted_a_run_is_preferred_once_for_its_next_task() {
     let mut queue = Queue::new(T0, &[], Arc::default(), RATE_MAX);
     for (id, worker) in (1..).zip(["a", "b", "c", "a", "a", "b"]) {
         let poller = Poller { worker_instance_key: worker.into(), ..Poller::default() };

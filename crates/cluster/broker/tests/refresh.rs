@@ -22,7 +22,7 @@ fn reads_the_shard(actions: &[QueueAction]) -> bool {
 }
 
 #[test]
-fn it_is_asked_for_its_tasks_again() {
+fn queue_rereads_the_backlog_when_its_shard_has_a_new_leader() {
     let (mut queue, _) = queue_with_poll();
     let now = Time::from_millis(10);
     assert_eq!(queue.backlog(now, SHARD, BacklogPage::default()), []);
@@ -30,7 +30,7 @@ fn it_is_asked_for_its_tasks_again() {
 }
 
 #[test]
-fn while_it_is_being_read_there_is_nothing_to_tick_for() {
+fn refresh_during_a_backlog_read_waits_for_that_read_without_a_timer() {
     let (mut queue, actions) = queue_with_poll();
     assert!(reads_the_shard(&actions));
     let now = Time::from_millis(10);
@@ -42,7 +42,7 @@ fn while_it_is_being_read_there_is_nothing_to_tick_for() {
 }
 
 #[test]
-fn a_new_leader_is_read_before_the_retry_is_due() {
+fn refresh_rereads_a_failed_shard_without_waiting_for_the_retry_delay() {
     let (mut queue, _) = queue_with_poll();
     let now = Time::from_millis(10);
     assert_eq!(queue.backlog_failed(now, SHARD), []);

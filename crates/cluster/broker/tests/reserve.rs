@@ -41,7 +41,7 @@ fn queue_with_poll(config: QueueConfig) -> Queue {
 }
 
 #[test]
-fn a_lost_commit_gives_the_poll_back_and_hides_no_later_task() {
+fn failed_reservation_frees_the_poll_for_a_later_offer_of_the_task() {
     for outcome in [StartOutcome::Stale, StartOutcome::Unavailable] {
         let (mut queue, task) = (queue_with_poll(QueueConfig::default()), offer(1, 3, 0));
         let (match_id, _) = queue.reserve(NOW, &task).unwrap();
@@ -53,7 +53,7 @@ fn a_lost_commit_gives_the_poll_back_and_hides_no_later_task() {
 
 proptest! {
     #[test]
-    fn reservations_change_neither_order_nor_rate(
+    fn poll_reservations_change_neither_dispatch_order_nor_rate(
         rate in prop::option::of(0u8..4),
         key_rate in prop::option::of(0u8..3),
         steps in prop::collection::vec((any::<bool>(), 0u64..600, 1u8..4, 0u8..3), 0..60),

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn namespaces_share_neither_keys_nor_room() {
+    fn stopped_workers_are_tracked_and_limited_per_namespace() {
         let [a, b] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         let (mut stopped, now) = (StoppedWorkers::default(), Time::from_millis(1_000));
         (0..=WORKERS_MAX).for_each(|n| stopped.insert(now, b, n.to_string()));
