@@ -35,6 +35,10 @@ cargo xtask COMMAND
             needs only Rust, a C compiler and Python 3.11 or newer
       --all      run every test, on a debug build; a missing tool skips its tests
       --rest     run only what --all adds to the quick tests
+      --changed [REV]
+                 run the tests that changes since REV can affect, committed or not, and list the
+                 omitted ones; a change of server code, shared test code or an unknown file runs
+                 --all [default: the upstream branch, or else main]
       --long     like --all, with soak tests, long generated runs and more simulator seeds
       --stress   run changed or selected tests ten times beside busy loops
       --no-rust  leave out the Rust tests

@@ -18,12 +18,17 @@ static FINISHED: Mutex<Vec<(Duration, Option<Duration>, String)>> = Mutex::new(V
 
 /// Runs a command, and records its duration. Returns an error if it fails.
 pub(crate) fn run(command: &mut Command) -> Result {
-    run_with(command, Command::status)
+    run_with(command, None, Command::status)
+}
+
+/// Like [`run`], but the exit code `allowed` also counts as success.
+pub(crate) fn run_allowing(command: &mut Command, allowed: Option<i32>) -> Result {
+    run_with(command, allowed, Command::status)
 }
 
 /// Like [`run`], but `read` gets each line of the standard output.
 pub(crate) fn run_reading(command: &mut Command, mut read: impl FnMut(&str)) -> Result {
-    run_with(command, |command| {
+    run_with(command, None, |command| {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         for line in child.stdout.take().into_iter().flat_map(|o| BufReader::new(o).split(b'\n')) {
             read(&String::from_utf8_lossy(&line?));
@@ -34,6 +39,7 @@ pub(crate) fn run_reading(command: &mut Command, mut read: impl FnMut(&str)) -> 
 
 fn run_with(
     command: &mut Command,
+    allowed: Option<i32>,
     wait: impl FnOnce(&mut Command) -> io::Result<ExitStatus>,
 ) -> Result {
     let program = Path::new(command.get_program()).file_name();
@@ -48,7 +54,8 @@ fn run_with(
         cpu,
         command_line.clone(),
     ));
-    if status.success() { Ok(()) } else { Err(format!("{command_line}: {status}")) }
+    let is_allowed = allowed.is_some() && status.code() == allowed;
+    if status.success() || is_allowed { Ok(()) } else { Err(format!("{command_line}: {status}")) }
 }
 
 /// The CPU time of all finished commands, on Linux. So a step includes the commands that ended while it ran.

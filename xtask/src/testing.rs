@@ -1,5 +1,8 @@
 //! The command `test`: which tests run, on which build, and in which order.
 
+mod affected;
+mod changes;
+mod inventory;
 mod prerequisites;
 mod python;
 mod report;
@@ -10,9 +13,14 @@ mod suite;
 use std::{thread, time::Instant};
 
 use crate::{HELP, Result, steps};
+use affected::{Affected, Selection};
+use changes::Changes;
+use inventory::Inventory;
 use python::Pytest;
 use report::Report;
 pub(crate) use suite::Suite;
+
+const ALONE_TESTS: &str = "Python tests of rates, latency and memory";
 
 #[derive(Debug, PartialEq)]
 struct TestOptions<'a> {
@@ -21,27 +29,52 @@ struct TestOptions<'a> {
     has_python: bool,
     is_long: bool,
     is_stress: bool,
+    is_changed: bool,
+    /// The argument of `--changed`.
+    revision: Option<&'a str>,
     /// Arguments for pytest.
     selection: &'a [&'a str],
 }
 
 impl<'a> TestOptions<'a> {
     fn parse(arguments: &'a [&'a str]) -> Result<Self> {
-        const FLAGS: [&str; 6] = ["--all", "--rest", "--long", "--stress", "--no-rust", "--no-sdk"];
-        let mut parts = arguments.splitn(2, |word| *word == "--");
-        let (flags, selection) = (parts.next().unwrap_or(&[]), parts.next().unwrap_or(&[]));
+        const FLAGS: [&str; 7] =
+            ["--all", "--rest", "--long", "--stress", "--changed", "--no-rust", "--no-sdk"];
+        let mut parts = arguments.splitn(2, |argument| *argument == "--");
+        let (mut flags, selection) =
+            (parts.next().unwrap_or(&[]).to_vec(), parts.next().unwrap_or(&[]));
+        let revision = flags
+            .windows(2)
+            .position(|pair| pair[0] == "--changed" && !pair[1].starts_with('-'))
+            .map(|at| flags.remove(at + 1));
         if let Some(other) = flags.iter().find(|flag| !FLAGS.contains(flag)) {
             return Err(format!("test: {other:?} is not known\n\n{HELP}"));
         }
-        let [all, rest, is_long, is_stress, no_rust, no_sdk] = FLAGS.map(|f| flags.contains(&f));
-        let suite = match (all || is_long || is_stress || !selection.is_empty(), rest) {
+        let [all, rest, is_long, is_stress, is_changed, no_rust, no_sdk] =
+            FLAGS.map(|f| flags.contains(&f));
+        if is_changed && (all || rest || is_stress || !selection.is_empty()) {
+            return Err(
+                "test: --changed only takes a revision, --long, --no-rust or --no-sdk".into()
+            );
+        }
+        let suite = match (all || is_long || is_stress || is_changed || !selection.is_empty(), rest)
+        {
             (false, false) => Suite::Quick,
             (false, true) => Suite::Rest,
             (true, false) => Suite::All,
             (true, true) => return Err("test: --rest only takes --no-rust or --no-sdk".into()),
         };
         let (has_rust, has_python) = (!no_rust && selection.is_empty(), !no_sdk);
-        Ok(Self { suite, has_rust, has_python, is_long, is_stress, selection })
+        Ok(Self {
+            suite,
+            has_rust,
+            has_python,
+            is_long,
+            is_stress,
+            is_changed,
+            revision,
+            selection,
+        })
     }
 
     /// What a run with these options does not test.
@@ -60,15 +93,39 @@ impl<'a> TestOptions<'a> {
 
 pub(crate) fn test(arguments: &[&str]) -> Result {
     let (options, started) = (TestOptions::parse(arguments)?, Instant::now());
+    let mut affected = None;
+    if options.is_changed {
+        let Changes { since, paths } = Changes::since(options.revision)?;
+        if paths.is_empty() {
+            println!("No file has changed since {since}, so no test ran.");
+            println!("To test the last commit: cargo xtask test --changed HEAD~1");
+            return Ok(());
+        }
+        eprintln!("── Files changed since {since}: {}", paths.len());
+        let inventory = Inventory::read()?;
+        match affected::select(paths.iter().map(String::as_str), &inventory) {
+            Affected::Everything { cause } => {
+                eprintln!("── {cause} can affect any test, so --changed omits none")
+            }
+            Affected::Only(selection) => {
+                eprintln!("── --changed selected:{}", selection.describe(&inventory));
+                affected = Some((selection, inventory));
+            }
+        }
+    }
     prerequisites::check(options.suite, options.has_python)?;
-    let mut report = Report::default();
-    if options.is_stress {
+    let (mut report, mut omitted) = (Report::default(), None);
+    if let Some((selection, inventory)) = &affected {
+        run_affected(&options, selection, inventory, &mut report)?;
+        omitted = Some(format!("--changed omitted:{}", selection.describe_omitted(inventory)));
+    } else if options.is_stress {
         stress::run(&options, &mut report)?;
     } else {
         run(&options, &mut report)?;
     }
     steps::print_times_so_far();
-    println!("\n{}", report.summary(started.elapsed(), &options.left_out()));
+    let left_out: Vec<_> = omitted.as_deref().into_iter().chain(options.left_out()).collect();
+    println!("\n{}", report.summary(started.elapsed(), &left_out));
     if report.has_passed() { Ok(()) } else { Err("tests failed".into()) }
 }
 
@@ -88,7 +145,7 @@ fn run(options: &TestOptions<'_>, report: &mut Report) -> Result {
             results.push((suite.python_tests(), pytest.run_parallel()));
         });
         if suite != Suite::Quick {
-            results.push(("Python tests of rates, latency and memory", pytest.run_alone()));
+            results.push((ALONE_TESTS, pytest.run_alone()));
         }
         for (name, mut outcomes) in results {
             outcomes.label_failures(|failed| pytest.repeat(failed));
@@ -107,9 +164,45 @@ fn run(options: &TestOptions<'_>, report: &mut Report) -> Result {
     Ok(())
 }
 
+/// Runs the tests that `--changed` has selected, on the debug build.
+fn run_affected(
+    options: &TestOptions<'_>,
+    selection: &Selection,
+    inventory: &Inventory,
+    report: &mut Report,
+) -> Result {
+    let TestOptions { suite, has_rust, has_python, is_long, .. } = *options;
+    let paths = selection.python_paths(inventory);
+    // Without paths, pytest would run every test.
+    if has_python && !paths.is_empty() {
+        let pytest = Pytest::install(suite, is_long)?;
+        rust::build_server(suite, false)?;
+        for (name, is_alone) in [(suite.python_tests(), false), (ALONE_TESTS, true)] {
+            let mut outcomes = pytest.run_paths(&paths, is_alone);
+            outcomes.label_failures(|failed| pytest.repeat(failed));
+            report.add(name, outcomes);
+        }
+    }
+    if has_rust {
+        for arguments in selection.cargo_commands() {
+            let mut outcomes = rust::run_tests(suite, &arguments, is_long, &[]);
+            outcomes.label_failures(|failed| rust::run_tests(suite, &arguments, is_long, failed));
+            report.add(&format!("Rust tests: {}", arguments.join(" ")), outcomes);
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn argument_after_changed_is_the_revision_unless_it_is_a_flag() {
+        let revision = |arguments| TestOptions::parse(arguments).unwrap().revision;
+        assert_eq!(revision(&["--long", "--changed", "HEAD~2"]), Some("HEAD~2"));
+        assert_eq!(revision(&["--changed", "--long"]), None);
+    }
 
     #[test]
     fn flags_select_suite_and_languages_or_are_rejected() {
@@ -122,6 +215,13 @@ mod tests {
             ("-- -k released --rest", Some((Suite::All, false, true))),
             ("--rest --all", None),
             ("--al", None),
+            ("--changed", Some((Suite::All, true, true))),
+            ("--changed main --long --no-sdk", Some((Suite::All, true, false))),
+            ("--changed main other", None),
+            ("--changed --no-sdk main", None),
+            ("--changed --all", None),
+            ("--changed --stress", None),
+            ("--changed -- sdk", None),
         ] {
             let arguments: Vec<_> = arguments.split_whitespace().collect();
             let found = TestOptions::parse(&arguments).ok();

@@ -7,7 +7,12 @@ use std::{
 };
 
 use super::{Suite, report::Outcomes};
-use crate::{Result, cargo, cores, root, steps::run, target_dir, without_package_variables};
+use crate::{
+    Result, cargo, cores, root, steps::run_allowing, target_dir, without_package_variables,
+};
+
+/// Pytest's exit code if its arguments select no test.
+const NO_TESTS: i32 = 5;
 
 pub(super) struct Pytest {
     suite: Suite,
@@ -49,6 +54,13 @@ impl Pytest {
         self.run(self.parallel().args(arguments).env("EVERSPAN_CARGO", cargo().get_program()))
     }
 
+    /// Runs the tests in these paths that have the mark `alone`, or those that lack it. There may be none.
+    pub(super) fn run_paths(&self, paths: &[&str], is_alone: bool) -> Outcomes {
+        let mut command = if is_alone { self.serial() } else { self.parallel() };
+        command.args(["-m", if is_alone { "alone" } else { "not alone" }]).args(paths);
+        self.run_allowing(command.env("EVERSPAN_CARGO", cargo().get_program()), Some(NO_TESTS))
+    }
+
     /// Like [`Self::run_selection`], but skips the tests that need an idle machine.
     pub(super) fn run_under_load(&self, arguments: &[&str]) -> Outcomes {
         self.run_selection(&[&["--quiet", "--busy"], arguments].concat())
@@ -79,7 +91,12 @@ impl Pytest {
     }
 
     fn run(&self, command: &mut Command) -> Outcomes {
-        let error = run(command.arg(format!("--outcomes={}", self.outcomes.display()))).err();
+        self.run_allowing(command, None)
+    }
+
+    fn run_allowing(&self, command: &mut Command, exit_code: Option<i32>) -> Outcomes {
+        command.arg(format!("--outcomes={}", self.outcomes.display()));
+        let error = run_allowing(command, exit_code).err();
         let mut outcomes = Outcomes { error, ..Outcomes::default() };
         // If pytest could not start, there is no file, and `error` says so.
         for line in fs::read_to_string(&self.outcomes).unwrap_or_default().lines() {

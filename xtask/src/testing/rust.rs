@@ -30,7 +30,7 @@ pub(super) fn build_tests_when_idle(suite: Suite) -> Result {
     run(nice.args(suite.profile()).args(suite.packages()))
 }
 
-/// Runs the tests of these packages. If `only` names some, it runs those, one at a time.
+/// Runs the tests that the cargo arguments in `packages` select. If `only` names some, it runs those, one at a time.
 pub(super) fn run_tests(
     suite: Suite,
     packages: &[String],
@@ -39,15 +39,20 @@ pub(super) fn run_tests(
 ) -> Outcomes {
     let (mut command, mut outcomes) = (cargo(), Outcomes::default());
     command.args(["test", "--no-fail-fast"]).args(suite.profile()).args(packages);
-    // No comment has a test, and rustdoc takes seconds for each crate to find that out.
+    let has_target = packages.iter().any(|argument| argument.starts_with("--test="));
+    let has_azurite = !has_target
+        && packages
+            .iter()
+            .any(|argument| matches!(&**argument, "--workspace" | "--package=everspan-objects"));
     if is_long {
-        command.env("EVERSPAN_LONG", "1")
-    } else {
-        command.arg("--tests")
-    };
+        command.env("EVERSPAN_LONG", "1");
+    } else if !has_target {
+        // No comment has a test, and rustdoc takes seconds for each crate to find that out.
+        command.arg("--tests");
+    }
     if !only.is_empty() {
         command.args(["--", "--exact", "--test-threads=1"]).args(only);
-    } else if suite != Suite::Quick && may_skip_node() {
+    } else if has_azurite && may_skip_node() {
         // Rust's tests cannot report a skip themselves.
         command.args(["--", "--skip", "contract::azurite"]);
         outcomes

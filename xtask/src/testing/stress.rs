@@ -2,13 +2,12 @@
 
 use std::{
     collections::BTreeSet,
-    process::Command,
     sync::mpsc::{self, TryRecvError},
     thread,
 };
 
-use super::{Suite, TestOptions, python::Pytest, report::Report, rust};
-use crate::{Result, cargo, cores, files, output, root, steps};
+use super::{Suite, TestOptions, changes::Changes, python::Pytest, report::Report, rust};
+use crate::{Result, cargo, cores, files, root, steps};
 
 const ROUNDS: usize = 10;
 
@@ -70,13 +69,8 @@ fn busy_loop() -> mpsc::Sender<()> {
 
 /// The tests that differ from the upstream branch, or else from `main`, committed or not.
 fn changed_tests() -> Result<BTreeSet<ChangedTests>> {
-    let git = |words: &[&str]| output(Command::new("git").args(words).current_dir(root()));
-    let base = |branch| git(&["merge-base", "HEAD", branch]);
-    let base = base("@{upstream}").or_else(|_| base("main")).or_else(|_| base("HEAD"))?;
-    let paths = git(&["diff", "-z", "--name-only", "--diff-filter=d", base.trim()])?
-        + &git(&["ls-files", "-z", "--others", "--exclude-standard"])?;
     let mut changed = BTreeSet::new();
-    for path in paths.split_terminator('\0') {
+    for path in Changes::since(None)?.paths.iter().filter(|path| root().join(path).exists()) {
         let tests = tests_in(path, &files::read(path).unwrap_or_default());
         if tests.is_none() && path.starts_with("tests/") && path.ends_with(".py") {
             eprintln!("── {path} has changed, but has no tests: name those that use it after --");
