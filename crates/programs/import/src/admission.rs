@@ -3,10 +3,10 @@
 use everspan_admin_api::ImportStage;
 
 use crate::{
-    blockers,
     duplicate_runs::DuplicateRunAction,
     error::{Error, Result, none_if_missing},
     migration::Migration,
+    move_blockers,
     schedules::HeldSchedules,
     source::{Ending, Member, Source},
     steps::SourceStatus,
@@ -52,7 +52,7 @@ impl Migration {
     ) -> Result<()> {
         for member in members.into_iter().filter(|member| member.on_source == SourceStatus::Open) {
             let description = &member.description;
-            let why = blockers::blocker(description)
+            let why = move_blockers::blocker(description)
                 .or_else(|| member.distant_relative.clone())
                 .or_else(|| held.blocker(description));
             why.map_or(Ok(()), |why| Err(Error::Invalid(why)))

@@ -12,11 +12,11 @@ use tokio::time::sleep;
 
 use crate::{
     admission::about,
-    blockers::{self, Requests},
     error::{Error, Result},
     family::{SETTLE_ATTEMPTS_MAX, SETTLE_POLL_INTERVAL},
     histories::{self, HistoryReader, Tail},
     migration::Migration,
+    move_blockers::{self, Requests},
     report::MovedFamily,
     schedules::HeldSchedules,
     source::{Ending, Member},
@@ -52,7 +52,7 @@ impl MovingRun {
         if self.member.on_source == SourceStatus::Ended {
             moved.runs += 1;
             moved.events += u64::try_from(self.on_target.next_event_id - 1).unwrap_or(0);
-            moved.started_activities += blockers::started_activities(&self.member.description);
+            moved.started_activities += move_blockers::started_activities(&self.member.description);
         }
     }
 
@@ -418,7 +418,7 @@ fn ended_parent(runs: &[MovingRun], at: usize) -> Option<&Member> {
 fn in_progress(runs: &mut [MovingRun]) -> Option<String> {
     let mut what = None;
     for run in runs.iter_mut().filter(|run| run.member.on_source == SourceStatus::Open) {
-        what = what.or_else(|| blockers::in_progress(&run.member.description));
+        what = what.or_else(|| move_blockers::in_progress(&run.member.description));
         if let Some(requests) = run.requests.take_if(|requests| requests.in_progress().is_some()) {
             what = requests.in_progress();
         }

@@ -23,7 +23,6 @@
 //! user can repeat an interrupted command, and a run is never active on both servers.
 
 mod admission;
-pub mod blockers;
 mod claims;
 mod concurrency;
 mod destination;
@@ -38,6 +37,7 @@ mod histories;
 mod lists;
 mod merge;
 mod migration;
+pub mod move_blockers;
 mod movement;
 mod pace;
 mod plan;

@@ -16,12 +16,12 @@ use uuid::Uuid;
 
 use crate::{
     admission::about,
-    blockers,
     duplicate_runs::DuplicateRunAction,
     error::{Error, Result, none_if_missing},
     histories::{self, HistoryReader},
     lists::{self, CopyRule},
     migration::{Migration, Selection},
+    move_blockers,
     report::{QueueReport, Report},
     schedules::HeldSchedules,
     source::Member,
@@ -223,7 +223,7 @@ fn count_run(report: &mut Report, member: &Member, examined: &ExaminedRun) {
     report.runs += 1;
     report.events += examined.events;
     report.bytes += examined.bytes;
-    report.started_activities += blockers::started_activities(&member.description);
+    report.started_activities += move_blockers::started_activities(&member.description);
     for name in examined.queues.names() {
         if report.task_queues.len() < QUEUES_MAX || report.task_queues.contains_key(name) {
             report.task_queues.entry(name.to_owned()).or_default().runs += 1;

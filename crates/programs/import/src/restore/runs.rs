@@ -15,9 +15,9 @@ use prost::Message;
 
 use super::{BACKUP_SOURCE, Copying, INACTIVE, ReportItem, selection::Selected};
 use crate::{
-    blockers,
     error::{Error, Result, none_if_missing},
     histories::HistoryReader,
+    move_blockers,
     source::{Member, execution, is_replaced},
     steps::SourceStatus,
     task_queues::{self, UsedQueues},
@@ -190,7 +190,7 @@ impl Copying<'_> {
                 return report.leave_out(ReportItem::workflow(run, reason));
             }
             report.open_workflows += 1;
-            report.started_activities += blockers::started_activities(&member.description);
+            report.started_activities += move_blockers::started_activities(&member.description);
             report.add_queues(queues.names());
             report.add_queues(member.info().map(|info| info.task_queue.as_str()));
             let mut callbacks = member.description.callbacks.iter();

@@ -21,9 +21,9 @@ use super::{
     stage_of,
 };
 use crate::{
-    blockers,
     error::{Error, Result},
     migration::{Migration, Selection},
+    move_blockers,
     report::{Report, ScheduleReport},
 };
 
@@ -170,7 +170,7 @@ impl Migration {
         }
         for run in &reading.snapshot.info.running_workflows {
             let described = none_if_missing(self.source().describe(&run.workflow_id, "").await)?;
-            if let Some(why) = described.filter(is_open).as_ref().and_then(blockers::blocker) {
+            if let Some(why) = described.filter(is_open).as_ref().and_then(move_blockers::blocker) {
                 let id = &run.workflow_id;
                 return Err(Error::Invalid(format!(
                     "its workflow {id:?} cannot be migrated: {why}"

@@ -11,7 +11,6 @@ use tokio::time::sleep;
 
 use super::Verification;
 use crate::{
-    blockers::{self, Requests},
     duplicate_runs::DuplicateRunAction,
     error::{Error, Result, none_if_missing},
     family::{SETTLE_ATTEMPTS_MAX, SETTLE_POLL_INTERVAL},
@@ -19,6 +18,7 @@ use crate::{
     lists,
     merge::{is_message, is_signal, time, was_open},
     migration::Migration,
+    move_blockers::{self, Requests},
     report::Purpose,
     source::{Ending, Member},
     steps::{SourceStatus, TargetStatus},
@@ -192,7 +192,7 @@ impl<T> Verification<'_, T> {
     async fn compare_moved(&self, member: &Member) -> Result<Vec<Finding>> {
         let mut findings = self.compare_histories(member).await?;
         // Only a worker or a client that was faster than the command brings these about.
-        let late = blockers::blocker(&member.description).or(member.distant_relative.clone());
+        let late = move_blockers::blocker(&member.description).or(member.distant_relative.clone());
         findings.extend(late.map(|why| Finding::Fault(format!("it was migrated, although {why}"))));
         findings.extend(self.closed_duplicate_runs(member).await?);
         if !findings.iter().any(|finding| matches!(finding, Finding::Fault(_))) {
