@@ -5,8 +5,8 @@
 //! line, TLS, and how a run begins on this server (`everspan_execution::import`).
 //!
 //! The *source* is the old server, and the *target* is this server ("here"). A *family* is a set of open workflows that
-//! are parents and children of each other, and moves together. A *duplicate run* is a run on the
-//! source whose workflow ID is already in use on the target.
+//! are parents and children of each other, and moves together. A *duplicate run* is a run on the source whose
+//! workflow ID is already in use on the target.
 //!
 //! ```text
 //!              old server                                    this server

@@ -52,7 +52,7 @@ impl<'s> HistoryPages<'s> {
         }
     }
 
-    /// The first event that `is_match`.
+    /// The first event that `is_match` accepts.
     pub(super) async fn find(
         mut self,
         is_match: &mut dyn FnMut(&HistoryEvent) -> bool,

@@ -29,7 +29,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The coordinator of the continuous backup.
 #[derive(Debug, Default)]
 pub(crate) struct CutCoordinator {
-    /// The last log report that succeeded.
+    /// The last log report that was collected successfully.
     log_report: Option<LogSurvey>,
     cut: Option<RunningCut>,
     /// Number of the current step. Answers to earlier ones are ignored.
