@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles() {
+    fn latency_quantiles_cover_extremes_median_and_empty_set() {
         let mut all = Latencies::default();
         for ms in (1..=100).rev() {
             all.add(Duration::from_millis(ms));
