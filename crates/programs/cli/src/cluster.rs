@@ -463,7 +463,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_needs_a_node_until_it_votes_without_it() {
+    fn shard_needs_node_while_it_is_desired_replica_or_voter() {
         let shard = |desired: &[u64], voters: &[u64]| Shard {
             wanted: desired.to_vec(),
             voters: voters.to_vec(),
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_can_be_spared_where_most_others_vote() {
+    fn meta_voter_can_be_spared_only_if_other_voters_form_majority() {
         let node =
             |id, is_meta_voter, is_there| Node { id, is_meta_voter, is_there, ..Node::default() };
         let of =

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lifetimes_have_units() {
+    fn key_lifetime_parses_units_and_rejects_invalid_values() {
         for (text, seconds) in [("90d", 7_776_000), ("1w", 604_800), ("1h30m", 5_400), ("5s", 5)] {
             let Lifetime(time) = text.parse().unwrap();
             assert_eq!(time.unwrap().as_secs(), seconds);

@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_units() {
+    fn sizes_parse_and_print_with_units() {
         for (text, bytes) in [
             ("10GB", 10_000_000_000),
             ("10 gb", 10_000_000_000),
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_whole() {
+    fn limit_amount_must_be_positive_integer() {
         assert_eq!("500".parse(), Ok(Amount::Number(500)));
         for bad in ["", "0", "-5", "1.5", "5/s", "Default"] {
             assert!(bad.parse::<Amount>().is_err(), "{bad}");

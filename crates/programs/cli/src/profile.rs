@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_is_read_whole_or_refused() {
+    fn profile_is_parsed_or_rejected_if_it_has_unsupported_settings() {
         let text = "[profile.prod]\naddress = 'a:1'\nnamespace = 'shop'\ngrpc_meta.x_team = 't'\n[profile.prod.tls]\n";
         let defaults = [("address", "a:1"), ("grpc_meta", "x-team=t"), ("tls", "true")];
         let defaults = defaults.map(|(id, value)| (id, value.to_owned())).into();

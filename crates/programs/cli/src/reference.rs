@@ -132,7 +132,7 @@ fn describe(command: &Command, path: &str, shared: &[(&str, Vec<String>)], page:
 }
 
 #[test]
-fn golden_the_reference_has_all_commands() {
+fn golden_command_reference_matches_command_line_definition() {
     let mut page = HEAD.to_owned();
     let root = Cli::command();
     let shared = shared_flags(&root);

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_fit_the_terminal() {
+    fn stuck_causes_are_wrapped_to_terminal_width() {
         let old = StuckGroup { cause: "no_worker".into(), subject: "mail".into(), ..group("", 2) };
         let groups = vec![
             group("pay fails: \u{1b}[2J the bank refused the card again", 212),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn long_words_break_and_literals_do_not() {
+    fn wrapping_splits_long_words_but_not_filter_literals() {
         assert_eq!(wrap_text("> ", "東京東京東 ab", 8), "> 東京東\n  京東\n  ab\n");
         assert_eq!(filter_lines(r"A = 'x \' y' AND B", 12), "  A =\n  'x \\' y'\n  AND B\n");
     }

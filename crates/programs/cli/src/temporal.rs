@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn command_lines_of_temporal_are_taken() {
+    fn temporal_cli_global_flags_are_moved_behind_subcommand() {
         for (given, expected) in [
             (
                 "everspan --log-level error server start-dev --port 1",
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_health_check_has_the_flags_of_temporal() {
+    fn cluster_health_accepts_temporal_cli_flags() {
         let line = "everspan operator --address 127.0.0.1:1 cluster health --tls=false --color never \
                     --command-timeout 1m30s -o jsonl";
         let Command::Operator(args) = parse_command(line).unwrap() else { panic!("{line}") };
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_or_none_must_be_named() {
+    fn set_current_version_requires_either_build_id_or_unversioned() {
         let set = |flags: &str| {
             parse_command(&format!(
                 "everspan worker deployment set-current-version --deployment-name d {flags}"

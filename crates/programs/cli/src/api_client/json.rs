@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_layout_keeps_every_value() {
+    fn compact_and_pretty_json_layouts_preserve_values() {
         let json =
             "{ \"a\" :[ ],\n\"b\\\\\":[{},\"x\\\", \u{9b}\",123456789012345678901234567890]}";
         let compact = r#"{"a":[],"b\\":[{},"x\", \u009b",123456789012345678901234567890]}"#;

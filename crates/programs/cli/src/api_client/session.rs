@@ -334,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_worked_gets_no_advice_on_tls() {
+    fn error_omits_tls_advice_once_connection_has_worked() {
         let broken = ClientError::Call(Status::from_error(std::io::Error::other("reset").into()));
         assert!(broken.to_string().ends_with("add --tls"));
         let message = without_tls_advice(broken).to_string();

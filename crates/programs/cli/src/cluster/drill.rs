@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drill_says_what_callers_met() {
+    fn drill_reports_call_counts_latency_and_missing_replicas() {
         let progress = DrillProgress {
             calls: 120,
             failed: 1,

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_leave_and_return() {
+    fn membership_plan_drains_unlisted_nodes_and_returns_listed_ones() {
         assert_eq!(decide("uuuuu", &[1, 2, 5], &[1, 2, 3]), "+[] -[4, 5] [5]");
         assert_eq!(decide("uuudd", &[1, 2, 3], &[1, 2, 3, 4]), "+[4] -[] []");
         assert_eq!(decide("uu", &[1], &[1]), "+[] -[2] []");
@@ -102,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn no_change_needs_no_health() {
+    fn unchanged_membership_is_accepted_despite_unavailable_nodes() {
         assert_eq!(decide("uxudd", &[1, 2, 3], &[1, 2, 3]), "+[] -[] []");
         assert_eq!(decide("u", &[1], &[1, 2, 3]), "+[] -[] []");
     }
 
     #[test]
-    fn too_few_nodes_are_refused() {
+    fn membership_plan_rejects_too_few_unresponsive_or_removed_nodes() {
         assert!(decide("uuu", &[1, 2, 3], &[1, 2]).contains("needs 3 nodes"));
         assert!(decide("uuu", &[1], &[1]).contains("needs 3 nodes"), "the meta group does");
         assert!(decide("uxuu", &[1, 2, 4], &[1, 2, 3]).ends_with("do not respond: 2"));

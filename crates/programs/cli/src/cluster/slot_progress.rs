@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_only_falls() {
+    fn remaining_slot_count_never_increases() {
         let one = |from, left| SlotMove { from, to: from + 4, first: from * 8, count: 8, left };
         let mut progress = SlotProgress::default();
         for (moves, expected) in [

@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_without_a_leader_lacks_the_replicas_of_silent_nodes() {
+    fn status_counts_leaderless_shard_on_unresponsive_nodes_as_lacking_replica() {
         let node = |id, is_there| Node { id, state: "up".into(), is_there, ..Node::default() };
         let shard = |desired: &[u64]| Shard { wanted: desired.into(), ..Shard::default() };
         let cluster = Cluster {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_line_up() {
+    fn cluster_tables_align_columns_and_show_shard_and_node_state() {
         let shard = |id| Shard { id, leader: 2, wanted: vec![1, 2, 3], ..Shard::default() };
         let cluster = Cluster {
             nodes: vec![Node { id: 1, state: "up".into(), is_there: true, ..Node::default() }],

@@ -19,12 +19,12 @@ fn dev(flags: &[&str]) -> Config {
 }
 
 #[test]
-fn the_command_line_is_sound() {
+fn command_line_definition_passes_clap_assertions() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn nothing_given_is_the_default() {
+fn dev_without_flags_uses_default_config_on_loopback() {
     let mut expected = Config::default();
     expected.storage.reserve_bytes = 32 << 20;
     assert_eq!(dev(&[]), expected);
@@ -33,7 +33,7 @@ fn nothing_given_is_the_default() {
 }
 
 #[test]
-fn flags_win() {
+fn dev_flags_override_default_config() {
     let config = dev(&[
         "--data-dir",
         "d",
@@ -67,7 +67,7 @@ fn flags_win() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn dev_rejects_invalid_or_conflicting_flags() {
     for flags in [
         &["--ephemeral", "--data-dir", "d"][..],
         &["--shards", "0"],
@@ -99,7 +99,7 @@ fn fault_plan(line: &[&str]) -> Result<Option<FaultPlan>, String> {
 }
 
 #[test]
-fn only_servers_for_tests_take_faults() {
+fn only_development_servers_accept_fault_injection_flags() {
     let flags = ["--faults", "no-cache", "--faults=queue=q: all", "--faults-seed", "7"];
     for command in [&["dev"][..], &["test-server", "7000"][..], &["server", "start-dev"][..]] {
         assert_eq!(fault_plan(command), Ok(None), "{command:?}");
@@ -118,7 +118,7 @@ fn only_servers_for_tests_take_faults() {
 }
 
 #[test]
-fn several_nodes_take_no_faults() {
+fn multi_node_dev_rejects_faults_flag() {
     let line = ["everspan", "dev", "--nodes", "3", "--faults", "all"];
     let Command::Dev(args) = Cli::parse_from(line).command else { panic!("{line:?}") };
     assert!(args.config([]).unwrap_err().to_string().contains("--faults"));
@@ -134,7 +134,7 @@ fn parse_dev_args(line: &[&str]) -> DevArgs {
 }
 
 #[test]
-fn a_port_is_a_command() {
+fn port_as_first_argument_selects_time_skipping_test_server() {
     let locked = parse_dev_args(&["7000"]);
     assert_eq!((locked.port, locked.time_skipping, locked.time_locks), (Some(7000), true, 1));
     let open = parse_dev_args(&["7000", "--enable-time-skipping"]);
@@ -145,7 +145,7 @@ fn a_port_is_a_command() {
 }
 
 #[test]
-fn nothing_is_kept_and_nothing_shared() {
+fn time_skipping_requires_one_ephemeral_node_with_one_shard() {
     let config = parse_dev_args(&["dev", "--time-skipping"]).config([]).unwrap();
     assert_eq!((config.shards.count, config.threads.shards), (1, 1));
     assert!(config.grpc.connection_age_ms_max.is_zero());

@@ -33,7 +33,7 @@ mod tests {
     use crate::api_client::text::enum_name;
 
     #[test]
-    fn each_policy_has_the_value_of_its_name() {
+    fn overlap_policy_flags_match_protobuf_enum_values() {
         for &policy in OverlapPolicy::value_variants() {
             let theirs = ScheduleOverlapPolicy::try_from(policy as i32).unwrap().as_str_name();
             assert_eq!(enum_name(theirs, "SCHEDULE_OVERLAP_POLICY_"), format!("{policy:?}"));
