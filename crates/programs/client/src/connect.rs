@@ -557,7 +557,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_always_has_words() {
+    fn grpc_status_has_user_message_even_if_its_text_is_empty() {
         assert_eq!(user_message(Status::not_found("no such key")), "no such key");
         assert!(user_message(Status::unimplemented("")).contains("earlier release"));
     }

@@ -147,7 +147,7 @@ mod tests {
     const COLUMNS: [Overflow; 3] = [Overflow::Keep, Overflow::CutMiddle, Overflow::CutEnd];
 
     #[test]
-    fn a_table_fits_every_width() {
+    fn table_never_exceeds_terminal_width() {
         let rows = [cells(["Running", &"注文".repeat(30), "a\u{1b}[2Jb"]), cells(["x", "", "y"])];
         for width in 4..150 {
             let text = TextTable::new(&COLUMNS, Some(width)).format(&rows);
@@ -157,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn an_id_keeps_both_ends() {
+    fn table_truncates_ids_in_the_middle() {
         let rows = [cells(["Running", "order-of-a-customer-17", "a long explanation"])];
         let text = TextTable::new(&COLUMNS, Some(33)).format(&rows);
         assert_eq!(text, "Running  order…er-17  a long exp…\n");
     }
 
     #[test]
-    fn later_lines_are_indented() {
+    fn escape_lines_indents_continuation_lines_and_escapes_controls() {
         assert_eq!(escape_lines("a\r\n\tb\u{202e}\n", 2), "a\n      b\\u{202e}");
     }
 }
