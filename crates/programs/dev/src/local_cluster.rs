@@ -360,14 +360,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_share_the_cores() {
+    fn local_cluster_divides_cores_among_nodes() {
         let mut base = Config::default();
         base.threads.cores = 8;
         assert!(configs(&base, 3).iter().all(|node| node.threads.cores == 3));
     }
 
     #[test]
-    fn each_node_has_its_own_and_all_know_the_others() {
+    fn local_nodes_get_own_ports_and_directories_and_same_member_list() {
         let all = configs(&Config::default(), 3);
         let third = &all[2];
         assert_eq!(third.cluster.node_id, 3);

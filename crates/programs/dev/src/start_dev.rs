@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_sdks_give_is_taken() {
+    fn start_dev_accepts_flags_passed_by_sdks_without_warnings() {
         let given = translate_flags(&[
             "--port",
             "1",
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn dynamic_settings_are_applied_or_named() {
+    fn dynamic_config_values_are_applied_or_warned_about() {
         let given = translate_flags(&[
             "--dynamic-config-value",
             "limit.blobSize.error=1000000",
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_outside_are_allowed_as_the_real_server_has_them() {
+    fn temporal_callback_settings_map_to_nexus_config() {
         let given = translate_flags(&[
             "--dynamic-config-value",
             r#"component.callbacks.allowedAddresses=[{"Pattern":"localhost:*","AllowInsecure":true},{"Pattern":"*.example.com"},{}]"#,
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_page_takes_the_place_of_the_web_ui() {
+    fn temporal_ui_flags_configure_builtin_web_ui_or_warn() {
         let codec = "http://127.0.0.1:8081/";
         let given = translate_flags(&["--ui-port", "8000", "--ui-codec-endpoint", codec]);
         assert!(given.warnings.is_empty(), "{:?}", given.warnings);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_for_metrics_is_that_of_http() {
+    fn metrics_port_sets_http_port_unless_http_port_is_given() {
         let port = |flags: &[&str]| translate_flags(flags).dev.http_port;
         assert_eq!(port(&["--metrics-port", "5"]), Some(5));
         assert_eq!(port(&["--http-port", "6"]), Some(6));

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn it_listens_beside_the_api() {
+    fn web_ui_address_defaults_to_grpc_port_plus_1000() {
         let at = |flags: &[&str], grpc: &str| {
             parse_flags(flags).address(&grpc.parse().unwrap()).map(|address| address.to_string())
         };
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn its_flags_are_in_its_file() {
+    fn web_ui_flags_are_written_to_its_config_file() {
         let flags = ["--ui-public-path", "/ui", "--ui-codec-endpoint", "http://localhost:1/\"x"];
         let config = parse_flags(&flags).config("127.0.0.1:7233", &"[::1]:8233".parse().unwrap());
         let config: serde_json::Value = serde_json::from_str(&config).unwrap();

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_survives_its_node() {
+    fn acknowledged_calls_are_read_back_from_log_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node-1.acknowledged");
         let request = api::SignalWorkflowExecutionRequest {
