@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_known_by_its_id_or_its_address() {
+    fn destinations_match_by_cluster_id_or_address() {
         let this_server = Destination::parse("one:7233 (cluster a)");
         for (text, is_same, differs) in [
             ("one:7233 (cluster a)", true, false),

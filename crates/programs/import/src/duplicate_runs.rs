@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_or_repeated_unless_the_user_says_so() {
+    fn default_duplicate_run_policy_never_loses_or_repeats_work() {
         for (duplicate_run, original) in cases() {
             let is_right = match decide(DuplicateRunPolicy::Unspecified, duplicate_run, original) {
                 DuplicateRunAction::Move => {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_names_flags_that_lift_it() {
+    fn flags_suggested_by_duplicate_run_refusal_resolve_it() {
         let flags = [
             ("--twins end", DuplicateRunPolicy::End),
             ("--twins run", DuplicateRunPolicy::Run),

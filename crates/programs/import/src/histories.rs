@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_history_yet_is_left_out() {
+    fn transient_events_are_removed_from_history() {
         let started = EventType::WorkflowTaskStarted;
         let ids = |events: Vec<HistoryEvent>| {
             without_transient(events).iter().map(|e| e.event_id).collect::<Vec<_>>()
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_small_and_complete() {
+    fn history_splits_into_bounded_parts_at_batch_boundaries() {
         let kind = |id: i64| match id % 5 {
             0 => EventType::WorkflowTaskCompleted,
             _ => EventType::TimerStarted,

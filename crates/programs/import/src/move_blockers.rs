@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_end_would_tell_others_is_named() {
+    fn run_cannot_migrate_if_its_termination_would_affect_others() {
         let mut described = DescribeWorkflowExecutionResponse::default();
         let child = |policy: ParentClosePolicy| PendingChildExecutionInfo {
             workflow_id: "payment".into(),

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn calls_have_gaps() {
+    async fn pace_limits_call_rate() {
         let pace = Pace::new(100);
         let begin = Instant::now();
         for _ in 0..6 {

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_is_refused_once() {
+    fn report_counts_each_refused_run_once() {
         let mut report = Report::default();
         for run_id in (0..1_500).chain(0..1_500) {
             report.refuse("order", &run_id.to_string(), "its ID is in use".into());

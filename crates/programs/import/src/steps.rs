@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn every_family_arrives_and_never_lives_twice() {
+    fn workflow_family_migrates_fully_and_never_runs_on_both_servers() {
         let new = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Open };
         for size in 1..5 {
             let mut family = vec![new; size];
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn children_that_close_or_go_on_meanwhile_do_not_hold_the_others_up() {
+    fn child_that_closes_or_continues_during_migration_does_not_block_family() {
         let new = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Open };
         for change in [SourceStatus::Closed, SourceStatus::Continued, SourceStatus::Ended] {
             for at in 0..8 {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_long_ago_does_not_come_back() {
+    fn run_ended_on_source_is_copied_only_while_its_parent_is_migrating() {
         let gone = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Ended };
         assert_eq!(next_step(&[gone], Checks::None), Step::Done);
         let begun = MoveStatus { on_target: TargetStatus::Begun, on_source: SourceStatus::Ended };

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_of_a_newer_server_is_named() {
+    fn unknown_protobuf_field_is_reported_by_number_and_message() {
         let find_in = |event: &Vec<u8>, depth| {
             let mut raw = Vec::new();
             bytes::encode(1, event, &mut raw);

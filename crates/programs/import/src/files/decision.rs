@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_compared_with_the_run_here() {
+    fn history_file_is_classified_as_same_earlier_later_or_diverged() {
         for (file, run, expected) in [
             ("ast", "ast", Relation::Same),
             ("asT", "asT", Relation::Same),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn no_file_replaces_what_happened_here() {
+    fn later_history_file_replaces_only_read_only_or_untouched_run() {
         let relations = [Relation::Earlier, Relation::Same, Relation::Later, Relation::Differs(1)];
         for stage in [ImportStage::None, ImportStage::Begun, ImportStage::Copy] {
             for (relation, flags) in relations.into_iter().flat_map(|r| (0..4).map(move |f| (r, f)))

@@ -157,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn names_of_files_are_safe() {
+    fn export_file_names_are_sanitized_and_truncated() {
         assert_eq!(name("order-1", "r"), "order-1.r.json");
         assert_eq!(name("../a b/c", "../r"), "_a_b_c..._r.json");
         assert_eq!(name(&"ä".repeat(900), "r").chars().count(), ID_CHARS_MAX + 7);
     }
 
     #[test]
-    fn names_of_files_fit_in_any_script() {
+    fn export_file_names_fit_byte_limit_with_multibyte_ids() {
         let run_id = uuid::Uuid::max().to_string();
         for letter in ["a", "ä", "注", "𠮷"] {
             for count in 1..120 {

@@ -247,13 +247,13 @@ mod tests {
     }
 
     #[test]
-    fn golden_the_progress_of_standalones() {
+    fn golden_standalone_restore_progress() {
         let progress = StandaloneProgress { done: 3 };
         check("restore-standalones", &progress, progress.entry());
     }
 
     #[test]
-    fn golden_the_record_of_a_restore() {
+    fn golden_restore_record() {
         let record = RestoreRecord {
             namespace: "shop".into(),
             query: "WorkflowType = 'Order'".into(),

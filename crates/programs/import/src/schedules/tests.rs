@@ -72,13 +72,13 @@ fn owed(copy: &ScheduleSnapshot, kept: &ScheduleSnapshot) -> Vec<(i64, i64)> {
 }
 
 #[test]
-fn times_that_the_pause_dropped_are_still_due() {
+fn schedule_actions_dropped_by_pause_remain_due() {
     let found = join_after_pause(&schedule(Policy::AllowAll), |after| start(after, 110));
     assert_eq!((found.reached, found.state().paused), (at(110), false));
 }
 
 #[test]
-fn skipped_times_stay_skipped() {
+fn schedule_actions_skipped_for_overlap_stay_skipped() {
     let found = join_after_pause(&schedule(Policy::Skip), |after| {
         start(after, 110);
         after.info.overlap_skipped = 1;
@@ -87,7 +87,7 @@ fn skipped_times_stay_skipped() {
 }
 
 #[test]
-fn a_dropped_buffer_comes_back_with_its_workflow() {
+fn buffered_actions_and_running_workflow_dropped_by_pause_are_restored() {
     let buffer = vec![due_action(80), due_action(90), due_action(100)];
     let mut before = ScheduleSnapshot { buffer: buffer.clone(), ..schedule(Policy::BufferAll) };
     before.info.running_workflows.push(WorkflowExecution::default());
@@ -107,7 +107,7 @@ fn a_dropped_buffer_comes_back_with_its_workflow() {
 }
 
 #[test]
-fn a_replaced_action_does_not_come_back() {
+fn buffered_action_superseded_under_cancel_other_is_not_restored() {
     let buffer = vec![due_action(90), due_action(100)];
     let before = ScheduleSnapshot { buffer, ..schedule(Policy::CancelOther) };
     let found = join_after_pause(&before, |after| {
@@ -118,7 +118,7 @@ fn a_replaced_action_does_not_come_back() {
 }
 
 #[test]
-fn a_description_loses_no_action_whose_jitter_is_running() {
+fn snapshot_from_description_keeps_action_delayed_by_jitter() {
     let original = with_jitter("old");
     let next = original.actions_after(at(100)).next().unwrap();
     let info =
@@ -134,7 +134,7 @@ fn a_description_loses_no_action_whose_jitter_is_running() {
 }
 
 #[test]
-fn the_policy_chooses_among_the_times_of_the_way_back() {
+fn overlap_policy_selects_actions_to_backfill_on_undo() {
     let owed = |policy| owed(&schedule(policy), &ScheduleSnapshot::default());
     assert_eq!(owed(Policy::BufferAll), [(110, 140)]);
     assert_eq!(owed(Policy::Skip), [(110, 110)]);
@@ -143,7 +143,7 @@ fn the_policy_chooses_among_the_times_of_the_way_back() {
 }
 
 #[test]
-fn what_the_original_has_is_not_owed() {
+fn undo_does_not_backfill_actions_that_original_schedule_still_has() {
     let manual = |seconds| DueAction { is_manual: true, ..due_action(seconds) };
     let range = |after| Backfill { after: at(after), end: at(50), policy: 0 };
     let buffer = vec![manual(10), due_action(90)];
@@ -155,7 +155,7 @@ fn what_the_original_has_is_not_owed() {
 }
 
 #[test]
-fn owed_actions_count_against_the_limit() {
+fn actions_backfilled_on_undo_count_against_remaining_actions() {
     let mut copy =
         ScheduleSnapshot { buffer: vec![due_action(100)], ..schedule(Policy::BufferAll) };
     let limited =

@@ -55,7 +55,7 @@ fn input(members: &str) -> Result<Vec<Payload>, String> {
 }
 
 #[test]
-fn a_history_is_the_same_in_each_wrapper_and_encoding() {
+fn history_parses_identically_in_every_json_wrapper_and_text_encoding() {
     let [first, second] = [0, 1].map(|n| text(&events()[n]));
     assert!(first.contains(r#""taskId":"1048587""#), "{first}");
     let old = first.replace("EVENT_TYPE_WORKFLOW_EXECUTION_STARTED", "WorkflowExecutionStarted");
@@ -76,7 +76,7 @@ fn a_history_is_the_same_in_each_wrapper_and_encoding() {
 }
 
 #[test]
-fn no_part_of_a_file_is_a_history() {
+fn truncated_repeated_or_paginated_history_file_is_rejected() {
     let whole = format!(r#"{{"events":[{},{}]}}"#, text(&events()[0]), text(&events()[1]));
     for length in 0..whole.len() {
         assert!(read_history(&whole.as_bytes()[..length]).is_err(), "{length}");
@@ -87,7 +87,7 @@ fn no_part_of_a_file_is_a_history() {
 }
 
 #[test]
-fn a_value_of_another_type_is_named() {
+fn history_with_wrong_field_type_or_deep_nesting_is_rejected_with_reason() {
     let refused = input(r#""taskQueue":{"name":7}"#).unwrap_err();
     let path = "event 1: workflowExecutionStartedEventAttributes: taskQueue: name";
     assert_eq!(refused, format!("{path}: 7 is not a valid string"));
@@ -97,7 +97,7 @@ fn a_value_of_another_type_is_named() {
 }
 
 #[test]
-fn what_other_releases_wrote_is_dropped_and_named() {
+fn unknown_history_fields_are_dropped_and_reported() {
     let text = r#"[{"eventId":1.0,"eventType":"Later","gone":null,
         "attributes":{"TimerStartedEventAttributes":{"timer_id":"t","more":[1]}}}]"#;
     let history = read_history(text.as_bytes()).unwrap();
@@ -122,7 +122,7 @@ fn all_maps_in_events_have_strings_as_keys() {
 }
 
 #[test]
-fn a_payload_is_the_same_in_each_form() {
+fn payload_parses_identically_in_every_json_form() {
     for value in [
         r#""approved""#,
         r#""a \" b \\""#,
@@ -156,7 +156,7 @@ fn a_payload_is_the_same_in_each_form() {
 }
 
 #[test]
-fn a_payload_whose_bytes_are_in_doubt_is_refused() {
+fn payload_with_ambiguous_encoding_is_rejected() {
     for payload in [
         r#"{"metadata":{"encoding":"binary/plain"},"data":"abcd"}"#,
         r#"{"metadata":{"encoding":"anNvbi9wbGFpbg=="},"data":"two words!"}"#,
