@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_dead_server_left_goes() {
+    fn sweep_deletes_only_temporary_directories_of_dead_servers() {
         let parent = tempfile::tempdir().unwrap();
         let make = |name: &str, is_marked: bool| {
             let dir = parent.path().join(name);

@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identity_stays_and_shards_do_not_change() {
+    fn reopened_data_dir_keeps_identity_and_rejects_other_shard_count() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a").join("b");
         let first = DataDir::open(&path, Some(3)).unwrap();
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_one_nodes() {
+    fn data_dir_rejects_another_node_or_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("d");
         let mut data = DataDir::open(&path, None).unwrap();
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn one_process_at_a_time() {
+    fn data_dir_lock_excludes_second_process_until_released() {
         let dir = tempfile::tempdir().unwrap();
         let first = DataDir::open(dir.path(), None).unwrap();
         let refused = lock(dir.path(), Duration::ZERO, || {}).unwrap_err();
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn an_era_ends_with_an_earlier_release() {
+    fn row_generations_change_after_older_release_used_data_dir() {
         let dir = tempfile::tempdir().unwrap();
         let generations = || DataDir::open(dir.path(), None).unwrap().generations();
         let first = generations();
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_of_a_temporal_server_is_named() {
+    fn sqlite_file_as_data_dir_is_rejected_with_migration_hint() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("temporal.db");
         for (content, is_sqlite) in [("SQLite format 3\0…", true), ("notes", false)] {
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_is_left_alone() {
+    fn directory_with_foreign_files_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("thesis.tex"), "x").unwrap();
         let refused = DataDir::open(dir.path(), None).unwrap_err();
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_start_that_was_killed_does_no_harm() {
+    fn data_dir_opens_after_interrupted_first_start() {
         let dir = tempfile::tempdir().unwrap();
         for name in [LOCK, LOST_AND_FOUND, &temporary_name(IDENTITY)] {
             fs::write(dir.path().join(name), "{").unwrap();
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_and_other_formats_are_told() {
+    fn damaged_identity_file_and_unknown_format_give_distinct_errors() {
         let dir = tempfile::tempdir().unwrap();
         drop(DataDir::open(dir.path(), None).unwrap());
         let file = dir.path().join(IDENTITY);
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ephemeral_directory_goes() {
+    fn ephemeral_data_dir_is_deleted_on_drop() {
         let dir = DataDir::ephemeral(None).unwrap();
         let path = dir.path().to_owned();
         assert!(dir.is_ephemeral() && path.join(IDENTITY).exists());

@@ -125,14 +125,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retained_entries_never_reach_the_reserve() {
+    fn retained_log_entries_never_use_disk_reserve() {
         let room = |free, retained| DiskSpace::new(100_000, free, 1_000).room_to_retain(retained);
         assert_eq!([room(90_000, 0), room(5_000, 0), room(3_000, 2_000)], [10_000, 2_000, 2_000]);
         assert_eq!([room(1_000, 2_000), room(900, 0)], [1_000, 0]);
     }
 
     #[test]
-    fn the_warning_comes_well_before_the_reserve() {
+    fn low_disk_warning_begins_before_reserve_is_reached() {
         // The size and the setting; the free space below which each of the two begins.
         for (size, setting, low, reserve) in [
             (48, 1_000, 24, 12),

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_empty_disks_never_founds_a_cluster() {
+    fn cluster_is_created_only_when_all_initial_members_answer() {
         let mut watch = watch_of(&["a"; 3]);
         watch.record_answers([2, 3, 4]);
         assert!(!watch.are_enough(Duration::MAX));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_listen_first() {
+    fn initial_members_wait_for_listen_period_before_creating_cluster() {
         for hosts in [&["a"][..], &["a", "b", "c"]] {
             let mut watch = watch_of(hosts);
             watch.record_answers([1, 2, 3]);

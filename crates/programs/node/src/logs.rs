@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_of_earlier_releases_keep_their_effect() {
+    fn log_filters_with_old_module_names_map_to_current_ones() {
         assert_eq!(
             with_renamed_crates("warn,everspan_page::visit=debug,everspan_server::run=info"),
             "warn,everspan_web::visit=debug,everspan_node::serve=info"

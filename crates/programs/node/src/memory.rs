@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_budget_follows_the_container_and_settings_stay_caps() {
+    fn memory_plan_scales_with_container_limit_and_is_capped_by_settings() {
         let mut config = Config::default();
         let small = MemoryPlan::of(&config, Some(2 << 30));
         assert_eq!((small.budget, small.cache_bytes), (1_536 << 20, 128 << 20));

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_all_processors() {
+    fn cpu_percent_is_share_of_all_cores_and_disk_usage_is_plausible() {
         let seconds = Duration::from_secs;
         assert_eq!(percent(seconds(5), seconds(5), 4), 25);
         assert_eq!(percent(seconds(5), seconds(0), 4), 0);

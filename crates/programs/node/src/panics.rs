@@ -87,7 +87,7 @@ mod tests {
     const CHILD: &str = "EVERSPAN_TEST_PANIC";
 
     #[test]
-    fn a_panic_on_any_thread_ends_a_process_that_serves() {
+    fn panic_on_any_thread_aborts_process_after_startup() {
         let panic_elsewhere = || std::thread::spawn(|| panic!("on purpose")).join();
         if env::var_os(CHILD).is_some() {
             install_hook();
@@ -97,7 +97,7 @@ mod tests {
             let _ = panic_elsewhere();
             unreachable!("the process went on");
         }
-        let this = "panics::tests::a_panic_on_any_thread_ends_a_process_that_serves";
+        let this = "panics::tests::panic_on_any_thread_aborts_process_after_startup";
         let child = Command::new(env::current_exe().unwrap())
             .args(["--exact", this])
             .env(CHILD, "1")

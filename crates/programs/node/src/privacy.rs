@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_its_owners_unless_a_group_was_chosen() {
+    fn world_accessible_data_dir_is_restricted_to_owner() {
         let root = tempfile::tempdir().unwrap();
         let (dir, file) = (root.path().join("data"), root.path().join("data/log/1"));
         fs::create_dir_all(file.parent().unwrap()).unwrap();

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_complete_line_counts() -> std::io::Result<()> {
+    fn progress_file_throttles_writes_and_ignores_incomplete_line() -> std::io::Result<()> {
         let dir = tempfile::tempdir()?;
         let file = ProgressFile::new(dir.path().join("progress"));
         let later = Instant::now() + WRITE_INTERVAL;

@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_collector_may_be_named_with_the_path_or_without() {
+    fn collector_url_gets_traces_path_unless_it_has_one() {
         for (url, expected) in [
             ("http://127.0.0.1:4318", "http://127.0.0.1:4318/v1/traces"),
             ("http://127.0.0.1:4318/otlp/", "http://127.0.0.1:4318/otlp/v1/traces"),
