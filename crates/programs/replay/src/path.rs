@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_activities_differ_by_their_types_alone() {
+    fn workflow_path_distinguishes_local_activities_by_type_only() {
         let path = |kind: &str, time: u8| {
             let data = format!(r#"{{"activity_type":"{kind}","complete_time":{time}}}"#).into();
             let payloads = vec![Payload { data, ..Payload::default() }];
