@@ -33,7 +33,7 @@ fn traffic_stays_flat_from_nine_nodes_to_a_hundred() {
 
 /// The cluster has 200 shards. A worker costs its forwarded poll, and a share of what the normal queues read.
 #[test]
-fn idle_workers_cost_no_message_for_each_shard() {
+fn idle_worker_traffic_does_not_grow_with_shard_count() {
     let restarts = if std::env::var_os("EVERSPAN_LONG").is_some() { 100 } else { 3 };
     let messages = measure_idle_workers(100, 3_000, restarts).unwrap();
     println!("{messages:?}");

@@ -40,7 +40,7 @@ fn search(count: u64) -> (u64, Option<Report>) {
 }
 
 #[test]
-fn seeds_pass() {
+fn simulation_seeds_find_no_violations() {
     let seeds = size(300, 3_000);
     let (done, failed) = search(seeds);
     if let Some(report) = failed {
@@ -53,7 +53,7 @@ fn seeds_pass() {
 }
 
 #[test]
-fn a_seed_replays_exactly() {
+fn same_seed_produces_identical_trace() {
     for seed in 0..size(10, 40) {
         let (one, other) = (run(seed, None, true), run(seed, None, true));
         let differ = one.lines.iter().zip(&other.lines).find(|(a, b)| a != b);
@@ -64,7 +64,7 @@ fn a_seed_replays_exactly() {
 }
 
 #[test]
-fn shards_reserve_polls() {
+fn some_seed_exercises_poll_reservation() {
     let reserves = |seed| run(seed, None, true).lines.iter().any(|l| l.contains("reserves a poll"));
     assert!((0..20).any(reserves));
 }
@@ -108,7 +108,7 @@ fn each_check_has_a_planted_bug() {
 }
 
 #[test]
-fn the_check_of_each_call_finds_a_reply_without_effect() {
+fn each_call_check_detects_acknowledged_call_without_effect() {
     let mut blind = checked_calls();
     let last = (0..5 * PROVOKED_SEEDS_MAX).find(|seed| {
         let found = run(*seed, Some(Mutation::IgnoreCalls), false).violations;
