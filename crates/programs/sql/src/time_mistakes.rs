@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_read_right_or_refused() {
+    fn time_comparison_that_sqlite_would_misread_is_rejected() {
         let right = "'2026-12-29'|'2026-12-29 16:00:01'|datetime('2026-12-29T16:00+02:00')|current_date|\
             date('now', '-7 days')|start_time|(select max(start_time) from workflows)";
         let wrong = "'2026-12-29T16:00:00Z'|'2026-12-29 16:00:00+02:00'|'2026/12/29'|'2026-1-5'|2026-12-29|\

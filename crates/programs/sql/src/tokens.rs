@@ -122,7 +122,7 @@ pub(crate) fn inside_parentheses(tokens: &[SqlToken]) -> Option<&[SqlToken]> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn quotes_and_comments_are_removed() {
+    fn tokenizer_strips_quotes_and_comments() {
         let all = super::tokens("\u{feff}SELECT 'it''s' -- a\n, [b c]<>\"É\"; /* open");
         let texts: Vec<_> = all.iter().map(|token| token.text.as_str()).collect();
         assert_eq!(texts, ["select", "it's", ",", "b c", "<>", "É"]);

@@ -250,13 +250,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn filters_never_change_a_result(statement in statement()) {
+    fn filter_pushdown_never_changes_query_result(statement in statement()) {
         prop_assert_eq!(result(&statement, true), result(&statement, false));
     }
 }
 
 #[test]
-fn rare_forms_keep_their_results() {
+fn filter_pushdown_preserves_results_of_unusual_statements() {
     for statement in [
         "select count(*) from workflows join activities using (run_id)",
         "select count(*) from workflows natural left join activities",
@@ -284,7 +284,7 @@ fn rare_forms_keep_their_results() {
 }
 
 #[test]
-fn common_conditions_reach_the_server() {
+fn common_conditions_are_pushed_down_to_server() {
     let filters = |statement: &str| {
         let reads = Database::open().and_then(|mut d| d.plan(statement)).expect(statement).reads;
         reads.into_iter().map(|read| read.filter).collect::<Vec<_>>()
