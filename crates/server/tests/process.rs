@@ -44,7 +44,7 @@ fn dev(dir: &Path, more: &[&str]) -> Output {
 }
 
 #[test]
-fn version() {
+fn version_flag_prints_package_version() {
     let output = everspan(&["--version"]).output().unwrap();
     assert!(output.status.success());
     let printed = String::from_utf8(output.stdout).unwrap();
@@ -52,7 +52,7 @@ fn version() {
 }
 
 #[test]
-fn flags() {
+fn invalid_flags_exit_with_code_2() {
     assert_refused(&everspan(&["dev", "--no-such"]).output().unwrap(), 2, &["--no-such"]);
     assert_refused(&everspan(&["server"]).output().unwrap(), 2, &["--config"]);
     let output = everspan(&["dev", "--search-attribute", "A=Blob"]).output().unwrap();
@@ -60,7 +60,7 @@ fn flags() {
 }
 
 #[test]
-fn configuration() {
+fn invalid_configuration_exits_with_error_naming_its_source() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     let path = file.to_str().unwrap();
@@ -77,14 +77,14 @@ fn configuration() {
 }
 
 #[test]
-fn the_printed_configuration_is_the_reference() {
+fn config_command_prints_reference_configuration() {
     let output = everspan(&["config"]).output().unwrap();
     assert!(output.status.success());
     assert_eq!(String::from_utf8(output.stdout).unwrap(), everspan_config::reference());
 }
 
 #[test]
-fn data_directories() {
+fn unusable_data_directory_exits_with_reason() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let mine = DataDir::open(&data, Some(2)).unwrap();
@@ -104,7 +104,7 @@ fn data_directories() {
 }
 
 #[test]
-fn a_port_in_use() {
+fn port_in_use_exits_with_error_naming_port() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let other = ["dev", "--ephemeral", "--http-port", "0", "--port", &port];
