@@ -124,7 +124,7 @@ async fn long_messages_are_compressed_both_ways() {
 }
 
 #[tokio::test]
-async fn an_error_comes_with_its_details() {
+async fn grpc_error_carries_status_details_in_headers() {
     let answer = send(DESCRIBE, &[GRPC], stream::iter([describe("nobody's")])).await;
     assert_eq!((answer.http, answer.code()), (StatusCode::OK, Code::NotFound));
     assert!(answer.body.is_empty() && answer.trailers.is_none(), "one frame has it all");
@@ -134,7 +134,7 @@ async fn an_error_comes_with_its_details() {
 }
 
 #[tokio::test]
-async fn a_deadline_holds_while_the_message_is_on_its_way() {
+async fn deadline_expires_while_request_body_is_incomplete() {
     let deadline = [GRPC, ("grpc-timeout", "50m")];
     for path in [DESCRIBE, HEALTH] {
         let begun = stream::iter([describe("late").slice(..4)]).chain(stream::pending());
@@ -144,7 +144,7 @@ async fn a_deadline_holds_while_the_message_is_on_its_way() {
 }
 
 #[tokio::test]
-async fn what_is_no_grpc_call_hears_so() {
+async fn non_grpc_content_type_is_rejected_with_415() {
     for path in [DESCRIBE, HEALTH, "/"] {
         for kind in ["application/json", "application/grpc-web"] {
             let request = stream::iter([Bytes::from_static(b"{}")]);
@@ -161,7 +161,7 @@ async fn what_is_no_grpc_call_hears_so() {
 }
 
 #[tokio::test]
-async fn broken_messages_are_refused() {
+async fn malformed_grpc_request_bodies_are_rejected() {
     let whole = describe("default");
     let cases = [
         (vec![], "Missing request message"),

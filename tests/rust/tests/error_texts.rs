@@ -59,7 +59,7 @@ fn read_sources(folder: &Path, found: &mut Vec<(String, String)>) {
 }
 
 #[test]
-fn texts_that_other_programs_match_on_stay() {
+fn error_texts_matched_by_other_programs_remain_in_source() {
     let mut sources = Vec::new();
     read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates"), &mut sources);
     for (folder, text) in PINNED {
@@ -70,7 +70,7 @@ fn texts_that_other_programs_match_on_stay() {
 }
 
 #[test]
-fn the_shared_constants_are_those_of_the_release() {
+fn error_text_constants_match_released_values() {
     assert_eq!(error_text::RATE_LIMIT, "rate limit");
     assert_eq!(error_text::ARCHIVED_WITHOUT_HISTORY, "is archived without its history");
     assert_eq!(error_text::NO_VISIBILITY_ARCHIVAL, "not configured for visibility archival");
@@ -79,7 +79,7 @@ fn the_shared_constants_are_those_of_the_release() {
 }
 
 #[test]
-fn an_unknown_run_differs_from_a_closed_one() {
+fn is_unknown_run_matches_not_found_but_not_already_completed() {
     assert!(error_text::is_unknown_run("workflow not found for ID: a"));
     assert!(error_text::is_unknown_run("workflow execution not found for workflow ID \"a\""));
     assert!(!error_text::is_unknown_run("workflow execution already completed"));

@@ -146,27 +146,27 @@ fn requests() -> Vec<Vec<u8>> {
 
 proptest! {
     #[test]
-    fn tokens(raw in bytes(golden())) {
+    fn fuzzed_tokens_cause_no_panic_or_server_error(raw in bytes(golden())) {
         fuzz::tokens(&raw);
     }
 
     #[test]
-    fn strangers(raw in bytes(credentials())) {
+    fn fuzzed_credentials_are_rejected(raw in bytes(credentials())) {
         everspan_tests::credentials::credentials(&raw);
     }
 
     #[test]
-    fn stored(raw in bytes(golden())) {
+    fn fuzzed_rows_and_log_entries_cause_no_panic(raw in bytes(golden())) {
         fuzz::stored(&raw);
     }
 
     #[test]
-    fn queries(raw in bytes(lines(QUERIES))) {
+    fn fuzzed_list_queries_cause_no_panic(raw in bytes(lines(QUERIES))) {
         fuzz::query(&raw);
     }
 
     #[test]
-    fn http(raw in bytes(requests())) {
+    fn fuzzed_http_requests_cause_no_panic(raw in bytes(requests())) {
         fuzz::http(&raw);
     }
 }
@@ -180,28 +180,28 @@ proptest! {
     #![proptest_config(fixed_seed_config())]
 
     #[test]
-    fn tls_of_strangers(raw in bytes(clients::hellos())) {
+    fn node_survives_fuzzed_tls_handshakes(raw in bytes(clients::hellos())) {
         strangers::tls(&raw);
     }
 
     #[test]
-    fn certificates_of_strangers(raw in bytes(vec![CERTIFICATE.to_vec()])) {
+    fn node_survives_fuzzed_client_certificates(raw in bytes(vec![CERTIFICATE.to_vec()])) {
         strangers::certificate(&raw);
     }
 
     #[test]
-    fn http2_of_strangers(raw in bytes(clients::frames())) {
+    fn node_survives_fuzzed_http2_frames(raw in bytes(clients::frames())) {
         strangers::http2(&raw);
     }
 
     #[test]
-    fn http1_of_strangers(raw in bytes(clients::requests())) {
+    fn node_survives_fuzzed_http1_requests(raw in bytes(clients::requests())) {
         strangers::http1(&raw);
     }
 }
 
 #[test]
-fn what_is_not_damaged_is_answered() {
+fn unmodified_fuzz_seed_requests_get_responses() {
     let is_answered = |port, raw: &[u8]| {
         let answered = strangers::speak(port, raw, Duration::from_secs(30));
         assert!(answered >= strangers::ANSWER, "{}", String::from_utf8_lossy(raw));
@@ -215,7 +215,7 @@ fn what_is_not_damaged_is_answered() {
 }
 
 #[test]
-fn a_deep_filter_and_a_deep_body_are_refused() {
+fn deeply_nested_filter_or_json_body_does_not_overflow_stack() {
     for depth in [100, 10_000, 300_000] {
         fuzz::query(format!("{}Int = 1{}", "(".repeat(depth), ")".repeat(depth)).as_bytes());
         fuzz::query("NOT ".repeat(depth).as_bytes());

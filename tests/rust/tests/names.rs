@@ -72,7 +72,7 @@ fn every_public_item_has_a_comment() {
 }
 
 #[test]
-fn no_name_is_given_to_three_types() {
+fn no_type_name_is_used_more_than_twice() {
     let mut locations: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (path, text) in sources() {
         for (at, line) in text.lines().enumerate() {
@@ -110,7 +110,7 @@ const SHARD_FILES_MAX: usize = 8;
 
 /// A method belongs to the part whose state it changes. `Shard` has only those that span parts.
 #[test]
-fn the_shard_is_made_of_parts_that_do_not_name_it() {
+fn shard_submodules_do_not_depend_on_shard_type() {
     let (mut with_methods, mut parts) = (Vec::new(), BTreeSet::new());
     for (path, text) in sources() {
         let Some((_, file)) = path.to_str().unwrap().rsplit_once("/shard/src/") else { continue };

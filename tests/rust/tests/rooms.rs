@@ -188,7 +188,7 @@ fn imports(graph: &Graph, circle: &[&str]) -> String {
 }
 
 #[test]
-fn modules_form_layers() {
+fn modules_have_no_import_cycles() {
     let mut wrong = Vec::new();
     for (name, folder) in everspan_tests::layout::crates() {
         let folder = folder.join("src");
@@ -214,7 +214,7 @@ fn paths(paths: &str) -> BTreeSet<PathBuf> {
 }
 
 #[test]
-fn the_paths_of_a_file_are_found() {
+fn import_scanner_finds_crate_and_super_paths() {
     let text = r#"
         //! See [`crate::comment`].
         use std::fmt;
@@ -255,7 +255,7 @@ fn file(module: &str, text: &str) -> (PathBuf, Source) {
 }
 
 #[test]
-fn circles_are_told_with_their_imports() {
+fn import_cycle_is_reported_with_its_imports() {
     let root = "mod a; mod b; mod c; mod d; pub use self::{a::{Item, run as start}, b};";
     let graph_of = |c: &str| {
         let files = [
@@ -281,7 +281,7 @@ fn circles_are_told_with_their_imports() {
 }
 
 #[test]
-fn circles_below_the_top_level_are_found() {
+fn import_cycles_among_nested_modules_are_found() {
     let has_circle = |b: &str| {
         let files = [
             file("top", "mod a; mod b; use a::Item; struct Shared;"),

@@ -114,7 +114,7 @@ fn code(cell: &str) -> Vec<String> {
 
 /// The table of crates in `docs/internals/architecture.md` is the rule.
 #[test]
-fn dependencies_go_one_way() {
+fn crate_dependencies_follow_architecture_table() {
     let page = read("docs/internals/architecture.md");
     let (_, table) = page.split_once("\n## Crates\n").unwrap();
     let table = rows(table.split("\n#").next().unwrap_or_default());
@@ -139,7 +139,7 @@ fn dependencies_go_one_way() {
 }
 
 #[test]
-fn the_folders_are_the_areas_of_the_picture() {
+fn crate_folders_match_diagram_in_crates_readme() {
     let (picture, mut left) = (read("crates/README.md"), crates());
     for row in picture.lines().rev().filter(|line| line.starts_with('│')) {
         let cells: Vec<&str> = row.split('│').map(str::trim).collect();
@@ -189,7 +189,7 @@ fn no_workspace_needs_protoc() {
 }
 
 #[test]
-fn every_crate_opens_with_its_page() {
+fn every_crate_has_overview_comment_and_workspace_lints() {
     for (name, folder) in crates() {
         let file = if name == "server" { "main.rs" } else { "lib.rs" };
         let text = read(&format!("{folder}/src/{file}"));
@@ -206,7 +206,7 @@ fn every_crate_opens_with_its_page() {
 
 /// Cargo does not find the tests of a crate that has them in one program.
 #[test]
-fn no_file_of_tests_is_forgotten() {
+fn every_test_file_is_declared_in_tests_main() {
     for (name, folder) in crates() {
         let folder = Path::new(&folder).join("tests");
         let Ok(main) = fs::read_to_string(folder.join("main.rs")) else { continue };
@@ -224,7 +224,7 @@ fn no_file_of_tests_is_forgotten() {
 }
 
 #[test]
-fn files_are_not_too_long_and_nothing_is_left_behind() {
+fn files_respect_line_limit_and_have_no_todo_markers() {
     // The words are assembled here, so that this file does not contain them.
     let left =
         ["TO", "FIX"].map(|head| format!("{head}{}", if head == "TO" { "DO" } else { "ME" }));
@@ -254,7 +254,7 @@ fn the_configuration_reference_is_current() {
 
 /// `cargo xtask golden` writes this table.
 #[test]
-fn golden_the_access_page_has_the_roles() {
+fn golden_access_reference_matches_role_table() {
     const MARKS: [&str; 2] = ["<!-- roles -->\n", "<!-- end of roles -->\n"];
     let page = read("docs/reference/access.md");
     let (before, rest) = page.split_once(MARKS[0]).unwrap();
@@ -283,7 +283,7 @@ fn rpcs() -> Vec<String> {
 }
 
 #[test]
-fn the_compatibility_page_has_every_rpc_once_and_tells_the_truth() {
+fn compatibility_page_lists_every_rpc_once_with_correct_status() {
     let page = read("docs/reference/compatibility.md");
     let part = |heading: &str| {
         let (_, rest) = page.split_once(heading).unwrap_or_else(|| panic!("no {heading:?}"));
@@ -413,7 +413,7 @@ fn the_manual_has_every_warning_and_error() {
 }
 
 #[test]
-fn the_manual_stays_short() {
+fn manual_stays_within_word_limit() {
     let words: usize = sources()
         .iter()
         .filter(|(name, _)| name.starts_with("docs/"))
@@ -432,7 +432,7 @@ fn anchors(page: &str) -> Vec<String> {
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
+fn markdown_links_and_anchors_resolve() {
     for (name, text) in sources().into_iter().filter(|(name, _)| name.ends_with(".md")) {
         let folder = root().join(&name).parent().unwrap().to_owned();
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
@@ -505,7 +505,7 @@ fn no_public_function_has_a_string_as_its_error() {
 }
 
 #[test]
-fn a_string_as_an_error_is_found() {
+fn string_error_lint_flags_only_public_functions_with_string_errors() {
     for bad in [
         "pub fn f() -> Result<(), String> {",
         "pub async fn f(&self) -> std::result::Result<[u8; 32], String> {",
