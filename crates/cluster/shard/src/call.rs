@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_repeated_if_that_changes_nothing_more() {
+    fn only_idempotent_calls_are_repeatable() {
         use WorkflowIdConflictPolicy::{TerminateExisting, UseExisting};
         assert!(update_with_start("r", UseExisting).is_repeatable());
         assert!(!update_with_start("", UseExisting).is_repeatable());

@@ -66,7 +66,7 @@ fn kind(name: &str, version: u8) -> RecordKind<'_> {
 }
 
 #[test]
-fn golden_current() {
+fn golden_latest_run_record() {
     let sample = Current {
         run_id: RUN,
         first_run_id: RunId(Uuid::from_u128(3)),
@@ -103,7 +103,7 @@ fn golden_backlog() {
 }
 
 #[test]
-fn golden_turn_rows() {
+fn golden_fair_scheduling_rows() {
     let (range, at) = (WakeRange::Of(NAMESPACE), (Time::from_millis(9), RUN));
     let message = Message::review_permits(NAMESPACE, "order", RUN);
     let early = ShardMessage::Early { after: 3, message };
@@ -137,7 +137,7 @@ fn golden_keys() {
 }
 
 #[test]
-fn golden_letters() {
+fn golden_shard_messages() {
     let message = Message {
         namespace: NAMESPACE,
         workflow_id: "order".into(),
@@ -230,7 +230,7 @@ fn golden_deleted_schedules() {
 }
 
 #[test]
-fn golden_list_sums() {
+fn golden_list_totals() {
     let division = ("TemporalNamespaceDivision".to_owned(), visibility::Value::Keyword("x".into()));
     let record = visibility::Record {
         namespace: NAMESPACE,
@@ -255,7 +255,7 @@ fn golden_list_sums() {
 }
 
 #[test]
-fn golden_filling() {
+fn golden_restore_progress() {
     let (backup, attempt) = (Uuid::from_u128(3), Uuid::from_u128(4));
     let sample = FillProgress { backup, attempt, count: 5, is_full: true };
     let rows: Rows = vec![(keys::FILLING.to_vec(), sample.to_bytes())];
@@ -356,7 +356,7 @@ fn import_steps() -> [ImportCall; 9] {
 }
 
 #[test]
-fn golden_shard_questions() {
+fn golden_legacy_shard_requests() {
     let (now, shard, namespace, from) = (Time::from_millis(9), SHARD, NAMESPACE, b"k"[..].into());
     let id = Uuid::from_u128(8);
     let request = Request::new(
@@ -553,7 +553,7 @@ fn golden_shard_questions() {
 }
 
 #[test]
-fn golden_shard_answers() {
+fn golden_legacy_shard_responses() {
     let nodes = [1, 2].into_iter().collect::<std::collections::BTreeSet<u64>>();
     let status = ReplicaStatus {
         shard: SHARD,

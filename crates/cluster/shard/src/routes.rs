@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_goes_elsewhere_if_the_replica_does_not_lead_as_the_routes_say() {
+    fn task_start_is_redirected_if_local_replica_no_longer_leads() {
         let (routes, shard) =
             (Routes::new(FixedNodes(vec![1, 2, 3]), vec![1, 2, 3], 1), ShardId(1));
         routes.learn(shard, 1);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn who_had_a_shard_may_have_it_still() {
+    fn replicas_of_moving_shard_include_its_previous_nodes() {
         let routes = Routes::new(FixedNodes(Vec::new()), vec![1, 2, 3], 2);
         let placed = ShardPlacement { wanted: vec![2, 3, 4], before: vec![1, 2, 3] };
         routes.set_placed([(ShardId(1), placed)].into());
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_and_a_new_replica_may_be_a_quorum() {
+    fn mix_of_old_and_new_replicas_counts_as_possible_quorum() {
         for (reached, lack) in [(vec![3, 4, 5], None), (vec![3, 4], Some((1, 3)))] {
             let routes = Routes::new(FixedNodes(reached), vec![1, 2, 3, 4, 5], 1);
             let placed = ShardPlacement { wanted: vec![1, 2, 4], before: vec![5, 1, 2] };
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_asked_and_else_one_after_the_other() {
+    fn target_is_reachable_leader_or_else_replicas_in_rotation() {
         let shard = ShardId(1);
         let routes = |reached: &[u64]| {
             let routes = Routes::new(FixedNodes(reached.to_vec()), vec![1, 2, 3], 1);

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_valid_traceparent_is_joined() {
+    fn valid_traceparent_is_parsed_and_malformed_ones_are_ignored() {
         let (trace, span) = (format!("{:032x}", 7), format!("{:016x}", 9));
         let caller = RunTrace { trace_id: 7, parent_id: 9 };
         assert_eq!(parse_traceparent(&format!("00-{trace}-{span}-01")), Some((caller, true)));

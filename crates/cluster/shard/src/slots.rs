@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_went_to_one_shard_piece_by_piece_is_one_piece() {
+    fn adjacent_slot_ranges_given_to_one_shard_are_merged() {
         let mut slot_record = SlotRecord { slots: slots(0, 50), ..SlotRecord::default() };
         for (start, end) in [(90, 100), (70, 90), (50, 70)] {
             slot_record.record_given(slots(start, end), ShardId(2));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_go_the_old_way_until_those_before_them_are_there() {
+    fn messages_keep_old_route_until_earlier_ones_are_delivered() {
         let order = |start, end, from, to| SlotMove { slots: slots(start, end), from, to };
         let (one, two, three) = (ShardId(1), ShardId(2), ShardId(3));
         let mut map = SlotMap::founded(2);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_holds_until_the_map_is_newer() {
+    fn slot_owner_hint_applies_until_a_newer_map_arrives() {
         let map = ShardMap::founded(1);
         let namespace = NamespaceId(uuid::Uuid::nil());
         assert_eq!(map.of(namespace, "a"), ShardId(1));

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_that_have_gone_pass_their_turns_on() {
+    fn canceled_queued_calls_do_not_block_later_calls() {
         let turns = Turns::new(NonZeroUsize::MIN);
         let [quiet, noisy] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         turns.record_request(counted(), quiet);

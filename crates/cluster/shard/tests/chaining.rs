@@ -87,7 +87,7 @@ impl Written {
 }
 
 #[test]
-fn a_growing_conversation_takes_a_twentieth_among_tool_results_and_signals() {
+fn growing_conversation_compresses_twentyfold_despite_other_events() {
     let (mut run, mut conversation) = (Written::new(CHAINED_HISTORIES), text(0, 200_000));
     for call in 1..=80 {
         run.add(&[&conversation]);
@@ -101,7 +101,7 @@ fn a_growing_conversation_takes_a_twentieth_among_tool_results_and_signals() {
 }
 
 #[test]
-fn interleaved_conversations_and_parallel_calls_find_their_own_bases() {
+fn interleaved_conversations_are_each_compressed_against_their_own_rows() {
     let mut run = Written::new(CHAINED_HISTORIES);
     let mut conversations = [text(1, 50_000), text(2, 50_000)];
     run.add(&[&conversations[0], &conversations[1]]);
@@ -116,7 +116,7 @@ fn interleaved_conversations_and_parallel_calls_find_their_own_bases() {
 }
 
 #[test]
-fn any_sequence_of_rows_reads_back() {
+fn random_chained_history_reads_back_unchanged() {
     for seed in 0..12 {
         let (mut run, mut last) = (Written::new(CHAINED_HISTORIES), text(seed, 9_000));
         for step in 0..40 {
@@ -135,7 +135,7 @@ fn any_sequence_of_rows_reads_back() {
 }
 
 #[test]
-fn a_series_ends_after_its_last_number() {
+fn delta_chain_restarts_after_its_maximum_length() {
     let (mut run, same) = (Written::new(CHAINED_HISTORIES), text(1, 9_000));
     let whole = (0..1_100).filter(|_| run.add(&[&same]) > 4_000).count();
     assert_eq!(whole, 2);
@@ -143,7 +143,7 @@ fn a_series_ends_after_its_last_number() {
 }
 
 #[test]
-fn encrypted_rows_and_those_beside_older_nodes_are_not_chained() {
+fn rows_are_not_chained_if_encrypted_or_cluster_has_older_nodes() {
     for (protocol, payload, form) in [
         (CHAINED_HISTORIES, data(1, 50_000, 256), 0x0a),
         (CHAINED_HISTORIES - 1, text(1, 50_000), 2),
@@ -155,7 +155,7 @@ fn encrypted_rows_and_those_beside_older_nodes_are_not_chained() {
 }
 
 #[test]
-fn a_missing_or_wrong_base_is_an_error() {
+fn chained_row_fails_to_decode_with_missing_or_wrong_base() {
     let (mut run, mut other) = (Written::new(CHAINED_HISTORIES), Written::new(CHAINED_HISTORIES));
     run.add(&[&text(1, 9_000), &text(1, 9_100)]);
     other.add(&[&text(2, 9_000)]);

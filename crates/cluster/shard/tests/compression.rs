@@ -80,7 +80,7 @@ fn golden_sealed_history() {
 }
 
 #[test]
-fn only_rows_that_gain_are_compressed() {
+fn only_compressible_history_rows_within_size_limits_are_compressed() {
     let (shard, large) = (shard(), row(&[event(1, text(20_000))]));
     let compressed = stored_row(&shard, key(1), &large);
     assert!(compressed.len() < 100, "{} bytes", compressed.len());
@@ -95,7 +95,7 @@ fn only_rows_that_gain_are_compressed() {
 }
 
 #[test]
-fn rows_stay_plain_while_an_older_release_may_read_them() {
+fn rows_stay_uncompressed_while_an_older_release_may_read_them() {
     let large = row(&[event(1, text(20_000))]);
     let refusing = shard().with_view(PlainView { may_compress: false, ..PlainView::default() });
     for shard in
@@ -106,7 +106,7 @@ fn rows_stay_plain_while_an_older_release_may_read_them() {
 }
 
 #[test]
-fn a_history_may_have_rows_of_both_forms() {
+fn history_with_compressed_and_uncompressed_rows_reads_back() {
     let mut shard = shard();
     let events: Vec<_> = (1..=8).map(|id| event(id, text(5_000))).collect();
     let mut batch = Batch::default();
@@ -123,7 +123,7 @@ fn a_history_may_have_rows_of_both_forms() {
 }
 
 #[test]
-fn a_damaged_row_is_an_error() {
+fn damaged_compressed_row_fails_without_large_allocation() {
     let whole = stored_row(&shard(), key(1), &row(&[event(1, text(20_000))]));
     let cut_off = (1..whole.len()).map(|length| whole[..length].to_vec());
     // Frames with one raw block of one byte, which claim these sizes.

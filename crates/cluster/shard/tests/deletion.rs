@@ -90,7 +90,7 @@ fn terminate() -> Call {
 }
 
 #[test]
-fn an_open_run_goes_with_everything() {
+fn deleting_an_open_run_removes_all_its_rows() {
     let mut shard = shard_with_retention();
     let mut run = start(&mut shard);
     assert!(rows(&shard) > 0);
@@ -101,13 +101,13 @@ fn an_open_run_goes_with_everything() {
 }
 
 #[test]
-fn a_closed_run_goes_when_its_retention_has_passed() {
+fn closed_run_is_deleted_after_its_retention() {
     goes_when_its_retention_has_passed(api::StartWorkflowExecutionRequest::default());
 }
 
 /// By its own clock it closed a year later, but its retention is in real time.
 #[test]
-fn so_does_one_that_skipped_time() {
+fn run_that_skipped_time_is_deleted_after_retention_in_real_time() {
     goes_when_its_retention_has_passed(skipping_a_year());
 }
 
@@ -141,7 +141,7 @@ fn goes_when_its_retention_has_passed(request: api::StartWorkflowExecutionReques
 }
 
 #[test]
-fn a_longer_retention_counts_though_it_came_after_the_close() {
+fn extended_retention_applies_to_already_closed_runs() {
     let mut shard = shard_with_retention();
     let mut run = start(&mut shard);
     handle(&mut shard, &mut run, terminate()).unwrap();
@@ -205,7 +205,7 @@ fn with_changing_retention() -> (Shard, Arc<AtomicU64>) {
 }
 
 #[test]
-fn a_shorter_retention_counts_though_it_came_after_the_close() {
+fn shortened_retention_applies_to_already_closed_runs() {
     let other = |n| NamespaceId(Uuid::from_u128(n * 2));
     // The change comes before or after the new end, and the same leader or another one sees it.
     for (changed, is_new_leader) in
@@ -231,7 +231,7 @@ fn a_shorter_retention_counts_though_it_came_after_the_close() {
 }
 
 #[test]
-fn a_shorter_retention_counts_for_a_run_that_skipped_time() {
+fn shortened_retention_applies_to_run_that_skipped_time() {
     let (mut shard, seconds) = with_changing_retention();
     close(&mut shard, NAMESPACE, 1, skipping_a_year());
     let day = RETENTION * 24;
@@ -280,7 +280,7 @@ fn run_name() -> RunName {
 }
 
 #[test]
-fn retention_waits_for_the_archive() {
+fn expired_run_is_not_deleted_until_it_is_archived() {
     // The second run has no mark: it closed before archival was on, or on a node that lagged.
     for (at_close, marks) in [(ON, 1), (Archival::None, 0)] {
         let (mut shard, mut run, archival) = closed_run_with_archival(at_close);
@@ -306,7 +306,7 @@ fn retention_waits_for_the_archive() {
 }
 
 #[test]
-fn archival_that_is_switched_off_holds_no_run() {
+fn expired_run_is_deleted_unarchived_once_archival_is_off() {
     let (mut shard, mut run, archival) = closed_run_with_archival(ON);
     *archival.lock().unwrap() = Archival::Off;
     assert!(!outlives(&mut shard, &mut run, NOW + RETENTION));
@@ -314,7 +314,7 @@ fn archival_that_is_switched_off_holds_no_run() {
 }
 
 #[test]
-fn a_deleted_run_leaves_only_its_erasure() {
+fn deleted_run_leaves_only_a_pending_archive_erasure() {
     for at_close in [ON, Archival::Off] {
         let (mut shard, mut run, _) = closed_run_with_archival(at_close);
         handle(&mut shard, &mut run, delete()).unwrap();
@@ -327,7 +327,7 @@ fn a_deleted_run_leaves_only_its_erasure() {
 }
 
 #[test]
-fn a_receipt_of_an_earlier_generation_is_none() {
+fn run_is_archived_again_for_a_new_archive_generation() {
     let (mut shard, mut run, archival) = closed_run_with_archival(ON);
     let acknowledge = |of| ArchiveCall::Acknowledge(NAMESPACE, of, vec![(run_name(), NOW)]);
     archive(&mut shard, NOW, &acknowledge(1));
@@ -347,7 +347,7 @@ fn a_receipt_of_an_earlier_generation_is_none() {
 }
 
 #[test]
-fn a_run_that_comes_back_waits_for_its_erasure() {
+fn recreated_run_is_not_archived_until_its_earlier_erasure_is_done() {
     let (mut shard, mut run, _) = closed_run_with_archival(ON);
     handle(&mut shard, &mut run, delete()).unwrap();
     let mut again = start(&mut shard);

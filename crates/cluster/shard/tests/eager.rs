@@ -143,7 +143,7 @@ fn task_and_start_event(
 }
 
 #[test]
-fn both_ways_tell_a_worker_the_same() {
+fn eager_activity_task_equals_polled_one() {
     let own = Priority { fairness_key: "other".into(), ..Priority::default() };
     for worker in
         [Worker { build_id: "1", has_version: true }, Worker { build_id: "1", has_version: false }]
@@ -160,7 +160,7 @@ fn both_ways_tell_a_worker_the_same() {
 }
 
 #[test]
-fn a_first_workflow_task_is_the_same_with_the_answer_to_the_start() {
+fn eager_first_workflow_task_equals_polled_one() {
     let worker = Worker { build_id: "1", has_version: true };
     let given = |is_eager| {
         let request = api::StartWorkflowExecutionRequest {

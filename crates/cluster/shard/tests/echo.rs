@@ -199,7 +199,7 @@ fn by_kind<'a>(keys: impl Iterator<Item = &'a Bytes>) -> BTreeMap<char, usize> {
 }
 
 #[test]
-fn a_workflow_writes_and_reads_no_more_than_this() {
+fn one_activity_workflow_stays_within_row_read_and_allocation_limits() {
     let (mut leader, store) = Leader::with_watched_store();
     // The first workflows of a shard write rows that the others find. A checkpoint tells the shard that no other
     // rows are stored.
@@ -237,7 +237,7 @@ fn a_workflow_writes_and_reads_no_more_than_this() {
 }
 
 #[test]
-fn a_run_that_waited_reads_its_state_and_its_history_once() {
+fn reloaded_run_reads_its_state_and_history_once() {
     let (mut leader, store) = Leader::with_watched_store();
     // With the first run, the shard also learns where the stored rows end.
     for workflow_id in ["first", "second"] {
@@ -251,7 +251,7 @@ fn a_run_that_waited_reads_its_state_and_its_history_once() {
 }
 
 #[test]
-fn a_closed_run_leaves_memory_soon() {
+fn closed_run_is_unloaded_sooner_than_open_run() {
     let (mut leader, _) = Leader::with_watched_store();
     leader.echo("closed");
     leader.start_echo("open");

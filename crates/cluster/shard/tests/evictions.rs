@@ -49,7 +49,7 @@ fn assert_gets_first_task(shard: &mut Leader, worker: &str) {
 }
 
 #[test]
-fn a_thaw_alone_evicts_nothing() {
+fn thaw_without_rewind_sends_no_cache_eviction() {
     let mut shard = shard();
     order(&mut shard, true);
     order(&mut shard, false);
@@ -57,7 +57,7 @@ fn a_thaw_alone_evicts_nothing() {
 }
 
 #[test]
-fn only_a_response_counts_and_the_next_leader_knows_it() {
+fn cache_eviction_needs_worker_response_and_survives_failover() {
     let mut shard = shard();
     promote(&mut shard);
     eviction(&mut shard, "a");
@@ -72,7 +72,7 @@ fn only_a_response_counts_and_the_next_leader_knows_it() {
 }
 
 #[test]
-fn a_completion_is_refused_and_counts() {
+fn completion_of_eviction_task_is_rejected_but_confirms_eviction() {
     let mut shard = shard();
     promote(&mut shard);
     let task_token = eviction(&mut shard, "a").task_token;
@@ -83,7 +83,7 @@ fn a_completion_is_refused_and_counts() {
 }
 
 #[test]
-fn another_rewind_voids_earlier_evictions() {
+fn second_rewind_invalidates_earlier_cache_evictions() {
     let mut shard = shard();
     promote(&mut shard);
     let task = eviction(&mut shard, "a");

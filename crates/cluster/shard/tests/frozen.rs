@@ -87,7 +87,7 @@ fn terminate(shard: &mut Leader) {
 }
 
 #[test]
-fn a_frozen_shard_only_reads_until_its_thaw() {
+fn frozen_shard_serves_only_reads_until_thawed() {
     let mut shard = Leader::new();
     shard.call(start("a")).unwrap();
     let (waiting, before) = (await_result(&mut shard), rows(&shard));
@@ -113,7 +113,7 @@ fn a_frozen_shard_only_reads_until_its_thaw() {
 }
 
 #[test]
-fn a_follower_gives_the_same_rows_and_wakes_readers() {
+fn standby_shard_gets_primary_rows_and_answers_waiting_readers() {
     let (mut primary, mut standby) = (Leader::new(), standby());
     primary.call(start("a")).unwrap();
     ship(&mut primary, &mut standby, 1);
@@ -149,7 +149,7 @@ fn a_follower_gives_the_same_rows_and_wakes_readers() {
 }
 
 #[test]
-fn a_former_primary_is_wiped_and_refilled() {
+fn former_primary_shard_is_wiped_and_refilled_from_new_primary() {
     let (mut primary, mut former) = (Leader::new(), Leader::new());
     former.call(start("own")).unwrap();
     order(&mut former, 1, true).unwrap();

@@ -255,7 +255,7 @@ fn waiters_get_permits_by_priority_and_then_by_time() {
 }
 
 #[test]
-fn fairness_keys_take_turns_by_weight() {
+fn fairness_keys_get_permits_in_proportion_to_weight() {
     let mut gated = Gated::with_permits(1);
     (0..100).for_each(|number| gated.request("", in_turns(number, "light", 1)));
     (100..200).for_each(|number| gated.request("", in_turns(number, "heavy", 3)));
@@ -270,7 +270,7 @@ fn fairness_keys_take_turns_by_weight() {
 }
 
 #[test]
-fn keys_with_one_waiter_at_a_time_starve_no_other() {
+fn fairness_keys_with_one_waiter_each_do_not_starve_a_backlog() {
     let mut gated = Gated::with_permits(1);
     (1..=20).for_each(|number| gated.request("", in_turns(number, "many", 1)));
     // Each of two keys requests again once it has been served.
@@ -286,7 +286,7 @@ fn keys_with_one_waiter_at_a_time_starve_no_other() {
 }
 
 #[test]
-fn claims_count_beyond_the_limit_and_pass_permits_on() {
+fn claims_may_exceed_the_limit_and_take_over_permits() {
     let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", request(number)));
     gated.call("a", &GateCall::Claim { owner: owner(3), replaces: None });
@@ -300,7 +300,7 @@ fn claims_count_beyond_the_limit_and_pass_permits_on() {
 }
 
 #[test]
-fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
+fn changed_limit_is_applied_to_every_gate_in_bounded_steps() {
     let mut gated = Gated::with_permits(0);
     (0..1_200).for_each(|number| gated.request(&(number % 400).to_string(), request(number)));
     (2_000..2_200).for_each(|number| gated.request("hot", request(number)));
@@ -337,7 +337,7 @@ fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
 }
 
 #[test]
-fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
+fn gate_sweep_pauses_until_grants_and_resulting_messages_are_delivered() {
     /// The number of undelivered messages once the sweep has gone as far as it can.
     fn sweep(gated: &mut Gated) -> usize {
         for _ in 0..100 {
@@ -393,7 +393,7 @@ fn releases_do_not_flood_the_outbox_after_a_limit_is_raised_or_removed() {
 }
 
 #[test]
-fn a_divided_permit_is_free_with_its_last_part_also_after_a_move() {
+fn divided_permit_is_freed_by_its_last_part_even_after_slot_transfer() {
     let part = |size| GateCall::ReleasePart(PermitPart { permit: permit(1), size });
     let mut one = Gated::with_permits(1);
     let mut two = Gated::new(2, &ShardMap::founded(1));
@@ -426,7 +426,7 @@ fn a_leader_on_a_lagging_node_grants_nothing_until_it_has_caught_up() {
 }
 
 #[test]
-fn a_purged_namespace_leaves_no_rows() {
+fn purged_namespace_leaves_no_gate_rows() {
     let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", request(number)));
     struct Purged;
@@ -444,7 +444,7 @@ fn a_purged_namespace_leaves_no_rows() {
 }
 
 #[test]
-fn gates_move_with_their_slots_and_keep_their_order() {
+fn gates_move_with_their_slots_and_keep_queue_order() {
     let mut one = Gated::with_permits(1);
     let mut two = Gated::new(2, &ShardMap::founded(1));
     (0..3_000).for_each(|number| one.request("", in_turns(number, "tenant", 1)));
@@ -467,7 +467,7 @@ fn gates_move_with_their_slots_and_keep_their_order() {
 }
 
 #[test]
-fn runs_from_a_shard_that_has_not_counted_them_are_counted_again() {
+fn receiving_slots_with_uncounted_runs_repeats_the_count_for_a_limit() {
     let map = ShardMap::founded(2);
     let (mut one, mut two) = (Gated::new(1, &map), Gated::new(2, &map));
     two.set(1, Some(1));

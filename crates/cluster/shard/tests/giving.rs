@@ -88,7 +88,7 @@ fn give(from: &mut One, to: &mut One, slots: Slots) {
 }
 
 #[test]
-fn all_of_a_run_goes_along_whenever_it_came() {
+fn slot_transfer_moves_all_rows_of_old_and_new_runs() {
     let map = ShardMap::founded(1);
     let (mut one, mut two) = (One::new(1, &map), One::new(2, &map));
     for n in 0..40 {
@@ -117,7 +117,7 @@ fn all_of_a_run_goes_along_whenever_it_came() {
 }
 
 #[test]
-fn a_run_that_cannot_be_read_leaves_the_sums_as_they_are() {
+fn slot_transfer_failing_on_unreadable_run_leaves_totals_unchanged() {
     let mut one = One::new(1, &ShardMap::founded(1));
     // All runs are in the last slot, which is given first.
     let is_last = |id: &String| u32::from(slot(NAMESPACE, id)) == SLOTS - 1;
@@ -145,7 +145,7 @@ fn a_run_that_cannot_be_read_leaves_the_sums_as_they_are() {
 }
 
 #[test]
-fn no_message_overtakes_one_that_was_sent_on_before_the_slot_came_back() {
+fn message_does_not_overtake_forwarded_one_after_slot_returns() {
     let map = ShardMap::founded(1);
     let (mut one, mut two) = (One::new(1, &map), One::new(2, &map));
     let message = |workflow_id: &str| {
@@ -190,7 +190,7 @@ fn no_message_overtakes_one_that_was_sent_on_before_the_slot_came_back() {
 }
 
 #[test]
-fn only_what_is_at_an_end_is_given() {
+fn slots_in_the_middle_of_a_range_cannot_be_transferred() {
     let map = ShardMap::founded(2);
     let mut one = One::new(1, &map);
     let middle = Slots { start: 10, end: 20 };

@@ -391,7 +391,7 @@ fn of_a_version(count: usize) -> AllocationInfo {
 }
 
 #[test]
-fn a_run_that_does_more_costs_as_much_more() {
+fn allocations_grow_linearly_with_the_work_of_a_run() {
     let cases: [(&str, fn(usize) -> AllocationInfo); 13] = [
         ("activities that are scheduled together", scheduled_together),
         ("activities that their worker gets at once", scheduled_eagerly),

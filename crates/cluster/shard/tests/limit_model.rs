@@ -456,7 +456,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn limits_hold_in_order_and_no_permit_idles() {
+fn random_workloads_respect_limits_and_order_without_idle_permits() {
     for mut model in seeds().map(Model::new) {
         for _ in 0..40 {
             model.step();
@@ -497,7 +497,7 @@ fn a_backlog_delays_neither_another_key_nor_a_higher_priority() {
 }
 
 #[test]
-fn descendants_borrow_under_new_limits_after_closed_runs_are_gone() {
+fn descendants_borrow_permits_of_new_limits_after_closed_runs_are_deleted() {
     for mut model in seeds().step_by(2).map(Model::new) {
         let limits = std::mem::take(&mut model.limits);
         model.server = Family::new(KnownLimits::None);
@@ -539,7 +539,7 @@ fn descendants_borrow_under_new_limits_after_closed_runs_are_gone() {
 }
 
 #[test]
-fn only_its_own_limit_lets_a_lower_priority_pass_a_key() {
+fn lower_priority_overtakes_a_key_only_if_key_is_at_its_limit() {
     for seed in seeds().step_by(2) {
         let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PERMITS_MAX);
         for _ in 0..18 {
@@ -562,7 +562,7 @@ fn only_its_own_limit_lets_a_lower_priority_pass_a_key() {
 }
 
 #[test]
-fn a_key_at_its_own_limit_keeps_its_weight() {
+fn key_at_its_own_limit_keeps_its_fairness_weight() {
     for mut model in seeds().step_by(5).map(|seed| Model::with_whole_limit(seed, 1)) {
         for key in [HEAVY; 22].into_iter().chain(["a", "b"].repeat(5)) {
             model.start_workflow(TYPES[0], key, 3);
@@ -575,7 +575,7 @@ fn a_key_at_its_own_limit_keeps_its_weight() {
 }
 
 #[test]
-fn a_queue_without_workers_holds_up_others_once_and_not_for_each_key() {
+fn queue_without_workers_delays_other_work_once_not_per_key() {
     let keys: Vec<&str> = (0..40).map(|n| &*format!("{UNPOLLED} {n}").leak()).collect();
     for seed in seeds().step_by(5) {
         let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PERMITS_MAX);

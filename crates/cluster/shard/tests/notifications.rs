@@ -59,7 +59,7 @@ fn gap(count: u64) -> Subject {
 }
 
 #[test]
-fn a_gap_has_all_that_overflowed_or_expired() {
+fn gap_notification_counts_all_overflowed_and_expired_events() {
     let (test_run, later) = (&mut shard(3), Time::from_millis(1_800_000_000_000));
     call(test_run, &announce(vec![Subject::Test; 5]));
     assert_eq!(settle(test_run, Verdict::Deferred(later)).len(), 3);
@@ -73,7 +73,7 @@ fn a_gap_has_all_that_overflowed_or_expired() {
 }
 
 #[test]
-fn a_cause_has_one_event_until_it_is_forgotten() {
+fn stuck_cause_is_notified_once_until_it_is_forgotten() {
     let test_run = &mut shard(3);
     for (keep, events) in [(None, 1), (None, 0), (Some([].into()), 1)] {
         call(test_run, &Call::Announce { subscription: ID, causes: Vec::new(), keep });
@@ -83,7 +83,7 @@ fn a_cause_has_one_event_until_it_is_forgotten() {
 }
 
 #[test]
-fn surveys_show_a_removed_subscription_until_its_last_row_is_gone() {
+fn removed_subscription_is_reported_until_its_last_row_is_deleted() {
     let test_run = &mut shard(600);
     call(test_run, &announce(vec![Subject::Test; 600]));
     for is_gone in [false, true] {
@@ -94,7 +94,7 @@ fn surveys_show_a_removed_subscription_until_its_last_row_is_gone() {
 }
 
 #[test]
-fn undecodable_rows_cost_only_themselves() {
+fn undecodable_notification_rows_do_not_block_other_events() {
     let test_run = &mut shard(3);
     call(test_run, &announce(vec![Subject::Test; 2]));
     let mut out = Outcome::default();

@@ -19,7 +19,7 @@ fn start(shard: &mut Shard, run: u128) -> Outcome {
 }
 
 #[test]
-fn the_number_is_in_the_rows_of_each_change() {
+fn open_run_count_is_stored_with_each_change() {
     let mut shard = empty_shard();
     for run in 1..=2i64 {
         let mut batch = start(&mut shard, run as u128).batch;
@@ -36,7 +36,7 @@ fn the_number_is_in_the_rows_of_each_change() {
 }
 
 #[test]
-fn what_was_decided_and_refused_after_all_does_not_count() {
+fn discarded_start_does_not_change_open_run_count() {
     let mut shard = empty_shard();
     drop(start(&mut shard, 1));
     shard.finish(&mut Batch::default());

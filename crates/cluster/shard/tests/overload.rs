@@ -65,7 +65,7 @@ impl Leader {
 }
 
 #[test]
-fn large_payloads_leave_room_for_small_calls() {
+fn overload_rejects_large_payloads_before_small_calls() {
     let mut leader = Leader::checkpointing_at(TABLE_BYTES_MAX / 8);
     assert_eq!(leader.fill(LARGE), (6, OVERLOADED_WITH_LARGE.into()));
     let (small, message) = leader.fill(SMALL);
@@ -76,7 +76,7 @@ fn large_payloads_leave_room_for_small_calls() {
 }
 
 #[test]
-fn small_rows_do_not_lock_large_payloads_out() {
+fn small_rows_do_not_count_against_large_payload_limit() {
     let mut leader = Leader::checkpointing_at(TABLE_BYTES_MAX / 8);
     while leader.replica.shard.store.table.memory_bytes() < TABLE_BYTES_MAX * 3 / 4 {
         assert_eq!(leader.start_sized(SMALL), None);
@@ -85,13 +85,13 @@ fn small_rows_do_not_lock_large_payloads_out() {
 }
 
 #[test]
-fn large_payloads_may_wait_for_a_large_checkpoint() {
+fn large_payload_limit_grows_with_checkpoint_size() {
     let mut leader = Leader::checkpointing_at(TABLE_BYTES_MAX);
     assert_eq!(leader.fill(LARGE), (11, OVERLOADED.into()));
 }
 
 #[test]
-fn checkpoints_of_many_bytes_wait_for_no_tick() {
+fn checkpoint_starts_at_byte_threshold_without_waiting_for_tick() {
     let mut leader = Leader::checkpointing_at(TABLE_BYTES_MAX / 8);
     leader.start_sized(LARGE);
     assert!(leader.checkpoint.is_none());
@@ -103,7 +103,7 @@ fn checkpoints_of_many_bytes_wait_for_no_tick() {
 }
 
 #[test]
-fn a_checkpoint_begins_once_wake_ups_wait_for_it() {
+fn checkpoint_starts_when_table_is_half_full() {
     let mut leader = Leader::checkpointing_at(TABLE_BYTES_MAX);
     while leader.replica.shard.store.table.memory_bytes() <= TABLE_BYTES_MAX / 2 {
         assert!(leader.checkpoint.is_none());
@@ -113,7 +113,7 @@ fn a_checkpoint_begins_once_wake_ups_wait_for_it() {
 }
 
 #[test]
-fn a_checkpoint_waits_for_enough_changes_or_for_their_end() {
+fn checkpoint_waits_for_enough_changes_or_an_idle_period() {
     // Seconds until the checkpoint, with a start in each of the first ones.
     let seconds = |starts: u64, payload_bytes: usize| {
         let mut leader = Leader::with_room(16 << 20, 64 << 20);

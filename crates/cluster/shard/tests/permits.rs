@@ -294,7 +294,7 @@ impl Family {
 }
 
 #[test]
-fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
+fn permit_passes_to_surviving_descendant_before_queued_workflow() {
     let mut family =
         Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start("parent");
@@ -314,7 +314,7 @@ fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
 }
 
 #[test]
-fn a_child_on_a_lagging_node_takes_messages_and_claims_later() {
+fn child_claims_permit_once_its_lagging_node_learns_the_limits() {
     let mut family =
         Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start("parent");
@@ -333,7 +333,7 @@ fn a_child_on_a_lagging_node_takes_messages_and_claims_later() {
 }
 
 #[test]
-fn a_review_claims_only_under_a_limit_that_counts() {
+fn running_workflow_claims_permit_only_while_limit_is_counting() {
     // A run without a permit of an active limit is one that got its key after its first task.
     for (state, holders) in [(ConcurrencyState::Active, ""), (ConcurrencyState::Counting, "early")]
     {
@@ -347,7 +347,7 @@ fn a_review_claims_only_under_a_limit_that_counts() {
 }
 
 #[test]
-fn a_child_that_starts_during_a_reset_runs_within_the_permit_of_the_new_run() {
+fn child_started_during_reset_borrows_permit_of_the_new_run() {
     let mut family = Family::new(one_permit(ConcurrencyState::Active));
     family.start("parent");
     family.work("parent", vec![child("child", LIMITED)]);
@@ -382,7 +382,7 @@ fn a_standalone_activity_is_not_eager_while_the_limits_are_unknown() {
 }
 
 #[test]
-fn a_shared_permit_of_the_previous_protocol_becomes_a_loan() {
+fn permit_shared_under_old_protocol_is_lent_after_upgrade() {
     let mut family =
         Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start("parent");
@@ -408,7 +408,7 @@ fn a_shared_permit_of_the_previous_protocol_becomes_a_loan() {
 }
 
 #[test]
-fn a_holder_of_the_previous_protocol_yields_after_an_audit() {
+fn idle_holder_from_old_protocol_yields_permit_after_audit() {
     let mut family =
         Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start_on("idle", "without workers");
@@ -423,7 +423,7 @@ fn a_holder_of_the_previous_protocol_yields_after_an_audit() {
 }
 
 #[test]
-fn an_audit_repairs_the_loss_of_any_message() {
+fn gate_audit_recovers_from_any_lost_permit_message() {
     let end = api::TerminateWorkflowExecutionRequest::default;
     for lost in 1.. {
         let (mut family, mut sent) = (Family::new(one_permit(ConcurrencyState::Active)), 0);
@@ -461,7 +461,7 @@ fn an_audit_repairs_the_loss_of_any_message() {
 }
 
 #[test]
-fn workers_wait_for_only_a_few_tasks_that_have_yielded() {
+fn at_most_three_polls_wait_for_tasks_that_yielded_their_permits() {
     let mut family = Family::new(one_permit(ConcurrencyState::Active));
     for name in ["a", "b", "c", "d", "e", "f"] {
         family.start_on(name, name);

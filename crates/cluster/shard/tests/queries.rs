@@ -43,7 +43,7 @@ impl TestRun {
 /// A poll that got no reply asks again and gets the same history. A query sent after a signal must
 /// see the signal, which is only in the next task.
 #[test]
-fn a_task_that_is_told_again_takes_no_later_queries() {
+fn redelivered_workflow_task_carries_no_later_queries() {
     let mut test_run = begin();
     test_run.query(10);
     assert_eq!(test_run.poll("one").queries.len(), 1);
@@ -89,7 +89,7 @@ fn a_pause_rejects_a_query_that_waits_for_a_signal() {
 
 /// The worker that has the run in its cache may have an outdated version.
 #[test]
-fn a_query_goes_to_the_version_that_has_the_runs_tasks() {
+fn query_leaves_sticky_queue_when_current_worker_version_changes() {
     let version = |build_id: &str| Version { deployment: "d".into(), build_id: build_id.into() };
     let current = Arc::new(Mutex::new("1"));
     let known = current.clone();

@@ -90,7 +90,7 @@ fn events(task: &api::PollWorkflowTaskQueueResponse) -> usize {
 }
 
 #[test]
-fn an_answer_from_a_cache_counts_while_the_run_is_unchanged() {
+fn cached_query_result_is_accepted_if_run_is_unchanged() {
     let mut leader = Leader::with_cached_run();
     let caller = leader.query();
     let task = leader.take_query().unwrap();
@@ -100,7 +100,7 @@ fn an_answer_from_a_cache_counts_while_the_run_is_unchanged() {
 }
 
 #[test]
-fn a_query_is_asked_again_with_its_history_if_the_run_went_on() {
+fn query_is_retried_with_history_if_run_changed_meanwhile() {
     for answer in [Some("mixed"), None] {
         let mut leader = Leader::with_cached_run();
         let caller = leader.query();
@@ -120,7 +120,7 @@ fn a_query_is_asked_again_with_its_history_if_the_run_went_on() {
 }
 
 #[test]
-fn a_query_goes_with_a_workflow_task_that_came_before_its_worker() {
+fn query_joins_workflow_task_scheduled_before_a_worker_took_it() {
     let mut leader = Leader::with_cached_run();
     let caller = leader.query();
     leader.signal();
@@ -130,7 +130,7 @@ fn a_query_goes_with_a_workflow_task_that_came_before_its_worker() {
 }
 
 #[test]
-fn later_pages_of_a_query_have_no_later_events() {
+fn history_pages_of_query_exclude_later_events() {
     let mut leader = Leader::with_cached_run();
     let page = leader.replica.shard.limits.history_page_default;
     (0..page).for_each(|_| leader.signal());
@@ -145,7 +145,7 @@ fn later_pages_of_a_query_have_no_later_events() {
 }
 
 #[test]
-fn a_query_that_waits_for_a_task_goes_alone_once_the_run_is_terminated() {
+fn buffered_query_is_sent_directly_after_run_is_terminated() {
     let mut leader = Leader::with_cached_run();
     leader.signal();
     let caller = leader.query();
@@ -156,7 +156,7 @@ fn a_query_that_waits_for_a_task_goes_alone_once_the_run_is_terminated() {
 }
 
 #[test]
-fn a_query_within_a_start_delay_waits_for_the_task_of_an_update() {
+fn query_during_start_delay_joins_workflow_task_of_an_update() {
     let mut leader = Leader::new();
     let workflow_start_delay = Some(prost_types::Duration { seconds: 3_600, nanos: 0 });
     leader.call(api::StartWorkflowExecutionRequest { workflow_start_delay, ..start("s") }).unwrap();

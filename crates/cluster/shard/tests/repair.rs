@@ -30,7 +30,7 @@ fn with_route(driver: &Numbers, leader: u64) -> ReplicaContext<'_, Numbers> {
 }
 
 #[test]
-fn a_repair_begins_although_the_routes_have_lost_the_leader() {
+fn repair_copies_from_log_leader_when_routes_know_none() {
     let driver = Numbers::new();
     let (mut replica, at) = (follower(), with_route(&driver, 0));
     replica.handle(&at, Input::Request(ShardRequest::Repair { reason: "a test".into() }, 1));
@@ -41,7 +41,7 @@ fn a_repair_begins_although_the_routes_have_lost_the_leader() {
 }
 
 #[test]
-fn a_repair_does_not_pass_for_a_copy_that_the_leader_offered() {
+fn repair_copy_sends_no_catch_up_progress_to_leader() {
     let driver = Numbers::new();
     let (mut replica, at) = (follower(), with_route(&driver, 2));
     replica.handle(&at, Input::Request(ShardRequest::Repair { reason: "a test".into() }, 1));

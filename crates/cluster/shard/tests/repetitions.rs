@@ -237,7 +237,7 @@ fn comparable(mut reply: Reply) -> Reply {
 }
 
 #[test]
-fn each_change_that_nodes_repeat_has_a_case() {
+fn every_retryable_mutation_has_a_test_case() {
     let tested: BTreeSet<&str> = cases().iter().map(|(_, call)| call.name()).collect();
     let calls = RPCS.iter().filter_map(|rpc| Call::from_bytes(rpc.name, Default::default()).ok());
     let requests = calls.map(|call| Leader::new().first_attempt(call));
@@ -249,7 +249,7 @@ fn each_change_that_nodes_repeat_has_a_case() {
 }
 
 #[test]
-fn a_deleted_run_leaves_neither_its_id_nor_its_calls_to_others() {
+fn reset_after_deletion_gets_new_run_id_and_stale_calls_are_rerouted() {
     let mut leader = Leader::new();
     let base = leader.call(start("first")).unwrap().run_id;
     leader.take_workflow_task();
@@ -278,7 +278,7 @@ fn a_deleted_run_leaves_neither_its_id_nor_its_calls_to_others() {
 }
 
 #[test]
-fn a_repetition_gets_the_first_answer_and_changes_nothing() {
+fn retry_gets_first_response_and_changes_nothing() {
     for (later_runs, fails_over) in [0, 1, 3].into_iter().flat_map(|n| [(n, false), (n, true)]) {
         for (before, call) in cases() {
             let (name, subject) = (call.name(), call.rpc().subject);
@@ -304,7 +304,7 @@ fn a_repetition_gets_the_first_answer_and_changes_nothing() {
 }
 
 #[test]
-fn a_repetition_takes_effect_if_the_first_attempt_never_arrived_and_a_late_one_does_not() {
+fn retry_takes_effect_and_delayed_first_attempt_is_rejected() {
     for (before, call) in cases() {
         let (name, subject) = (call.name(), call.rpc().subject);
         let mut leader = leader_after(before);
@@ -319,7 +319,7 @@ fn a_repetition_takes_effect_if_the_first_attempt_never_arrived_and_a_late_one_d
 }
 
 #[test]
-fn a_repetition_for_a_deleted_run_is_told_that_its_outcome_is_unknown() {
+fn retry_for_deleted_run_returns_outcome_unknown() {
     for (before, call) in cases() {
         let (name, subject) = (call.name(), call.rpc().subject);
         let mut leader = leader_after(before);
@@ -335,7 +335,7 @@ fn a_repetition_for_a_deleted_run_is_told_that_its_outcome_is_unknown() {
 }
 
 #[test]
-fn a_repetition_whose_run_may_have_expired_is_told_that_its_outcome_is_unknown() {
+fn retry_after_retention_period_returns_outcome_unknown() {
     let kept = Duration::from_secs(3_600);
     for (delay, is_unknown) in [(kept / 2, false), (kept, true)] {
         let mut leader = Leader::new();
@@ -351,7 +351,7 @@ fn a_repetition_whose_run_may_have_expired_is_told_that_its_outcome_is_unknown()
 }
 
 #[test]
-fn a_deletion_long_ago_does_not_keep_a_repetition_from_its_effect() {
+fn retry_succeeds_if_last_deletion_was_long_before_first_attempt() {
     let mut leader = leader_after(vec![start("old").into_call()]);
     leader.call(api::DeleteWorkflowExecutionRequest::default()).unwrap();
     leader.now = leader.now + Duration::from_secs(600);
@@ -360,7 +360,7 @@ fn a_deletion_long_ago_does_not_keep_a_repetition_from_its_effect() {
 }
 
 #[test]
-fn a_repeated_termination_does_not_take_that_of_another_caller_for_its_own() {
+fn retried_termination_fails_if_another_caller_terminated_the_run() {
     let mut leader = leader_after(vec![start("open").into_call()]);
     let call = terminate(RpcSubject::Workflow, "");
     let (own, other) = (leader.first_attempt(call.clone()), leader.first_attempt(call));
@@ -369,7 +369,7 @@ fn a_repeated_termination_does_not_take_that_of_another_caller_for_its_own() {
 }
 
 #[test]
-fn a_repeated_update_does_not_get_the_result_of_an_earlier_run_with_the_same_update_id() {
+fn retried_update_does_not_get_result_of_earlier_run_with_same_update_id() {
     let mut leader = leader_after(vec![start("open").into_call()]);
     leader.attempt(leader.first_attempt(update("u").into_call())).unwrap();
     leader.replace(RpcSubject::Workflow);
@@ -378,7 +378,7 @@ fn a_repeated_update_does_not_get_the_result_of_an_earlier_run_with_the_same_upd
 }
 
 #[test]
-fn more_runs_than_a_shard_searches_leave_the_outcome_unknown() {
+fn retry_returns_outcome_unknown_if_too_many_runs_followed() {
     let mut leader = Leader::new();
     let early = leader.first_attempt(start("early").into_call());
     leader.send(early.clone()).unwrap();
@@ -389,7 +389,7 @@ fn more_runs_than_a_shard_searches_leave_the_outcome_unknown() {
 }
 
 #[test]
-fn a_start_that_its_client_repeats_finds_its_run_among_earlier_ones() {
+fn start_repeated_by_client_is_deduplicated_against_earlier_runs() {
     for subject in [RpcSubject::Workflow, RpcSubject::Activity, RpcSubject::Operation] {
         for ends_latest in [false, true] {
             let mut leader = leader_after(vec![create(subject, "first")]);

@@ -81,7 +81,7 @@ fn an_import_neither_sees_nor_replaces_a_run_of_another_namespace() {
 }
 
 #[test]
-fn a_reset_takes_no_signals_from_a_successor_in_another_namespace() {
+fn reset_reapplies_no_signals_from_successor_in_another_namespace() {
     let mut leader = Leader::new();
     let (original, mut events) = leader.original();
     events.truncate(5);
@@ -113,7 +113,7 @@ fn a_reset_takes_no_signals_from_a_successor_in_another_namespace() {
 }
 
 #[test]
-fn rows_that_move_to_a_shard_replace_no_run_with_the_same_id() {
+fn slot_transfer_rejects_rows_that_would_overwrite_run_with_same_id() {
     let (mut receiver, mut giver) = (Leader::new(), Leader::new());
     let (run, events) = receiver.original();
     giver.import(run, first(events, false)).unwrap();

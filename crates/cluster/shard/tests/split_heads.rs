@@ -59,7 +59,7 @@ fn is_split(test_run: &TestRun) -> bool {
 }
 
 #[test]
-fn a_signal_does_not_log_the_memo() {
+fn signal_does_not_rewrite_the_memo_to_the_log() {
     let [mut small, mut large] = [0, 30_000].map(|n| begin(n, Arc::new(SPLIT_HEADS.into())));
     assert!(signal(&mut large) <= signal(&mut small));
     large.run = large.shard.store.load_any(RUN).unwrap().unwrap();
@@ -69,7 +69,7 @@ fn a_signal_does_not_log_the_memo() {
 }
 
 #[test]
-fn a_small_run_is_split_once_it_has_changed_often_and_joined_when_it_closes() {
+fn small_run_record_is_split_after_many_changes_and_merged_at_close() {
     let mut test_run = begin(0, Arc::new(SPLIT_HEADS.into()));
     assert!(!is_split(&test_run));
     let bytes: Vec<_> = (0..10).map(|_| signal(&mut test_run)).collect();
@@ -81,7 +81,7 @@ fn a_small_run_is_split_once_it_has_changed_often_and_joined_when_it_closes() {
 
 /// A node that has just started may know only an older protocol.
 #[test]
-fn the_form_follows_the_protocol() {
+fn run_record_is_split_only_while_protocol_supports_it() {
     let protocol = Arc::new(AtomicU8::new(SPLIT_HEADS - 1));
     let mut test_run = begin(30_000, protocol.clone());
     for spoken in [SPLIT_HEADS - 1, SPLIT_HEADS, SPLIT_HEADS - 1, SPLIT_HEADS] {

@@ -112,7 +112,7 @@ fn failing_activities_are_counted_and_listed() {
 }
 
 #[test]
-fn long_attempts_are_reported_with_their_worker() {
+fn long_activity_attempts_are_reported_with_their_worker() {
     const FILTER: &str = "EverspanReportedProblems = 'worker=7@host'";
     let mut test_run = begin();
     let (started, task_token) = (test_run.now, test_run.take_activity().task_token);

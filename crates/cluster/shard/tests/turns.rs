@@ -58,7 +58,7 @@ fn shard_with(wakes: &[(u8, Time)]) -> Shard {
 }
 
 #[test]
-fn a_neighbour_wakes_second_behind_any_crowd() {
+fn timer_fires_by_second_turn_despite_backlog_of_another_namespace() {
     for (of, age) in [(1, 1), (3, 1), (1, 3_600), (0, 1), (0, 3_600)] {
         let mut wakes = vec![(of, NOW - SECOND * age); 5_000];
         wakes[0] = (2, NOW);
@@ -70,7 +70,7 @@ fn a_neighbour_wakes_second_behind_any_crowd() {
 }
 
 #[test]
-fn long_overdue_rows_leave_turns_to_new_ones_of_their_range() {
+fn long_overdue_timers_alternate_with_newly_due_ones() {
     for of in [0, 1] {
         let old = (of, NOW - SECOND * 600);
         let mut shard = shard_with(&[old, old, old, (of, NOW), (of, NOW)]);
@@ -79,7 +79,7 @@ fn long_overdue_rows_leave_turns_to_new_ones_of_their_range() {
 }
 
 #[test]
-fn the_runs_of_a_suspended_namespace_are_not_read() {
+fn timers_of_suspended_namespace_do_not_fire() {
     let mut shard = shard_with(&[(1, NOW), (2, NOW)]).with_view(PlainView {
         is_suspended: Box::new(|of| of == namespace(1)),
         ..PlainView::default()
@@ -167,7 +167,7 @@ impl Leader {
 }
 
 #[test]
-fn a_crowd_waits_for_checkpoints_and_its_neighbour_does_not() {
+fn timer_burst_is_throttled_by_checkpoints_without_delaying_other_namespace() {
     let mut leader = Leader::with_protocol(|| NAMESPACE_TURNS);
     // More than a lane keeps in memory.
     let crowd: Vec<_> = (0..1_100).map(|_| leader.start_in(1, 1)).collect();
@@ -188,7 +188,7 @@ fn a_crowd_waits_for_checkpoints_and_its_neighbour_does_not() {
 }
 
 #[test]
-fn wake_ups_of_both_formats_fire_and_leave_no_rows() {
+fn timers_in_old_and_new_key_formats_fire_and_leave_no_rows() {
     for has_new_leader in [false, true] {
         let protocol = Arc::new(AtomicU8::new(NAMESPACE_TURNS - 1));
         let spoken = protocol.clone();
@@ -206,7 +206,7 @@ fn wake_ups_of_both_formats_fire_and_leave_no_rows() {
 }
 
 #[test]
-fn a_message_overtakes_a_backlog_once_all_nodes_know_that() {
+fn message_overtakes_backlog_of_other_namespace_only_in_new_protocol() {
     let namespaces = [vec![1; 2_000], vec![2]].concat();
     for (protocol, early) in [(NAMESPACE_TURNS, &[2_001][..]), (NAMESPACE_TURNS - 1, &[])] {
         let mut leader = Leader::with_messages(protocol, &namespaces);
@@ -216,7 +216,7 @@ fn a_message_overtakes_a_backlog_once_all_nodes_know_that() {
 }
 
 #[test]
-fn a_backlog_of_messages_waits_for_checkpoints() {
+fn message_backlog_gets_one_delivery_per_checkpoint_when_tables_are_full() {
     let mut leader = Leader::with_messages(NAMESPACE_TURNS, &[1; 12_000]);
     leader.driver.tables = Fill::Full;
     assert!(leader.deliver() && !leader.deliver());

@@ -100,7 +100,7 @@ fn shard() -> (Arc<Unreadable>, Shard) {
 }
 
 #[test]
-fn what_is_known_is_woken_and_the_rest_is_looked_for_later() {
+fn loaded_timers_fire_during_read_errors_and_failed_ones_are_retried() {
     let (store, mut shard) = shard();
     store.is_broken.store(true, Ordering::Relaxed);
     let now = NOW + Duration::from_secs(100);
@@ -115,7 +115,7 @@ fn what_is_known_is_woken_and_the_rest_is_looked_for_later() {
 }
 
 #[test]
-fn a_wake_up_that_fails_keeps_its_row() {
+fn timer_that_fails_on_read_error_fires_again_later() {
     let (store, mut shard) = shard();
     let mut run =
         shard.store.load(RunKey { namespace: NAMESPACE, workflow_id: "w", run_id: RUN }).unwrap();
@@ -132,7 +132,7 @@ fn a_wake_up_that_fails_keeps_its_row() {
 }
 
 #[test]
-fn damage_is_told_apart_from_what_may_be_read_later() {
+fn corruption_is_reported_as_damaged_and_io_error_as_unavailable() {
     let (store, mut shard) = shard();
     let call: Call = api::DescribeWorkflowExecutionRequest::default().into_call();
     store.is_broken.store(true, Ordering::Relaxed);
@@ -146,7 +146,7 @@ fn damage_is_told_apart_from_what_may_be_read_later() {
 }
 
 #[test]
-fn a_message_counts_as_taken_from_its_change_on() {
+fn message_counts_as_applied_once_staged_and_not_after_discard() {
     let (_, mut shard) = shard();
     let from = ShardId(7);
     assert_eq!(shard.mail.is_taken(&shard.store, from, 1), Ok(false));
@@ -162,7 +162,7 @@ fn a_message_counts_as_taken_from_its_change_on() {
 }
 
 #[test]
-fn damaged_notifications_are_given_up_only_without_other_replicas() {
+fn damaged_notifications_are_dropped_only_without_other_replicas() {
     let ((store, mut shard), id) = (shard(), Uuid::from_u128(7));
     let causes = vec![(id, Notification { id, time: NOW, subject: NotificationSubject::Test })];
     let announce = NotificationCall::Announce { subscription: id, causes, keep: None };

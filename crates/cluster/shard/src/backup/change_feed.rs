@@ -116,7 +116,7 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     #[test]
-    fn entries_are_kept_until_they_were_had() {
+    fn feed_keeps_entries_until_acknowledged_and_drops_slow_readers() {
         let mut feeds = Feeds::default();
         let (one, other) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let data = Bytes::from(vec![0; ANSWER_BYTES / 2]);

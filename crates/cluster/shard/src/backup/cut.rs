@@ -167,7 +167,7 @@ mod tests {
     proptest! {
         /// At any cut, each sent message is either undelivered or taken, never both.
         #[test]
-        fn no_message_crosses_a_cut_backwards(steps in steps()) {
+        fn cut_never_loses_or_duplicates_a_message(steps in steps()) {
             let mut nodes: BTreeMap<u32, CutNode> =
                 (1..=SHARDS).map(|n| (n, CutNode::new(n))).collect();
             let mut deliveries: Vec<(u32, Delivery)> = Vec::new();

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_change_leaves_nothing_and_the_run_goes_on() {
+    fn change_that_breaks_an_invariant_is_rolled_back_and_run_continues() {
         let defects: [fn(&mut State); 3] = [
             |state| state.info.buffered_bytes = 1,
             |state| state.info.close_time = Some(NOW),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_defect_is_tolerated_but_excuses_no_other() {
+    fn stored_invariant_violation_is_tolerated_but_new_one_is_rejected() {
         let ((mut shard, mut run), mut out) = (shard_with_run(), Outcome::default());
         run.state.info.buffered_bytes = 1;
         run.record_rows(&mut shard, &mut out);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_that_is_half_recorded_ends_the_term() {
+    fn invariant_violation_after_partial_change_ends_the_leader_term() {
         let ((mut shard, mut run), mut out) = (shard_with_run(), Outcome::default());
         assert_eq!(touch(&mut shard, &mut run, &mut out), Ok(()));
         run.state.info.buffered_bytes = 1;
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_wake_up_comes_again() {
+    fn timer_rejected_by_invariant_check_fires_again_later() {
         let (mut shard, mut run) = shard_with_run();
         let (due, later) = (NOW + Duration::from_secs(10), NOW + Duration::from_secs(20));
         assert_eq!(shard.wakes.take_due(&shard.store, due, 9), Ok(vec![run.id()]));

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_does_not_go_out() {
+    fn withdrawn_task_offers_are_not_sent() {
         let mut out = Outcome::default();
         let first = put(&mut out, &[("a", 5), ("a", 6), ("b", 5)], &[("a", 5), ("a", 9)]);
         assert_eq!(first, ["a 6, stamp: 1 }", "b 5, stamp: 1 }"]);

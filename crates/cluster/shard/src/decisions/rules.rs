@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_offer_pauses_nothing() {
+    fn stale_task_offer_does_not_trigger_a_pause_rule() {
         let waiting = Activity { stamp: 3, ..Activity::default() };
         assert!(is_about_to_start(&waiting, 3));
         assert!(!is_about_to_start(&waiting, 2));

@@ -48,7 +48,7 @@ fn guarded_signal() -> Request {
 }
 
 #[test]
-fn released_requests_survive_the_current_encoding() {
+fn legacy_requests_round_trip_through_the_current_encoding() {
     for raw in released_requests() {
         let request = decode(&encode(&decode(&raw), PROTOCOL).unwrap());
         let mut encodings =
@@ -123,7 +123,7 @@ fn golden_shard_requests() {
 }
 
 #[test]
-fn options_and_unknown_outcomes_arrive_in_every_protocol() {
+fn call_options_and_unknown_outcome_error_round_trip_in_every_protocol() {
     assert!(guarded_signal().options.is_some());
     for protocol in PROTOCOL_OLDEST..=PROTOCOL {
         let sent = ShardRequest::Call(guarded_signal());
@@ -137,7 +137,7 @@ fn options_and_unknown_outcomes_arrive_in_every_protocol() {
 }
 
 #[test]
-fn a_stuck_report_has_the_fields_of_its_protocol() {
+fn stuck_report_carries_only_the_fields_that_its_protocol_supports() {
     let (cut, overlaps) = ([NAMESPACE].into(), Some(RunOverlaps::default()));
     let facts = StuckFacts { cut, tasks: vec![3], overlaps, ..StuckFacts::default() };
     for protocol in 8..=PROTOCOL {

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_end_though_messages_go_by_them_all_the_time() {
+    fn old_message_routes_drain_despite_constant_traffic() {
         let namespace = NamespaceId(uuid::Uuid::nil());
         let map = ShardMap::founded(1);
         let table = Table::open(ShardId(2), Arc::new(MemStore::default())).expect("a table");

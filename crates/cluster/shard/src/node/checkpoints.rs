@@ -177,14 +177,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_hung_earns_no_long_rest() {
+    fn checkpoint_does_not_pause_after_a_long_disk_stall() {
         let (start, seconds) = (Instant::now(), Duration::from_secs);
         let steps = StepClock::new(start, start + pacing_time(seconds(3_600)));
         assert!(!steps.is_rest_due(start + seconds(60)));
     }
 
     #[test]
-    fn a_checkpoint_rests_only_while_it_has_time() {
+    fn checkpoint_pauses_between_steps_only_until_its_pacing_deadline() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
         let at = |millis| start + ms(millis);
         let mut steps = StepClock::new(start, at(50));

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_jump_ahead_counts() {
+    fn only_forward_clock_jumps_are_detected() {
         let (start, second) = (Instant::now(), Duration::from_secs(1));
         let at = |node, waited: Duration| Clocks {
             node: Time::from_millis(node),

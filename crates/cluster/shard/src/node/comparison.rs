@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_replicas_are_right_and_else_the_leader() {
+    fn most_common_checksum_wins_and_leader_breaks_ties() {
         let sum = |rows| RowChecksum { index: 7, rows, sum: (0, 0), next: None };
         let found = |rows: &[u64]| (1..).zip(rows.iter().map(|rows| sum(*rows))).collect();
         assert_eq!(usual(sum(4), &found(&[5, 5, 4])), sum(5));

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_that_is_alone_is_asked_once() {
+    async fn single_node_request_fails_without_leader_search() {
         let routes = Routes::alone(4);
         let shard = ShardId(2);
         let refused = || async { Err::<(), _>(routes.elsewhere(shard)) };

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_shards_take_turns_and_small_ones_never_wait() {
+    fn large_shards_transfer_slots_one_at_a_time_and_small_ones_never_wait() {
         let ready = || vec![(LARGE_BYTES, 'A'), (0, 'b'), (LARGE_BYTES, 'C'), (9, 'd')];
         let chosen =
             [0, 1, 2].map(|turn| String::from_iter(transfers_in_turn(ready(), TURN_LENGTH * turn)));

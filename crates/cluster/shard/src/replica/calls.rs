@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_sent_to_the_shard_that_has_its_slot() {
+    fn call_for_transferred_slot_is_redirected_to_the_new_owner() {
         let mut slot_record = SlotRecord::default();
         slot_record.record_given(Slots::ALL, ShardId(2));
         let mut batch = Batch::default();

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_postpones_checkpoints_unless_they_are_urgent() {
+    fn slot_transfer_postpones_checkpoints_unless_urgent() {
         let (start, now) = (Duration::ZERO, Duration::from_secs(3));
         let mut timer = CheckpointTimer::new(start, Duration::from_secs(30));
         timer.observe(now, WORTHWHILE_BYTES);

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_read_waits_for_a_confirmation_that_covers_it() {
+    fn read_waits_for_a_lease_that_covers_its_time() {
         let ms = Duration::from_millis;
         let t0 = ms(5_000);
         let mut lease = Lease::new(false);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_replica_needs_none() {
+    fn lease_of_single_replica_is_always_valid() {
         let mut lease = Lease::<()>::new(true);
         assert!(lease.is_valid(Duration::ZERO));
         assert_eq!(lease.renew(Duration::ZERO), None);

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_search_ends_early_and_the_next_page_goes_on() {
+    fn slow_list_returns_partial_page_and_next_page_continues() {
         let mut replica = replica();
         let at = ReplicaContext {
             now: Time::from_millis(1_000),

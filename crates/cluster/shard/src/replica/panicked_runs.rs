@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn retries_back_off_and_entries_expire() {
+    fn panicked_run_retries_back_off_and_records_expire() {
         let (mut runs, mut now) = (PanickedRuns::default(), Time::ZERO);
         for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
             runs.expire(now);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_beyond_the_limit_wait_longest() {
+    fn panicked_runs_beyond_the_record_limit_get_maximum_backoff() {
         let mut runs = PanickedRuns::default();
         let times = (0..=ENTRIES_MAX).map(|n| runs.record(Time::ZERO, key(n), DecisionKind::Timer));
         assert_eq!(times.max(), Some(Time::ZERO + RETRIES.max));

@@ -151,7 +151,7 @@ mod tests {
     /// A sender whose messages were taken by a lost change must get an answer. It would wait
     /// forever otherwise.
     #[test]
-    fn reads_of_what_is_lost_are_given_back() {
+    fn clearing_the_pipeline_returns_reads_that_wait_for_a_commit() {
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
         let mut pipeline = Pipeline::default();
         assert_eq!(pipeline.after_pending("early"), Some("early"));
@@ -165,7 +165,7 @@ mod tests {
 
     /// A paused leader may see a commit from before another replica led.
     #[test]
-    fn a_commit_vouches_for_its_own_effects_alone() {
+    fn commit_releases_its_own_effects_separately_from_later_ones() {
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
         let mut pipeline = Pipeline::<()>::default();
         let refusal = |id| Outcome::refuse(CallId(id), Error::not_found("it"));

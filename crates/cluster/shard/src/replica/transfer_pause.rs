@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_ends_without_its_reader() {
+    fn transfer_pause_expires_unless_renewed() {
         let (mut pause, now) = (TransferPause::default(), Duration::from_secs(5));
         assert!(!pause.is_active(now));
         pause.request(now);
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_leave_the_transfer_a_fifth_of_the_time() {
+    fn repeated_pauses_leave_slot_transfer_a_fifth_of_the_time() {
         for interval in [1, 100, 301, 375] {
             let mut pause = TransferPause::default();
             let free = (0..75_000).filter(|ms| {

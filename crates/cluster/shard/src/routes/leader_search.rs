@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_who_leads() {
+    fn response_determines_known_leader_and_whether_to_retry() {
         assert_eq!(read(&moved_error(3), Some(2), 2, ME, false), (Some(3), false));
         assert_eq!(
             read(&moved_error(0), Some(2), 2, ME, false),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_refusal_does_not_erase_a_new_leader() {
+    fn stale_not_leader_response_does_not_erase_new_leader() {
         let routes = Routes::new(FixedNodes(vec![ME]), vec![ME], 1);
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
         assert_eq!(search.next_node(at(0), &routes, SHARD), Some(ME));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_leads_only_if_its_own_replica_says_so() {
+    fn redirect_to_own_node_counts_only_if_local_replica_leads() {
         for (reported, known, expected) in
             [(2, 2, 2), (2, 3, 0), (0, 0, 0), (ME, 0, ME), (ME, 3, ME)]
         {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_waited_long_outlives_its_leader() {
+    fn long_running_request_is_retried_after_leader_changes() {
         let (routes, mut search) =
             (routes(), LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true));
         routes.learn(SHARD, 2);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_the_answer_only_if_no_other_replica_took_over_in_time() {
+    fn damage_error_is_returned_only_after_leader_search_times_out() {
         let answer = |until, now| {
             let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(until), true);
             search.next_node(at(now), &routes(), SHARD);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_without_a_leader_is_given_up_after_a_while() {
+    fn search_for_leader_ends_at_its_timeout_or_the_caller_deadline() {
         let late = |since: Time, ended: Time| {
             let took = ended.since(since);
             took <= SEARCH_MAX && took + PAUSES.max >= SEARCH_MAX

@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn any_range_of_events() {
+    fn history_read_returns_any_event_range_up_to_its_limit() {
         let table = table(Arc::default(), 300);
         for range in [1..2, 2..3, 1..601, 2..600, 599..601, 255..259] {
             let all = read(&table, RUN, range.clone(), 1000).unwrap();
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_rows_begin_and_end_with_the_range() {
+    fn whole_rows_returns_none_unless_range_matches_row_boundaries() {
         let table = table(Arc::default(), 3);
         let firsts = |ids| {
             let rows = whole_rows(&table, RUN, ids).unwrap()?;
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn the_events_of_a_large_change_are_in_several_rows() {
+    fn large_event_batch_is_split_into_several_rows() {
         let event = |event_id: i64, kind: EventType| HistoryEvent {
             event_id,
             event_type: kind as i32,
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_with_the_event_that_reaches_its_size() {
+    fn history_page_ends_at_the_event_that_reaches_the_byte_limit() {
         let summary = Payload { data: vec![0; PAGE_BYTES / 3].into(), ..Payload::default() };
         let event = |event_id| HistoryEvent {
             event_id,
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_row_is_an_error() {
+    fn damaged_history_row_fails_to_decode() {
         let key = keys::history(RUN, 1);
         let event_in = |key: &[u8], raw: &Bytes, id| event_in_batch(first_event(key)?, raw, id);
         let raw = History { events: vec![HistoryEvent { event_id: 1, ..Default::default() }] };
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_ends_past_what_is_stored_is_read_once() {
+    fn read_past_end_of_history_needs_few_scans() {
         let store = Arc::new(Counting::default());
         let table = table(store.clone(), 3);
         for (range, limit, expected) in [

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_in_any_order_and_sent_twice_are_one_answer() {
+    fn reordered_and_duplicate_completion_pages_are_reassembled() {
         let (mut kept, budget) = (None, Budget::default());
         for mut page in [page(1, true, &[3]), page(0, true, &[1, 2]), page(1, true, &[9])] {
             assert_eq!(take(&mut kept, &task(1), &mut page, 100, &budget), Ok(PageResult::More));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_are_missing_are_asked_for_again() {
+    fn missing_completion_pages_fail_with_pages_lost() {
         let budget = Budget::default();
         let lost = |kept: &mut Option<Pages>, attempt, number| {
             let done = take(kept, &task(attempt), &mut page(number, false, &[4]), 100, &budget);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_a_limit_and_so_has_a_shard() {
+    fn completion_pages_are_limited_per_completion_and_per_shard() {
         let (mut kept, budget) = (None, Budget::default());
         assert_eq!(
             take(&mut kept, &task(1), &mut page(0, true, &[1]), 3, &budget),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_cannot_be_are_refused() {
+    fn invalid_completion_pages_are_rejected() {
         let (mut kept, budget) = (None, Budget::default());
         for mut page in [page(-1, true, &[1]), page(PAGES_MAX, true, &[1]), page(0, true, &[])] {
             let refused = take(&mut kept, &task(1), &mut page, 100, &budget);

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_not_used_again_once_the_run_was_loaded_anew() {
+    fn query_ids_are_not_reused_after_run_is_reloaded() {
         let add = |queries: &mut Queries, millis| {
             let now = Time::from_millis(millis);
             queries.add(now, Query::new(CallId(1), WorkflowQuery::default()))

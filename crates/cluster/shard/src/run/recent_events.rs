@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_found_by_id_and_from_the_start_of_a_batch() {
+    fn cache_finds_events_by_id_and_ranges_by_batch_start() {
         let mut recent = RecentEvents::default();
         add(&mut recent, 4, 6, 0);
         add(&mut recent, 6, 9, 0);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_events_take_no_room_for_older_ones() {
+    fn encoding_newest_events_allocates_no_spare_capacity() {
         let mut recent = RecentEvents::default();
         add(&mut recent, 1, 2, BYTES_MAX / 2);
         add(&mut recent, 2, 3, 0);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn older_rows_are_kept_as_far_as_they_fit() {
+    fn cache_keeps_only_the_older_rows_that_fit() {
         let mut recent = RecentEvents::default();
         add(&mut recent, 6, 7, 0);
         let older = [(1, batch(1, 2, 0)), (2, batch(2, 3, BYTES_MAX)), (3, batch(3, 6, 0))];
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_run_keeps_its_end() {
+    fn cache_of_closed_run_keeps_only_the_last_batch() {
         let mut recent = RecentEvents::default();
         recent.forget_earlier();
         add(&mut recent, 1, 3, 9);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_forgets_what_was_before() {
+    fn gap_in_event_ids_clears_the_cache() {
         let mut recent = RecentEvents::default();
         add(&mut recent, 1, 3, 0);
         add(&mut recent, 5, 6, 0);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_events_go_first() {
+    fn full_cache_evicts_oldest_events_first() {
         let mut recent = RecentEvents::default();
         for first in 1..10 {
             add(&mut recent, first, first + 1, BYTES_MAX / 3);

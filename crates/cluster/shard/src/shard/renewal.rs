@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn it_begins_once_on_each_of_its_nodes() {
+    fn recreated_shard_is_initialized_once_on_each_assigned_node() {
         let (renewal, index) = (renewal(), 1_700_000_000_000_000);
         assert!(is_new(&renewal, Trace::Nothing, 4));
         assert!(is_new(&renewal, Trace::Removed(99), 4), "it was there in its earlier life");
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn it_has_its_slots_and_counts_on() {
+    fn recreated_shard_owns_its_slots_and_starts_sequences_at_renewal_time() {
         let renewal = renewal();
         let store = Arc::<MemStore>::default();
         let mut table = Table::open(ShardId(1), store.clone()).expect("a table");

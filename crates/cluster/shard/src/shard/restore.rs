@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_shard_is_filled_once_and_in_order() {
+    fn restore_fills_only_an_unused_shard_once_and_in_order() {
         let mut shard = shard();
         let (backup, first, second) = (Uuid::from_u128(1), Uuid::from_u128(2), Uuid::from_u128(3));
         let begin = |attempt| Fill::Begin { backup, attempt };

@@ -319,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_runs_are_given_as_calls_may_wait_for() {
+    fn transfer_batch_size_adapts_to_target_wait_time() {
         let mut pace = TransferPace::default();
         let mut give = |runs, ms| {
             pace.record(runs, Duration::from_millis(ms));

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_survey_finds_every_lane_and_reads_go_on_from_there() {
+    fn backlog_scan_finds_every_lane_and_later_reads_resume_each() {
         let mut tasks: Vec<PendingTask> = (1..=50).map(|n| task(n, 3, "a")).collect();
         tasks.extend((51..=60).map(|n| task(n, 3, "b")));
         tasks.extend((61..=63).map(|n| task(n, 1, "a")));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_page_says_where_to_go_on() {
+    fn full_backlog_page_returns_positions_to_continue_from() {
         let tasks: Vec<PendingTask> =
             (1..=300).map(|n| task(n, 3, &format!("{}", n % 30))).collect();
         let shard = shard(&tasks);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_of_one_instant_are_paged() {
+    fn tasks_with_equal_sequence_are_split_across_pages() {
         let tasks: Vec<PendingTask> =
             (1..=10).map(|n| PendingTask { sequence: 5, ..task(n, 3, "") }).collect();
         let shard = shard(&tasks);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_about_other_queues_do_not_undo_a_long_count() {
+    fn counting_many_other_queues_does_not_evict_a_large_partial_count() {
         let tasks: Vec<PendingTask> = (0..=COUNT_STEP as u64).map(|n| task(n, 3, "")).collect();
         let mut shard = shard(&tasks);
         assert!(!shard.summaries.backlog.count(&shard.store.table, &queue()).unwrap().is_complete);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_right_while_they_are_made_and_follow_changes() {
+    fn backlog_count_stays_exact_when_tasks_change_during_and_after_counting() {
         let count = COUNT_STEP as u64 + 500;
         let tasks: Vec<PendingTask> = (1..=count).map(|n| task(n, (n % 2 + 2) as u8, "")).collect();
         let mut shard = shard(&tasks);

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_with_too_many_runs_and_groups_hides_no_other() {
+    fn oversized_namespace_is_truncated_without_hiding_groups_of_others() {
         let [crowded, next] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         let mut all = RunGroups::<usize, ()>::default();
         for n in 0..=RUNS_MAX {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_counts_once_with_its_earliest_time() {
+    fn run_counts_once_per_group_with_its_earliest_time() {
         let (of, at) = ((NamespaceId(Uuid::nil()), run(1)), Time::from_millis);
         let mut all = RunGroups::<&str, u8>::default();
         all.record(of, vec![("pay", at(9), 5), ("pay", at(4), 2)], |a, b| *a = b.max(*a));

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_get_equal_time_from_their_arrival_on() {
+    fn namespaces_get_equal_scan_time_from_when_they_arrive() {
         let mut turns = ScanTurns::new();
         (0..50).for_each(|_| turns.push(0, 900));
         run(&mut turns, 1_000);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_steps_of_a_namespace_keep_their_order() {
+    fn scan_steps_of_one_namespace_run_in_order() {
         let mut turns = ScanTurns::new();
         (0..3).for_each(|step| turns.push('a', step));
         for step in 0..3 {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn scans_keep_a_share_of_a_busy_thread() {
+    fn scan_burst_grows_with_other_work_within_its_bounds() {
         assert_eq!(burst(Duration::ZERO), BURST_MIN);
         assert_eq!(burst(Duration::from_millis(4)), Duration::from_millis(1));
         assert_eq!(burst(Duration::from_secs(1)), BURST_MAX);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn polls_stop_after_an_empty_reply_unless_a_report_overtook_it() {
+    fn usage_polling_stops_after_empty_reply_unless_a_change_was_reported() {
         let mut exchange = TotalsExchange::default();
         let poll = exchange.begin_poll(2).expect("a new node is polled");
         exchange.resume_polling(2);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_reports_its_start_and_the_first_change_after_an_empty_reply() {
+    fn node_reports_usage_at_startup_and_at_first_change_after_empty_reply() {
         let mut exchange = TotalsExchange::default();
         let start =
             exchange.unreported_change(2).expect("others have the sums of an earlier process");

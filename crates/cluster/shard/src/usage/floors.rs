@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn floors_end_although_leaders_keep_changing() {
+    fn usage_floors_expire_although_leaders_keep_changing() {
         let mut floors = Floors::default();
         floors.on_exchange(Duration::ZERO);
         floors.on_leader_change(&HashMap::default());
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn floors_rise_only_to_totals_after_an_exchange() {
+    fn usage_floors_rise_only_after_nodes_have_exchanged_totals() {
         let mut floors = Floors::default();
         floors.on_exchange(Duration::ZERO);
         floors.on_leader_change(&HashMap::default());
@@ -105,7 +105,7 @@ mod tests {
 
     /// No exchange would ever end them.
     #[test]
-    fn a_node_without_a_cluster_has_no_floors() {
+    fn single_node_sets_no_usage_floors() {
         let mut floors = Floors::default();
         floors.on_leader_change(&HashMap::default());
         floors.record_total(NAMESPACE, BEFORE);

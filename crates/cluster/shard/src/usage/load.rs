@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_follows_the_last_seconds() {
+    fn call_rate_is_averaged_over_a_sliding_window() {
         let meter = LoadMeter::default();
         let rate = |ms| meter.read(ShardId(1), Duration::from_millis(ms)).calls_per_second;
         assert!(rate(0).abs() < f64::EPSILON);

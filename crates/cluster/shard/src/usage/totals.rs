@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_hear_what_changed() {
+    fn usage_totals_follow_changes_restarts_and_loss_of_other_nodes() {
         let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         one.add(id(1), usage(2, 20));
         two.add(id(1), usage(1, 10));
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_counts_while_it_is_handed_over() {
+    fn usage_of_shard_counts_exactly_once_during_leadership_transfer() {
         let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         one.end_exchange(Duration::ZERO);
         one.add(id(1), usage(9, 90));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_where_the_next_one_begins() {
+    fn paged_usage_exchange_misses_no_namespace_or_concurrent_change() {
         let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         let count = PAGE as u128 * 2 + 5;
         (1..=count).for_each(|n| two.add(id(n), usage(1, 0)));
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_that_have_nothing_are_forgotten() {
+    fn namespaces_with_zero_usage_are_dropped_on_all_nodes() {
         let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         two.add(id(1), usage(1, 0));
         sync(&mut one, 2, &mut two);

@@ -22,7 +22,7 @@ pub(super) fn declaration(
 }
 
 #[test]
-fn a_blocked_cohort_follows_its_limit() {
+fn blocked_cohort_gets_permits_when_limit_is_raised_or_removed() {
     let mut gated = Gated::with_permits(1);
     for (number, cohort) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
         gated.call("a", &declaration(number, cohort, &[], PermitIntent::Wait));
@@ -36,7 +36,7 @@ fn a_blocked_cohort_follows_its_limit() {
 }
 
 #[test]
-fn a_closed_gate_lends_once_it_opens() {
+fn child_borrows_parent_permit_only_once_limit_is_above_zero() {
     let mut gated = Gated::with_permits(0);
     gated.call("a", &declaration(1, 1, &[], PermitIntent::Hold));
     gated.call("a", &declaration(2, 2, &[1], PermitIntent::Wait));
@@ -46,7 +46,7 @@ fn a_closed_gate_lends_once_it_opens() {
 }
 
 #[test]
-fn a_gate_that_contradicts_its_sums_refuses_changes() {
+fn gate_inconsistent_with_limit_totals_rejects_changes() {
     let mut gated = Gated::with_permits(1);
     gated.request("a", request(1));
     let (totals, _) = gated.rows(b'g').remove(0);
@@ -75,7 +75,7 @@ fn a_gate_that_contradicts_its_sums_refuses_changes() {
 }
 
 #[test]
-fn golden_rosters() {
+fn golden_permit_index() {
     use PermitIntent::{Hold, Requeue, Standby, Wait, Yield};
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
     let calls = [
@@ -133,7 +133,7 @@ fn golden_rosters() {
 }
 
 #[test]
-fn golden_an_orphan_moves_with_its_slot_and_expires() {
+fn golden_orphaned_attempt_moves_with_its_slot_and_expires() {
     let (PermitId { run_id, number }, until) = (permit(1), Time::from_millis(2_000_000));
     let orphan = OrphanedAttempt {
         namespace: NAMESPACE,

@@ -43,7 +43,7 @@ impl Gated {
 }
 
 #[test]
-fn the_period_begins_at_the_start_and_not_at_the_grant() {
+fn rate_period_is_measured_from_task_start_not_from_grant() {
     let mut gated = Gated::with_rate("2/10s");
     (1..=5).for_each(|number| gated.request("a", request(number)));
     gated.advance_to(60);
@@ -67,7 +67,7 @@ fn the_period_begins_at_the_start_and_not_at_the_grant() {
 }
 
 #[test]
-fn a_yielded_start_goes_only_to_other_cohorts() {
+fn yielded_rate_reservation_goes_only_to_other_cohorts() {
     let mut gated = Gated::with_rate("1/10s");
     for (number, cohort) in [(1, 1), (2, 1), (3, 2)] {
         gated.call("a", &declaration(number, cohort, &[], Wait));
@@ -81,7 +81,7 @@ fn a_yielded_start_goes_only_to_other_cohorts() {
 }
 
 #[test]
-fn a_kept_start_goes_to_nobody_else_until_it_is_given_up() {
+fn kept_rate_reservation_blocks_others_until_yielded() {
     for (intent, grants) in [(Wait, [1, 1]), (Yield, [1, 2])] {
         let mut gated = Gated::with_rate("1/10s");
         (1..=2).for_each(|number| gated.call("a", &declaration(number, number, &[], Wait)));
@@ -97,7 +97,7 @@ fn a_kept_start_goes_to_nobody_else_until_it_is_given_up() {
 
 /// A backlog starts as soon as all rates allow it, and never sooner.
 #[test]
-fn several_rates_all_hold() {
+fn several_rates_are_all_enforced_without_idling() {
     for seed in 0..40_u64 {
         let mut random = seed;
         let mut below = |bound: u64| everspan_types::splitmix::next(&mut random) % bound;
@@ -130,7 +130,7 @@ fn several_rates_all_hold() {
 }
 
 #[test]
-fn the_rates_of_a_key_replace_those_of_its_limit() {
+fn per_key_rate_overrides_replace_the_default_rates() {
     let mut gated = Gated::with_rate("1/10s + 2/1h");
     let own = [("gold", "3/10s"), ("staff", "unlimited")]
         .map(|(key, rates)| (key.into(), rates.parse().unwrap()));
@@ -142,7 +142,7 @@ fn the_rates_of_a_key_replace_those_of_its_limit() {
 }
 
 #[test]
-fn a_start_does_not_expire_before_an_earlier_one() {
+fn recorded_starts_expire_in_order_when_clock_goes_back() {
     let mut gated = Gated::with_rate("2/10s");
     for (number, seconds) in [(1, 5), (2, 0)] {
         gated.advance_to(seconds);
@@ -153,7 +153,7 @@ fn a_start_does_not_expire_before_an_earlier_one() {
 }
 
 #[test]
-fn a_borrower_waits_its_turn() {
+fn child_that_borrows_a_permit_still_queues_for_the_rate() {
     let mut gated = Gated::with_rate("1/10s");
     gated.call("a", &declaration(1, 1, &[], Hold));
     (2..=3).for_each(|number| gated.call("a", &declaration(number, 1, &[], Wait)));
@@ -167,7 +167,7 @@ fn a_borrower_waits_its_turn() {
 }
 
 #[test]
-fn a_changed_rate_applies_to_the_stored_starts() {
+fn changed_rate_applies_to_already_recorded_starts() {
     let mut gated = Gated::with_rate("1/1h");
     (1..=200).for_each(|number| gated.request("a", request(number)));
     gated.start("a", 1);
@@ -182,7 +182,7 @@ fn a_changed_rate_applies_to_the_stored_starts() {
 }
 
 #[test]
-fn starts_move_with_their_slots_and_idle_keys_leave_nothing() {
+fn rate_state_moves_with_slots_and_idle_keys_leave_no_rows() {
     let (mut one, mut two) = (Gated::with_rate("1/10s"), Gated::new(2, &ShardMap::founded(1)));
     for number in 0..200u64 {
         let key = number.to_string();

@@ -39,7 +39,7 @@ fn has_gate_rows(family: &Family) -> bool {
 }
 
 #[test]
-fn the_newest_run_survives_any_order_and_repetition() {
+fn debounce_keeps_newest_run_despite_reordered_and_duplicate_messages() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let mut family = debounced_family();
         let sent = ["a", "b", "c"].map(|id| start_undelivered(&mut family, id, true));
@@ -54,7 +54,7 @@ fn the_newest_run_survives_any_order_and_repetition() {
 }
 
 #[test]
-fn a_run_that_begins_before_the_request_arrives_is_not_replaced() {
+fn debounce_spares_run_that_began_before_replace_request_arrived() {
     let mut family = debounced_family();
     family.start("a");
     for message in start_undelivered(&mut family, "b", true) {
@@ -67,7 +67,7 @@ fn a_run_that_begins_before_the_request_arrives_is_not_replaced() {
 }
 
 #[test]
-fn a_late_run_is_replaced_only_once_its_successor_cannot_have_begun() {
+fn late_announced_run_is_replaced_only_after_successor_yields_permit() {
     let mut family = debounced_family();
     let late = start_undelivered(&mut family, "a", true);
     let newer = start_undelivered(&mut family, "b", false);
@@ -81,7 +81,7 @@ fn a_late_run_is_replaced_only_once_its_successor_cannot_have_begun() {
 }
 
 #[test]
-fn a_retry_never_runs_after_a_newer_run() {
+fn debounce_replaces_workflow_retry_with_newer_run() {
     for is_queued in [true, false] {
         let mut family = debounced_family();
         family.begin(api::StartWorkflowExecutionRequest {
@@ -113,7 +113,7 @@ fn a_retry_never_runs_after_a_newer_run() {
 }
 
 #[test]
-fn a_terminated_run_does_not_replace_a_late_one() {
+fn terminated_run_does_not_replace_older_run_announced_late() {
     let mut family = debounced_family();
     let late = start_undelivered(&mut family, "a", true);
     let newer = start_undelivered(&mut family, "b", true);
@@ -124,7 +124,7 @@ fn a_terminated_run_does_not_replace_a_late_one() {
 }
 
 #[test]
-fn a_removed_limit_replaces_nothing_and_leaves_no_rows() {
+fn removed_debounce_limit_replaces_no_run_and_leaves_no_rows() {
     let mut family = debounced_family();
     let first = start_undelivered(&mut family, "a", true);
     deliver(&mut family, &first);

@@ -115,7 +115,7 @@ impl TwoLimits {
 }
 
 #[test]
-fn work_under_two_exhausted_rates_keeps_its_turn() {
+fn workflow_under_two_exhausted_rates_keeps_its_queue_position() {
     let mut two = TwoLimits::with_both_exhausted("1/10s", "1/10s");
     two.run_until(45);
     assert_eq!(two.times("both"), [20]);
@@ -124,14 +124,14 @@ fn work_under_two_exhausted_rates_keeps_its_turn() {
 }
 
 #[test]
-fn a_much_slower_shared_rate_does_not_stop_the_other_work_of_a_key() {
+fn slow_shared_rate_does_not_block_other_work_of_the_same_key() {
     let mut two = TwoLimits::with_both_exhausted("1/10s", "1/2m");
     two.run_until(200);
     assert_eq!((two.times("both"), two.longest_gap(["key", "both"])), (vec![130], 10));
 }
 
 #[test]
-fn a_much_slower_rate_of_a_key_delays_a_shared_rate_by_one_period() {
+fn slow_per_key_rate_delays_shared_rate_by_at_most_one_period() {
     let mut two = TwoLimits::with_both_exhausted("1/2m", "1/10s");
     two.run_until(280);
     assert_eq!(two.times("both").len(), 1);
@@ -147,7 +147,7 @@ fn work_that_waits_for_a_rate_holds_no_permit() {
 }
 
 #[test]
-fn work_behind_long_holders_waits_one_period_with_its_permit() {
+fn workflow_behind_long_holders_keeps_permit_for_one_rate_period() {
     let mut two = TwoLimits::with_both_exhausted("43", "1/10s");
     two.run_until(160);
     assert_eq!(two.times("both").len(), 1, "{:?}", two.begun);

@@ -120,7 +120,7 @@ impl Importing {
 }
 
 #[test]
-fn a_run_does_not_begin_while_the_limits_are_unknown() {
+fn imported_run_does_not_begin_while_concurrency_limits_are_unknown() {
     use everspan_types::concurrency::{ConcurrencyLimits, ConcurrencyLookup, ConcurrencySource};
     struct Lagging;
     impl ConcurrencySource for Lagging {
@@ -143,7 +143,7 @@ fn a_run_does_not_begin_while_the_limits_are_unknown() {
 }
 
 #[test]
-fn a_run_does_nothing_until_it_begins() {
+fn imported_run_has_no_tasks_and_rejects_changes_until_begin_step() {
     let mut importing = Importing::new();
     let events = events(false);
     let arrived = importing.begin(7, part(1, &events[..1], false)).unwrap();
@@ -181,7 +181,7 @@ fn a_run_does_nothing_until_it_begins() {
 }
 
 #[test]
-fn closed_runs_and_copies_leave_the_workflow_id_free() {
+fn closed_and_read_only_imports_leave_the_workflow_id_free() {
     let mut importing = Importing::new();
     importing.begin(7, part(1, &events(true), true)).unwrap();
     let kept = importing.step(ImportStep::Keep).unwrap();
@@ -199,7 +199,7 @@ fn closed_runs_and_copies_leave_the_workflow_id_free() {
 }
 
 #[test]
-fn a_replaced_run_does_not_become_the_latest() {
+fn run_imported_as_replaced_does_not_become_the_latest() {
     let mut importing = Importing::new();
     for (run, last_step, latest) in [
         (7, ImportStep::KeepReplaced, None),
@@ -215,7 +215,7 @@ fn a_replaced_run_does_not_become_the_latest() {
 }
 
 #[test]
-fn an_event_that_does_not_fit_is_named() {
+fn import_with_missing_event_fails_and_names_the_event() {
     let mut importing = Importing::new();
     let mut wrong = events(true);
     wrong.remove(1);
@@ -226,7 +226,7 @@ fn an_event_that_does_not_fit_is_named() {
 }
 
 #[test]
-fn the_latest_run_from_files_is_the_same_in_any_order() {
+fn file_imports_choose_the_same_latest_run_in_any_order() {
     for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
         let mut importing = Importing { source: "", ..Importing::new() };
         for second in order {
@@ -240,7 +240,7 @@ fn the_latest_run_from_files_is_the_same_in_any_order() {
 }
 
 #[test]
-fn a_run_from_a_file_takes_the_workflow_id_once_it_is_complete() {
+fn file_import_takes_the_workflow_id_only_when_complete() {
     let complete = || ImportStep::Complete { description: Bytes::new(), parent_run_id: None };
     let mut importing = Importing { source: "", ..Importing::new() };
     importing.begin(7, part(1, &events(true), true)).unwrap();
@@ -256,7 +256,7 @@ fn a_run_from_a_file_takes_the_workflow_id_once_it_is_complete() {
 }
 
 #[test]
-fn a_file_does_not_change_a_run_that_moves() {
+fn file_import_cannot_change_a_run_being_migrated() {
     let mut importing = Importing::new();
     let arrived = importing.begin(7, part(1, &events(false), false)).unwrap();
     importing.source = "";

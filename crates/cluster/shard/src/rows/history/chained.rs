@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_has_at_most_five_bases_and_the_next_row_needs_one_of_them() {
+    fn delta_chain_has_at_most_five_bases_and_next_row_reuses_one() {
         let chain = |n| successors(Some(n), |n| (*n > 0).then(|| base_number(*n)));
         for number in 1..SERIES_MAX {
             assert!(chain(number).count() <= 6, "{number}");

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn only_excess_causes_are_lost() {
+    fn decoding_deep_failure_drops_only_causes_beyond_the_limit() {
         for causes in [0, CAUSES_MAX, 96, 99] {
             let decoded = decode_event(started_event(causes).encode_to_vec().into());
             assert_eq!(decoded, Ok(started_event(causes.min(CAUSES_MAX))), "{causes}");

@@ -80,7 +80,7 @@ fn tasks(shard: &mut Shard, requested_at: Time) -> Vec<u64> {
 }
 
 #[test]
-fn changes_count_once_on_both_sides_of_a_count_in_progress() {
+fn changes_before_and_after_scan_position_are_counted_once() {
     let mut shard = shard();
     change(&mut shard, rows(1, 0..COUNT_STEP * 3 / 2, 3), true);
     assert_eq!(shard.summaries.backlogs(&shard.store, LATER, None), Ok(None));
@@ -96,7 +96,7 @@ fn changes_count_once_on_both_sides_of_a_count_in_progress() {
 }
 
 #[test]
-fn a_quiet_shard_reads_no_row() {
+fn report_does_not_reread_unchanged_queues() {
     let mut shard = shard();
     change(&mut shard, rows(1, 0..3_000, 100), true);
     let before = in_steps(|| long_waits(&mut shard, LATER));
@@ -109,7 +109,7 @@ fn a_quiet_shard_reads_no_row() {
 }
 
 #[test]
-fn a_report_ends_although_all_queues_keep_changing() {
+fn report_finishes_although_all_queues_keep_changing() {
     let (mut shard, mut next) = (shard(), 0);
     let (waiting, _) = in_steps(|| {
         change(&mut shard, rows(1, next..next + 100, 100), true);
@@ -120,7 +120,7 @@ fn a_report_ends_although_all_queues_keep_changing() {
 }
 
 #[test]
-fn a_task_that_never_had_a_row_is_not_subtracted() {
+fn speculative_task_without_row_is_not_subtracted_from_backlog() {
     let mut shard = shard();
     assert!(tasks(&mut shard, LATER).is_empty());
     let task = PendingTask {
@@ -150,7 +150,7 @@ fn a_task_that_never_had_a_row_is_not_subtracted() {
 }
 
 #[test]
-fn an_emptied_queue_is_surveyed_for_a_while() {
+fn emptied_queue_stays_in_metrics_report_until_retention_ends() {
     let mut shard = shard();
     assert!(tasks(&mut shard, LATER).is_empty());
     change(&mut shard, rows(1, 0..1, 1), true);
@@ -165,7 +165,7 @@ fn an_emptied_queue_is_surveyed_for_a_while() {
 }
 
 #[test]
-fn crowded_namespaces_hide_nothing_of_another_and_are_named_as_cut() {
+fn namespaces_with_too_many_queues_are_truncated_without_hiding_others() {
     let (mut shard, crowd) = (shard(), NAMED_MAX + 10);
     for of in [1, 3] {
         change(&mut shard, rows(of, 0..crowd, crowd), true);

@@ -12,7 +12,7 @@ fn micros(n: u64) -> Duration {
 }
 
 #[test]
-fn a_lone_namespace_needs_no_turns() {
+fn single_active_namespace_bypasses_fair_scheduling() {
     let mut turns = CallTurns::<u8, ()>::new(FLOOR);
     assert!(!turns.record_request(T0, 1) && !turns.record_request(T0, 1));
     assert!(turns.record_request(T0, 2));
@@ -33,7 +33,7 @@ fn only_the_namespace_with_too_many_waiting_calls_is_refused() {
 }
 
 #[test]
-fn any_calls_keep_their_order_and_all_get_a_turn() {
+fn random_calls_keep_order_within_namespace_and_none_starves() {
     for seed in 1..=200_u64 {
         let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut below = |n: usize| {
@@ -139,7 +139,7 @@ fn percent(calls: &[Duration], cost: usize) -> u128 {
 }
 
 #[test]
-fn a_quiet_namespace_hardly_feels_a_flood_with_any_disk() {
+fn quiet_namespace_keeps_low_latency_during_flood_at_any_commit_time() {
     for commit in [300, 2_000, 20_000].map(micros) {
         let all = latencies(&[QUIET, FLOOD], commit);
         let median = all[0][all[0].len() / 2];
@@ -149,7 +149,7 @@ fn a_quiet_namespace_hardly_feels_a_flood_with_any_disk() {
 }
 
 #[test]
-fn floods_get_equal_shares_whatever_their_callers_and_costs() {
+fn busy_namespaces_get_equal_shares_regardless_of_callers_and_costs() {
     for other in [ModelLoad { callers: 200, ..FLOOD }, ModelLoad { cost: 10, ..FLOOD }] {
         let all = latencies(&[FLOOD, other], micros(2_000));
         let shares = [percent(&all[0], 1), percent(&all[1], other.cost)];
@@ -159,7 +159,7 @@ fn floods_get_equal_shares_whatever_their_callers_and_costs() {
 }
 
 #[test]
-fn by_default_a_flood_keeps_its_batches_beside_a_quiet_caller() {
+fn default_window_keeps_48_calls_in_progress_beside_a_quiet_namespace() {
     let mut turns = CallTurns::new(FLOOR).with_batching();
     turns.record_request(T0, 1);
     turns.record_request(T0, 2);
