@@ -5,12 +5,14 @@ use everspan_shard::{AuditFindings, BackupAudit};
 use everspan_storage::Batch;
 use everspan_types::ShardId;
 
-/// Checks that no message between the shards of a backup is lost or doubled, and that each slot has one owner.
+/// Checks that no message between the shards of a backup is lost or duplicated, and that each slot has exactly one
+/// owner.
 #[derive(Debug, Default)]
 pub struct RowAudit(BackupAudit);
 
 impl RowAudit {
-    /// Records the next part. It ignores one that is no batch, since the restore refuses that.
+    /// Adds the next part to the audit. A part that does not decode as a batch is ignored, since the restore rejects
+    /// it.
     pub fn record(&mut self, part: &BackupPart) {
         if part.shard > 0
             && let Ok(batch) = Batch::decode(&part.rows)
@@ -19,7 +21,7 @@ impl RowAudit {
         }
     }
 
-    /// The findings after the last part.
+    /// Returns the audit's findings. Call it after the last part.
     #[must_use]
     pub fn finish(&self, info: &BackupInfo) -> AuditFindings {
         self.0.finish(info.shards, info.founded_shards)

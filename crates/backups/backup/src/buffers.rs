@@ -3,24 +3,24 @@
 use bytes::Bytes;
 use everspan_memory::{Account, Claim, Pool, Reservation, budget};
 
-/// Least and most bytes of a buffer.
+/// Minimum and maximum size of a buffer, in bytes.
 const BYTES: (usize, usize) = (2 << 20, 32 << 20);
-/// A buffer takes one part in this many of the budget. A standby has three, and copies of their rows.
+/// A buffer's size is the memory budget divided by this. A standby holds three buffers, plus copies of their rows.
 const BUDGET_PARTS: usize = 64;
-/// An upload has its rows encoded, compressed and in an envelope at the same time.
+/// An upload holds three copies of its rows at once: encoded, compressed, and wrapped in an envelope.
 const UPLOAD_COPIES: usize = 3;
 
-/// Bytes of one buffer. A command has no budget, and gets the most.
+/// The size of one buffer, in bytes. A CLI command has no memory budget, so it gets the maximum.
 pub(crate) fn buffer_bytes() -> usize {
     (budget().limit() / BUDGET_PARTS).clamp(BYTES.0, BYTES.1)
 }
 
-/// The memory for the upload of so many bytes of rows.
+/// The memory to reserve for uploading `bytes` bytes of rows.
 pub(crate) fn upload_claim(bytes: usize) -> Claim {
     Claim::new(Pool::Backup, bytes * UPLOAD_COPIES)
 }
 
-/// Counts a buffer that [`buffer_bytes`] bounds.
+/// Charges the memory budget for one buffer of up to [`buffer_bytes`].
 #[derive(Debug)]
 pub(crate) struct BufferAccount(Account);
 
@@ -47,7 +47,7 @@ impl AsRef<[u8]> for CountedBody {
     }
 }
 
-/// Counts an object until its last slice is dropped.
+/// Wraps `body` so that it counts against the memory budget until its last slice is dropped.
 pub(crate) fn with_memory_accounting(body: Bytes) -> Bytes {
     let _memory = budget().force(Claim::new(Pool::Backup, body.len()));
     Bytes::from_owner(CountedBody { body, _memory })

@@ -1,8 +1,8 @@
 //! The continuous backup: its coordinator, and each node's uploads.
 //!
 //! ```text
-//!  coordinator, where the meta group is led                      each node
-//!    round: check the store ─ survey ─ cut ─ ship ─ manifest ──▶ uploads segments of its logs
+//!  coordinator, on the metadata leader                           each node
+//!    round: check the store ─ report ─ cut ─ ship ─ manifest ──▶ uploads segments of its logs
 //!    snapshots: chooses a replica for each copy ───────────────▶ uploads the pages of its rows
 //!    upkeep: expiry, and checks of the stored objects
 //!    announces the time of the newest restore point ───────────▶ metrics
@@ -54,15 +54,15 @@ use peer_requests::{BackupPeerRequest, EncodedStatus};
 pub use retention::StoredRetention;
 pub use take_over::BackupTakeOver;
 
-/// Most commands that wait for the coordinator.
+/// Capacity of the coordinator's command queue.
 const COMMANDS_MAX: usize = 16;
-/// Limit for the last manifest of a node that stops.
+/// How long a stopping node waits for the final manifest to be written.
 const LAST_MANIFEST_MAX: Duration = Duration::from_secs(2);
-/// Delay between two checks for that manifest.
+/// Interval at which a stopping node checks whether the final manifest has been written.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Limit for the coordinator's status.
+/// Timeout for fetching the backup status from the coordinator.
 const STATUS_MAX: Duration = Duration::from_secs(5);
-/// Limit for a node's report on its check of rows.
+/// Timeout for a node's report on its integrity check.
 const CHECK_REPORT_MAX: Duration = Duration::from_secs(2);
 
 /// One node's part of the continuous backup. Cloning is cheap.
@@ -75,7 +75,7 @@ pub struct ContinuousBackup {
 }
 
 impl ContinuousBackup {
-    /// Starts the node's tasks on the current runtime. Waits for nothing.
+    /// Spawns this node's backup tasks on the current runtime, and returns immediately.
     #[must_use]
     pub fn start(placement: Placement, options: ContinuousOptions) -> Self {
         let checker = Arc::new(RowChecker::new(placement.clone()));
@@ -92,44 +92,45 @@ impl ContinuousBackup {
         Self { context, commands, tasks: Arc::new(Mutex::new(tasks)), checker }
     }
 
-    /// The store, if this node has one.
+    /// The backup storage, if this node has one configured.
     #[must_use]
     pub fn store(&self) -> Option<&ObjectStore> {
         self.context.options.store.as_ref()
     }
 
-    /// This cluster, as its manifests name it.
+    /// This cluster's identity, as recorded in the manifests that it writes.
     #[must_use]
     pub fn writer(&self) -> Writer {
         self.context.writer()
     }
 
-    /// True on the coordinator while the store has a later epoch of the timeline that this cluster wrote.
+    /// Watches for a takeover. On the coordinator, the value is true while the backup storage has a later epoch of the
+    /// timeline that this cluster wrote.
     #[must_use]
     pub fn successor(&self) -> watch::Receiver<bool> {
         self.context.successor.subscribe()
     }
 
-    /// Cuts all shards, and offers the timeline to a standby in the manifest with exactly this number.
+    /// Takes a cut of all shards, and writes manifest `number` as an offer of the primary role to the standby `to`.
     ///
     /// # Errors
-    /// If this node does not lead the meta group, the number is not the next, or a shard has no snapshot. After any
-    /// error, the offer may exist.
+    /// If this node is not the metadata leader, `number` is not the next manifest number, or a shard has no snapshot.
+    /// The offer may have been written despite an error.
     pub async fn hand_over(&self, to: Uuid, number: u64) -> Result<Manifest> {
         self.command(|done| Command::HandOver { to, number, done }).await
     }
 
-    /// On the coordinator, replaces each snapshot that began for a manifest before `up_to`. A repetition changes
-    /// nothing.
+    /// Asks the coordinator to replace every snapshot that was started for a manifest before `up_to`. The call is
+    /// idempotent, and only has an effect on the coordinator's node.
     pub fn renew_snapshots(&self, up_to: u64) {
         // The standby repeats its report.
         let _ = self.commands.try_send(Command::RenewSnapshots { up_to });
     }
 
-    /// The state of the backup, as its coordinator knows it.
+    /// Fetches the backup status from the coordinator.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the meta group has no leader.
+    /// `UNAVAILABLE` if the metadata Raft group has no leader.
     pub async fn status(&self) -> Result<BackupStatus> {
         let Placement { meta, peers, shards, .. } = &self.context.placement;
         if !shards.can_hold() {
@@ -157,7 +158,7 @@ impl ContinuousBackup {
         &self.context.options
     }
 
-    /// Records whether a standby follows. `None` while this node does not watch that.
+    /// Records whether a standby follows this cluster. `None` means that this node is not monitoring standbys.
     pub(crate) fn record_standby(&self, exists: Option<bool>) {
         *self.context.has_standby.lock() = exists;
     }
@@ -185,10 +186,10 @@ impl ContinuousBackup {
         reply.await.map_err(|_| stopped())?
     }
 
-    /// Answers a request of another node.
+    /// Handles a backup request from another node.
     ///
     /// # Errors
-    /// If it is malformed.
+    /// If the request is malformed.
     pub async fn answer(&self, request: Bytes) -> RawResponse {
         let context = &self.context;
         Ok(match wire::from_bytes(&request)? {
@@ -214,8 +215,8 @@ impl ContinuousBackup {
         })
     }
 
-    /// Waits up to two seconds for a restore point with all that the cluster has acknowledged. A node of a cluster
-    /// calls it before it leaves, since the majority may go with it.
+    /// Waits up to two seconds for a restore point that covers everything the cluster has acknowledged. A node calls
+    /// this before it leaves a cluster, since the cluster may lose its majority without it.
     pub async fn flush(&self) {
         let (context, since) = (&self.context, everspan_clock::now());
         let Placement { meta, peers, shards, .. } = &context.placement;
@@ -248,7 +249,8 @@ impl ContinuousBackup {
         }
     }
 
-    /// Ends the node's tasks. A single node first writes a last manifest, if the store answers within two seconds.
+    /// Stops this node's backup tasks. A single-node cluster first writes a final manifest, if the backup storage
+    /// responds within two seconds.
     pub async fn stop(&self) {
         if self.store().is_some() && self.context.placement.peers.is_alone() {
             let last = timeout(LAST_MANIFEST_MAX, self.command(|done| Command::Finish { done }));

@@ -16,37 +16,39 @@ use tonic::Status;
 use tracing::info;
 use uuid::Uuid;
 
-/// Size of a part in bytes, without its last row.
+/// A part is sent once its rows reach this many bytes.
 const PART_BYTES: usize = 1 << 20;
-/// Most bytes per second read from one shard, so that its replica can keep working.
+/// Maximum read rate from one shard, so that its replica can keep working.
 const BYTES_PER_SECOND: f64 = 64e6;
 /// Attempts to copy a shard before the backup fails.
 const TRIES_MAX: usize = 20;
 /// Delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Shortest and longest delay before the next request for changes, after one without any.
+/// Backoff between polls for changes while a shard has none.
 const POLL_DELAYS: Backoff = Backoff::from_millis(10, 2_000);
-/// Interval between requests while no changes are wanted. They show the replica that the copier still exists.
+/// Interval between requests while the copier needs no changes. They tell the replica that the copier still exists.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a replica may lack new entries before a cut. After that, its log may not be receiving any.
+/// How long a copier waits for a replica to get new entries up to a cut. After that, it assumes that the replica's log
+/// is stalled.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 
-/// What the backup wants of its copiers.
+/// The current instruction from a full backup to its copiers.
 pub(super) enum CopyGoal {
     /// Send all changes.
     Follow,
-    /// Send none: a cut is being taken, and they may lie after it.
+    /// Send no changes: a cut is being taken, and they might come after it.
     Pause,
-    /// Send the changes up to the cut with this number.
+    /// Send the changes up to the cut with this number. The map has each shard's last entry.
     Cut(u64, BTreeMap<ShardId, CopyEnd>),
     Done,
 }
 
-/// The last log entry of a copy.
+/// Identifies the log entry at which a shard's copy ends.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum CopyEnd {
     Index(u64),
-    /// The first with a cut's row of at least this number. Only for nodes whose protocol cannot hold shards.
+    /// The first entry that writes a cut marker row with at least this number. Only for clusters whose protocol cannot
+    /// pause commits for a cut.
     Row(u64),
 }
 
@@ -55,14 +57,14 @@ pub(super) enum CopyEnd {
 struct CopyPosition {
     /// Index of the last entry that was sent.
     after: u64,
-    /// The pages may have the rows of entries up to this index.
+    /// The pages copied so far may reflect log entries up to this index.
     paged: u64,
-    /// Number of the last cut's row that was sent.
+    /// Number of the last cut marker row that was sent.
     row: u64,
 }
 
 impl CopyPosition {
-    /// True if the copy can no longer end there.
+    /// True if the copy has already gone past `end`, and so cannot stop there.
     fn has_passed(&self, end: CopyEnd) -> bool {
         match end {
             CopyEnd::Index(last) => self.after.max(self.paged) > last,
@@ -70,7 +72,7 @@ impl CopyPosition {
         }
     }
 
-    /// The rows of the changes up to `end`, and whether they reach it.
+    /// Advances over `changes` up to `end`. Returns their merged rows, and whether `end` was reached.
     fn advance(&mut self, changes: &Changes, end: Option<CopyEnd>) -> Result<(Batch, bool)> {
         let last = if let Some(CopyEnd::Index(last)) = end { last } else { u64::MAX };
         let mut rows = Batch::default();
@@ -99,13 +101,13 @@ pub(super) enum CopyStep {
     Copied,
     /// Everything up to the cut with this number has been sent.
     Cut(u64),
-    /// Changes after the cut with this number have been sent too, so the cut is missed.
+    /// Changes after the cut with this number were already sent, so the copy cannot end at that cut.
     Missed(u64),
     /// The shard cannot be copied.
     Failed(Error),
 }
 
-/// Copies one shard.
+/// Copies one shard for a full backup.
 pub(super) struct Copier {
     pub(super) shard: ShardId,
     pub(super) shards: Shards,
@@ -157,8 +159,8 @@ impl Copier {
         self.parts.send(Ok(part)).await.map_err(|_| client_gone_error())
     }
 
-    /// Sends rows and deletions in parts. Histories leave uncompressed, so that a cluster without compression can restore
-    /// them.
+    /// Sends rows and deletions, split into parts. Histories are decompressed first, so that a cluster without
+    /// compression can restore them.
     async fn send_rows(&mut self, rows: Batch) -> Result<()> {
         let (mut part, mut size) = (Batch::default(), 0);
         let mut rows = rows.ops.into_iter().filter(|(key, _)| !is_local_row(key)).peekable();
@@ -175,7 +177,7 @@ impl Copier {
         Ok(())
     }
 
-    /// Copies from the replica on one node. The permit ends with the last row.
+    /// Copies the shard from its replica on `node`. The `permit` is released after the last page of rows.
     async fn copy(&mut self, node: u64, permit: OwnedSemaphorePermit) -> Result<()> {
         let (shard, copy, shards) = (self.shard, Uuid::new_v4(), self.shards.clone());
         let (mut permit, mut goal) = (Some(permit), self.goal.clone());

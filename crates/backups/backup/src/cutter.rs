@@ -9,30 +9,31 @@ use everspan_storage::Batch;
 use everspan_types::Result;
 use futures::FutureExt;
 
-/// The meta group before the shards are cut.
+/// The state of the metadata Raft group just before the shards are cut.
 pub(crate) struct CutStart {
     pub(crate) snapshot: Arc<Snapshot>,
     rows: Arc<Vec<(Bytes, Bytes)>>,
 }
 
-/// Reads the meta group's rows only after they have changed.
+/// Provides the metadata Raft group's rows for cuts, and caches them until they change.
 #[derive(Default)]
 pub(crate) struct Cutter {
-    /// The rows, and a future that is ready once they are outdated.
+    /// The cached rows, and a future that is ready once they are outdated.
     rows: Option<(Arc<Vec<(Bytes, Bytes)>>, Pin<Box<dyn Future<Output = ()> + Send + Sync>>)>,
-    /// The last result of two equal readings.
+    /// The rows and their encoding from the last cut, if they did not change during it.
     encoded: Option<(Arc<Vec<(Bytes, Bytes)>>, Bytes)>,
 }
 
 impl Cutter {
-    /// Call this before the shards are cut.
+    /// Captures the metadata. Call this before the shards are cut.
     pub(crate) async fn begin(&mut self, placement: &Placement) -> Result<CutStart> {
         let snapshot = placement.meta.snapshot().clone();
         Ok(CutStart { snapshot, rows: self.meta_rows(placement).await? })
     }
 
-    /// The meta group's rows for a cut of so many shards, as an encoded batch. None if the shards or the cluster's
-    /// role have changed. After the cut, the caller must first confirm that this node's rows are current.
+    /// Returns the metadata Raft group's rows as of a cut of `shards` shards, as an encoded batch. Returns `None` if
+    /// the shard layout or the cluster's role has changed since `start`. Between the cut and this call, the caller must
+    /// confirm that this node's rows are current.
     pub(crate) async fn finish(
         &mut self,
         placement: &Placement,

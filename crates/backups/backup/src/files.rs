@@ -30,7 +30,7 @@ use everspan_storage::dirs;
 /// Format that this release writes and reads.
 const FORMAT: u32 = 1;
 const MANIFEST: &str = "backup.json";
-/// Most files of shards that are read in turns.
+/// Maximum number of shard files that are open and read in rotation.
 const OPEN_FILES_MAX: usize = 16;
 
 /// Reasons why a backup cannot be read.
@@ -42,22 +42,22 @@ pub enum BackupError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The file is something else.
+    /// The file is not a backup.
     #[error("{} is not a backup", path.display())]
     NoFile { path: PathBuf },
-    /// A backup in one file is damaged.
+    /// A single-file backup is damaged.
     #[error("the backup {} is damaged: {reason}", dir.display())]
     Damaged { dir: PathBuf, reason: String },
     /// The backup has the format of another release.
     #[error("the backup {} has format {found}, but this release reads only format {FORMAT}", dir.display())]
     Format { dir: PathBuf, found: u32 },
-    /// The backup is damaged.
+    /// A file in the backup's directory is damaged.
     #[error("the backup {} is damaged: {part}: {reason}", dir.display())]
     Part {
         dir: PathBuf,
         /// Name of the damaged file.
         part: String,
-        /// The damage.
+        /// Description of the damage.
         reason: String,
     },
 }
@@ -70,11 +70,11 @@ pub struct Manifest {
     pub info: BackupInfo,
     /// Files of the backup, by name.
     pub parts: BTreeMap<String, Part>,
-    /// CRC-32 of this file with 0 in this field.
+    /// CRC-32 of the manifest's JSON, computed with this field set to 0.
     sum: u32,
 }
 
-/// A file of a backup.
+/// The size and checksum of one file of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// Number of the shard; 0 for the cluster's own state.
@@ -85,14 +85,14 @@ pub struct Part {
 }
 
 impl Part {
-    /// An empty part.
+    /// The entry of an empty file for `shard`.
     pub(super) fn new(shard: u32) -> Self {
         Self { shard, ..Self::default() }
     }
 }
 
 impl Manifest {
-    /// The description of a backup with these parts.
+    /// Builds the manifest of a backup with these files, including its checksum.
     pub(super) fn new(info: BackupInfo, parts: impl Iterator<Item = Part>) -> io::Result<Self> {
         let parts = parts.map(|part| (name(part.shard), part)).collect();
         Self { format: FORMAT, info, parts, sum: 0 }.with_checksum()
@@ -162,7 +162,7 @@ impl BackupWriter {
         Ok(Self { dir, unfinished, parts, is_finished: false })
     }
 
-    /// Writes a part.
+    /// Appends a part to its shard's file. A part that begins a copy truncates the file first.
     pub fn take(&mut self, part: &BackupPart) -> io::Result<()> {
         let path = self.unfinished.join(name(part.shard));
         if part.begins {
@@ -237,19 +237,19 @@ pub struct BackupReader {
     dir: PathBuf,
     /// Description of the backup.
     pub manifest: Manifest,
-    /// If the backup is in one file.
+    /// Set if the backup is a single file rather than a directory.
     file: Option<OneFile>,
 }
 
 impl BackupReader {
-    /// Opens a backup: a directory, or a file that the web page saved. Only [`BackupReader::read`] reads the files of a
-    /// directory.
+    /// Opens a backup: a directory, or a single file saved by the web UI. A directory's data files are not read until
+    /// [`BackupReader::read`].
     pub fn open(dir: &Path) -> Result<Self, BackupError> {
         if dir.is_file() {
             let (file, manifest) = OneFile::open(dir)?;
             return Ok(Self { dir: dir.to_owned(), manifest, file: Some(file) });
         }
-        /// The field that every format has.
+        /// The only field that the manifests of all formats share.
         #[derive(Deserialize)]
         struct ManifestFormat {
             format: u32,
@@ -290,9 +290,9 @@ impl BackupReader {
         Ok(Self { dir: dir.to_owned(), manifest, file: None })
     }
 
-    /// Passes all parts to `take`, with their size on disk. The shards take turns, so that a restore fills them side by
-    /// side, and the parts of each are in order. It may pass some parts before it finds damage.
-    /// `take` returns false to stop.
+    /// Passes all parts to `take`, with their size on disk. Shards are interleaved, so that a restore fills them in
+    /// parallel, and each shard's parts are in order. Some parts may be passed before damage is found. `take` returns
+    /// false to stop.
     pub fn read(&self, mut take: impl FnMut(BackupPart, u64) -> bool) -> Result<(), BackupError> {
         if let Some(file) = &self.file {
             return file.read(&self.dir, take);
@@ -328,7 +328,7 @@ impl BackupReader {
     }
 }
 
-/// The file of one shard, while it is read.
+/// An open shard file, with its read position and running checksum.
 struct PartFile<'a> {
     part: &'a Part,
     file: BufReader<File>,

@@ -9,13 +9,14 @@ use futures::future::try_join_all;
 
 use crate::layout::SourceLayout;
 
-/// The mark of a shard that the primary does not have.
+/// The manifest number recorded for a standby's shard that the primary does not have.
 const SURPLUS: u64 = 0;
 
-/// The right to change a standby. The steps of an earlier follower fail wherever a later one has been. Cloning is cheap.
+/// A handle for writing the primary's data to a standby. A newer follower fences older ones on every shard that it has
+/// reached. Cloning is cheap.
 ///
-/// All methods fail with `FAILED_PRECONDITION` if the cluster is no standby or has a later follower, and with
-/// `UNAVAILABLE` while a shard or the meta group has no leader. All may be repeated.
+/// All methods are safe to retry. They fail with `FAILED_PRECONDITION` if the cluster is not a standby or has a newer
+/// follower, and with `UNAVAILABLE` while a shard or the metadata Raft group has no leader.
 #[derive(Clone, Debug)]
 pub struct Follower {
     placement: Placement,
@@ -24,7 +25,7 @@ pub struct Follower {
 
 #[allow(clippy::missing_errors_doc, reason = "the type names them")]
 impl Follower {
-    /// Becomes the latest follower of all shards, once they are frozen.
+    /// Waits until all shards are frozen, and registers a new follower with each, which fences older followers.
     pub async fn begin(placement: &Placement) -> Result<Self> {
         let number = placement.meta.cut().await?;
         if !matches!(placement.meta.snapshot().role, ClusterRole::Standby { .. }) {
@@ -36,7 +37,7 @@ impl Follower {
         Ok(follower)
     }
 
-    /// Later followers have greater numbers.
+    /// The follower's fencing number. Newer followers have greater numbers.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
@@ -46,7 +47,7 @@ impl Follower {
         try_join_all(shards.into_iter().map(|shard| self.position(shard))).await.map(drop)
     }
 
-    /// Creates those of the shards up to `count` that are missing, frozen.
+    /// Creates any missing shards with numbers up to `count`. They start frozen.
     pub async fn add_shards(&self, count: u32) -> Result<()> {
         let placement = &self.placement;
         let mut added = SourceLayout::new(placement.founded, count)?.added_shards(placement);
@@ -65,13 +66,13 @@ impl Follower {
         self.fence(shards).await
     }
 
-    /// How far a shard has followed.
+    /// Returns how much of the primary's backup a shard has applied.
     pub async fn position(&self, shard: ShardId) -> Result<ShardProgress> {
         self.step(shard, FollowStep::Position).await
     }
 
-    /// Deletes all rows of a shard, which refuses reads until its next mark. The primary's timeline was founded with
-    /// `founded_shards`.
+    /// Deletes all rows of a shard, which then rejects reads until the next [`Self::mark`]. `founded_shards` is the
+    /// initial shard count of the primary's timeline.
     pub async fn wipe(&self, shard: ShardId, founded_shards: u32) -> Result<()> {
         let layout = SourceLayout::new(founded_shards, founded_shards)?;
         let first_rows = layout.first_rows(&self.placement, shard).unwrap_or_default().encode();
@@ -81,8 +82,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Writes an encoded batch at once, unless the shard has it. `manifest` is 0 for a snapshot. The parts of a shard
-    /// count from 0 in each manifest.
+    /// Writes an encoded batch atomically, unless the shard already has it. `manifest` is 0 for a snapshot. `part`
+    /// counts a shard's batches from 0 within each manifest.
     pub async fn apply(&self, shard: ShardId, manifest: u64, part: u64, rows: Bytes) -> Result<()> {
         self.step(shard, FollowStep::Rows { manifest, part, rows }).await.map(drop)
     }
@@ -92,8 +93,8 @@ impl Follower {
         self.step(shard, FollowStep::Mark { manifest }).await
     }
 
-    /// Replaces the meta group's rows by those of a manifest with so many `shards`. Further shards of this cluster get
-    /// no slots.
+    /// Replaces the metadata Raft group's rows with those of a manifest that has `shards` shards. Any additional shards
+    /// of this cluster are emptied, and get no slots.
     pub async fn apply_meta(
         &self,
         rows: Vec<(Bytes, Bytes)>,

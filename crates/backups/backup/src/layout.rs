@@ -13,7 +13,7 @@ use everspan_shard::{SHARDS_MAX, founding_rows};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, founding};
 
-/// The shards of the cluster that wrote a backup.
+/// The initial and current shard counts of the cluster that wrote a backup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SourceLayout {
     founded: u32,
@@ -33,7 +33,7 @@ impl SourceLayout {
         Ok(Self { founded, shards })
     }
 
-    /// The shards beyond this cluster's founding, with the nodes where they start.
+    /// The backup's shards beyond this cluster's initial shard count, with the nodes on which to create them.
     pub(crate) fn added_shards(self, placement: &Placement) -> BTreeMap<ShardId, Vec<u64>> {
         let states = placement.meta.snapshot().states(&placement.founders);
         let up = states.into_iter().filter(|(_, state)| *state == MemberState::Up);
@@ -42,12 +42,14 @@ impl SourceLayout {
         added.map(|id| (id, founding(&up, id))).collect()
     }
 
-    /// The rows that a shard needs before those of the backup, if any.
+    /// The rows that record a shard's original slots, to be written before the backup's rows. `None` if both clusters
+    /// were created with the same shard count.
     pub(crate) fn first_rows(self, placement: &Placement, shard: ShardId) -> Option<Batch> {
         (self.founded != placement.founded).then(|| founding_rows(shard, self.founded))
     }
 
-    /// The backup's meta rows for this cluster.
+    /// Adapts the backup's metadata rows to this cluster. If the initial shard counts differ, it adds an explicit slot
+    /// map.
     pub(crate) fn meta_rows(
         self,
         placement: &Placement,

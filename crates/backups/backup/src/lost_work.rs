@@ -19,27 +19,28 @@ use uuid::Uuid;
 
 use crate::restore_points::Timeline;
 
-/// Limits of one search, for which an operator waits during an outage.
+/// Timeout of one search, since an operator waits for it during an outage. `ROW_BYTES_MAX` limits the bytes it reads.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
 const ROW_BYTES_MAX: usize = 256 << 20;
-/// Objects that are read ahead.
+/// Number of manifests to prefetch. `SEGMENTS_AHEAD` is the same for segments.
 const MANIFESTS_AHEAD: usize = 16;
 const SEGMENTS_AHEAD: usize = 4;
 
 type SearchResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
-/// What a cluster lacks.
+/// Which changes a cluster has lost.
 #[derive(Clone, Debug)]
 pub enum Loss {
-    /// What earlier owners of the store changed after this restore point.
+    /// The changes that earlier owners of the backup storage made after this time.
     After(Time),
-    /// The entries of its own shards after these indices.
+    /// The entries of the cluster's own shard logs after these indices.
     Entries(BTreeMap<ShardId, u64>),
     Shard(ShardId),
 }
 
 impl Loss {
-    /// True if the search needs neither the segments of this manifest nor earlier ones.
+    /// True if the lost changes all come after `manifest`, so that the search needs neither its segments nor earlier
+    /// ones.
     fn begins_after(&self, me: Uuid, manifest: &Manifest, newest: &Manifest) -> bool {
         match self {
             Self::After(time) => manifest.taken_at <= *time,
@@ -68,9 +69,9 @@ impl Loss {
 #[derive(Default)]
 struct LossSearch {
     meta: Meta,
-    /// Runs that began later are new.
+    /// Runs that started after this time are listed as new.
     since: Time,
-    /// The time of the newest manifest that counts.
+    /// The time of the newest manifest that the search includes.
     until: Option<Time>,
     runs: BTreeMap<ShardId, LoggedRuns>,
     bytes: usize,
@@ -156,8 +157,8 @@ impl LossSearch {
     }
 }
 
-/// Searches the backup of the cluster `me`. The page's restore point is the backup's last, and its omissions have any
-/// failure.
+/// Lists the executions that `loss` affects, from the backup of the cluster with ID `me`. In the result, `moment` is
+/// the time of the newest manifest searched, and `omissions` describes any failure.
 pub fn lost_work(store: ObjectStore, me: Uuid, loss: Loss) -> BoxFuture<'static, UnshippedPage> {
     async move {
         let (timeline, mut search) = (Timeline::new(store), LossSearch::default());

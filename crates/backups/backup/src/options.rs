@@ -8,37 +8,37 @@ use everspan_objects::{ObjectStore, StoreOptions};
 /// The settings of a continuous backup.
 #[derive(Clone, Debug)]
 pub struct ContinuousOptions {
-    /// `None` switches the backup off.
+    /// The backup storage. `None` disables the continuous backup.
     pub store: Option<ObjectStore>,
-    /// True if the cluster's first role is that of a standby.
+    /// True if the cluster starts as a standby when it has no recorded role.
     pub begins_as_standby: bool,
     pub is_encrypted: bool,
     /// Time between two cuts.
     pub interval: Duration,
-    /// How long restore points stay restorable.
+    /// The retention period of restore points.
     pub keep: Duration,
     /// Bytes of rows at which a segment or a part of a snapshot is full.
     pub object_bytes: usize,
-    /// Most bytes of entries that this node's log keeps for the backup.
+    /// Maximum bytes of entries that this node's log retains for the backup.
     pub kept_log_bytes_max: usize,
     /// Name of the cluster.
     pub name: String,
-    /// Where clients reach it.
+    /// The address at which clients reach the cluster.
     pub address: String,
-    /// How to reach `store`, and a former one.
+    /// Access options for `store`, also used for previously configured backup storage.
     pub store_options: StoreOptions,
-    /// How long a primary takes changes after its last heartbeat. Zero is without a limit.
+    /// How long a primary accepts writes after its last heartbeat. Zero means no limit.
     pub lease: Duration,
-    /// The stores of archives, which get heartbeats too.
+    /// The archive storage locations, which also receive ownership heartbeats.
     pub archive_stores: Vec<ObjectStore>,
-    /// `archive.interval_ms`.
+    /// The setting `archive.interval_ms`.
     pub archive_interval: Duration,
-    /// Identifies the data directory until the machine restarts.
+    /// An ID of this node's data directory, valid until the machine restarts. It tells a restart from a clone.
     pub origin: String,
 }
 
 impl ContinuousOptions {
-    /// The cluster's role, if it is one that writes.
+    /// The cluster's role, or `None` if that role writes no backup.
     pub(crate) fn writing_role(&self, snapshot: &Snapshot) -> Option<ClusterRole> {
         let writes = match snapshot.role {
             ClusterRole::Primary { .. } => snapshot.has_stored_role() || !self.begins_as_standby,
@@ -48,7 +48,7 @@ impl ContinuousOptions {
         writes.then(|| snapshot.role.clone())
     }
 
-    /// The first claim to a store, if the settings have that.
+    /// An initial ownership claim for the storage `name`. `None` if the settings do not configure that storage.
     pub(crate) fn new_claim(&self, name: &StoreName) -> Option<StoreClaim> {
         let (store, endpoint) = match name {
             StoreName::Backup => (self.store.as_ref()?, self.store_options.server()),
@@ -59,7 +59,7 @@ impl ContinuousOptions {
         Some(StoreClaim { url: store.url().to_owned(), endpoint, ..StoreClaim::default() })
     }
 
-    /// True if the settings still name the store of a claim.
+    /// True if the settings still point to the URL and endpoint in `claim`.
     pub(crate) fn names(&self, name: &StoreName, claim: &StoreClaim) -> bool {
         self.new_claim(name)
             .is_some_and(|new| new.url == claim.url && new.endpoint == claim.endpoint)

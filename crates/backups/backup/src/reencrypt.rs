@@ -12,27 +12,27 @@ use serde::Serialize;
 
 use crate::{ownership::HEARTBEATS, standby_record};
 
-/// Objects that are rewritten at a time.
+/// Number of objects that are rewritten concurrently.
 const AT_ONCE: usize = 8;
 
-/// What [`reencrypt`] has done.
+/// The result of [`reencrypt`].
 #[derive(Debug, Default, Serialize)]
 pub struct Reencryption {
-    /// ID of the first key.
+    /// ID of the first key in the key file, with which the objects are now encrypted.
     pub key: String,
     pub rewritten: u64,
-    /// Objects that had the first key already.
+    /// Number of objects that were already encrypted with that key.
     pub unchanged: u64,
-    /// Rewritten objects that appeared during the call: a node still encrypts with an older key.
+    /// Number of rewritten objects that appeared during the call. If nonzero, a node still encrypts with an older key.
     pub late: u64,
     /// The errors of objects that are damaged, or whose key is unknown.
     pub unreadable: Vec<String>,
 }
 
-/// Rewrites each object that lacks the first key. `on_progress` is called after each object.
+/// Rewrites each object that is not encrypted with the key file's first key. `on_progress` is called after each object.
 ///
 /// # Errors
-/// If the store fails. [`StoreError::Invalid`] if nothing shows that the cluster knows the first key.
+/// If the storage fails. [`StoreError::Invalid`] if no recent object shows that the cluster has that key.
 pub async fn reencrypt(
     store: &ObjectStore,
     on_progress: &mut dyn FnMut(&Reencryption),

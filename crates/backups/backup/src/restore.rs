@@ -27,18 +27,19 @@ use uuid::Uuid;
 use crate::buffers::{BufferAccount, buffer_bytes};
 use crate::layout::SourceLayout;
 
-/// With this header, a frozen restore keeps the runs that were erased since. A temporary node shows a backup as it is.
+/// A request header that makes a frozen restore keep the runs that were erased after the backup. A temporary node uses
+/// it to show a backup unchanged.
 pub const KEEPS_ERASED_HEADER: &str = "everspan-keeps-erased";
 
-/// Most parts that wait or are being written.
+/// Maximum number of parts that are queued or being written.
 const BUFFER_PARTS: usize = 1_024;
 /// How long a new cluster may take to agree on its protocol.
 const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between two checks of the protocol.
 const PROTOCOL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Fills the cluster with the parts of a backup. If `is_frozen`, it then only answers reads until [`thaw`].
-/// `before_start` runs once the meta group has its rows, and before the shards start.
+/// Restores a backup from `parts` into this cluster. If `is_frozen`, the cluster then serves only reads until [`thaw`].
+/// `before_start` runs after the metadata is restored, and before the shards start.
 pub async fn restore(
     placement: &Placement,
     mut parts: Streaming<BackupPart>,
@@ -98,10 +99,10 @@ pub async fn restore(
     Ok(Restored { shards: info.shards })
 }
 
-/// Lets a cluster run that was restored frozen. False if it was running before.
+/// Unfreezes a cluster that was restored frozen. Returns false if it was already running.
 ///
 /// # Errors
-/// `FAILED_PRECONDITION` if it takes no changes for another reason, or its restore is unfinished.
+/// `FAILED_PRECONDITION` if it rejects writes for another reason, or its restore is unfinished.
 pub async fn thaw(placement: &Placement) -> Result<bool> {
     let meta = &placement.meta;
     meta.catch_up().await?;
@@ -157,7 +158,7 @@ async fn check_protocol(placement: &Placement, info: &BackupInfo, is_frozen: boo
     Ok(())
 }
 
-/// The parts of one shard. It takes one at a time, in order.
+/// The queue of parts for one shard. They are written one at a time, in order.
 #[derive(Default)]
 struct ShardParts {
     /// The number of the next part.
@@ -172,7 +173,7 @@ struct RestoreAttempt<'a> {
     backup: Uuid,
     attempt: Uuid,
     shards: BTreeMap<ShardId, ShardParts>,
-    /// Each returns its shard and its bytes.
+    /// The writes in progress. Each yields its shard and its size in bytes.
     writes: FuturesUnordered<BoxFuture<'a, Result<(ShardId, usize)>>>,
     buffered_parts: usize,
     buffered_bytes: usize,
@@ -194,7 +195,7 @@ impl<'a> RestoreAttempt<'a> {
         }
     }
 
-    /// The backup's shards, and further ones that this cluster was founded with.
+    /// The IDs of the backup's shards, and of any additional shards with which this cluster was created.
     fn all(&self) -> impl Iterator<Item = ShardId> + use<> {
         (1..=self.layout.shards.max(self.placement.founded)).map(ShardId)
     }
@@ -268,7 +269,7 @@ impl<'a> RestoreAttempt<'a> {
         try_join_all(self.all().map(|id| shards.fill(id, Fill::Full { attempt }))).await.map(drop)
     }
 
-    /// Starts all shards, frozen if the role says so.
+    /// Starts all shards. They stay frozen if the cluster's role is frozen.
     async fn end(self, is_frozen: bool, before_start: BoxFuture<'_, ()>) -> Result<()> {
         let placement = self.placement;
         placement.meta.catch_up().await?;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use everspan_types::{Error, Result};
 use tokio::time::{Instant, sleep};
 
-/// Repeats `attempt` while its outcome is transient, and returns the last outcome. The deadline cancels no attempt.
+/// Repeats `attempt` until `is_transient` is false or the deadline has passed, and returns the last outcome. A running
+/// attempt is never canceled.
 pub(crate) async fn retry_until<F: Future>(
     deadline: Instant,
     pause: Duration,

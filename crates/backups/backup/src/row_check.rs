@@ -15,48 +15,48 @@ use tokio::{
 use tracing::info;
 use uuid::Uuid;
 
-/// The most refills within [`REFILL_WINDOW`]. A disk that needs more keeps damaging rows.
+/// Maximum number of repairs from the backup within [`REFILL_WINDOW`]. A disk that needs more is considered faulty.
 const REFILLS_MAX: usize = 3;
 const REFILL_WINDOW: Duration = Duration::from_secs(24 * 3_600);
-/// The most requests that a node remembers. A forgotten one costs another check.
+/// Maximum number of check IDs that a node remembers. Polling a forgotten ID starts another check.
 const REQUESTS_MAX: usize = 16;
-/// Attempts to read a page of rows, and the delay between them.
+/// Maximum retries of reading a page of rows. `READ_RETRY_DELAY` is the delay between them.
 const READS_MAX: u32 = 200;
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Delay after a failed check.
 const CHECK_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// How far a node is with a check.
+/// The progress of an integrity check on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CheckProgress {
     Running,
-    /// The node's replicas know of all their damage.
+    /// The check has finished, and the node's replicas have recorded any damage.
     Done,
-    /// The node tries again later.
+    /// The check failed with this error. The node retries later.
     Failed(String),
 }
 
-/// A node's answer about a check.
+/// A node's response to a poll of an integrity check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckReport {
     pub(crate) progress: CheckProgress,
-    /// See [`RepairState::blocker`]. Only the meta leader has one.
+    /// Why repairs are not succeeding; see [`RepairState::blocker`]. Only the metadata leader reports this.
     pub(crate) repair_blocker: Option<String>,
 }
 
-/// Who waits for a check. A restart forgets this together with the damage, so the node then checks again.
+/// The requested integrity checks. A restart loses both these and the known damage, so the node then checks again.
 #[derive(Debug, Default)]
 struct CheckRequests {
     is_due_after_start: bool,
-    /// Newest first.
+    /// The IDs of recent requests, newest first.
     ids: VecDeque<Uuid>,
-    /// So many of them wait.
+    /// How many of the newest `ids` still wait for a check.
     pending: usize,
     failure: Option<String>,
 }
 
 impl CheckRequests {
-    /// Returns true if the ID is new.
+    /// Records a request for a check. Returns true if its ID is new.
     fn add(&mut self, id: Uuid) -> bool {
         let is_new = !self.ids.contains(&id);
         if is_new {
@@ -75,14 +75,14 @@ impl CheckRequests {
         }
     }
 
-    /// Ends a check that began when `pending` requests waited. It is too old for any later one.
+    /// Completes the `pending` requests that were waiting when the check began. Later requests need another check.
     fn finish(&mut self, pending: usize) {
         self.pending -= pending;
         (self.is_due_after_start, self.failure) = (false, None);
     }
 }
 
-/// Checks this node's rows after its start as a standby, and on request.
+/// Runs integrity checks of this node's rows, after it starts as a standby and on request.
 #[derive(Debug)]
 pub(crate) struct RowChecker {
     placement: Placement,
@@ -98,7 +98,7 @@ impl RowChecker {
         Self { placement, requests: watch::Sender::new(requests), repairs: Mutex::default() }
     }
 
-    /// Reports on a check, and begins it if the ID is new. None is the check after the start.
+    /// Reports the progress of check `id`, and starts it if the ID is new. `None` refers to the check at startup.
     pub(crate) fn poll(&self, id: Option<Uuid>) -> CheckReport {
         self.requests.send_if_modified(|requests| id.is_some_and(|id| requests.add(id)));
         let blocker = self.repairs.lock().blocker(Instant::now());
@@ -108,12 +108,12 @@ impl RowChecker {
         }
     }
 
-    /// Why the last attempt of a check has failed, until one succeeds or a new request comes.
+    /// The error of the last failed check. A successful check or a new request clears it.
     pub(crate) fn failure(&self) -> Option<String> {
         self.requests.borrow().failure.clone()
     }
 
-    /// Runs the checks. A new request begins the running one again, which then serves both.
+    /// Runs the requested checks. A new request restarts the running check, which then serves both requests.
     pub(crate) async fn run(&self) {
         let mut requests = self.requests.subscribe();
         loop {
@@ -167,8 +167,9 @@ pub(crate) fn unreplicated_shards(placement: &Placement) -> Vec<ShardId> {
     routes.shards().filter(|shard| routes.replicas(*shard).len() <= 1).collect()
 }
 
-/// Reads all rows of this node's replica of a shard, or of the meta group, which then knows of any damage. Each pause is
-/// `rest_factor` times as long as the read before it. Fails if rows stay unread for another reason than damage.
+/// Reads all rows of this node's replica of `shard`, or of the metadata Raft group if `None`, so that the replica
+/// detects any damage. After each read it pauses `rest_factor` times as long. Fails if rows cannot be read for a reason
+/// other than damage.
 pub(crate) async fn check_rows(
     placement: &Placement,
     shard: Option<ShardId>,
@@ -207,12 +208,12 @@ async fn is_damaged_or_gone(placement: &Placement, shard: Option<ShardId>) -> bo
     replicas.iter().all(|replica| replica.shard != shard || replica.is_damaged)
 }
 
-/// The repairs that this node has made as the meta leader.
+/// Tracks this node's repairs as the metadata leader, to limit how often they run.
 #[derive(Debug, Default)]
 pub(crate) struct RepairState {
     /// Why the last attempt failed, and when the next one is due.
     pub(crate) failure: Option<(String, Instant)>,
-    /// The times of the last refills, newest first.
+    /// The times of the most recent repairs from the backup, newest first.
     refills: Vec<Instant>,
 }
 
@@ -230,7 +231,7 @@ impl RepairState {
         !self.is_exhausted(now) && self.failure.as_ref().is_none_or(|(_, due)| now >= *due)
     }
 
-    /// Why waiting for a repair may not help, if so.
+    /// Why repairs are not succeeding, if so: there were too many in a day, or the last one failed.
     pub(crate) fn blocker(&self, now: Instant) -> Option<String> {
         if self.is_exhausted(now) {
             return Some(format!(

@@ -37,21 +37,21 @@ const PARTS_MAX: usize = 4;
 /// Number of shards copied at the same time, each with a page in memory. The others wait without an open
 /// copy, because a replica keeps changes only while a copier requests them.
 const COPIED_MAX: usize = 4;
-/// Limit for waiting on a move of slots that makes no progress.
+/// How long a backup waits for a shard split or merge that makes no progress.
 const MOVES_MAX: Duration = Duration::from_secs(30 * 60);
 /// Interval between checks for moving slots.
 const SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Most failed cuts. Cuts fail when nodes go away or slots move.
+/// Number of failed cuts after which the backup gives up. Cuts fail when nodes go away or slots move.
 const CUTS_MAX: usize = 20;
-/// Limit for the time without a leader of a shard or the meta group.
+/// How long a backup waits while a shard or the metadata Raft group has no leader.
 const UNLED_MAX: Duration = Duration::from_secs(5 * 60);
-/// Time for shards to drop a finished backup.
+/// How long a finished backup waits for the shards to release their copies.
 const END_MAX: Duration = Duration::from_secs(1);
 
 /// The stream of parts to the client.
 pub type PartStream = BoxStream<'static, Result<BackupPart, Status>>;
 
-/// Starts a backup. It ends when the client stops reading.
+/// Starts a full backup, and returns the stream of its parts. The backup is canceled if the client stops reading.
 pub fn begin(placement: Placement, name: String) -> PartStream {
     let (parts, taken) = mpsc::channel(PARTS_MAX);
     tokio::spawn(async move {
@@ -157,7 +157,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Cuts all shards, and returns the meta group's rows at that moment; `None` if the cut failed.
+    /// Cuts all shards, and returns the metadata rows and the time of the cut. Returns `None` if the cut failed.
     async fn final_cut(&mut self) -> Result<Option<(Bytes, Time)>> {
         let (mut cutter, number) = (Cutter::default(), self.placement.meta.cut().await?);
         let (start, taken_at) = (cutter.begin(&self.placement).await?, now());
@@ -216,7 +216,7 @@ impl Backup {
         }
     }
 
-    /// Waits for a copier's next step.
+    /// Waits for the next progress report from any copier, and records it.
     async fn receive_step(&mut self) -> Result<()> {
         let received = tokio::select! {
             received = self.received.recv() => received,

@@ -12,29 +12,31 @@ use uuid::Uuid;
 const VERSION: u8 = 1;
 /// A standby writes its record at least this often.
 pub(crate) const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// Folder of the records. Each has the name of its cluster's ID.
+/// Folder of the standby records. Each is named after its cluster's ID.
 pub(crate) const FOLDER: &str = "standbys";
-/// The most records that are read.
+/// Maximum number of standby records that are read.
 const RECORDS_MAX: usize = 256;
-/// The most records that are read at once.
+/// Maximum number of standby records that are read concurrently.
 const REQUESTS_MAX: usize = 8;
 
-/// A standby that has been silent for this long no longer counts.
+/// The record of a standby that has been silent for this long is deleted.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// A standby's progress. It informs operators and primaries; no change of a role is safe or unsafe because of it.
+/// A standby's progress, as it reports it in the backup storage. It informs operators and primaries, but the safety of
+/// role changes never depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyRecord {
     pub cluster: OtherCluster,
-    /// None before it has read a manifest.
+    /// The timeline that the standby follows. `None` before it has read a manifest.
     pub timeline: Option<Uuid>,
-    /// The manifest whose rows it has; 0 during the first fill.
+    /// Number of the last manifest that the standby has applied; 0 during its initial load.
     pub applied: u64,
-    /// The time of that manifest.
+    /// The time of the manifest `applied`.
     pub taken_at: Time,
-    /// Why it does not follow; empty if it does.
+    /// Why the standby is not following its primary; empty if it is.
     pub problem: String,
-    /// Only snapshots that need no manifest before this one get it past a damaged object; 0 if there is none.
+    /// To get past a damaged object, the standby needs snapshots that depend on no manifest before this one. 0 if it
+    /// has found no damage.
     pub needs_snapshots_from: u64,
     pub written_at: Time,
 }
@@ -44,21 +46,21 @@ fn name(cluster_id: Uuid) -> String {
 }
 
 impl StandbyRecord {
-    /// The stored form.
+    /// Encodes the record for the backup storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
 
-    /// Reads the stored form.
+    /// Decodes a record from the backup storage.
     ///
     /// # Errors
-    /// If it is damaged, or of a newer release.
+    /// If it is damaged, or was written by a newer release.
     pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
         decode(VERSION, raw)
     }
 
-    /// True if the standby has missed its reports.
+    /// True if the standby has not reported for two of its maximum reporting intervals.
     pub(crate) fn is_silent(&self, now: Time) -> bool {
         now.since(self.written_at) >= RECORD_INTERVAL_MAX * 2
     }
@@ -67,7 +69,8 @@ impl StandbyRecord {
         (&other.name, &other.address) == (&self.cluster.name, &self.cluster.address)
     }
 
-    /// Deletes the records that a node wrote before it was wiped. A living namesake writes its own again.
+    /// Deletes the records that have `me`'s name and address but another cluster ID, left from before the node was
+    /// wiped. A running standby with the same name and address writes its record again.
     pub(crate) async fn delete_former(
         store: &ObjectStore,
         me: &OtherCluster,
@@ -97,8 +100,8 @@ impl StandbyRecord {
         store.delete(vec![name(cluster_id)]).await
     }
 
-    /// The records of all standbys but `me`. A damaged record is left out, since its standby replaces it within a
-    /// minute. Obsolete ones are deleted.
+    /// Reads the records of all standbys except `me`, and deletes obsolete ones. A damaged record is skipped, since its
+    /// standby replaces it within a minute.
     pub(crate) async fn read_all(store: &ObjectStore, me: Uuid) -> Result<Vec<Self>, StoreError> {
         let names = store.list(FOLDER).await?.into_iter().filter(|other| *other != name(me));
         let reads = names.take(RECORDS_MAX).map(|name| async move { store.get(&name).await });
@@ -122,7 +125,7 @@ impl StandbyRecord {
     }
 }
 
-/// True if a standby follows the store, and has a whole restore point.
+/// True if a standby has reported recently, and has applied a complete restore point.
 pub(crate) async fn has_living_standby(store: &ObjectStore) -> everspan_types::Result<bool> {
     let records = StandbyRecord::read_all(store, Uuid::nil()).await;
     let records = records.map_err(|error| everspan_types::Error::unavailable(error.to_string()))?;

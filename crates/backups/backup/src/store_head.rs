@@ -5,14 +5,14 @@ use everspan_meta::OtherCluster;
 
 use crate::restore_points::{Fault, RestorePointError, Timeline};
 
-/// The end of a timeline.
+/// The end of a timeline: its highest manifest number, and its newest readable manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreHead {
-    /// The highest number of a manifest.
+    /// The highest manifest number, whether or not that manifest is readable.
     pub number: u64,
     /// The newest manifest that can be read.
     pub newest: Manifest,
-    /// Why the later ones cannot; empty if there are none.
+    /// Why the manifests after `newest` cannot be read; empty if there are none.
     pub fault: String,
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn cluster_of(writer: &Writer) -> OtherCluster {
     OtherCluster { cluster_id, name, address }
 }
 
-/// The end of a timeline, by a listing. None if the store is empty.
+/// Finds the end of a timeline by listing the storage. Returns `None` if it has no manifests.
 pub(crate) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, RestorePointError> {
     let found = match timeline.newest_manifest().await {
         Err(RestorePointError::Empty) => return Ok(None),

@@ -1,4 +1,4 @@
-//! Searches, checks and rows of timelines in a directory.
+//! Tests of restore point searches, integrity checks and row streams, on timelines in a local directory.
 #![allow(clippy::unwrap_used)]
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -90,8 +90,8 @@ impl TestStore {
         std::fs::write(self.dir.path().join(name), b"damage").unwrap();
     }
 
-    /// Thirty restore points. Each writes the row of its number, and deletes the one before. A snapshot that begins
-    /// after manifest 15 counts from 20.
+    /// A store with thirty restore points. Each writes the row of its number, and deletes the previous row. Manifests
+    /// from 20 on use a snapshot that began after manifest 15.
     async fn with_rows(value_bytes: usize) -> Self {
         let store = Self::new();
         store.put_manifests((1..=30).map(|n| manifest(n, if n < 20 { 1 } else { 15 }))).await;

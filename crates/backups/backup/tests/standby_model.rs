@@ -27,10 +27,10 @@ const LEADERS: usize = 3;
 const TIMELINE: Uuid = Uuid::from_u128(99);
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The acknowledged calls that each of two shards has.
+/// For each of two shards, the IDs of the acknowledged calls that it holds.
 type Rows = [BTreeSet<u64>; 2];
 
-/// A safeguard that the model leaves out, to show that it would notice.
+/// A planted bug: a safeguard that the model omits, to show that its checks would catch that.
 #[derive(Clone, Copy, PartialEq)]
 enum Bug {
     None,
@@ -43,7 +43,7 @@ enum Request {
     /// Reads the store, and decides.
     Observe(ClusterRole),
     SetRole(ClusterRole, ClusterRole),
-    /// The coordinator's cut. An offer has a number.
+    /// The coordinator takes a cut. A switchover offer also specifies its manifest number.
     Cut(ManifestKind, Option<u64>),
     Create(Manifest, Rows),
     BeginFollower,
@@ -79,11 +79,11 @@ struct Model {
     now: Time,
     bug: Bug,
     has_promotions: bool,
-    /// Manifest N is at N - 1, with the rows that a restore of it gives.
+    /// The backup storage. Index N - 1 holds manifest N, and the rows that restoring it yields.
     store: Vec<(Manifest, Rows)>,
     clusters: Vec<Cluster>,
     acknowledged: Rows,
-    /// How often each change of roles happened.
+    /// How often each role transition occurred.
     changes: BTreeMap<(&'static str, &'static str), u64>,
 }
 
@@ -206,7 +206,7 @@ impl Model {
         self.settle()
     }
 
-    /// Lets all late requests arrive, and one leader of each cluster work undisturbed.
+    /// Delivers all delayed requests, lets one leader of each cluster run undisturbed, and checks the final state.
     fn settle(&mut self) -> Result<(), &'static str> {
         for round in 0..600 {
             self.now = self.now + Duration::from_millis(200);
@@ -338,7 +338,7 @@ impl Model {
         Ok(())
     }
 
-    /// Returns false if the request is refused.
+    /// Executes one request of a leader. Returns false if it is refused.
     fn carry_out(
         &mut self,
         at: usize,
@@ -403,7 +403,7 @@ impl Model {
         Ok(true)
     }
 
-    /// The coordinator goes on only after a manifest of its own cluster.
+    /// Models the coordinator's cut. It writes a manifest only if its own cluster wrote the newest one.
     fn cut(&self, at: usize, kind: ManifestKind, number: Option<u64>) -> Option<Request> {
         let (newest, cluster) = (&self.store.last().unwrap().0, &self.clusters[at]);
         let is_next = number.is_none_or(|number| number == newest.number + 1);
@@ -500,7 +500,7 @@ impl Model {
     }
 }
 
-/// Runs all seeds, and sums up the changes of roles.
+/// Runs the model with all seeds, and returns the total count of each role transition.
 fn run_all(has_promotions: bool) -> BTreeMap<(&'static str, &'static str), u64> {
     let mut changes = BTreeMap::new();
     for seed in 0..SEEDS {

@@ -13,17 +13,18 @@ use crate::{
     restore_points::{RestorePointError, Timeline},
 };
 
-/// What the store means to this cluster.
+/// Whether this cluster may write to the backup storage.
 pub(super) enum Attachment {
-    /// It is empty, or this cluster wrote its newest manifest.
+    /// It may: the storage is empty, or this cluster wrote its newest manifest.
     Own(Progress),
-    /// It has a later epoch of the timeline that this cluster wrote.
+    /// Another cluster has taken over: the storage has a later epoch of the timeline that this cluster wrote.
     Succeeded,
-    /// This cluster has no claim to it. A take-over continues after `newest`.
+    /// This cluster does not own the storage. A takeover would continue after the manifest `newest`.
     Blocked { newest: Manifest, reason: String },
 }
 
-/// Lists the store. `writes` is from the cluster's role, and `known` is the last manifest that this node wrote.
+/// Lists the backup storage to find its owner and where to resume. `writes` is the timeline and epoch in the cluster's
+/// role, and `known` is the last manifest that this node wrote.
 pub(super) async fn attach(
     store: &ObjectStore,
     writer: Writer,
@@ -82,13 +83,13 @@ pub(super) async fn attach(
     Ok(Attachment::Blocked { newest: Manifest { number: last, ..newest }, reason })
 }
 
-/// Logs and counts the loss of something that the newest restore point needs.
+/// Logs and counts the loss of an object that the newest restore point needs.
 pub(super) fn report_loss(object: &str) {
     warn!(object, "the backup storage has lost an object; copying new snapshots");
     metrics::update(|metrics| metrics.losses.inc());
 }
 
-/// Stands for the manifests of a store in which none is readable.
+/// A placeholder for the newest manifest, for backup storage in which no manifest is readable.
 fn unreadable(writes: Option<TimelineEpoch>) -> Manifest {
     let TimelineEpoch { timeline, epoch } =
         writes.unwrap_or(TimelineEpoch { timeline: Uuid::new_v4(), epoch: 1 });

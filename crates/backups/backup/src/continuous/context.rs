@@ -1,4 +1,4 @@
-//! What the tasks of one node's continuous backup share.
+//! State shared by the continuous backup's tasks on one node.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -22,21 +22,21 @@ use super::{
 };
 use crate::{options::ContinuousOptions, restore_points::RestorePointError};
 
-/// Most snapshots that one node copies at the same time.
+/// Maximum number of snapshots that one node uploads concurrently.
 pub(super) const SNAPSHOTS_PER_NODE: usize = 2;
-/// Why a node takes no part.
+/// The error message of a node without backup storage.
 pub(super) const NO_STORE: &str = "the node has no backup storage: set backup.to on all nodes";
 
-/// Why a round wrote no manifest.
+/// Why a round of the coordinator wrote no manifest.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum RoundError {
-    /// The shards could not be cut at one moment, or a leader went away before it shipped.
+    /// No consistent cut of the shards could be taken, or a shard's leader went away before it uploaded its log.
     #[error("cannot create a restore point: {0}")]
     Void(Error),
-    /// The store failed a request, or a node its upload.
+    /// A request to the backup storage failed, or a node's upload did.
     #[error("{0}")]
     Store(String),
-    /// Somebody else has written the next manifest.
+    /// Another node or cluster wrote the next manifest first.
     #[error("another node or cluster wrote the manifest first")]
     Overtaken,
 }
@@ -73,18 +73,18 @@ impl From<RoundError> for Error {
     }
 }
 
-/// What the coordinator knows. Other nodes have the default.
+/// The coordinator's state, as the status and the background tasks read it. On other nodes it has its default value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoordinatorView {
     /// The newest manifest, if this cluster wrote it.
     pub(super) last: Option<Arc<Manifest>>,
-    /// True once a cut has shown that the logs continue that manifest.
+    /// True once a cut has confirmed that the shards' logs continue from `last`.
     pub(super) is_continued: bool,
-    /// How long the store keeps restore points.
+    /// The retention period of restore points in the backup storage.
     pub(super) keep: Option<Duration>,
     pub(super) newest_restore_point: Option<Time>,
     pub(super) oldest_restore_point: Option<Time>,
-    /// Why the store belongs to another cluster.
+    /// The reason, if the backup is blocked because its storage belongs to another cluster.
     pub(super) blocked: Option<String>,
     pub(super) round_error: Option<RoundError>,
     pub(super) snapshot_error: Option<String>,
@@ -92,25 +92,25 @@ pub(super) struct CoordinatorView {
     pub(super) can_fence: Option<bool>,
 }
 
-/// Shared by the coordinator, the uploads and the status.
+/// State shared by the coordinator, the uploads and the status reports on one node.
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) placement: Placement,
     pub(super) options: ContinuousOptions,
     pub(super) runtime: Handle,
     pub(super) view: Mutex<CoordinatorView>,
-    /// `None` while the cluster's role writes no backup.
+    /// How up to date the backup is. `None` while the cluster's role writes no backup.
     pub(super) freshness: Arc<Mutex<Option<Freshness>>>,
-    /// `None` until this node has read the standbys' records as the leader.
+    /// Whether a standby follows this cluster. `None` until this node, as the leader, has read the standbys' records.
     pub(super) has_standby: Mutex<Option<bool>>,
     pub(super) round_ended: Notify,
-    /// A node's log needs a cut before the interval ends.
+    /// Notified when a node's log is filling up, so that a cut is needed before the interval ends.
     pub(super) log_fills: Notify,
     pub(super) successor: watch::Sender<bool>,
-    /// This node's uploads by name. A receiver exists while a request waits for the result.
+    /// This node's uploads, by object name. A channel has a receiver while a request waits for the upload's result.
     pub(super) uploads: Mutex<HashMap<String, watch::Sender<Option<Result<Uploaded>>>>>,
     pub(super) snapshot_permits: Semaphore,
-    /// The timeline that this node has seen in its store.
+    /// The ID of the timeline that this node has verified to be in its backup storage.
     pub(super) seen_timeline: Mutex<Option<Uuid>>,
 }
 
@@ -147,7 +147,7 @@ impl Context {
         }
     }
 
-    /// The cluster's role, if it is one that writes.
+    /// The cluster's role, or `None` if that role writes no backup.
     pub(super) fn writing_role(&self) -> Option<ClusterRole> {
         self.options.writing_role(&self.placement.meta.snapshot())
     }
@@ -156,7 +156,7 @@ impl Context {
         self.placement.meta.snapshot().mode() == ClusterMode::Restoring
     }
 
-    /// Adds what the coordinator or another node knows, and returns all that this node knows.
+    /// Merges the freshness reported by the coordinator or another node into this node's, and returns the result.
     pub(super) fn merge_freshness(&self, other: Option<Freshness>) -> Option<Freshness> {
         let writes = self.options.store.is_some() && self.writing_role().is_some();
         let mut known = self.freshness.lock();
@@ -165,12 +165,12 @@ impl Context {
         *known
     }
 
-    /// Records that a restore has everything that was acknowledged before this time.
+    /// Records that the backup covers everything that was acknowledged before `time`.
     pub(super) fn record_whole(&self, time: Time) {
         self.merge_freshness(Some(Freshness { began_at: Time::MAX, whole_at: Some(time) }));
     }
 
-    /// Writes an object, and counts it.
+    /// Writes an object, and counts it in the metrics.
     pub(super) async fn put(
         store: &ObjectStore,
         kind: ObjectKind,
@@ -180,7 +180,7 @@ impl Context {
         store.put(name, body).await.map(|bytes| metrics::count_object(kind, bytes))
     }
 
-    /// Sends a request to another node.
+    /// Sends a request to another node, and waits up to `wait` for its response.
     pub(super) async fn request<T: DeserializeOwned>(
         &self,
         node: u64,

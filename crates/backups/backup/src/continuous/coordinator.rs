@@ -37,13 +37,14 @@ use crate::{
 
 /// Time between two manifests of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Delay after a void cut, and between two checks for a take-over during a hand-over.
+/// Delay before retrying a failed cut, and between two checks for the standby's takeover during a switchover.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Attempts of an operator's command while cuts are void.
+/// Maximum attempts of an operator's command while cuts fail.
 const COMMAND_TRIES: u32 = 5;
-/// Time between two listings of a store that belongs to another cluster, in rounds.
+/// While the backup storage belongs to another cluster, it is listed only once in this many backup intervals.
 const BLOCKED_ROUNDS: u32 = 6;
-/// A cluster that does not write frees log entries that are at least so old. A promotion continues from younger ones.
+/// A cluster that writes no backup frees log entries once they are this old. Younger entries are kept, since the backup
+/// continues from them after a promotion.
 const RELEASE_DELAY: Duration = Duration::from_secs(10);
 
 pub(super) enum Command {
@@ -53,14 +54,14 @@ pub(super) enum Command {
         done: oneshot::Sender<Result<Manifest>>,
     },
     TakeOver {
-        /// The epoch whose writer the guard has checked.
+        /// The newest epoch when the safety checks ran. The takeover fails if the storage has a later one.
         epoch: Option<u64>,
         done: oneshot::Sender<Result<()>>,
     },
     RenewSnapshots {
         up_to: u64,
     },
-    /// The node stops.
+    /// Writes the final manifest, because the node is stopping.
     Finish {
         done: oneshot::Sender<Result<()>>,
     },
@@ -69,21 +70,22 @@ pub(super) enum Command {
 pub(super) struct Coordinator {
     context: Arc<Context>,
     store: ObjectStore,
-    /// `None` until the store is listed, and while this node may not write there.
+    /// The state of the timeline being written. `None` until the storage is listed, and while this node may not write
+    /// there.
     progress: Option<Progress>,
-    /// A manifest whose write failed, but may still take effect. No other gets its number: a store that ignores
-    /// conditions could keep either.
+    /// A manifest whose write failed, but may still take effect. Its number is never reused for another manifest, since
+    /// storage that ignores conditional writes could keep either.
     unsettled: Option<Manifest>,
-    /// The name and the rows of the last meta object.
+    /// The name and the content of the last uploaded object with the metadata Raft group's rows.
     meta: Option<(String, Bytes)>,
     cutter: Cutter,
     shipper: Shipper,
     snapshots: SnapshotCopies,
     upkeep: JoinSet<()>,
     losses: (mpsc::Sender<Loss>, mpsc::Receiver<Loss>),
-    /// The indices that the logs may free next, and when they were read.
+    /// When the shards' log indices were last read, and those indices. The next release frees entries up to them.
     releasable: Option<(Instant, Vec<(ShardId, u64)>)>,
-    /// Void cuts in a row.
+    /// Number of consecutive failed rounds.
     voids: u32,
 }
 
@@ -145,7 +147,7 @@ impl Coordinator {
         }
     }
 
-    /// The cluster's role, if this node is to write now.
+    /// The cluster's role, if this node should be writing the backup now.
     fn role(&self) -> Option<ClusterRole> {
         let placement = &self.context.placement;
         let may_write =
@@ -157,7 +159,7 @@ impl Coordinator {
         self.context.placement.meta.snapshot().claim(&StoreName::Backup).cloned()
     }
 
-    /// Forgets the timeline, and ends the work on it.
+    /// Resets the coordinator: forgets the timeline, and cancels its snapshot copies and maintenance.
     fn detach(&mut self) {
         let releasable = self.releasable.take();
         *self = Self { releasable, ..Self::new(self.context.clone(), self.store.clone()) };
@@ -169,7 +171,7 @@ impl Coordinator {
         self.context.successor.send_if_modified(|known| std::mem::replace(known, exists) != exists);
     }
 
-    /// Does a round, and returns the time from its start to the next.
+    /// Runs one round of the backup, and returns the time from its start to the start of the next.
     async fn tick(&mut self) -> Duration {
         let interval = self.context.options.interval;
         let Some(role) = self.role() else {
@@ -218,7 +220,8 @@ impl Coordinator {
         self.context.round_ended.notify_one();
     }
 
-    /// Frees log entries of a cluster that will need new snapshots anyway, or that continues from a promotion.
+    /// Frees old log entries while no backup is written. Such a cluster will need new snapshots anyway, or its backup
+    /// will continue from a promotion.
     async fn release_logs(&mut self) {
         let placement = &self.context.placement;
         // A fenced cluster lists its unshipped changes from its logs.
@@ -253,8 +256,8 @@ impl Coordinator {
         self.record_epoch().await
     }
 
-    /// Checks that the last manifest is still the newest, and lists the store otherwise. Returns the newest manifest of
-    /// a store that blocks this cluster.
+    /// Checks that this node's last manifest is still the newest, and lists the backup storage otherwise. If the
+    /// storage blocks this cluster, returns its newest manifest.
     async fn check_store(&mut self, role: &ClusterRole) -> Result<Option<Manifest>, RoundError> {
         let timeline = Timeline::new(self.store.clone());
         let read = async |number| match timeline.try_manifest(number).await {
@@ -309,7 +312,7 @@ impl Coordinator {
         Ok(Some(newest))
     }
 
-    /// Lets the status show the last restore point before a gap.
+    /// If the newest manifest is no restore point, looks up the last one that is, so that the status can show it.
     async fn find_newest_restore_point(&self, timeline: &Timeline) {
         let last = self.progress.as_ref().and_then(Progress::continued_manifest);
         if last.is_some_and(|last| !last.is_moment())
@@ -321,7 +324,7 @@ impl Coordinator {
         }
     }
 
-    /// Shows the newest manifest to the status and to the upkeep.
+    /// Publishes the newest manifest to the status and to the maintenance task, and starts that task if needed.
     fn publish(&mut self) {
         let Some(last) = self.progress.as_ref().and_then(Progress::continued_manifest) else {
             return;
@@ -338,7 +341,7 @@ impl Coordinator {
         }
     }
 
-    /// Stores in the role which epoch this cluster writes, so that it recognises a successor.
+    /// Records in the cluster's role which epoch it writes, so that it can recognise a later takeover.
     async fn record_epoch(&self) -> Result<(), RoundError> {
         let Some(last) = self.progress.as_ref().and_then(Progress::continued_manifest) else {
             return Ok(());
@@ -346,7 +349,8 @@ impl Coordinator {
         self.set_writes(Some(TimelineEpoch { timeline: last.timeline, epoch: last.epoch })).await
     }
 
-    /// Keeps the cluster blocked also after its logs have freed the evidence.
+    /// Records in the cluster's role that its logs have diverged from the backup. The cluster thus stays blocked after
+    /// the logs have freed the entries that showed it.
     async fn record_divergence(
         &mut self,
         timeline: Uuid,
@@ -368,7 +372,8 @@ impl Coordinator {
         }
     }
 
-    /// Writes the next manifest, unless the cluster is idle. With `number`, it writes that restore point or nothing.
+    /// Writes the next manifest, unless the cluster is idle. If `number` is given, it writes a restore point with
+    /// exactly that number, or fails.
     async fn write(&mut self, kind: ManifestKind, number: Option<u64>) -> Result<(), RoundError> {
         if let Some(manifest) = self.unsettled.clone() {
             self.create(manifest).await?;
@@ -607,7 +612,8 @@ impl Coordinator {
         Ok(self.record_epoch().await?)
     }
 
-    /// Writes the last changes, and a first restore point if the snapshots are quick.
+    /// Backs up the last changes at shutdown. If there is no restore point yet, it also waits for the running snapshot
+    /// copies and writes one. The caller limits the time.
     async fn finish(&mut self) -> Result<(), RoundError> {
         while let Some(role) = self.role() {
             match self.round(&role).await {

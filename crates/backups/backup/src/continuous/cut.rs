@@ -12,23 +12,24 @@ use tokio::time::Instant;
 use super::{context::Context, metrics, peer_requests::BackupPeerRequest};
 use crate::cutter::Cutter;
 
-/// Timeout for a voter of the meta group to name its leader.
+/// Timeout for asking a voter of the metadata Raft group which leader it follows.
 const VOTER_MAX: Duration = Duration::from_secs(2);
 
-/// The whole cluster at one moment.
+/// A consistent state of the whole cluster: a log position for each shard, and the metadata.
 pub(super) struct ClusterCut {
     pub(super) taken_at: Time,
-    /// The logs before the cut.
+    /// The state of the shards' logs just before the cut.
     pub(super) log_report: LogSurvey,
     pub(super) shards: Vec<CutPosition>,
-    /// The meta group's rows, as an encoded batch.
+    /// The metadata Raft group's rows, as an encoded batch.
     pub(super) meta: Bytes,
-    /// True if no shard has changed since the manifest, whose positions the cut then has.
+    /// True if no shard has changed since the last manifest. The cut then has that manifest's positions.
     pub(super) is_idle: bool,
 }
 
 impl ClusterCut {
-    /// Takes a cut. Unless `must_hold`, it holds no shard if none has changed since `last`.
+    /// Takes a cut. If no shard has changed since `last`, it reuses that manifest's positions without pausing commits,
+    /// unless `must_hold` is set.
     pub(super) async fn take(
         cutter: &mut Cutter,
         context: &Context,
@@ -62,7 +63,7 @@ impl ClusterCut {
     }
 }
 
-/// The manifest's positions, if they are still a cut.
+/// The manifest's `positions` as a cut, if no shard has changed since.
 fn unchanged_cut(positions: &[ShardPosition], log_report: &LogSurvey) -> Option<Vec<CutPosition>> {
     let position = |(at, log): (&ShardPosition, &SurveyedShard)| {
         let ShardPosition { shard, index, fingerprint, .. } = *at;
@@ -76,7 +77,8 @@ fn unchanged_cut(positions: &[ShardPosition], log_report: &LogSurvey) -> Option<
     has_all.then(|| positions.iter().zip(&log_report.shards).map(position).collect())?
 }
 
-/// Checks that most voters of the meta group still follow this node. A deposed leader may have outdated rows.
+/// Checks that a majority of the metadata Raft group's voters still follow this node. A deposed leader may have
+/// outdated rows.
 async fn confirm_leadership(context: &Context) -> Result<()> {
     let (meta, peers) = (&context.placement.meta, &context.placement.peers);
     if peers.is_alone() {

@@ -1,5 +1,5 @@
-//! Notices that the newest manifest has this cluster's ID, but comes from other logs. Two clusters share an ID if one
-//! began with a copy of the other's data directories.
+//! Detects that the newest manifest has this cluster's ID, but was written from other logs. Two clusters share an ID if
+//! one was started from a copy of the other's data directories.
 
 use everspan_backup_format::{LogPosition, Manifest, ManifestKind, ShardPosition};
 use everspan_meta::{Snapshot, StoreClaim, StoreName};
@@ -16,19 +16,20 @@ use crate::{
     restore_points::{RestorePointError, Timeline},
 };
 
-/// The epoch in the role of a cluster that has diverged. Every manifest has a later one.
+/// The epoch recorded in the role of a cluster whose logs have diverged from the backup. Every manifest has a later
+/// one.
 pub(super) const DIVERGED_EPOCH: u64 = 0;
 
-/// Why a shard's log may not continue the newest manifest.
+/// Whether a shard's log has diverged from the newest manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Divergence {
     /// The log never had the entry that the manifest names. A log that has only freed that entry does not count.
     Certain,
-    /// The log reached that entry's index after the log report. The next log report has its fingerprint.
+    /// Not known yet: the log reached the entry's index only after the log report. The next report has its fingerprint.
     Undecided,
 }
 
-/// The first shard whose log may not continue `last`.
+/// Finds the first shard whose log has, or may have, diverged from the manifest `last`.
 pub(super) fn diverged_shard(
     last: &Manifest,
     cut: &ClusterCut,
@@ -45,8 +46,8 @@ pub(super) fn diverged_shard(
     })
 }
 
-/// The take-over of a recovered cluster whose logs have all of `newest`: the same cut in the next epoch. Its snapshots
-/// stay, so standbys go on following. None for any other cluster.
+/// Builds the takeover manifest of a recovered cluster whose logs contain everything in `newest`: the same cut, in the
+/// next epoch. The snapshots stay valid, so standbys keep following. Returns `None` for any other cluster.
 pub(super) async fn lossless_take_over(
     context: &Context,
     store: &ObjectStore,
@@ -82,7 +83,8 @@ pub(super) async fn lossless_take_over(
     }))
 }
 
-/// The time of the last manifest of which a recovered cluster has all. None if that is `newest`, or unknown.
+/// The time of the last manifest whose changes are all in a recovered cluster's logs. `None` if that manifest is
+/// `newest`, or cannot be determined.
 pub(super) async fn last_common_restore_point(
     context: &Context,
     timeline: &Timeline,
@@ -104,7 +106,7 @@ pub(super) async fn last_common_restore_point(
     Some(timeline.manifest(common).await.ok()?.taken_at)
 }
 
-/// False if a log never had the entry that a manifest names. Unlike a log report, this frees no entries.
+/// False if a shard's log never had the entry that `manifest` names. Unlike a log report, this frees no entries.
 async fn has_entries(context: &Context, logs: &[SurveyedShard], manifest: &Manifest) -> bool {
     for at in &manifest.shards {
         let log = logs.iter().find(|log| log.shard == at.shard && log.index >= at.index);
@@ -120,7 +122,8 @@ async fn has_entries(context: &Context, logs: &[SurveyedShard], manifest: &Manif
     true
 }
 
-/// Compares a manifest's entry with a log as of the log report, and the index that the cut reached afterwards.
+/// Compares a manifest's entry `stored` with a shard's `log` report. `reached` is the index of the cut taken after that
+/// report.
 fn divergence(stored: LogPosition, log: &SurveyedShard, reached: u64) -> Option<Divergence> {
     let own = LogPosition { index: stored.index, fingerprint: log.kept_fingerprint };
     if reached < stored.index || !own.is_same_entry(stored) {

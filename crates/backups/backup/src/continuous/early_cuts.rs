@@ -7,10 +7,11 @@ use super::{context::Context, peer_requests::BackupPeerRequest};
 
 /// Interval between two checks of this node's log.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A log needs a cut once it keeps one part in this many of its limit. The rest is for changes during the upload.
+/// A log needs a cut once the bytes kept for the backup exceed their limit divided by this. The rest of the limit is
+/// for changes during the upload.
 const LIMIT_PARTS: u64 = 8;
 
-/// Runs on every node.
+/// Watches this node's log, and asks the coordinator for a cut when it fills up. Runs on every node.
 pub(super) async fn request(context: Arc<Context>) {
     let (meta, shards) = (&context.placement.meta, &context.placement.shards);
     let bytes_max = context.options.kept_log_bytes_max as u64 / LIMIT_PARTS;

@@ -18,7 +18,7 @@ use crate::{
     restore::has_workflows,
 };
 
-/// Delay between two checks of who leads, and before an undecided keeper reads again.
+/// Interval between checks for leadership, and delay before the storage is read again while its owner is undecided.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) fn spawn(context: &Arc<Context>, tasks: &mut JoinSet<()>) {
@@ -33,7 +33,8 @@ pub(super) fn spawn(context: &Arc<Context>, tasks: &mut JoinSet<()>) {
     }
 }
 
-/// After a restart of one node after the other, the leader's settings decide.
+/// Drops ownership claims to storage that the settings no longer name. After a rolling restart, the leader's settings
+/// decide.
 async fn follow_settings(context: Arc<Context>) {
     let (meta, own) = (&context.placement.meta, context.clone());
     let mut rounds = LeaderRounds::new(meta, CHECK_INTERVAL)
@@ -86,8 +87,8 @@ fn writes_to(context: &Context, snapshot: &Snapshot, name: &StoreName) -> bool {
     }
 }
 
-/// False until the backup has compared the logs with its store, or has failed to. An original of an earlier release
-/// writes no heartbeats, so only that comparison recognises its copy.
+/// False until the backup has compared the logs with its storage, or has failed to. Clusters of earlier releases write
+/// no heartbeats, so only that comparison detects a clone of such a cluster.
 fn is_backup_checked(context: &Context) -> bool {
     let view = context.view.lock().clone();
     let snapshot = context.placement.meta.snapshot();

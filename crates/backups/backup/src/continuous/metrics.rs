@@ -1,4 +1,4 @@
-//! The metrics of a continuous backup. Only a node with a store has them.
+//! The metrics of a continuous backup. Only a node with backup storage exports them.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -15,7 +15,7 @@ use prometheus::{
 
 use super::peer_requests::Freshness;
 
-/// What an object holds.
+/// The kind of an uploaded object, as a metric label.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ObjectKind {
     Manifest,
@@ -24,7 +24,7 @@ pub(super) enum ObjectKind {
     Meta,
 }
 
-/// The work that failed.
+/// The kind of work that failed, as a metric label.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FailedWork {
     Round,
@@ -109,7 +109,7 @@ impl Metrics {
     }
 }
 
-/// Computes the age at each scrape, so it grows even if the backup's tasks hang.
+/// Computes the age of the newest restore point at each scrape, so that it grows even if the backup's tasks hang.
 struct AgeCollector {
     gauge: Gauge,
     freshness: Arc<Mutex<Option<Freshness>>>,

@@ -13,36 +13,40 @@ use crate::row_check::{CheckProgress, CheckReport};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum BackupPeerRequest {
-    /// Starts an upload unless it runs, and waits a while. Answer: `Option<Result<Uploaded>>`, none while it runs.
+    /// Starts an upload unless it is already running, and waits briefly for it. Response: `Option<Result<Uploaded>>`,
+    /// which is `None` while the upload runs.
     Upload(UploadOrder),
-    /// Answer: [`NodeReport`].
+    /// Tells the node how up to date the backup is. Response: [`NodeReport`].
     Announce(Option<Freshness>),
-    /// Answer: the leader of the meta group, as far as the node knows.
+    /// Asks which metadata leader the node follows. Response: the leader's node ID.
     Leader,
-    /// Answer: [`EncodedStatus`].
+    /// Asks for the backup status. Response: [`EncodedStatus`].
     Status,
-    /// Answer: `Result<()>`.
+    /// Asks the coordinator to take over the backup storage. Response: `Result<()>`.
     TakeOver,
-    /// The node's log fills. Answer: `()`.
+    /// Asks for a cut ahead of schedule, because the sender's log is filling up or it is stopping. Response: `()`.
     EarlyCut,
-    /// Like `TakeOver`, unless the store has a later epoch than this. Since [`everspan_types::wire::STORE_OWNERS`].
+    /// Like `TakeOver`, but fails if the storage has a later epoch than this. Since
+    /// [`everspan_types::wire::STORE_OWNERS`].
     TakeOverEpoch(u64),
-    /// Begins a check of rows unless the node knows its ID. Answer: [`CheckReport`]. Since [`wire::STANDBY_CHECKS`].
+    /// Starts an integrity check of the node's rows, unless it already knows this ID. Response: [`CheckReport`]. Since
+    /// [`wire::STANDBY_CHECKS`].
     CheckRows(Option<Uuid>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct UploadOrder {
-    /// The node uploads only if its store has this timeline.
+    /// The node uploads only if its backup storage contains this timeline.
     pub(super) timeline: Uuid,
-    /// The number of a manifest of that timeline.
+    /// The number of a manifest that the node can read to verify the timeline.
     pub(super) manifest: u64,
     pub(super) work: UploadWork,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum UploadWork {
-    /// One segment, with as much of the ranges as fits. Each failure before has halved its size.
+    /// Uploads one log segment with as much of `ranges` as fits. The size limit is halved `halvings` times, because of
+    /// earlier failures.
     Segment {
         name: String,
         ranges: Vec<RangeOrder>,
@@ -51,7 +55,7 @@ pub(super) enum UploadWork {
     ShardSnapshot(SnapshotOrder),
 }
 
-/// The entries of a shard's log after one entry, up to another.
+/// A range of a shard's log to upload: the entries following `after`, up to and including `last`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct RangeOrder {
     pub(super) shard: ShardId,
@@ -61,7 +65,8 @@ pub(super) struct RangeOrder {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Uploaded {
-    /// The segment exists unless `shipped` is empty. The node's log does not continue the shards in `lacking`.
+    /// The ranges in the uploaded segment. No segment was written if `shipped` is empty. `lacking` has the shards whose
+    /// requested entries this node's log does not have.
     Segment {
         shipped: Vec<ShippedRange>,
         lacking: Vec<ShardId>,
@@ -72,16 +77,16 @@ pub(super) enum Uploaded {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct StoredParts {
     pub(super) parts: u32,
-    /// Bytes of their rows.
+    /// Total size of the rows in all parts, in bytes.
     pub(super) bytes: u64,
 }
 
-/// How much a restore would lose. All nodes know it, so it outlasts a change of the coordinator.
+/// How up to date the backup is. All nodes keep a copy, so it survives a change of coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Freshness {
-    /// Since when the cluster should have a restore point.
+    /// When the cluster began to write backups. The age counts from here until there is a restore point.
     pub(super) began_at: Time,
-    /// The newest restore point has everything that was acknowledged before this time.
+    /// The newest restore point covers everything that was acknowledged before this time.
     pub(super) whole_at: Option<Time>,
 }
 
@@ -104,7 +109,8 @@ impl UploadOrder {
 }
 
 impl Freshness {
-    /// A time from a wrong clock counts as unknown. It would keep the age at 0.
+    /// Combines the knowledge of two nodes. A `whole_at` far in the future comes from a wrong clock and is ignored,
+    /// since it would keep the age at 0.
     pub(super) fn merge(self, other: Self, now: Time) -> Self {
         let times = self.whole_at.into_iter().chain(other.whole_at);
         Self {
@@ -118,7 +124,7 @@ impl Freshness {
     }
 }
 
-/// A sample of each request and of each answer, for their golden files.
+/// Samples of each request and of each response, for their golden files.
 #[must_use]
 pub fn message_samples() -> (MessageSamples, MessageSamples) {
     let (shard, name) = (ShardId(3), "name".to_owned());

@@ -13,39 +13,40 @@ use crate::restore_points::{RestorePointError, Timeline};
 
 const VERSION: u8 = 1;
 
-/// The stored record.
+/// The retention period, as recorded in the backup storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredRetention {
     pub keep: Duration,
-    /// The cluster that wrote the record, and its `backup.keep` then.
+    /// The cluster that wrote the record. `setting` is its `backup.keep` at that time.
     pub owner: Uuid,
     pub setting: Duration,
 }
 
 impl StoredRetention {
-    /// The record of an owner. Only a change of its setting while it owns the store shortens the time.
+    /// Returns the record for `owner`, whose `backup.keep` is `setting`. The retention period shrinks only if the same
+    /// owner has changed its setting.
     #[must_use]
     pub fn for_owner(self, owner: Uuid, setting: Duration) -> Self {
         let has_changed = owner == self.owner && setting != self.setting;
         Self { keep: if has_changed { setting } else { setting.max(self.keep) }, owner, setting }
     }
 
-    /// The stored form.
+    /// Encodes the record for the backup storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
 
-    /// Reads the stored form.
+    /// Decodes a record from the backup storage.
     ///
     /// # Errors
-    /// If it is damaged, or of a newer release.
+    /// If it is damaged, or was written by a newer release.
     pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
         decode(VERSION, raw)
     }
 }
 
-/// Brings the record up to date, and returns how long to keep restore points.
+/// Updates the stored retention record for `owner`, and returns the retention period to apply.
 pub(super) async fn settle(
     store: &ObjectStore,
     owner: Uuid,
@@ -66,7 +67,7 @@ pub(super) async fn settle(
     Ok(desired.keep)
 }
 
-/// How long a former owner that left no record has kept restore points, at least.
+/// The minimum retention period of a former owner that left no record: the age of its oldest restore point.
 async fn inherited_retention(
     store: &ObjectStore,
     owner: Uuid,

@@ -17,24 +17,25 @@ use super::{
     uploads,
 };
 
-/// Most times that failures halve the size of segments.
+/// Maximum number of times that failed uploads halve the segment size.
 const HALVINGS_MAX: u32 = 5;
 
-/// A shard that is not shipped up to the cut.
+/// A shard whose log is not yet uploaded up to the cut.
 struct Unshipped {
     cut: CutPosition,
-    /// The replicas that may have its entries. The first one ships.
+    /// The replicas that may have the entries. The first one is asked to upload them.
     nodes: VecDeque<u64>,
 }
 
-/// Remembers how large a segment gets through to the store.
+/// Directs the upload of log segments. It remembers how far failures have reduced the segment size.
 #[derive(Debug, Default)]
 pub(super) struct Shipper {
     halvings: u32,
 }
 
 impl Shipper {
-    /// Ships each shard up to the cut, or records its gap. After an error, `progress` has the stored segments.
+    /// Uploads each shard's log up to the cut, or records a gap if no replica has the entries. After an error,
+    /// `progress` still lists the segments that were stored.
     pub(super) async fn ship(
         &mut self,
         context: &Arc<Context>,
@@ -102,7 +103,8 @@ impl Shipper {
     }
 }
 
-/// Drops the shards that are shipped or have a gap, and returns the ranges of the others for each node.
+/// Removes the shards that are fully uploaded or have a gap from `unshipped`. Returns the remaining log ranges, by the
+/// node that should upload them.
 fn next_ranges(
     progress: &mut Progress,
     unshipped: &mut BTreeMap<ShardId, Unshipped>,

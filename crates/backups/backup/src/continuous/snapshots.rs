@@ -19,11 +19,11 @@ use super::{
     uploads,
 };
 
-/// Delays after a shard's failed copies.
+/// Delays before retrying a shard's failed snapshot copy.
 const RETRY_DELAYS: Backoff = Backoff::from_millis(500, 32_000);
-/// Requests in a row without an answer, after which another node copies.
+/// After this many consecutive unanswered requests, the copy fails and another node is tried.
 const SILENCES_MAX: u32 = 3;
-/// Time with answers after which earlier silences do not count.
+/// If a node has answered for this long, its earlier unanswered requests no longer count.
 const SILENCES_RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// The name of a snapshot, and the result of its copy.
@@ -35,20 +35,20 @@ struct RunningCopy {
     task: AbortHandle,
 }
 
-/// The failures of a shard's copies since its last snapshot.
+/// A shard's failed snapshot copies since its last successful one.
 struct CopyFailures {
     count: u32,
     node: u64,
     retry_at: Instant,
 }
 
-/// The copies that run. Dropping it ends them.
+/// The running snapshot copies. Dropping this cancels them.
 #[derive(Default)]
 pub(super) struct SnapshotCopies {
     tasks: JoinSet<EndedCopy>,
     running: BTreeMap<String, RunningCopy>,
     failures: BTreeMap<ShardId, CopyFailures>,
-    /// Copies that have ended since the last log report.
+    /// Copies that have succeeded since the last log report.
     copied: Vec<(ShardId, String, StoredParts)>,
 }
 
@@ -61,8 +61,8 @@ impl SnapshotCopies {
         !self.copied.is_empty()
     }
 
-    /// Finishes the copies that ended before a log report. Only a leader's index bounds their rows: a replica may have
-    /// rows of entries that it has not applied.
+    /// Marks the copies that ended before `log_report` as complete in `progress`. Only the leader's index bounds the
+    /// entries that a copy reflects, since a replica may have rows of entries that it has not applied.
     pub(super) fn finish(&mut self, progress: &mut Progress, log_report: &LogSurvey) {
         for (shard, name, StoredParts { parts, bytes }) in self.copied.drain(..) {
             match log_report.shards.iter().find(|log| log.shard == shard) {
@@ -77,7 +77,7 @@ impl SnapshotCopies {
         }
     }
 
-    /// Ends the copies that a gap has made useless, and starts those for which a node is free.
+    /// Cancels the copies that a log gap has made useless, and starts the due ones for which a node is free.
     pub(super) fn reconcile(&mut self, context: &Arc<Context>, progress: &mut Progress) {
         self.running.retain(|name, copy| {
             let is_awaited = progress.awaits_snapshot(name);
@@ -105,7 +105,8 @@ impl SnapshotCopies {
         }
     }
 
-    /// A free replica. Followers come first, because leaders have more work.
+    /// Chooses a replica with spare capacity to copy `shard` from. Followers are preferred, because leaders have more
+    /// work.
     fn source(&self, context: &Context, shard: ShardId) -> Option<u64> {
         let (routes, peers) = (&context.placement.routes, &context.placement.peers);
         let failed = self.failures.get(&shard);
@@ -136,7 +137,7 @@ impl SnapshotCopies {
         }
     }
 
-    /// Records the end of a copy.
+    /// Records the result of a finished copy. After a failure, it delays the shard's next attempt.
     pub(super) fn record(&mut self, context: &Context, progress: &mut Progress, ended: EndedCopy) {
         let (name, result) = ended;
         let Some(RunningCopy { shard, node, .. }) = self.running.remove(&name) else { return };
@@ -162,7 +163,7 @@ impl SnapshotCopies {
     }
 }
 
-/// Lets a node copy a snapshot. A few lost requests do not end a long copy.
+/// Has `node` upload a snapshot, and waits for the result. A few lost requests do not abort a long copy.
 async fn copy(context: Arc<Context>, node: u64, order: UploadOrder) -> EndedCopy {
     let mut silences = 0;
     loop {

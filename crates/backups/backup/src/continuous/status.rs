@@ -14,18 +14,19 @@ use super::{
     peer_requests::{BackupPeerRequest, Freshness, NodeReport},
 };
 
-/// Timeout for a node's report.
+/// Timeout for a node's response to an announcement.
 const REPORT_MAX: Duration = Duration::from_secs(1);
-/// Age from which the backup is behind, unless it cuts too rarely for that.
+/// The backup is reported as behind once its newest restore point is older than both this and [`AGE_ROUNDS_MAX`]
+/// intervals.
 const AGE_MAX: Duration = Duration::from_secs(15);
-/// That age, in rounds.
+/// The backup is not reported as behind until its newest restore point is this many backup intervals old.
 const AGE_ROUNDS_MAX: u32 = 3;
-/// Time in which a working store takes the withdrawal of an offer.
+/// Time allowed for writing the withdrawal of an expired switchover offer. After it, the backup is reported as behind.
 const WITHDRAWAL_MAX: Duration = Duration::from_secs(2);
-/// Longest time between two announcements.
+/// Upper limit for the interval at which the backup's freshness is announced to the nodes.
 const ANNOUNCE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Keeps this node's gauges current. On the coordinator, it exchanges with all nodes how fresh the backup is.
+/// Keeps this node's gauges current. On the coordinator, it also exchanges the backup's freshness with all nodes.
 pub(super) async fn announce(context: Arc<Context>) {
     loop {
         let announced = context.freshness.lock().is_some();
@@ -42,7 +43,7 @@ pub(super) async fn announce(context: Arc<Context>) {
     }
 }
 
-/// Takes an announcement of the coordinator.
+/// Handles the coordinator's announcement of the backup's freshness, and returns this node's report.
 pub(super) async fn receive(context: &Context, known: Option<Freshness>) -> NodeReport {
     if context.options.store.is_none() {
         return NodeReport { freshness: None, kept_log_bytes: 0 };
@@ -53,7 +54,8 @@ pub(super) async fn receive(context: &Context, known: Option<Freshness>) -> Node
     NodeReport { freshness, kept_log_bytes }
 }
 
-/// Returns the bytes that the logs of all answering nodes keep.
+/// Exchanges the backup's freshness with all nodes. Returns the total log bytes that those which respond keep for the
+/// backup.
 async fn exchange(context: &Context) -> u64 {
     let Placement { peers, shards, .. } = &context.placement;
     let own = receive(context, None).await;
@@ -69,7 +71,7 @@ async fn exchange(context: &Context) -> u64 {
     kept
 }
 
-/// The status, as far as this node knows it.
+/// Builds the backup status from this node's state.
 pub(super) async fn describe(context: &Context) -> BackupStatus {
     let Placement { meta, peers, .. } = &context.placement;
     let mut status = BackupStatus {

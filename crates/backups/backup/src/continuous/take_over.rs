@@ -21,16 +21,16 @@ use crate::{
     standby_record::has_living_standby,
 };
 
-/// Limit for a take-over, which may wait for the longest lease.
+/// Timeout for a takeover, which may have to wait out the longest possible lease.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(90);
 
-/// A take-over that has passed the guard.
+/// A takeover of the backup storage that has passed the safety checks.
 #[derive(Debug)]
 pub struct BackupTakeOver {
     is_store_empty: bool,
-    /// The epoch that the guard has seen. The writer of a later one has passed no guard.
+    /// The newest epoch when the checks ran. The writer of a later epoch has not been checked.
     epoch: Option<u64>,
-    /// The time of the restore point to which the cluster was restored or recovered, if this store has it.
+    /// The time of the restore point to which the cluster was restored or recovered, if this storage has it.
     pub restored_moment: Option<Time>,
 }
 
@@ -39,7 +39,7 @@ fn refuse<T, E: From<Error>>(what: String) -> Result<T, E> {
 }
 
 impl ContinuousBackup {
-    /// The owner of the store, unless that is this cluster.
+    /// Returns `owner` and its relation to this cluster, or `None` if this cluster owns the backup storage.
     fn other_owner(&self, owner: BackupOwner) -> Option<(BackupOwner, StoreWriter)> {
         let snapshot = self.context.placement.meta.snapshot();
         let head = &owner.head;
@@ -65,7 +65,7 @@ impl ContinuousBackup {
         Ok(())
     }
 
-    /// Checks that no other cluster is writing to this one's store. One that does not answer shows none.
+    /// Checks that no other cluster is writing to this cluster's backup storage. Unresponsive storage passes the check.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` with what to do instead.
@@ -84,7 +84,8 @@ impl ContinuousBackup {
         }
     }
 
-    /// True if this node has no backup storage, although the cluster wrote a continuous backup or was restored from one.
+    /// True if this node has no backup storage, although the cluster wrote a continuous backup or was restored from
+    /// one.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         let snapshot = self.context.placement.meta.snapshot();
@@ -95,10 +96,11 @@ impl ContinuousBackup {
                 || snapshot.restore.is_some_and(|restore| is_restore_point(restore.backup)))
     }
 
-    /// The guard of a take-over. None if the cluster has no store, or owns it.
+    /// Runs the safety checks for a takeover. Returns `None` if the cluster has no backup storage, or already owns it.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if work would be lost, unless the operator accepts that. `UNAVAILABLE` without the store.
+    /// `FAILED_PRECONDITION` if work would be lost, unless the operator accepts that. `UNAVAILABLE` if the storage is
+    /// unreachable.
     pub async fn check_take_over(
         &self,
         accepts_loss: bool,
@@ -190,18 +192,19 @@ impl ContinuousBackup {
         }))
     }
 
-    /// Blocks the cluster until [`Self::take_over`] succeeds. So a frozen one does no work if another is faster.
+    /// Blocks the cluster until [`Self::take_over`] succeeds. A frozen cluster thus does no work if another cluster
+    /// takes over first.
     ///
     /// # Errors
-    /// `UNAVAILABLE` without a majority.
+    /// `UNAVAILABLE` if a majority of nodes is unreachable.
     pub async fn block_until_taken(&self) -> Result<()> {
         block_until_taken(&self.context.placement.meta, &self.context.options).await
     }
 
-    /// Begins a new epoch with new snapshots, which fences the store's other writer.
+    /// Takes over the backup storage by starting a new epoch with new snapshots. This fences the previous writer.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` unless the backup is blocked; `UNAVAILABLE` if the store does not answer.
+    /// `FAILED_PRECONDITION` unless the backup is blocked; `UNAVAILABLE` if the storage does not respond.
     pub async fn take_over(&self, checked: BackupTakeOver) -> Result<()> {
         let Placement { meta, shards, .. } = &self.context.placement;
         if meta.snapshot().block().is_some() {
@@ -230,10 +233,11 @@ impl ContinuousBackup {
         done.unwrap_or_else(|_| Err(Error::unavailable(late)))
     }
 
-    /// Lets the cluster serve although the store cannot confirm it, until its backup works.
+    /// Lets the cluster serve requests until its backup works again, although the storage cannot confirm that it is the
+    /// primary.
     ///
     /// # Errors
-    /// `UNAVAILABLE` without a majority.
+    /// `UNAVAILABLE` if a majority of nodes is unreachable.
     pub async fn serve_unconfirmed(&self) -> Result<()> {
         force_claim(&self.context.placement.meta, &self.context.options).await
     }

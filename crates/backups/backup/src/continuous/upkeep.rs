@@ -14,49 +14,49 @@ use super::{
 };
 use crate::restore_points::{RestorePointError, RestorePointPin, Timeline};
 
-/// Time between two checks, in rounds.
+/// Interval between two integrity checks, in backup intervals.
 const CHECK_ROUNDS: u32 = 12;
-/// Shortest and longest time between two checks.
+/// Minimum and maximum interval between two integrity checks.
 const CHECK_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// Longest time between two expiries.
+/// Maximum interval between two deletions of expired objects.
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
-/// Snapshots whose parts one check lists.
+/// Number of snapshots whose parts one integrity check lists.
 const CHECKED_SNAPSHOTS: usize = 4;
-/// Manifests whose segments one check looks for. More than are written meanwhile.
+/// Number of manifests whose segments one integrity check looks for. It exceeds the number written between two checks.
 const CHECKED_MANIFESTS: usize = 32;
 
-/// Checks from the start of one reading of all snapshots to the next: a day by default. Reads across regions cost
-/// money.
+/// Minimum number of integrity checks between the starts of two full reads of all snapshots: a day by default. Reads
+/// across regions cost money.
 const READ_BACK_CHECKS: u32 = 1_440;
 
-/// Something that the newest restore point needs is missing or damaged.
+/// A missing or damaged object that the newest restore point needs.
 #[derive(Debug)]
 pub(super) enum Loss {
     /// A part of the snapshot with this name.
     ShardSnapshot(String),
-    /// The meta group's rows with this name.
+    /// The object with this name, which holds the metadata Raft group's rows.
     Meta(String),
     /// A manifest, or one of its segments.
     Changes { number: u64, object: String },
-    /// Some object of this manifest or an earlier one, by a standby's report.
+    /// An unspecified object of this manifest or an earlier one, as reported by a standby.
     UpTo(u64),
 }
 
-/// Runs while this cluster writes the timeline.
+/// The task that expires and verifies backup objects. It runs while this cluster writes the timeline.
 pub(super) struct Upkeep {
     context: Arc<Context>,
     store: ObjectStore,
     timeline: Timeline,
     losses: mpsc::Sender<Loss>,
-    /// The next snapshot and the next manifest to check.
+    /// Index of the next snapshot to check. `next_manifest` is the number of the next manifest to check.
     next_snapshot: usize,
     next_manifest: u64,
-    /// The oldest restore point at the end of the last expiry.
+    /// Number of the oldest restore point that the last expiry kept.
     expired_before: u64,
-    /// The keys with which the oldest snapshot was last read.
+    /// The IDs of the encryption keys when the oldest snapshot was last verified.
     checked_keys: Vec<String>,
-    /// The snapshots and the numbers of their parts that are not read back yet, and the checks until they are listed
-    /// again.
+    /// The snapshot parts still to be read back, as snapshot name and part number. `read_back_pause` counts the checks
+    /// until the list is refilled.
     unread: Vec<(String, u32)>,
     read_back_pause: u32,
 }
@@ -145,7 +145,7 @@ impl Upkeep {
         self.check_changes(last).await
     }
 
-    /// False if an object is missing, damaged, or needs a key that is gone.
+    /// Reads an object. Returns false if it is missing, damaged, or encrypted with a key that is gone.
     async fn is_readable(&self, name: &str) -> Result<bool, RestorePointError> {
         match self.store.get(name).await {
             Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
@@ -153,7 +153,7 @@ impl Upkeep {
         }
     }
 
-    /// Reads one part of a snapshot.
+    /// Verifies one snapshot part by reading it. Successive calls cover all parts.
     async fn read_back(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let snapshots: Vec<_> = last.shards.iter().filter_map(|at| at.base.as_ref()).collect();
         self.read_back_pause = self.read_back_pause.saturating_sub(1);
@@ -176,8 +176,8 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Reports the snapshots whose key has left the key file. Keys leave oldest first, so it stops at a snapshot that
-    /// it can read, and reads none while the keys stay the same.
+    /// Reports the snapshots whose encryption key was removed from the key file. Keys are removed oldest first, so it
+    /// stops at the first readable snapshot. It reads nothing while the keys are unchanged.
     async fn check_keys(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let keys = self.store.key_ids().await?;
         if keys == self.checked_keys {
@@ -219,7 +219,8 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Walks a stretch of the chain, backwards. The next check goes on where this one ends.
+    /// Checks that a range of manifests and their segments exist, going backwards. The next check resumes where this
+    /// one ends.
     async fn check_changes(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let first = last.first_needed();
         if self.next_manifest < first.max(1) {

@@ -29,15 +29,15 @@ use crate::{
     retry::{is_unavailable, retry_until},
 };
 
-/// How long a request waits for an upload.
+/// How long a request waits for an upload before it reports that the upload is still running.
 const POLL_MAX: Duration = Duration::from_secs(3);
-/// Timeout of that request.
+/// Timeout of a request that polls another node's upload.
 const ANSWER_MAX: Duration = Duration::from_secs(8);
-/// An upload ends, and its result is dropped, if no request has waited for it for so long.
+/// An upload is canceled, and its result dropped, if no request has waited for it for this long.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(10);
-/// Size below which failures do not shrink an object.
+/// Failed uploads never reduce the segment size limit below this.
 const OBJECT_BYTES_MIN: usize = 256 << 10;
-/// Most bytes per second read from one shard, so that its replica can keep working.
+/// Maximum read rate from one shard, so that its replica can keep working.
 const BYTES_PER_SECOND: f64 = 64e6;
 /// Attempts to store one part of a snapshot. The delay between them doubles.
 const PART_TRIES: u32 = 6;
@@ -46,7 +46,8 @@ const PART_DELAYS: Backoff = Backoff::from_millis(250, 4_000);
 const LAG_MAX: Duration = Duration::from_secs(2);
 const LAG_DELAY: Duration = Duration::from_millis(20);
 
-/// Lets a node upload, however long that takes. The outer error means that the node did not answer.
+/// Has `node` perform an upload, and waits however long that takes. The outer error means that the node did not
+/// respond.
 pub(super) async fn run_on(
     context: &Arc<Context>,
     node: u64,
@@ -64,7 +65,7 @@ pub(super) async fn run_on(
     }
 }
 
-/// Starts an upload on this node unless it runs. Returns `None` if it does not end soon.
+/// Starts an upload on this node unless it is already running. Returns `None` if it does not end within [`POLL_MAX`].
 pub(super) async fn poll(context: &Arc<Context>, order: UploadOrder) -> Option<Result<Uploaded>> {
     let name = order.name().to_owned();
     let start = || {
@@ -216,7 +217,8 @@ async fn upload_snapshot(
     Ok(copied)
 }
 
-/// Repeats a failed write, because a large snapshot would never end on a store that fails now and then.
+/// Uploads one snapshot part, with retries. Without them, a large snapshot would never complete on storage that fails
+/// intermittently.
 async fn put_part(store: &ObjectStore, name: &str, part: Batch) -> Result<()> {
     let body = tokio::task::spawn_blocking(move || part.encode()).await.map_err(unavailable)?;
     let mut tries = 1;

@@ -1,4 +1,4 @@
-//! Reads a backup in one file, as the web UI saves it. [`everspan_admin_api::backup_file`] has its form.
+//! Reads a single-file backup, as the web UI saves it. [`everspan_admin_api::backup_file`] defines the format.
 
 use std::{collections::BTreeMap, fs::File, io::BufReader, path::Path};
 
@@ -6,7 +6,7 @@ use everspan_admin_api::{BackupInfo, BackupPart, backup_file::BackupParts};
 
 use super::{BackupError, Manifest, Part};
 
-/// Where the last copy of each shard begins in the file. The parts before are those of copies that broke off.
+/// The file offset at which the last copy of each shard begins. Earlier parts of a shard belong to aborted copies.
 #[derive(Debug, Default)]
 pub(super) struct OneFile(BTreeMap<u32, u64>);
 
@@ -23,7 +23,7 @@ fn begin(path: &Path) -> Result<BackupParts<BufReader<File>>, BackupError> {
 }
 
 impl OneFile {
-    /// Reads the whole file to check it, and describes it.
+    /// Reads the whole file to verify it, and builds its manifest.
     pub(super) fn open(path: &Path) -> Result<(Self, Manifest), BackupError> {
         let mut file = begin(path)?;
         let (mut begins, mut shards) = (BTreeMap::new(), BTreeMap::<u32, Part>::new());

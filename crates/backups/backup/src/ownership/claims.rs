@@ -15,22 +15,22 @@ use uuid::Uuid;
 use super::heartbeat::Heartbeat;
 use crate::options::ContinuousOptions;
 
-/// The most attempts to change a claim that heartbeats change too.
+/// Maximum attempts to update a claim, which heartbeats may update concurrently.
 const CONFLICTS_MAX: usize = 8;
 /// Time between two checks of the lease.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Numbers that a new owner skips, to be ahead of a rival that still writes.
+/// How many heartbeat numbers a new owner skips, to get ahead of a clone that is still writing.
 const BEATS_SKIPPED: u64 = 1_000;
-/// How long a cluster watches a store that it leaves, in periods.
+/// How many heartbeat periods a cluster watches its former storage before it records there that it has left.
 const FAREWELL_PERIODS: u32 = 2;
-/// The time of a take-over is later by a random number of nanoseconds below this.
+/// Upper bound of the random offset that is added to the time of a takeover, in nanoseconds.
 const JITTER_NANOS: u32 = 10_000_000;
 
 pub(super) fn beat_after(last: BeatId) -> BeatId {
     BeatId { number: last.number + 1, token: Uuid::new_v4() }
 }
 
-/// The block of a cluster that cannot tell whether it is still the primary.
+/// Builds the block for a cluster that cannot tell whether it is still the primary.
 pub(super) fn unconfirmed_block(why: &str) -> StoreBlock {
     let reason = format!(
         "{why}, so a standby may have taken over. The cluster serves again once the backup storage shows that none \
@@ -39,14 +39,15 @@ pub(super) fn unconfirmed_block(why: &str) -> StoreBlock {
     StoreBlock { cause: BlockCause::Unconfirmed, reason }
 }
 
-/// The block of a new cluster whose store has not shown its owner. It may be a former primary without its disks.
+/// Builds the block for a new cluster that could not yet read who owns its storage. It may be a former primary that has
+/// lost its disks.
 pub(super) fn unexamined_block() -> StoreBlock {
     let reason = "this cluster is new, and its storage has not shown yet whether another cluster owns it. If you \
         know that none does, `everspan cluster promote --without-fencing` lets it serve now";
     StoreBlock { cause: BlockCause::Unused, reason: reason.into() }
 }
 
-/// Replaces a claim, and logs the start and the end of a block.
+/// Replaces the ownership claim `before` with `after`, and logs when the cluster becomes blocked or unblocked.
 pub(super) async fn set_claim(
     meta: &MetaHandle,
     name: &StoreName,
@@ -69,7 +70,7 @@ pub(super) async fn set_claim(
     Ok(())
 }
 
-/// Changes a claim by a function of the present one.
+/// Applies `change` to the current ownership claim, and retries after concurrent updates.
 pub(super) async fn update_claim(
     meta: &MetaHandle,
     name: &StoreName,
@@ -89,10 +90,11 @@ pub(super) async fn update_claim(
     Ok(())
 }
 
-/// Ends the block of a store, and makes any other cluster with this ID the copy.
+/// Makes this cluster the owner of a storage location and lifts its block. Any other cluster with the same ID then
+/// counts as the clone.
 ///
 /// # Errors
-/// `UNAVAILABLE` without the store or a majority.
+/// `UNAVAILABLE` if the storage or a majority of nodes is unreachable.
 pub async fn reclaim(meta: &MetaHandle, name: &StoreName, store: &ObjectStore) -> Result<()> {
     let me = meta.snapshot().cluster_id;
     let found = Heartbeat::read(store, name, me).await;
@@ -112,7 +114,7 @@ pub async fn reclaim(meta: &MetaHandle, name: &StoreName, store: &ObjectStore) -
     update_claim(meta, name, renew).await
 }
 
-/// Lets the cluster serve although the store cannot confirm it, or names another owner.
+/// Lets the cluster serve requests although the backup storage cannot confirm its ownership, or names another owner.
 pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
     let force = |claim: Option<StoreClaim>| {
         let claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
@@ -125,7 +127,7 @@ pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) 
     update_claim(meta, &StoreName::Backup, force).await
 }
 
-/// Blocks the cluster until it owns the backup's store.
+/// Blocks the cluster until it owns the backup storage.
 pub(crate) async fn block_until_taken(
     meta: &MetaHandle,
     options: &ContinuousOptions,
@@ -143,7 +145,7 @@ pub(crate) async fn block_until_taken(
     update_claim(meta, &StoreName::Backup, block).await
 }
 
-/// Keeps a recovered cluster silent, so that an operator can still promote a standby or a restore instead.
+/// Blocks a recovered cluster, so that an operator can still promote a standby or a restored cluster instead.
 pub(super) async fn block_recovered(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
     let reason = "this cluster is recovered, and its backup may have work that it lacks. To keep that work, \
         promote a standby or restore the backup. To continue with this cluster, run `everspan cluster promote`. If \
@@ -157,7 +159,8 @@ pub(super) async fn block_recovered(meta: &MetaHandle, options: &ContinuousOptio
     update_claim(meta, &StoreName::Backup, block).await
 }
 
-/// Chooses the time of a standby's next take-over. It differs from that of a copy even if both clocks are behind `newest`.
+/// Chooses and records the timestamp of a standby's next takeover. A random offset makes it differ from a clone's, even
+/// if both clocks are behind `newest`.
 pub(crate) async fn announce_take_over(
     meta: &MetaHandle,
     options: &ContinuousOptions,
@@ -174,7 +177,8 @@ pub(crate) async fn announce_take_over(
     update_claim(meta, &StoreName::Backup, announce).await
 }
 
-/// Records that a standby is about to take an offer, after which the old primary follows it.
+/// Records that this cluster will have a standby: it is about to accept a switchover, after which the old primary
+/// follows it.
 pub(crate) async fn expect_standby(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
     let expect = |claim: Option<StoreClaim>| {
         Some(StoreClaim {
@@ -185,7 +189,7 @@ pub(crate) async fn expect_standby(meta: &MetaHandle, options: &ContinuousOption
     update_claim(meta, &StoreName::Backup, expect).await
 }
 
-/// The claim with this node's setting of the lease, and blocked if that is over.
+/// Applies this node's `lease` setting to a claim, and blocks the claim if the lease has expired.
 pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
     // An operator's order lifts the lease only until the store takes a heartbeat.
     let is_limited = !lease.is_zero() && (!claim.is_forced || claim.lease_end.is_some());
@@ -197,7 +201,7 @@ pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
     claim
 }
 
-/// Blocks the cluster when its lease ends, also while a request to the store hangs. Never returns.
+/// Blocks the cluster when its lease expires, even while a request to the storage hangs. Never returns.
 pub(crate) async fn watch_lease(meta: MetaHandle, lease: Duration) {
     let mut rounds =
         LeaderRounds::new(&meta, LEASE_CHECK_INTERVAL).in_any_mode().only_if(move |now| {
@@ -216,7 +220,7 @@ pub(crate) async fn watch_lease(meta: MetaHandle, lease: Duration) {
     }
 }
 
-/// Drops the claims to stores that the settings no longer name.
+/// Drops the ownership claims to storage that is no longer configured.
 pub(crate) async fn drop_unused_claims(
     meta: &MetaHandle,
     options: &ContinuousOptions,
@@ -244,7 +248,7 @@ pub(crate) async fn drop_unused_claims(
     Ok(())
 }
 
-/// Tells the standbys of a former store that this cluster goes on elsewhere.
+/// Writes a final heartbeat to former backup storage, which tells its standbys that the backup has moved or ended.
 async fn leave(claim: &StoreClaim, options: &ContinuousOptions, me: Uuid) -> Result<(), String> {
     // With another endpoint, the URL names a stranger's bucket.
     if claim.endpoint != options.store_options.server() {

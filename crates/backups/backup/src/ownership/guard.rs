@@ -21,10 +21,10 @@ use crate::{
 
 /// Delay between two reads of an owner's heartbeat.
 const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// Longest period that is assumed of an owner without heartbeats.
+/// Maximum write interval that is assumed for an owner without heartbeats.
 const PERIOD_MAX: Duration = Duration::from_secs(15);
 
-/// When an owner last wrote.
+/// When a storage's owner last wrote to it, and how often it writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SignOfLife {
     at: Time,
@@ -38,7 +38,7 @@ impl SignOfLife {
         silence.saturating_sub(now().since(self.at))
     }
 
-    /// Waits until the owner writes again, which returns true, or has been silent for long enough.
+    /// Returns true as soon as the owner writes again, or false once it has been silent long enough to count as gone.
     async fn is_renewed<F: Future<Output = Result<Self>>>(
         self,
         read: impl Fn() -> F,
@@ -64,10 +64,10 @@ fn failure(error: impl Into<RestorePointError>) -> Error {
     }
 }
 
-/// Why a cluster may not take a store, or the primary's role.
+/// Why a cluster may not take over a storage location or the primary role.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum GuardError {
-    /// `FAILED_PRECONDITION`: a check has failed that `--accept-loss` skips.
+    /// `FAILED_PRECONDITION`: a check failed, but `--accept-loss` would skip it.
     #[error("{0}")]
     Overridable(String),
     #[error(transparent)]
@@ -83,7 +83,7 @@ impl From<GuardError> for Error {
     }
 }
 
-/// The refusal of every command that would take `what` from a living owner.
+/// The error of any command that would take `what` from an `owner` that is still running. `instead` is advice.
 #[must_use]
 pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str, command: &str) -> GuardError {
     GuardError::Overridable(format!(
@@ -96,14 +96,14 @@ pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str, command: &
 #[derive(Clone, Debug)]
 pub(crate) struct BackupOwner {
     pub(crate) head: StoreHead,
-    /// None if it speaks a protocol before `wire::STORE_OWNERS`.
+    /// The owner's last heartbeat. `None` if its protocol is older than `wire::STORE_OWNERS`.
     pub(crate) heartbeat: Option<Heartbeat>,
     /// This node's `backup.interval_ms`.
     interval: Duration,
 }
 
 impl BackupOwner {
-    /// None if the store has no readable manifest.
+    /// Reads who owns the backup. Returns `None` if the storage has no readable manifest.
     pub(crate) async fn read(store: &ObjectStore, interval: Duration) -> Result<Option<Self>> {
         match list_head(&Timeline::new(store.clone())).await {
             Ok(Some(head)) => Self::of(store, head, interval).await.map(Some),
@@ -140,17 +140,18 @@ impl BackupOwner {
         self.sign_of_life().at
     }
 
-    /// True if it goes on with another store, or with none.
+    /// True if the owner has moved its backup to other storage, or disabled it.
     pub(crate) fn has_left(&self) -> bool {
         self.heartbeat.as_ref().is_some_and(|beat| beat.has_left)
     }
 
-    /// True if it is alive, or has died in the last seconds.
+    /// True if the owner is running, or stopped only in the last few seconds.
     pub(crate) fn has_written_lately(&self) -> bool {
         !self.sign_of_life().time_left().is_zero()
     }
 
-    /// Takes up to two of its periods and two seconds.
+    /// Watches the storage to see whether the owner still writes. Takes up to two of its heartbeat periods plus two
+    /// seconds.
     pub(crate) async fn is_alive(&self, store: &ObjectStore) -> Result<bool> {
         let read = || async {
             let owner = Self::read(store, self.interval).await?;
@@ -160,10 +161,10 @@ impl BackupOwner {
     }
 }
 
-/// The cluster with this ID, if it goes on writing heartbeats to a store of archives.
+/// Returns the cluster with the ID `owner`, if it is still writing heartbeats to this archive storage.
 ///
 /// # Errors
-/// `UNAVAILABLE` if the store does not answer.
+/// `UNAVAILABLE` if the storage does not respond.
 pub async fn living_archive_owner(
     store: &ObjectStore,
     owner: Uuid,
@@ -176,7 +177,8 @@ pub async fn living_archive_owner(
     Ok(sign(&first).is_renewed(again).await?.then_some(first.cluster))
 }
 
-/// Checks that a primary writes to none of these stores. One that fails or hangs may be gone with the primary's site.
+/// Checks that `primary` writes to none of these archive stores. A store that fails or hangs passes, since it may have
+/// been lost with the primary's site.
 pub(crate) async fn check_archives_are_silent(
     stores: &[ObjectStore],
     primary: Uuid,
@@ -196,7 +198,7 @@ pub(crate) async fn check_archives_are_silent(
     ))
 }
 
-/// True if the cluster with this ID goes on writing its backup. A store that fails or hangs shows nothing.
+/// True if the cluster with this ID is still writing its backup. False if the storage fails or hangs.
 pub async fn is_writing_backup(store: &ObjectStore, cluster_id: Uuid, interval: Duration) -> bool {
     let watch = async {
         let owner = BackupOwner::read(store, interval).await.ok()??;
@@ -206,8 +208,8 @@ pub async fn is_writing_backup(store: &ObjectStore, cluster_id: Uuid, interval: 
     timeout(PERIOD_MAX, watch).await == Ok(Some(true))
 }
 
-/// How long a former owner may still take changes under its lease. Call it after the take-over is in the store: an
-/// owner renews its lease only if it finds none after its heartbeat.
+/// How long a former owner may still accept writes under its lease. Call this after the takeover is in the storage: an
+/// owner renews its lease only if it finds no takeover after writing its heartbeat.
 pub(crate) async fn lease_left(store: &ObjectStore, owner: Uuid) -> Result<Duration> {
     let beat = match Heartbeat::read(store, &StoreName::Backup, owner).await {
         // Only an operator who accepts a loss gets here without the key.
@@ -220,7 +222,7 @@ pub(crate) async fn lease_left(store: &ObjectStore, owner: Uuid) -> Result<Durat
     Ok(leased.map(left).unwrap_or_default())
 }
 
-/// True while a cluster other than `me` may take changes under its lease.
+/// True while a cluster other than `me` may still accept writes under its lease.
 pub(super) async fn is_leased_to_another(store: &ObjectStore, me: Uuid) -> Result<bool> {
     let names = store.list(HEARTBEATS).await.map_err(failure)?;
     let owners: Vec<Uuid> =

@@ -14,23 +14,23 @@ pub(crate) const HEARTBEATS: &str = "heartbeats";
 /// Allowance for slow requests, and for the difference between two sites' clocks.
 pub(super) const SLACK: Duration = Duration::from_secs(2);
 
-/// A cluster's sign of life in a store.
+/// The object that a cluster writes periodically to its storage, to show that it is running.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub cluster: OtherCluster,
     pub id: BeatId,
-    /// Identifies the writer's data directory until its machine restarts.
+    /// An ID of the writer's data directory, valid until its machine restarts.
     pub origin: String,
     pub written_at: Time,
-    /// Time until the next one.
+    /// Time until the next heartbeat.
     pub period: Duration,
-    /// For so long after `written_at`, the cluster may take changes without another. Zero is without a limit.
+    /// How long after `written_at` the cluster may accept writes without another heartbeat. Zero means no limit.
     pub lease: Duration,
-    /// True in the last one of a cluster that goes on with another store, or with none.
+    /// True in the final heartbeat of a cluster that has switched to other storage, or to none.
     pub has_left: bool,
 }
 
-/// The two folders differ, since one store may have the backup and archives.
+/// The name of a cluster's heartbeat object. Backups and archives use different folders, since they may share storage.
 fn object(name: &StoreName, cluster_id: Uuid) -> String {
     match name {
         StoreName::Backup => format!("{HEARTBEATS}/{cluster_id}"),
@@ -38,27 +38,28 @@ fn object(name: &StoreName, cluster_id: Uuid) -> String {
     }
 }
 
-/// The silence after which a cluster that writes once in each `period` counts as gone.
+/// How long a cluster that writes once per `period` must be silent to count as gone.
 pub(super) fn silence_max(period: Duration) -> Duration {
     period * 2 + SLACK
 }
 
 impl Heartbeat {
-    /// The stored form.
+    /// Encodes the record for the backup storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
 
-    /// Reads the stored form.
+    /// Decodes a record from the backup storage.
     ///
     /// # Errors
-    /// If it is damaged, or of a newer release.
+    /// If it is damaged, or was written by a newer release.
     pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
         decode(VERSION, raw)
     }
 
-    /// A damaged one counts as none, since a living cluster replaces it within seconds.
+    /// Reads a cluster's heartbeat. A damaged one counts as missing, since a running cluster replaces it within
+    /// seconds.
     pub(crate) async fn read(
         store: &ObjectStore,
         name: &StoreName,

@@ -11,21 +11,22 @@ use super::heartbeat::{Heartbeat, silence_max};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Authorship {
     Own,
-    /// This cluster before its restart, or the living original of which it is a fresh copy. The next heartbeats decide.
+    /// Either this cluster before its restart, or a running original from which it was just cloned. The next heartbeats
+    /// will tell.
     Undecided,
     /// Another cluster with the same ID.
     Rival,
 }
 
-/// What a process knows beside the heartbeat.
+/// The local facts that are needed to decide who wrote a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BeatReader<'a> {
     pub(super) now: Time,
     pub(super) origin: &'a str,
-    /// The last and the next heartbeat of the cluster's claim.
+    /// The IDs of the last and the next heartbeat, as recorded in the cluster's ownership claim.
     pub(super) announced: Option<(BeatId, BeatId)>,
     pub(super) uptime: Duration,
-    /// The number of the first heartbeat that it could not attribute, and the time since it read that.
+    /// The number of the first heartbeat whose author was undecided, and the time since it was read.
     pub(super) first_read: Option<(u64, Duration)>,
 }
 
@@ -63,7 +64,7 @@ mod tests {
         BeatId { number, token: Uuid::from_u128(number.into()) }
     }
 
-    /// The newest heartbeat at a second.
+    /// The original cluster's newest heartbeat at time `second`.
     fn beat_at(second: u64) -> Heartbeat {
         Heartbeat {
             id: id(second / PERIOD),
@@ -74,7 +75,8 @@ mod tests {
         }
     }
 
-    /// The first verdict of a process that reads each second, and the seconds until then.
+    /// Simulates a process that reads the heartbeat every second. Returns its first decision, and the seconds that
+    /// took.
     fn verdict(origin: &str, copied: Option<u64>, started: u64, died: u64) -> (Authorship, u64) {
         let read = |waited: u64| {
             let uptime = Duration::from_secs(waited);

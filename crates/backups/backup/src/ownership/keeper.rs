@@ -22,36 +22,36 @@ use super::{
 };
 use crate::{options::ContinuousOptions, restore_points::Timeline};
 
-/// Shortest and longest time between two heartbeats. Some stores take one write a second for each name.
+/// Minimum and maximum interval between heartbeats. Some storage accepts only one write per second to an object.
 const PERIODS: (Duration, Duration) = (Duration::from_millis(1_200), Duration::from_secs(5));
-/// A lease lasts at least so many periods.
+/// Minimum number of heartbeat periods in one lease.
 const PERIODS_PER_LEASE: u32 = 4;
 
-/// What this node knows of the backup without a request.
+/// What this node knows about the backup without reading the storage.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownBackup {
     /// The newest manifest, if this cluster wrote it.
     pub(crate) last: Option<Arc<Manifest>>,
-    /// True if the logs continue that manifest.
+    /// True if the shards' logs are known to continue from `last`.
     pub(crate) is_continued: bool,
-    /// None until the standbys' records are read.
+    /// Whether a standby follows this cluster. `None` until the standbys' records are read.
     pub(crate) has_standby: Option<bool>,
-    /// True if the cluster has no work of its own.
+    /// True if the cluster is still empty: it has no workflows, no recorded role and no restored backup.
     pub(crate) is_unused: bool,
-    /// True while the node starts, and has no time to watch another owner.
+    /// True during node startup, when there is no time to watch whether another owner is running.
     pub(crate) is_starting: bool,
 }
 
-/// What a store shows.
+/// The result of checking who owns a storage location.
 #[derive(Debug)]
 pub(super) enum StoreFinding {
-    /// This cluster may write. The store has its backup, or none.
+    /// This cluster may write. `has_backup` is true if the storage already holds its backup.
     Own {
         has_backup: bool,
     },
     /// See [`Authorship::Undecided`].
     Undecided,
-    /// The store has another owner, whose work this cluster does not repeat.
+    /// The storage has another owner, but this cluster does not duplicate that owner's work, so it keeps serving.
     Foreign,
     Blocked(StoreBlock),
 }
@@ -107,7 +107,7 @@ impl Keeper {
         period.clamp(PERIODS.0, PERIODS.1)
     }
 
-    /// Writes a heartbeat if the store is this cluster's. Returns false if it should soon try again.
+    /// Writes a heartbeat if this cluster owns the storage. Returns false if the caller should retry soon.
     pub(crate) async fn beat(&mut self, known: &KnownBackup) -> bool {
         let outcome = match self.try_beat(known).await {
             Ok(StoreFinding::Own { .. }) => Ok(()),
@@ -128,7 +128,8 @@ impl Keeper {
         Ok(after)
     }
 
-    /// The claim is read before the store, and changes only from that value. So an outdated leader decides nothing.
+    /// Checks ownership, and writes a heartbeat or records a block. The claim is read before the storage, and is
+    /// updated only if it is unchanged since. So an outdated leader decides nothing.
     async fn try_beat(&mut self, known: &KnownBackup) -> Result<StoreFinding> {
         if self.meta.snapshot().claim(&self.name).is_none() {
             set_claim(&self.meta, &self.name, None, self.options.new_claim(&self.name)).await?;
@@ -188,7 +189,7 @@ impl Keeper {
         Ok(finding)
     }
 
-    /// Reads the store, and changes nothing. Also returns the heartbeat with this cluster's ID.
+    /// Determines who owns the storage, without changing anything. Also returns the heartbeat with this cluster's ID.
     pub(super) async fn examine(
         &mut self,
         claim: &StoreClaim,
@@ -230,7 +231,8 @@ impl Keeper {
         Ok((finding, Some(found)))
     }
 
-    /// True if a store has lost all of this cluster's archives. The real one may have another cluster's heartbeat.
+    /// True if archive storage that has had this cluster's archives is now empty, and so probably unmounted. The real
+    /// storage may have another cluster's heartbeat.
     async fn is_unmounted(&self) -> Result<bool> {
         let StoreName::Archives(url) = &self.name else { return Ok(false) };
         let has_had_one = archives_in(&self.meta.snapshot(), url).any(|archive| archive.is_begun);
@@ -252,7 +254,8 @@ impl Keeper {
         StoreFinding::Blocked(StoreBlock { cause: BlockCause::Copy, reason })
     }
 
-    /// What the manifests show. Each archive names its owner in its own root.
+    /// Determines the backup's owner from its manifests. Archive storage always passes, since each archive names its
+    /// owner in its own root.
     async fn examine_backup(
         &self,
         claim: &StoreClaim,

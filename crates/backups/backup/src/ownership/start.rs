@@ -21,24 +21,24 @@ use super::{
 };
 use crate::{options::ContinuousOptions, standby_record::StandbyRecord};
 
-/// How long a starting primary waits for its store, and again for the details of a take-over.
+/// How long a starting primary waits for its backup storage. The same timeout applies to reading a takeover's details.
 pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Delay before the meta group is asked again.
+/// Delay before the check is retried, if this node's copy of the claims was outdated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What a starting node has found out.
+/// The circumstances of a node's start that affect the ownership check.
 #[derive(Clone, Debug)]
 pub struct StartFacts {
-    /// True if this start has founded the cluster.
+    /// True if this start created the cluster.
     pub is_new: bool,
-    /// True after `everspan recover`, which may have lost what the claims announced.
+    /// True after `everspan recover`, which may have lost the heartbeat IDs recorded in the claims.
     pub is_recovered: bool,
     pub peers: everspan_peers::Peers,
-    /// Why the backup's store has just failed.
+    /// The error, if a request to the backup storage has just failed.
     pub store_failure: Option<String>,
 }
 
-/// True if an unused cluster would write to a store that shows another cluster's backup.
+/// True if this cluster is unused, and would write its backup to storage that holds another cluster's backup.
 pub fn has_other_owner(meta: MetaHandle, options: ContinuousOptions) -> BoxFuture<'static, bool> {
     Box::pin(async move {
         let known = meta.snapshot().clone();
@@ -50,10 +50,10 @@ pub fn has_other_owner(meta: MetaHandle, options: ContinuousOptions) -> BoxFutur
     })
 }
 
-/// Settles the cluster's claims. It waits for a majority only if one must change.
+/// Checks and updates the cluster's ownership claims at startup. It waits for a majority only if a claim must change.
 ///
 /// # Errors
-/// If a single node cannot store a claim. A store that does not answer is no error.
+/// If a single node cannot store a claim. Unresponsive storage is not an error.
 pub fn check_claims(
     meta: MetaHandle,
     options: ContinuousOptions,
@@ -100,7 +100,8 @@ async fn check(meta: &MetaHandle, options: &ContinuousOptions, facts: &StartFact
     Ok(())
 }
 
-/// Also asks the store, since a recovered claim may be older than the standby. A silent one may return with more work.
+/// True if the claim or the storage shows a standby. The storage is read too, since a recovered claim may predate the
+/// standby. A silent standby counts, since it may return with newer data.
 async fn has_standby(meta: &MetaHandle, options: &ContinuousOptions) -> bool {
     let Some(store) = &options.store else { return false };
     let is_known = meta.snapshot().claim(&StoreName::Backup).is_some_and(|claim| claim.has_standby);
@@ -109,7 +110,8 @@ async fn has_standby(meta: &MetaHandle, options: &ContinuousOptions) -> bool {
     is_known || matches!(records.await, Ok(Ok(records)) if !records.is_empty())
 }
 
-/// Returns why the store did not show its owner.
+/// Checks who owns the backup storage, and blocks the cluster if needed. Returns the error text if the storage could
+/// not be read.
 async fn check_backup(
     meta: &MetaHandle,
     options: &ContinuousOptions,

@@ -4,23 +4,24 @@ use everspan_backup_format::Manifest;
 use everspan_meta::TimelineEpoch;
 use uuid::Uuid;
 
-/// Why a cluster begins no new backup by itself.
+/// The error message for backup storage that is unexpectedly empty. The cluster then starts no new backup by itself.
 pub(crate) const EMPTY_STORE: &str = "the backup storage is empty, although it has had the backup of this cluster. \
     Check that it is mounted. If its content is permanently lost, `everspan cluster promote --accept-loss` begins \
     a new backup, without any of the earlier restore points";
 
-/// Who wrote a store's newest manifest.
+/// How the writer of the newest manifest relates to this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StoreWriter {
     This,
-    /// Another cluster, in a later epoch of the timeline that this one wrote.
+    /// Another cluster that has taken over: it writes a later epoch of the timeline that this one wrote.
     Successor,
     /// A cluster with the same ID, and with changes that this one lacks.
     Duplicate,
     Other,
 }
 
-/// `writes` is from the role of the cluster `me`. `number` is that of the last manifest, which may be unreadable.
+/// Classifies the writer of `newest` for the cluster with ID `me`. `writes` is the timeline and epoch in that cluster's
+/// role. `number` is the highest manifest number, whose manifest may be unreadable.
 pub(crate) fn store_writer(
     me: Uuid,
     writes: Option<TimelineEpoch>,

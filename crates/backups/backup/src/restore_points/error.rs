@@ -5,14 +5,14 @@ use std::fmt;
 use everspan_backup_format::{PlanError, names};
 use everspan_objects::StoreError;
 
-/// An object that is missing, damaged, or at odds with the others.
+/// An object that is missing, damaged, or inconsistent with the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Its name below the timeline's URL.
+    /// The object's name, relative to the timeline's URL.
     pub object: String,
-    /// What is wrong with it; None if it is missing.
+    /// Description of the damage. `None` if the object is missing.
     pub damage: Option<String>,
-    /// The number of manifests directly before it that are missing too.
+    /// For a missing manifest, how many manifests directly before it are missing too.
     pub more: u64,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for Fault {
 /// Why a restore point cannot be found or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestorePointError {
-    /// The store does not answer, or the URL or a key is wrong.
+    /// The backup storage does not respond, or its URL or a key is wrong.
     #[error(transparent)]
     Store(StoreError),
     #[error("{0}")]
@@ -59,7 +59,7 @@ pub enum RestorePointError {
     /// No readable manifest in the searched range is a restore point.
     #[error("the backup storage has no such restore point{}", format_faults(.unreadable))]
     NoMoment { unreadable: Vec<Fault> },
-    /// The manifest is no restore point, and a shard needs its snapshot.
+    /// The manifest is not a restore point, and a shard that must be loaded has no snapshot.
     #[error("manifest {number} is not a restore point: shard {shard} has no snapshot yet")]
     NoSnapshot { number: u64, shard: u32 },
     /// Expiry has deleted objects of the restore point, or is about to.

@@ -17,15 +17,15 @@ use super::{
 };
 use crate::buffers::{buffer_bytes, with_memory_accounting};
 
-/// The size to expect before any object has arrived.
+/// The assumed object size until the first object has arrived.
 const FIRST_OBJECT_BYTES: usize = 8 << 20;
 
-/// Objects in order. Never holds more than [`REQUESTS_MAX`] of them, and aims at one buffer. A size is known only after
-/// the request, so the largest recent object stands for the coming ones.
+/// Prefetches objects, and yields them in order. It holds at most [`REQUESTS_MAX`] objects, and aims to use one buffer
+/// of memory. Sizes are unknown in advance, so it assumes that of the largest recent object.
 pub(super) struct Fetcher {
     timeline: Timeline,
     names: Box<dyn Iterator<Item = String> + Send>,
-    /// Tasks, so that requests go on and objects are unpacked while the consumer is busy.
+    /// The reads in progress. They are tasks, so that downloading and unpacking continue while the consumer is busy.
     running: VecDeque<JoinHandle<Result<Bytes, RestorePointError>>>,
     /// Size of the largest recent object, in bytes. It rises as soon as an object arrives, and sinks slowly.
     expected: Arc<AtomicUsize>,
@@ -40,7 +40,7 @@ impl Fetcher {
         Self { timeline, names: Box::new(names), running: VecDeque::new(), expected }
     }
 
-    /// The next object. After the last, an empty one.
+    /// Returns the next object, or empty bytes after the last one.
     pub(super) async fn next(&mut self) -> Result<Bytes, RestorePointError> {
         let sink = |expected: usize| Some(expected - expected / 64);
         let expected =

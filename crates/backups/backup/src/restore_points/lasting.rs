@@ -16,17 +16,17 @@ use super::{
     timeline::Timeline,
 };
 
-/// The meta group's rows for a restore.
+/// The metadata rows for a restore, including the later changes that it must not undo.
 #[derive(Debug)]
 pub struct LastingRows {
     pub rows: Batch,
-    /// Names of the namespaces with later erasures that the rows lack.
+    /// Names of the namespaces for which `rows` lack some later erasures.
     pub incomplete: BTreeSet<String>,
-    /// Why the newest record cannot be read. The rows may then lack erasures of any namespace.
+    /// The error, if the newest manifest cannot be read. `rows` may then lack erasures of any namespace.
     pub unreadable: Option<RestorePointError>,
 }
 
-/// The number of a manifest, and the meta group's state there.
+/// A manifest's number, and the metadata as of that manifest.
 type NumberedMeta = (u64, Arc<Meta>);
 
 fn load(manifest: &Manifest, rows: &Batch) -> Result<NumberedMeta, RestorePointError> {
@@ -39,8 +39,8 @@ fn load(manifest: &Manifest, rows: &Batch) -> Result<NumberedMeta, RestorePointE
 }
 
 impl Timeline {
-    /// The meta group's `rows` of a restore point for nodes of this protocol, with the later erasures and revocations
-    /// of API keys. A bisection of the manifests finds the erasures that the newest one has forgotten.
+    /// Adds later erasures and API key revocations to the metadata `rows` of a restore point, for nodes that speak
+    /// `protocol`. Erasures that the newest manifest no longer records are found by bisecting the manifests.
     ///
     /// # Errors
     /// If the newest manifest's rows cannot be read.
@@ -86,7 +86,7 @@ impl Timeline {
         Ok(LastingRows { rows: erasures.added_to(rows), incomplete, unreadable })
     }
 
-    /// The state at a manifest about halfway between two others; None if there is none, or a read fails.
+    /// The metadata of a manifest about halfway between `low` and `high`. `None` if there is none, or a read fails.
     async fn meta_between(&self, low: u64, high: u64) -> Option<NumberedMeta> {
         let (middle, mut faults) = (low.midpoint(high), Vec::new());
         let manifest = match self.last_readable(low + 1, middle, &mut faults).await.ok()? {

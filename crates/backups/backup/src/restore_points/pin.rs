@@ -10,12 +10,12 @@ use everspan_objects::{ObjectStore, StoreError};
 use everspan_types::Time;
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
-/// How long a pin lasts.
+/// How long a pin lasts without renewal.
 const LIFETIME: Duration = Duration::from_secs(30 * 60);
 /// Time between two renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// A pin, which renews itself until it is released or dropped.
+/// Keeps a restore point from expiring. It renews itself until it is released or dropped.
 #[derive(Debug)]
 pub struct RestorePointPin {
     release: oneshot::Sender<()>,
@@ -28,10 +28,10 @@ async fn write(store: &ObjectStore, restore_point: u64) -> Result<String, StoreE
 }
 
 impl RestorePointPin {
-    /// Pins a restore point.
+    /// Pins the restore point with the given number.
     ///
     /// # Errors
-    /// If the store takes no write.
+    /// If the storage rejects the write.
     pub async fn place(store: ObjectStore, restore_point: u64) -> Result<Self, StoreError> {
         let mut written = vec![write(&store, restore_point).await?];
         let (release, mut released) = oneshot::channel();
@@ -51,7 +51,7 @@ impl RestorePointPin {
         let _ = self.task.await;
     }
 
-    /// The oldest pinned restore point. Deletes the pins that have lapsed.
+    /// Returns the number of the oldest pinned restore point. Also deletes expired pins.
     pub(crate) async fn oldest(store: &ObjectStore) -> Result<Option<u64>, StoreError> {
         let end = |name: &str| name.rsplit_once('-')?.1.parse().ok().map(Time::from_nanos);
         let pins = store.list(names::PINS).await?.into_iter().filter(|name| end(name).is_some());

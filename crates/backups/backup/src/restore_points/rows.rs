@@ -1,4 +1,4 @@
-//! The rows of a plan, as a stream of batches.
+//! Streams the rows of a restore plan as batches.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::buffers::{BufferAccount, buffer_bytes};
 
-/// Changes of a shard are merged up to this size.
+/// A shard's changes are merged into batches of up to this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 /// Memory that a merged row takes beyond its key and value, in bytes.
 const ROW_OVERHEAD: usize = 96;
@@ -45,7 +45,7 @@ pub(super) struct PlanReader {
     segment: usize,
 }
 
-/// What the shards need of one object.
+/// The rows in one snapshot part or segment that the plan needs.
 pub(super) struct ObjectRows {
     pub(super) is_snapshot: bool,
     pub(super) bytes: u64,
@@ -121,7 +121,8 @@ fn size(key: &Bytes, value: Option<&Bytes>) -> usize {
     ROW_OVERHEAD + key.len() + value.map_or(0, Bytes::len)
 }
 
-/// Merges the small changes of many segments. A part stays in one batch, so no batch ends inside an entry of the log.
+/// Merges the small changes of many segments into larger batches. It never splits a segment part, so no batch ends
+/// inside a log entry.
 #[derive(Default)]
 struct Merger {
     shards: BTreeMap<ShardId, MergedRows>,
@@ -166,7 +167,7 @@ impl Merger {
 }
 
 struct RowStream {
-    /// None after the last object.
+    /// `None` once the last object has been read.
     reader: Option<PlanReader>,
     merger: Merger,
     objects_read: u64,
@@ -204,8 +205,8 @@ impl RowStream {
 }
 
 impl Timeline {
-    /// The rows of a plan: its snapshots, then its merged changes. The batches of a shard are in order. The shards are
-    /// at the target only once the stream has ended without an error.
+    /// Streams the rows of a restore plan: first its snapshots, then its merged changes. Each shard's batches are in
+    /// order. The shards match the plan's target only once the stream has ended without an error.
     #[must_use]
     pub fn rows(
         &self,

@@ -8,10 +8,10 @@ use super::{
     timeline::Timeline,
 };
 
-/// The most unreadable manifests that a search passes over.
+/// Maximum number of unreadable manifests that a search skips.
 const FAULTS_MAX: usize = 2_000;
 
-/// The result of a search.
+/// A manifest that a search found, and the unreadable ones that it skipped.
 #[derive(Clone, Debug)]
 pub struct FoundManifest {
     pub manifest: Manifest,
@@ -30,7 +30,7 @@ fn search_result(
 }
 
 impl Timeline {
-    /// The highest number of a manifest; None if there is none.
+    /// The highest manifest number in the storage, or `None` if there are no manifests.
     ///
     /// # Errors
     /// [`RestorePointError::Store`].
@@ -38,7 +38,7 @@ impl Timeline {
         self.listed_up_to(u64::MAX).await
     }
 
-    /// The highest number of a manifest that is at most `number`.
+    /// The highest existing manifest number that is at most `number`.
     async fn listed_up_to(&self, number: u64) -> Result<Option<u64>, RestorePointError> {
         let groups = self.numbers(names::MANIFESTS).await?;
         for group in groups.into_iter().rev().filter(|group| *group <= number) {
@@ -50,7 +50,7 @@ impl Timeline {
         Ok(None)
     }
 
-    /// The lowest number of a manifest that is at least `number`.
+    /// The lowest existing manifest number that is at least `number`.
     async fn listed_from(&self, number: u64) -> Result<Option<u64>, RestorePointError> {
         let groups = self.numbers(names::MANIFESTS).await?;
         for group in groups.into_iter().filter(|group| group + names::GROUP > number) {
@@ -62,7 +62,7 @@ impl Timeline {
         Ok(None)
     }
 
-    /// The lowest and the highest number that expiry keeps.
+    /// The lowest and the highest number of the unexpired manifests.
     pub(super) async fn kept_range(&self) -> Result<(u64, u64), RestorePointError> {
         let newest = self.newest_number().await?.ok_or(RestorePointError::Empty)?;
         let oldest = match self.kept_from().await? {
@@ -118,8 +118,8 @@ impl Timeline {
         Ok(None)
     }
 
-    /// The last readable manifest in `low..=high` for which `holds` is true. It must be true up to some number, and
-    /// false from there on. The search begins at the high end, so a recent result needs few and only recent objects.
+    /// Finds the last readable manifest in `low..=high` for which `holds` is true. `holds` must be true up to some
+    /// number, and false after it. The search starts at `high`, so a recent result needs only a few recent objects.
     pub(crate) async fn last_where(
         &self,
         mut low: u64,
@@ -215,7 +215,7 @@ impl Timeline {
         search_result(last, faults)
     }
 
-    /// The oldest restore point that expiry keeps.
+    /// The oldest unexpired restore point.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
@@ -234,7 +234,7 @@ impl Timeline {
     }
 }
 
-/// True if a shard lacks its snapshot in both manifests, and in all between them.
+/// True if some shard has no snapshot in either manifest, nor in any between them.
 pub(super) fn shares_a_gap(first: &Manifest, later: &Manifest) -> bool {
     first.shards.iter().zip(&later.shards).any(|(was, is)| {
         was.base.is_none() && is.base.is_none() && is.continuous_since <= first.number

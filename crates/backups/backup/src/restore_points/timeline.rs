@@ -16,12 +16,12 @@ use futures::{StreamExt, stream};
 
 use super::error::{Fault, RestorePointError};
 
-/// The most requests that run at once.
+/// Maximum number of concurrent requests.
 pub(super) const REQUESTS_MAX: usize = 32;
 /// Delay before a failed request is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The objects below one URL, for reading. Cloning is cheap.
+/// Read access to the backup objects under one storage URL. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Timeline {
     store: Arc<ObjectStore>,
@@ -30,13 +30,14 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Makes no request.
+    /// Creates a reader, without contacting the storage.
     #[must_use]
     pub fn new(store: ObjectStore) -> Self {
         Self { store: Arc::new(store), retries: 0, requests: Arc::default() }
     }
 
-    /// Repeats each read this often while the store is unavailable, so that one failure does not end a long restore.
+    /// Retries each read up to `retries` times while the storage is unavailable, so that one failure does not abort a
+    /// long restore.
     #[must_use]
     pub fn with_retries(self, retries: u32) -> Self {
         Self { retries, ..self }
@@ -48,7 +49,7 @@ impl Timeline {
         self.store.url()
     }
 
-    /// The number of objects and folders that this reader and its clones have requested.
+    /// Number of reads and listings that this reader and its clones have requested.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
@@ -65,7 +66,7 @@ impl Timeline {
         Ok(self.store.get(name).await?)
     }
 
-    /// The numbers of the objects or folders in a folder, in order. Foreign names are left out.
+    /// Lists a folder, and returns the numbers in the names of its entries, in order. Unrelated names are skipped.
     pub(super) async fn numbers(&self, folder: &str) -> Result<Vec<u64>, RestorePointError> {
         let is_ours = |name: &&String| name.rsplit('/').next().is_some_and(|last| last.len() == 12);
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -98,7 +99,7 @@ impl Timeline {
         }
     }
 
-    /// Reads the meta group's rows at a manifest.
+    /// Reads the metadata Raft group's rows as of a manifest.
     ///
     /// # Errors
     /// [`RestorePointError::Fault`], [`RestorePointError::Store`].
@@ -106,8 +107,8 @@ impl Timeline {
         decode_batch(&manifest.meta, &self.get(&manifest.meta).await?)
     }
 
-    /// The lowest number that expiry keeps whole; 0 if nothing has expired. A record that is damaged, or whose key is
-    /// gone, counts as none, because each restore checks its objects anyway.
+    /// The lowest manifest number that expiry has left restorable, or 0 if nothing has expired. If the object that
+    /// records it is damaged or its key is gone, the result is 0, since each restore checks its objects anyway.
     ///
     /// # Errors
     /// [`RestorePointError::Store`].
@@ -121,8 +122,7 @@ impl Timeline {
         }
     }
 
-    /// Turns the fault of a missing object into [`RestorePointError::Expired`], if expiry has passed restore point
-    /// `number`.
+    /// Converts a missing-object error into [`RestorePointError::Expired`], if restore point `number` has expired.
     pub async fn explain(&self, number: u64, error: RestorePointError) -> RestorePointError {
         if matches!(error, RestorePointError::Fault(Fault { damage: None, .. }))
             && let Ok(oldest) = self.kept_from().await
@@ -133,8 +133,9 @@ impl Timeline {
         error
     }
 
-    /// Plans the way to `target`: for empty shards, or for a follower that has `applied` a manifest. The plan refills
-    /// all shards of a follower whose manifest is no ancestor of the target, or from which the way is broken or expired.
+    /// Plans which objects to apply to reach `target`, from empty shards or from a standby's `applied` manifest. The
+    /// plan reloads all shards from snapshots if `applied` is no ancestor of `target`, or if the manifests in between
+    /// are broken or expired.
     ///
     /// # Errors
     /// [`RestorePointError::Fault`], [`RestorePointError::NoSnapshot`], [`RestorePointError::Store`].

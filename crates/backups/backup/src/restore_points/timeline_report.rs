@@ -1,4 +1,4 @@
-//! An overview of a timeline. It bisects, so it reads about one manifest in a hundred of a busy cluster.
+//! Builds an overview of a timeline. It bisects, so it reads only about one in a hundred manifests of a busy cluster.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use super::{
     timeline::{REQUESTS_MAX, Timeline},
 };
 
-/// A longer time between two manifests is a gap. An idle cluster writes one every five minutes.
+/// Two manifests further apart than this have a gap between them. An idle cluster writes one every five minutes.
 pub const GAP_MIN: Duration = Duration::from_secs(6 * 60);
 
-/// Manifests of one writer that follow one another without a gap, and of which all or none are restore points.
+/// Consecutive manifests of one writer with no gap in time. Either all of them are restore points, or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stretch {
     pub first: u64,
@@ -28,25 +28,25 @@ pub struct Stretch {
     pub are_moments: bool,
 }
 
-/// Manifests that the reader refuses for one reason, mostly that it lacks their key.
+/// A range of manifests that cannot be read for the same reason, usually a missing encryption key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedRange {
     pub first: u64,
     pub last: u64,
-    /// The last manifest that needs one of these for a restore. It is `last` if no later one does.
+    /// The last manifest whose restore needs one in this range. It equals `last` if no later manifest does.
     pub needed_until: u64,
-    /// The error of the first.
+    /// The error from reading the first manifest of the range.
     pub reason: String,
 }
 
 impl RefusedRange {
-    /// The reason without the name of its object.
+    /// The error text without the object's name, for comparing ranges.
     fn cause(&self) -> String {
         self.reason.replace(&names::manifest(self.first), "")
     }
 }
 
-/// What a read of a manifest has found.
+/// The result of reading one manifest during the bisection.
 enum Sample {
     Read(Box<Manifest>),
     Refused(RefusedRange),
@@ -60,7 +60,7 @@ impl Sample {
         }
     }
 
-    /// True if the manifests between the two need not be read.
+    /// True if the two samples are so alike that the manifests between them need not be read.
     fn is_like(&self, later: &Self) -> bool {
         match (self, later) {
             (Self::Read(first), Self::Read(last)) => is_uniform(first, last),
@@ -70,14 +70,14 @@ impl Sample {
     }
 }
 
-/// What a timeline holds.
+/// An overview of a timeline's usable and unreadable manifests.
 #[derive(Clone, Debug, Default)]
 pub struct TimelineReport {
-    /// Oldest first. They leave out the manifests that need a refused one.
+    /// The ranges of usable manifests, oldest first. They omit manifests that depend on one in `refused`.
     pub stretches: Vec<Stretch>,
     /// All missing manifests, and the damaged ones among those that the report read.
     pub unreadable: Vec<Fault>,
-    /// Oldest first.
+    /// The ranges of manifests that cannot be read, usually for lack of their key. Oldest first.
     pub refused: Vec<RefusedRange>,
 }
 
@@ -104,7 +104,7 @@ impl TimelineReport {
     }
 }
 
-/// What the report keeps of a manifest.
+/// A stretch that consists of this one manifest.
 fn stretch_of(manifest: &Manifest) -> Stretch {
     let Manifest { number, taken_at, epoch, .. } = *manifest;
     let (writer, are_moments) = (manifest.writer.clone(), manifest.is_moment());
@@ -134,10 +134,11 @@ fn is_uniform(first: &Manifest, last: &Manifest) -> bool {
 }
 
 impl Timeline {
-    /// Reports on the manifests that expiry keeps. It reads no segments or snapshots.
+    /// Builds an overview of the unexpired manifests. It reads no segments or snapshots.
     ///
     /// # Errors
-    /// [`RestorePointError::Empty`]; [`RestorePointError::Store`], also if the reader refuses manifests and reads none.
+    /// [`RestorePointError::Empty`]; [`RestorePointError::Store`], also if some manifests are refused and none is
+    /// readable.
     pub async fn survey(&self) -> Result<TimelineReport, RestorePointError> {
         let (oldest, newest) = self.kept_range().await?;
         let groups = (oldest / names::GROUP..=newest / names::GROUP).map(|at| at * names::GROUP);
@@ -170,7 +171,8 @@ impl Timeline {
         Ok(report)
     }
 
-    /// Removes the manifests up to `high` that are readable, but whose snapshots began within `range` or before it.
+    /// Removes from `stretches` the manifests up to `high` that are readable, but depend on snapshots started within or
+    /// before the unreadable `range`.
     async fn remove_dependents(
         &self,
         range: &mut RefusedRange,

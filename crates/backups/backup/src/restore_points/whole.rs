@@ -10,7 +10,7 @@ use super::{
     timeline::Timeline,
 };
 
-/// The most restore points that the search for a whole one checks.
+/// Maximum number of restore points that the search for an intact one checks.
 const CHECKS_MAX: usize = 32;
 
 impl Timeline {
@@ -34,11 +34,12 @@ impl Timeline {
         Ok(bytes)
     }
 
-    /// The plan of `target` if it is whole, or else of the newest whole restore point before it, with the faults on the
-    /// way. None if there is none, or after 32 restore points with different faults.
+    /// Returns the plan of `target` if it is intact, or else that of the newest intact restore point before it,
+    /// together with the faults found. Returns `None` if there is none, or after 32 restore points with different
+    /// faults.
     ///
     /// # Errors
-    /// [`RestorePointError::NoSnapshot`] if `target` is no restore point, [`RestorePointError::Store`].
+    /// [`RestorePointError::NoSnapshot`] if `target` is not a restore point, [`RestorePointError::Store`].
     pub async fn newest_whole(
         &self,
         mut target: Manifest,
@@ -61,7 +62,7 @@ impl Timeline {
         Ok(None)
     }
 
-    /// The newest restore point before `target` that does not need the object of a fault in it.
+    /// The newest restore point before `target` that does not depend on the object in `fault`.
     ///
     /// # Errors
     /// [`RestorePointError::Store`].

@@ -33,13 +33,13 @@ use crate::{
 
 /// Memory that a row takes beyond its key and value, in bytes.
 const ROW_OVERHEAD: usize = 64;
-/// The most shards that take a step at once.
+/// Maximum number of shards that are updated concurrently.
 const SHARDS_MAX: usize = 32;
-/// How often a read is repeated while the shards are torn.
+/// Retries of a failed read while the shards are partly updated, and so inconsistent.
 const RETRIES: u32 = 10;
-/// The most earlier restore points that are tried after a fault.
+/// Maximum number of earlier restore points to try after finding a missing or damaged object.
 const FALLBACKS_MAX: usize = 8;
-/// The most attempts to change a role that others change too.
+/// Maximum attempts to update the cluster's role, which others may update concurrently.
 const CONFLICTS_MAX: usize = 8;
 
 /// Why a step of a standby or its primary failed.
@@ -62,7 +62,7 @@ impl From<StoreError> for StepError {
     }
 }
 
-/// Changes the role by a function of the present one, and returns the new one.
+/// Applies `change` to the cluster's current role, retrying after concurrent updates. Returns the new role.
 pub(super) async fn update_role(
     meta: &MetaHandle,
     change: impl Fn(&ClusterRole) -> Result<ClusterRole, Error>,
@@ -89,7 +89,7 @@ pub(super) async fn try_update_role<E: From<Error>>(
     }
 }
 
-/// True if the snapshots of a restore point, with their changes, include the object of a fault.
+/// True if restoring `restore_point` from its snapshots needs the object in `fault`.
 fn needs(restore_point: &Manifest, fault: &Fault) -> bool {
     if fault.object.starts_with(names::SNAPSHOTS) {
         let mut snapshots = restore_point.shards.iter().filter_map(|shard| shard.base.as_ref());
@@ -107,7 +107,8 @@ async fn for_each_shard<F: Future<Output = Result<T, Error>> + Send, T: Send>(
     stream::iter(steps).buffer_unordered(SHARDS_MAX).try_collect::<Vec<T>>().await.map(drop)
 }
 
-/// The next rows of a stream, by shard: one buffer. Of a larger step, each object is read twice.
+/// One buffer of rows to apply, by shard. If an update needs several buffers, each object is read twice: once to verify
+/// it, and once to apply it.
 #[derive(Default)]
 struct Wave {
     batches: BTreeMap<ShardId, Vec<Batch>>,
@@ -135,19 +136,21 @@ impl Wave {
     }
 }
 
-/// Applies restore points on the meta leader of a standby.
+/// Applies restore points to a standby. It runs on the standby's metadata leader.
 #[derive(Debug)]
 pub(super) struct Applier {
     placement: Placement,
     store: ObjectStore,
     timeline: Timeline,
-    /// Dropped after any failure, so that no request of a failed attempt can take effect during the next.
+    /// The handle for writing to the shards. It is dropped after any failure, so that no request of a failed attempt
+    /// can take effect during the next.
     follower: Option<Follower>,
-    /// The meta object that the follower applied last, and the number of shards then.
+    /// The name of the metadata object that was applied last, and the number of shards at that time.
     meta: Option<(String, u32)>,
-    /// What keeps the standby from the newest restore point, and the first manifest that is no use without it.
+    /// The missing or damaged object that keeps the standby from the newest restore point, and the manifest number from
+    /// which it needs new snapshots.
     pub(super) fault: Option<(Fault, u64)>,
-    /// The same for the repair of damaged rows.
+    /// Like `fault`, for an object that prevents the repair of damaged rows.
     pub(super) repair_fault: Option<(Fault, u64)>,
 }
 
@@ -165,7 +168,7 @@ impl Applier {
         }
     }
 
-    /// Applies `restore_point`, or finishes the manifest that is partly applied. If an object is damaged, it gets as
+    /// Applies `restore_point`, or first finishes a partly applied manifest. If an object is damaged, it advances as
     /// far as it can, and returns the fault.
     pub(super) async fn follow(&mut self, restore_point: &Manifest) -> Result<(), StepError> {
         let outcome = match self.go_on(restore_point).await {
@@ -198,8 +201,8 @@ impl Applier {
         Err(RestorePointError::Fault(fault).into())
     }
 
-    /// Fills all shards and the meta group again: with `restore_point`, or else with the applied manifest. It deletes
-    /// no row before it has read all objects once.
+    /// Reloads all shards and the metadata from `restore_point`, or failing that from the manifest already applied. It
+    /// deletes no row until it has read every object once.
     pub(super) async fn repair(&mut self, restore_point: &Manifest) -> Result<(), StepError> {
         if let Some((fault, _)) =
             self.repair_fault.as_ref().filter(|(fault, _)| needs(restore_point, fault))
@@ -236,7 +239,7 @@ impl Applier {
         Err(error)
     }
 
-    /// The applied manifest, and the one that is partly applied.
+    /// The number of the last fully applied manifest, and the partly applied one, if any.
     fn position(&self) -> Result<(u64, Option<Applying>), Error> {
         match &self.placement.meta.snapshot().role {
             ClusterRole::Standby { applied, progress, .. } => Ok((*applied, progress.applying)),
@@ -259,7 +262,7 @@ impl Applier {
         }
     }
 
-    /// Applies the newest restore point before a fault.
+    /// Applies the newest restore point before `target` that `fault` does not affect.
     async fn fall_back(&mut self, mut target: Manifest, mut fault: Fault) -> Result<(), StepError> {
         for _ in 0..FALLBACKS_MAX {
             let (applied, torn) = self.position()?;
@@ -342,7 +345,7 @@ impl Applier {
         Ok(())
     }
 
-    /// True if the writer of `target` has all that the applied manifest had.
+    /// True if the writer of `target` inherited all changes up to the manifest `applied`.
     async fn descends(&self, target: &Manifest, applied: u64) -> Result<bool, RestorePointError> {
         let Some(Manifest { mut epoch, .. }) = readable_manifest(&self.timeline, applied).await?
         else {
@@ -360,13 +363,13 @@ impl Applier {
         Ok(true)
     }
 
-    /// True if the store has lost the applied manifest, and the primary has used its number again.
+    /// True if the storage lost the manifest `applied`, and the primary reused its number for another.
     async fn is_replaced(&self, applied: u64) -> Result<bool, RestorePointError> {
         let stored = readable_manifest(&self.timeline, applied).await?;
         Ok(stored.is_some_and(|stored| !is_applied(&self.placement.meta.snapshot().role, &stored)))
     }
 
-    /// Begins to follow, and ends all earlier followers in every shard.
+    /// Creates a new follower, which fences all earlier followers in every shard.
     async fn begin(&self) -> Result<Follower, Error> {
         let follower = Follower::begin(&self.placement).await?;
         let shards = self.placement.routes.shards();
@@ -374,7 +377,8 @@ impl Applier {
         Ok(follower)
     }
 
-    /// Records that the shards are torn, and empties those that begin again. Returns these, each with no parts yet.
+    /// Records in the cluster's role that the shards are about to be inconsistent, and wipes those that are new or
+    /// reloaded from snapshots. Returns the wiped shards, each with a part count of 0.
     async fn tear(
         &self,
         follower: &Follower,
@@ -415,7 +419,7 @@ fn deposed_error() -> Error {
     Error::unavailable("another node follows the primary now, or the standby is being promoted")
 }
 
-/// Writes a wave. `parts` counts the batches of each shard.
+/// Writes one buffer of rows to the shards. `parts` counts the batches written to each shard.
 async fn write(
     follower: &Follower,
     manifest: u64,

@@ -34,27 +34,27 @@ use super::{
 use crate::row_check::{CheckProgress, CheckReport};
 
 const VERSION: u8 = 1;
-/// How long a check waits for a node that is away, or cannot read its rows.
+/// How long a check waits for a node that is unreachable or cannot read its rows.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Whether a standby's rows are fit for a take-over.
+/// Whether a standby's rows are intact, so that it can take over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckVerdict {
     Passed,
     /// A check or a repair is under way.
     Busy(String),
-    /// Nothing is under way, but a node may return.
+    /// The check is making no progress, but a node may still come back.
     Stalled(String),
     Failed(String),
 }
 
-/// A primary's request for a check, and the standby's answer.
+/// The object through which a primary requests an integrity check, and its standby responds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckRecord {
     pub id: Uuid,
-    /// By the primary's clock.
+    /// When the check was requested, by the primary's clock.
     pub requested_at: Time,
-    /// None until the standby answers.
+    /// The standby's verdict. `None` until it responds.
     pub verdict: Option<CheckVerdict>,
 }
 
@@ -63,16 +63,16 @@ fn name(standby: Uuid) -> String {
 }
 
 impl CheckRecord {
-    /// The stored form.
+    /// Encodes the record for the backup storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
 
-    /// Reads the stored form.
+    /// Decodes a record from the backup storage.
     ///
     /// # Errors
-    /// If it is damaged, or of a newer release.
+    /// If it is damaged, or was written by a newer release.
     pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
         decode(VERSION, raw)
     }
@@ -81,7 +81,7 @@ impl CheckRecord {
         matches!(self.verdict, Some(CheckVerdict::Passed | CheckVerdict::Failed(_)))
     }
 
-    /// An unreadable record counts as none, so that the next request replaces it.
+    /// Reads a standby's check record. An unreadable one counts as missing, so that the next request replaces it.
     async fn read(store: &ObjectStore, standby: Uuid) -> Result<Option<Self>, StoreError> {
         match store.get(&name(standby)).await {
             Err(error @ StoreError::Unavailable(_)) => Err(error),
@@ -93,8 +93,8 @@ impl CheckRecord {
         store.put(&name(standby), self.to_bytes().into()).await.map(drop)
     }
 
-    /// Requests a check unless the store has that request, and returns the verdict so far. The standby must give its
-    /// first answer within `limit`.
+    /// Requests check `id` from a standby, unless the storage already has that request, and returns the verdict so far.
+    /// The standby must first respond within `limit`.
     pub(super) async fn poll(
         store: &ObjectStore,
         standby: Uuid,
@@ -123,11 +123,11 @@ impl CheckRecord {
     }
 }
 
-/// The check for which a command waits.
+/// Identifies the integrity check for which a promotion or a switchover waits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandCheck {
     pub(super) id: Uuid,
-    /// True if the caller wants to hear of a wait, and then repeats its request.
+    /// True if the caller polls: it is told what the command waits for, and then repeats its request.
     pub(super) is_polled: bool,
 }
 
@@ -141,12 +141,12 @@ impl CommandCheck {
     }
 }
 
-/// What the nodes of a standby know of their rows.
+/// The results of an integrity check across a standby's nodes.
 struct CheckFindings {
-    /// By living node. None if it did not answer.
+    /// The report of each live node, or `None` if it did not respond.
     reports: BTreeMap<u64, Option<CheckReport>>,
     damage: Option<RowDamage>,
-    /// A shard without a sound replica on those nodes.
+    /// A shard that has no intact replica on those nodes, if any.
     uncovered: Option<ShardId>,
     is_refilling: bool,
 }
@@ -185,20 +185,21 @@ impl CheckFindings {
 }
 
 impl StandbyService {
-    /// Asks all living nodes about a check, which a new ID begins. None is the check after each node's start.
+    /// Polls all live nodes for check `id`, which starts if the ID is new. `None` refers to each node's check at
+    /// startup.
     pub(super) async fn poll_nodes(&self, id: Option<Uuid>) -> BTreeMap<u64, Option<CheckReport>> {
         let nodes: Vec<u64> = self.placement.peers.view().nodes().collect();
         let poll = |node| async move { (node, self.backup.poll_check(node, id).await.ok()) };
         join_all(nodes.into_iter().map(poll)).await.into_iter().collect()
     }
 
-    /// True while any node checks its rows after its start.
+    /// True while any node's integrity check at startup is unfinished.
     pub(super) async fn is_checking(&self) -> bool {
         let reports = self.poll_nodes(None).await;
         reports.values().flatten().any(|report| report.progress != CheckProgress::Done)
     }
 
-    /// The verdict of all nodes. See [`Self::poll_nodes`].
+    /// The combined verdict of all nodes on check `id`. See [`Self::poll_nodes`].
     pub(super) async fn verdict(&self, id: Option<Uuid>) -> CheckVerdict {
         // The order matters: a check leaves damage behind, and damage a refill.
         let reports = self.poll_nodes(id).await;
@@ -217,7 +218,7 @@ impl StandbyService {
         CheckFindings { reports, damage, uncovered: uncovered.pop_first(), is_refilling }.verdict()
     }
 
-    /// The verdict for a command. A long stall is a failure.
+    /// The verdict on a command's check. A check that stays stalled for [`STALL_MAX`] counts as failed.
     pub(super) async fn command_verdict(&self, id: Uuid) -> CheckVerdict {
         let verdict = self.verdict(Some(id)).await;
         let mut stall = self.stall.lock();
@@ -227,7 +228,7 @@ impl StandbyService {
         if since.elapsed() < STALL_MAX { verdict } else { CheckVerdict::Failed(why.clone()) }
     }
 
-    /// The answer to the primary's request, if there is a new one.
+    /// Reads the primary's request for a check. Returns the updated record if there is a new verdict to write.
     pub(super) async fn next_answer(&self, store: &ObjectStore) -> Option<CheckRecord> {
         let ClusterRole::Standby { .. } = self.led_role()? else { return None };
         let record = CheckRecord::read(store, self.me()).await.ok()?.filter(|r| !r.has_ended())?;

@@ -24,25 +24,26 @@ use crate::{
 
 /// How long a command waits for a standby that is behind, or for a leader.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
-/// How long a command waits for the store where it can do without it.
+/// Timeout for storage reads that a command can do without.
 const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
-/// How long a command waits for the check or the repair of rows, before it tells its caller.
+/// How long a command waits for an integrity check or a repair before it reports progress to its caller.
 const CHECK_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a command waits for an outcome after its deadline.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
 /// A standby is behind if its primary has missed its heartbeats for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long a command tries a store that fails.
+/// How long a command retries failing backup storage.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(10);
 const HAS_LEFT: &str = "the primary has moved or disabled its backup: start a new standby";
-/// Delay before a command checks a standby again.
+/// Delay between a command's retries and polls.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::unavailable(format!("the backup storage does not respond: {error}"))
 }
 
-/// Why a standby that has all of its store may still lack the primary's changes; empty if there is no sign of that.
+/// Explains why a standby that has applied the whole backup may still lack the primary's changes. Empty if nothing
+/// suggests that.
 fn silence(primary: Option<&BackupOwner>, now: Time) -> String {
     let Some(primary) = primary else {
         return "the backup storage has no manifests any more".into();
@@ -57,12 +58,13 @@ fn silence(primary: Option<&BackupOwner>, now: Time) -> String {
     }
 }
 
-/// Repeats a reading of the store for some seconds while it fails.
+/// Retries `read` for up to [`STORE_WAIT_MAX`] while the storage is unavailable.
 async fn despite_failures<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> Result<T> {
     retry_until(Instant::now() + STORE_WAIT_MAX, RETRY_DELAY, is_unavailable, read).await
 }
 
-/// Polls a check for a while. Returns what it still waits for, or none once it has passed. `refusal` words a failure.
+/// Polls an integrity check for a few seconds. Returns `None` once it has passed, or else what it is still waiting for.
+/// `refusal` builds the error for a failed check.
 async fn await_check<F: Future<Output = Result<CheckVerdict>>, E: From<Error>>(
     poll: impl Fn() -> F,
     refusal: impl Fn(String) -> E,
@@ -78,7 +80,8 @@ async fn await_check<F: Future<Output = Result<CheckVerdict>>, E: From<Error>>(
     }
 }
 
-/// A change of the role that found no majority may be committed once there is one.
+/// Adds to an `UNAVAILABLE` error that the command may still take effect. A role change that found no majority may be
+/// committed later.
 fn with_open_outcome(error: Error) -> Error {
     match error {
         Error::Unavailable(why) => Error::unavailable(format!(
@@ -92,7 +95,7 @@ fn restore_point_text(time: Time) -> String {
     if time == Time::ZERO { String::new() } else { time.to_proto().to_string() }
 }
 
-/// The end of a store that can fence.
+/// Reads the end of the timeline. Fails if the storage is empty, or ignores the conditional writes that fencing needs.
 async fn fencing_head(store: &ObjectStore) -> Result<StoreHead> {
     if !store.honours_conditions().await.map_err(unavailable)? {
         return Err(Error::FailedPrecondition(format!(
@@ -117,10 +120,10 @@ impl StandbyService {
         self.backup.store().ok_or_else(|| Error::FailedPrecondition(none()))
     }
 
-    /// Waits until this node has the present role, also while the meta group elects a leader.
+    /// Waits until this node knows the cluster's current role, even across an election of the metadata leader.
     ///
     /// # Errors
-    /// `UNAVAILABLE` without a majority.
+    /// `UNAVAILABLE` if a majority of nodes is unreachable.
     pub async fn catch_up(&self) -> Result<()> {
         let attempt = || self.placement.meta.catch_up();
         retry_until(Instant::now() + CATCH_UP_MAX, RETRY_DELAY, is_unavailable, attempt).await

@@ -17,72 +17,75 @@ use uuid::Uuid;
 
 use crate::store_head::{StoreHead, cluster_of};
 
-/// After losing this many numbers to a living primary, a promotion no longer applies the winners.
+/// After a running primary has won this many manifest numbers first, a promotion stops applying the winning manifests.
 const CHASES_MAX: u32 = 3;
 
-/// How another cluster took over from this one. A manifest is absent if it has expired or is damaged.
+/// The manifests that show how another cluster took over from this one. Each is `None` if it has expired or is damaged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Succession {
     /// The first manifest after this cluster's epoch.
     pub take_over: Option<Manifest>,
-    /// The manifest on which that one builds.
+    /// The manifest from which `take_over` continues.
     pub previous: Option<Manifest>,
 }
 
 impl Succession {
-    /// The take-over, if its writer was a standby. Any other cluster begins without snapshots, since it has other rows.
+    /// The takeover manifest, if a standby wrote it. Any other cluster has different rows, so its takeover has no
+    /// snapshots.
     pub(super) fn standby_take_over(&self) -> Option<&Manifest> {
         self.take_over.as_ref().filter(|take_over| take_over.is_moment())
     }
 }
 
-/// What a meta leader knows.
+/// The inputs from which the metadata leader decides its next step.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation<'a> {
     pub now: Time,
     /// This cluster's ID.
     pub me: Uuid,
-    /// The protocol that all of its nodes speak.
+    /// The protocol version that all of this cluster's nodes speak.
     pub protocol: u8,
     pub role: &'a ClusterRole,
     /// See [`everspan_meta::StoreClaim::take_over_at`].
     pub take_over_at: Option<Time>,
-    /// None if the store is empty or does not answer.
+    /// The end of the timeline. `None` if the storage is empty or does not respond.
     pub head: Option<&'a StoreHead>,
     /// On a standby, the newest restore point.
     pub restore_point: Option<&'a Manifest>,
-    /// Matters only if [`StoreHead::succeeds`] this cluster.
+    /// How another cluster took over. Only meaningful if [`StoreHead::succeeds`] is true for this cluster.
     pub succession: &'a Succession,
 }
 
-/// What a meta leader does next.
+/// The metadata leader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep {
     Wait,
-    /// Replaces the role, if it is still the observed one.
+    /// Replaces the cluster's role, unless it has changed since it was observed.
     SetRole(ClusterRole),
-    /// Applies rows, between [`before_applying`] and [`after_applying`].
+    /// Applies the primary's changes, between calls of [`before_applying`] and [`after_applying`].
     Follow,
-    /// Waits until all shards are frozen, cuts them, and creates the offer with this number.
+    /// Waits until all shards are frozen, cuts them, and writes manifest `number` as a switchover offer to the standby
+    /// `to`.
     Offer {
         to: Uuid,
         number: u64,
     },
-    /// Creates the [`withdrawal`] after the newest manifest.
+    /// Cancels a switchover offer by writing the [`withdrawal`] manifest after the newest one.
     Withdraw,
-    /// Creates the [`take_over`].
+    /// Writes the [`take_over`] manifest, which makes this standby the primary.
     TakeOver(TakeOverClaim),
 }
 
 impl StoreHead {
-    /// True if another cluster writes a later epoch of the timeline.
+    /// True if a cluster other than `me` writes a later epoch of the timeline in `writes`.
     #[must_use]
     pub fn succeeds(&self, me: Uuid, writes: &TimelineEpoch) -> bool {
         let Manifest { timeline, epoch, writer, .. } = &self.newest;
         *timeline == writes.timeline && *epoch > writes.epoch && writer.cluster_id != me
     }
 
-    /// The claim to the next number and epoch. Each unreadable manifest might have begun an epoch.
+    /// The manifest number and epoch for a takeover. It skips one epoch per unreadable manifest, since each might have
+    /// begun one.
     fn claim(&self) -> TakeOverClaim {
         let unreadable = self.number - self.newest.number;
         TakeOverClaim { number: self.number + 1, epoch: self.newest.epoch + unreadable + 1 }
@@ -93,7 +96,7 @@ pub(super) fn shard_count(manifest: &Manifest) -> u32 {
     u32::try_from(manifest.shards.len()).unwrap_or(u32::MAX)
 }
 
-/// The next step.
+/// Decides the metadata leader's next step from the cluster's role and the state of the backup storage.
 #[must_use]
 pub fn decide(seen: &Observation<'_>) -> NextStep {
     let successor = |writes| seen.head.filter(|head| head.succeeds(seen.me, writes));
@@ -122,8 +125,8 @@ fn fenced_role(writes: TimelineEpoch, head: &StoreHead, succession: &Succession)
     ClusterRole::Fenced { writes, by: cluster_of(&head.newest.writer), last_own }
 }
 
-/// The role of a cluster that was handing over when another took over. It may follow from its own rows only if the
-/// other went on from the offer, since no other manifest has exactly these rows.
+/// The new role of a cluster that was replaced during its switchover: standby or fenced. It can keep its rows as a
+/// standby only if the new primary continued from the offer, since no other manifest has exactly these rows.
 fn role_after_hand_over(
     writes: TimelineEpoch,
     offer: u64,
@@ -184,7 +187,7 @@ fn hand_over(
     NextStep::SetRole(ClusterRole::HandingOver { writes, to: to.clone(), until, offer })
 }
 
-/// A standby's role with a change.
+/// Returns a copy of a standby's `role` with `change` applied to its progress.
 pub(super) fn with_progress(
     role: &ClusterRole,
     change: impl FnOnce(&mut StandbyProgress),
@@ -285,19 +288,20 @@ pub(super) fn newer_protocol(restore_point: &Manifest, own: u8) -> String {
     )
 }
 
-/// True if a standby has the rows of this manifest, and not merely of one with its number.
+/// True if a standby has applied exactly this manifest, and not another one with the same number.
 pub(super) fn is_applied(role: &ClusterRole, manifest: &Manifest) -> bool {
     matches!(role, ClusterRole::Standby { applied, taken_at, .. }
         if (*applied, *taken_at) == (manifest.number, manifest.taken_at))
 }
 
-/// False for the take-over of a copy of this standby, which has the same cluster ID.
+/// True if `manifest` has the takeover time that this standby recorded, or it recorded none. False for the takeover of
+/// a clone, which has the same cluster ID.
 pub(super) fn is_announced(take_over_at: Option<Time>, manifest: &Manifest) -> bool {
     take_over_at.is_none_or(|own| own == manifest.taken_at)
 }
 
-/// The role to store before a follower changes any row. It marks the rows as torn, and keeps earlier followers from
-/// declaring them whole. None if the follower must not go on.
+/// The role to record before a follower changes any row. It marks the rows as inconsistent, and keeps earlier followers
+/// from declaring them consistent. `None` if the follower must stop.
 #[must_use]
 pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Option<ClusterRole> {
     let ClusterRole::Standby { applied, progress, .. } = role else { return None };
@@ -334,7 +338,7 @@ pub fn after_applying(
     })
 }
 
-/// The manifest that ends an offer, or takes its number: the same cut as `newest` once more.
+/// Builds the manifest that cancels a switchover offer, or takes its number first. It repeats the cut of `newest`.
 #[must_use]
 pub fn withdrawal(newest: &Manifest) -> Manifest {
     Manifest {
@@ -393,7 +397,8 @@ pub fn take_over(
     }
 }
 
-/// The take-over of a standby whose restore point the store no longer has. Its backup begins again with new snapshots.
+/// Removes the snapshots from a takeover manifest, for a standby whose restore point is no longer in the storage. Its
+/// backup then starts over with new snapshots.
 pub(super) fn without_snapshots(mut take_over: Manifest) -> Manifest {
     for shard in &mut take_over.shards {
         (shard.base, shard.continuous_since, shard.changed_bytes) = (None, take_over.number, 0);

@@ -1,4 +1,4 @@
-//! Reads the end of a timeline, and how one epoch followed another.
+//! Reads the end of a timeline, and finds the takeover that ended an epoch.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::{
     store_head::{StoreHead, list_head},
 };
 
-/// A missing next manifest shows the end only if it cannot have expired, or been deleted. So a reader lists the
-/// manifests at this interval,
+/// Interval at which a reader lists the manifests. A missing next manifest marks the end of the timeline only if it
+/// cannot have expired or been deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(60);
-/// and after a pause of this length.
+/// A reader also lists the manifests if its last refresh was longer ago than this.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// With more new manifests than this, a listing is cheaper.
+/// Maximum manifests read one by one in a refresh. Beyond that, a listing is cheaper.
 const READS_MAX: usize = 4;
 
-/// The newest restore point up to a head.
+/// The newest restore point at or before `head`, if any.
 pub(super) async fn newest_restore_point(
     timeline: &Timeline,
     head: &StoreHead,
@@ -33,7 +33,7 @@ pub(super) async fn newest_restore_point(
     }
 }
 
-/// A manifest, unless it is missing or damaged.
+/// Reads a manifest. Returns `None` if it is missing or damaged.
 pub(super) async fn readable_manifest(
     timeline: &Timeline,
     number: u64,
@@ -44,7 +44,7 @@ pub(super) async fn readable_manifest(
     }
 }
 
-/// How `epoch` ended. The newest manifest must be of a later one.
+/// Finds the takeover that ended `epoch`. The newest manifest must be of a later epoch.
 pub(super) async fn succession(
     timeline: &Timeline,
     head: &StoreHead,
@@ -70,13 +70,13 @@ pub(super) async fn succession(
     }
 }
 
-/// Follows the end of a timeline, with one request while nothing is new.
+/// Tracks the end of a timeline. A refresh costs one request while there is no new manifest.
 #[derive(Debug, Default)]
 pub(super) struct HeadReader {
     pub(super) head: Option<StoreHead>,
     /// The newest restore point.
     pub(super) restore_point: Option<Manifest>,
-    /// Until when the next manifest's absence counts, and when the next listing is due.
+    /// Until when a missing next manifest reliably marks the end, and when the next listing is due.
     trusted: Option<(Instant, Instant)>,
 }
 
@@ -86,7 +86,7 @@ impl HeadReader {
         self.trusted = None;
     }
 
-    /// Reads the present end. After an error, the reader knows nothing.
+    /// Reads the current end of the timeline. An error clears the reader's state.
     pub(super) async fn refresh(&mut self, timeline: &Timeline) -> Result<(), RestorePointError> {
         let now = Instant::now();
         let Self { mut head, mut restore_point, trusted } = std::mem::take(self);

@@ -38,27 +38,28 @@ use crate::{
     store_head::cluster_of,
 };
 
-/// The interval while callers wait for a change of roles.
+/// Poll interval while clients wait for a switchover or a promotion.
 const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Shortest delay after a failed step.
 const RETRY_MIN: Duration = Duration::from_millis(250);
-/// A primary reads the standbys' records once in so many intervals of the backup.
+/// A primary reads the standbys' records once in this many backup intervals.
 const RECORD_READ_INTERVALS: u32 = 6;
 /// Interval between log messages about the same failure.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What only the meta leader of a standby knows.
+/// State that exists only on a standby's metadata leader.
 #[derive(Clone, Copy, Debug, Default)]
 struct LeaderState {
-    /// When the store had no later manifest than the applied one.
+    /// The last time at which the standby had applied the newest manifest in the storage.
     caught_up_at: Time,
-    /// The primary's last heartbeat. None if it writes none.
+    /// The time of the primary's last heartbeat. `None` if it writes no heartbeats.
     primary_wrote_at: Option<Time>,
     needs_snapshots_from: u64,
 }
 
 impl StandbyService {
-    /// Checks this node's rows. With a store, also does the meta leader's work whenever this node is that.
+    /// Runs this node's integrity checks. With backup storage, it also runs the standby and role-change tasks whenever
+    /// this node is the metadata leader.
     pub fn run(self) -> futures::future::BoxFuture<'static, ()> {
         Box::pin(async move {
             let Some(store) = self.backup.store().cloned() else {
@@ -85,7 +86,7 @@ impl StandbyService {
         })
     }
 
-    /// Reads the primary's heartbeats. A store without news may be one that the primary has left.
+    /// Polls the primary's heartbeats. Without them, an idle primary would look like one that has left the storage.
     async fn watch_primary(&self, store: &ObjectStore, state: &watch::Sender<LeaderState>) {
         loop {
             let mut pause = POLL_MAX;
@@ -101,7 +102,7 @@ impl StandbyService {
         }
     }
 
-    /// Keeps the lag up to date, also while a request to the store hangs.
+    /// Keeps the lag metric up to date, even while a request to the storage hangs.
     async fn measure(&self, state: &watch::Receiver<LeaderState>) {
         let started_at = now();
         loop {
@@ -120,7 +121,7 @@ impl StandbyService {
         }
     }
 
-    /// The record of this cluster, if its role is that of a standby.
+    /// Builds this cluster's standby record. `None` if `role` is not that of a standby.
     pub(super) async fn own_record(&self, role: Option<ClusterRole>) -> Option<StandbyRecord> {
         let ClusterRole::Standby { timeline, applied, taken_at, progress, .. } = role? else {
             return None;
@@ -145,7 +146,8 @@ impl StandbyService {
         })
     }
 
-    /// Writes a standby's record and its answers about checks. Deletes the record once the cluster is a primary.
+    /// Writes this standby's status record, and its responses to check requests. Deletes the record once the cluster is
+    /// a primary.
     async fn report(&self, store: &ObjectStore, state: &watch::Receiver<LeaderState>) {
         let (mut last, mut warned_at) = (None::<StandbyRecord>, None::<Instant>);
         // Each node does this, since a record has the address of the node that led.
@@ -196,7 +198,8 @@ impl StandbyService {
         }
     }
 
-    /// On a primary, watches the standbys, and orders new snapshots for those that have met a damaged object.
+    /// On a primary, monitors the standbys' records, and requests new snapshots for standbys that found a damaged
+    /// object.
     async fn serve_standbys(&self, store: &ObjectStore) {
         let (mut ordered, mut pause, mut has_read) = (BTreeMap::new(), Duration::ZERO, false);
         loop {
@@ -234,7 +237,7 @@ impl StandbyService {
     }
 }
 
-/// True if a record is worth a write.
+/// True if `next` differs enough from `last`, or comes late enough after it, to be written.
 fn is_due(last: &StandbyRecord, next: &StandbyRecord, interval: Duration) -> bool {
     let age = next.written_at.since(last.written_at);
     let state = |r: &StandbyRecord| (r.applied == 0, r.problem.is_empty(), r.needs_snapshots_from);
@@ -244,19 +247,19 @@ fn is_due(last: &StandbyRecord, next: &StandbyRecord, interval: Duration) -> boo
         || (age >= interval * 2 && (last.applied, &last.problem) != (next.applied, &next.problem))
 }
 
-/// The steps of this node, while it leads the meta group.
+/// Follows the primary and carries out role changes, while this node is the metadata leader.
 struct Leader<'a> {
     service: &'a StandbyService,
     store: &'a ObjectStore,
     timeline: Timeline,
     reader: HeadReader,
     applier: Applier,
-    /// After a damaged object, the time of the next attempt.
+    /// The earliest time to retry after finding a damaged object.
     retry_at: Instant,
     state: watch::Sender<LeaderState>,
 }
 
-/// True while callers or an operator wait for a change of roles.
+/// True while a switchover or a promotion is in progress, since clients or an operator are waiting.
 fn is_urgent(role: &ClusterRole) -> bool {
     match role {
         ClusterRole::HandingOver { .. } => true,
@@ -265,7 +268,7 @@ fn is_urgent(role: &ClusterRole) -> bool {
     }
 }
 
-/// The primary that an operator's promotion replaces.
+/// The ID of the primary that a pending promotion replaces. `None` without one, and during a switchover.
 fn replaced_primary(role: &ClusterRole) -> Option<Uuid> {
     let ClusterRole::Standby { primary, progress, .. } = role else { return None };
     progress.promotion.filter(|promotion| !promotion.is_offered()).map(|_| primary.cluster_id)
@@ -310,7 +313,7 @@ impl Leader<'_> {
         }
     }
 
-    /// Observes, decides and acts. Returns true if the next step is due at once.
+    /// Reads the storage, then decides and performs one step. Returns true if the next step is due immediately.
     async fn step(&mut self, role: &ClusterRole) -> Result<bool, StepError> {
         let Placement { meta, peers, .. } = &self.service.placement;
         let (me, read_at) = (self.service.me(), now());
@@ -380,14 +383,14 @@ impl Leader<'_> {
         Ok(true)
     }
 
-    /// Asks the primary for new snapshots while a damaged object is in the way.
+    /// Asks the primary for new snapshots while a damaged object prevents following or a repair.
     fn request_snapshots(&self) {
         let faults = self.applier.fault.iter().chain(&self.applier.repair_fault);
         let from = faults.map(|(_, from)| *from).max().unwrap_or(0);
         self.state.send_modify(|state| state.needs_snapshots_from = from);
     }
 
-    /// Records that the standby is up to date, if it has the end of the store as of `read_at`.
+    /// Records that the standby was up to date at `read_at`, if it has applied the newest manifest.
     fn record_lag(&self, read_at: Time) {
         if let ClusterRole::Standby { applied, progress, .. } = self.service.role()
             && self.reader.head.as_ref().is_some_and(|head| head.number == applied)
@@ -477,7 +480,7 @@ impl Leader<'_> {
         self.create(&manifest).await
     }
 
-    /// Creates a manifest unless one has its number. The next step sees which one that is.
+    /// Writes a manifest unless its number is taken. The next step reads the storage to see which manifest won.
     async fn create(&self, manifest: &Manifest) -> Result<(), StepError> {
         let name = names::manifest(manifest.number);
         match self.store.create(&name, manifest.to_bytes().into()).await {

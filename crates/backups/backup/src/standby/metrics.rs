@@ -9,7 +9,7 @@ static LAG: LazyLock<Option<Gauge>> = LazyLock::new(|| {
     register_gauge!("everspan_standby_lag_seconds", help).ok()
 });
 
-/// Sets the lag. It is zero on all nodes but the meta leader of a standby.
+/// Sets the standby lag metric. It is zero on all nodes except a standby's metadata leader.
 pub(super) fn set_lag(lag: Duration) {
     if let Some(gauge) = LAG.as_ref() {
         gauge.set(lag.as_secs_f64());
@@ -21,7 +21,8 @@ static SILENCE: LazyLock<Option<Gauge>> = LazyLock::new(|| {
     register_gauge!("everspan_standby_silence_seconds", help).ok()
 });
 
-/// Sets the silence. It is zero on all nodes but the meta leader of a primary.
+/// Sets the metric for the longest time since a standby reported. It is zero on all nodes except a primary's metadata
+/// leader.
 pub(super) fn set_silence(silence: Duration) {
     if let Some(gauge) = SILENCE.as_ref() {
         gauge.set(silence.as_secs_f64());

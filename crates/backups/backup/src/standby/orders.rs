@@ -8,7 +8,8 @@ use everspan_types::{Error, Result, Time};
 use super::{decide::with_progress, repair::is_transient};
 use crate::{ownership::GuardError, standby_record::StandbyRecord, store_head::StoreHead};
 
-/// A promotion that has claimed no number after this time is dropped, so that it cannot surprise anybody later.
+/// A promotion that has claimed no manifest number within this time is dropped, so that it cannot take effect
+/// unexpectedly later.
 pub(super) const PROMOTION_MAX: Duration = Duration::from_secs(60);
 /// Allowance for slow requests, and for the difference between two sites' clocks.
 const SLACK: Duration = Duration::from_secs(2);
@@ -41,16 +42,16 @@ fn refuse_as_fenced<T>(by: &OtherCluster) -> Result<T> {
     ))
 }
 
-/// `everspan cluster promote`.
+/// The parameters of `everspan cluster promote`.
 #[derive(Clone, Copy, Debug)]
 pub struct PromoteOrder {
     pub now: Time,
-    /// The operator knows that the primary may be alive, or that the standby lacks some of the store.
+    /// True if the operator accepts that the primary may be running, or that the standby lacks part of the backup.
     pub accepts_loss: bool,
 }
 
 impl PromoteOrder {
-    /// Checks what needs no store, and returns a standby's state.
+    /// Checks that `role` allows a promotion, without reading the storage. Returns the standby's progress.
     pub(super) fn check_role(role: &ClusterRole) -> Result<&StandbyProgress> {
         match role {
             ClusterRole::Standby { applied: 0, progress, .. } => refuse(format!(
@@ -72,7 +73,7 @@ impl PromoteOrder {
         }
     }
 
-    /// The role that begins a promotion.
+    /// Returns the cluster role that starts a promotion.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` with the reason, and what to do instead.
@@ -104,7 +105,7 @@ impl PromoteOrder {
         }))
     }
 
-    /// Names the standby with the newest restore point, if that is newer than this one's.
+    /// Returns advice to promote the standby with the newest restore point, if that is newer than this standby's.
     pub(super) fn further_standby(role: &ClusterRole, others: &[StandbyRecord]) -> Option<String> {
         let ClusterRole::Standby { timeline, applied, taken_at, .. } = role else { return None };
         let further = others.iter().filter(|r| r.timeline == *timeline && r.applied > *applied);
@@ -116,10 +117,10 @@ impl PromoteOrder {
         ))
     }
 
-    /// The role after a promotion that writes nothing to the store.
+    /// Returns the cluster role after a promotion that writes nothing to the backup storage.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the cluster has no whole restore point, or is fenced.
+    /// `FAILED_PRECONDITION` if the cluster has no fully applied restore point, or is fenced.
     pub fn without_fencing(role: &ClusterRole, now: Time) -> Result<ClusterRole> {
         // Until then, the standby may take the offer.
         if let ClusterRole::HandingOver { writes, until, .. } = role
@@ -137,20 +138,20 @@ impl PromoteOrder {
     }
 }
 
-/// `everspan cluster switch-over`.
+/// The parameters of `everspan cluster switch-over`.
 #[derive(Clone, Copy, Debug)]
 pub struct SwitchOverOrder<'a> {
     pub now: Time,
-    /// `backup.interval_ms`.
+    /// The setting `backup.interval_ms`.
     pub interval: Duration,
-    /// Cluster ID, name or address of the standby; empty for the only one.
+    /// Cluster ID, name or address of the standby. May be empty if there is only one standby.
     pub to: &'a str,
     /// How long the standby has to take over.
     pub timeout: Duration,
 }
 
 impl SwitchOverOrder<'_> {
-    /// Checks what needs no store.
+    /// Checks that `role` allows a switchover, without reading the storage.
     pub(super) fn check_role(role: &ClusterRole) -> Result<()> {
         match role {
             ClusterRole::Primary { .. } => Ok(()),
@@ -170,7 +171,7 @@ impl SwitchOverOrder<'_> {
         }
     }
 
-    /// The role that begins a switch-over.
+    /// Returns the cluster role that starts a switchover.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` with the reason; `UNAVAILABLE` if the standby or the backup is merely behind.
@@ -193,7 +194,8 @@ impl SwitchOverOrder<'_> {
         Ok(ClusterRole::HandingOver { writes, to, until, offer: 0 })
     }
 
-    /// What this cluster writes, and the standby, unless a check of its rows would be in vain.
+    /// Returns the epoch that this cluster writes, and the standby to switch to. Fails if that standby cannot take over
+    /// yet, so that checking its rows would be pointless.
     pub(super) fn candidate<'r>(
         &self,
         role: &ClusterRole,

@@ -19,18 +19,20 @@ use super::{
 };
 use crate::row_check::{check_rows, unreplicated_shards};
 
-/// After a failed repair, the standby only follows for so many times as long.
+/// After a failed repair, the standby waits this many times the repair's duration before the next. It keeps following
+/// meanwhile.
 const REPAIR_REST_FACTOR: u32 = 4;
-/// Nodes of earlier protocols cannot wipe a damaged shard.
+/// The first protocol in which nodes can wipe a damaged shard.
 const PROTOCOL_MIN: u8 = STORE_OWNERS;
 
-/// Problems in a standby's record that pass by themselves. A switch-over waits for their end.
+/// This and the next three texts describe transient problems in a standby's record. A switchover waits until they
+/// clear.
 pub(super) const CHECKING: &str = "it checks its rows after a start";
 pub(super) const REFILLING: &str = "it fills its shards again";
 pub(super) const RECHECKING: &str = "it tries again";
 const REPAIRING: &str = "the standby repairs them from the store";
 
-/// True for those problems. A record has only their text, since earlier releases read it too.
+/// True if `problem` clears by itself. It is matched by text, since earlier releases read the same records.
 pub(super) fn is_transient(problem: &str) -> bool {
     [CHECKING, RECHECKING, REFILLING, REPAIRING].iter().any(|end| problem.ends_with(end))
 }
@@ -38,7 +40,7 @@ pub(super) fn is_transient(problem: &str) -> bool {
 /// Damage that no other replica can repair.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RowDamage {
-    /// None for the meta group.
+    /// The damaged shard, or `None` for the metadata Raft group.
     shard: Option<ShardId>,
     pub(super) is_refillable: bool,
 }
@@ -53,7 +55,7 @@ impl fmt::Display for RowDamage {
 }
 
 impl RowDamage {
-    /// The damage, and what happens about it. `blocker` is what hinders repairs.
+    /// Describes the damage, and how it will or must be repaired. `blocker` is why repairs are not succeeding.
     pub(super) fn describe(self, blocker: Option<String>) -> String {
         match blocker {
             _ if !self.is_refillable => {
@@ -65,7 +67,8 @@ impl RowDamage {
     }
 }
 
-/// The worst damage that reads have found.
+/// The damage that reads have found and no other replica can repair. Damage that the backup cannot repair either comes
+/// first.
 pub(super) async fn known_damage(placement: &Placement) -> Option<RowDamage> {
     let Placement { meta, peers, routes, .. } = placement;
     let in_meta = match meta.check_known_damage().await {
@@ -89,7 +92,8 @@ pub(super) async fn known_damage(placement: &Placement) -> Option<RowDamage> {
 }
 
 impl StandbyService {
-    /// Repairs damaged rows from the store. If that takes the place of a step, returns whether the next is due at once.
+    /// Repairs damaged rows from the backup. Returns `None` if the caller should run its normal step. Otherwise returns
+    /// whether the next step is due immediately.
     pub(super) async fn repair(
         &self,
         role: &ClusterRole,

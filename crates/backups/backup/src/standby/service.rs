@@ -14,21 +14,21 @@ use crate::continuous::ContinuousBackup;
 
 /// Longest interval between two reads of the next manifest.
 pub(super) const POLL_MAX: Duration = Duration::from_secs(1);
-/// After a damaged object, so many polls pass until the next attempt.
+/// After finding a damaged object, the standby waits this many poll intervals before it retries.
 pub(super) const FAULT_POLLS: u32 = 5;
 /// Time that a healthy standby may take to apply a restore point.
 const LAG_SLACK: Duration = Duration::from_secs(30);
 /// Even an idle primary without heartbeats writes a manifest within this time.
 pub(super) const IDLE_SILENCE_MAX: Duration = Duration::from_secs(7 * 60);
 
-/// A node's part in standbys. Cloning is cheap.
+/// One node's service for following a primary, promotions and switchovers. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct StandbyService {
     pub(super) placement: Placement,
     pub(super) backup: ContinuousBackup,
-    /// `backup.interval_ms`.
+    /// The setting `backup.interval_ms`.
     pub(super) interval: Duration,
-    /// The check that makes no progress, and since when.
+    /// The ID of the integrity check that is stalled, and since when.
     pub(super) stall: Arc<Mutex<Option<(Uuid, Instant)>>>,
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn role_changed(meta: &MetaHandle, role: &ClusterRole) {
     }
 }
 
-/// Replaces the role, and logs what an operator wants to know of it.
+/// Replaces the cluster's role, and logs the changes that matter to an operator.
 pub(super) async fn set_role(
     meta: &MetaHandle,
     before: &ClusterRole,
@@ -72,7 +72,7 @@ pub(super) async fn set_role(
 }
 
 impl StandbyService {
-    /// `interval` is `backup.interval_ms`.
+    /// Creates the service. `interval` is the setting `backup.interval_ms`.
     #[must_use]
     pub fn new(placement: Placement, backup: ContinuousBackup, interval: Duration) -> Self {
         Self { placement, backup, interval, stall: Arc::default() }
@@ -82,14 +82,14 @@ impl StandbyService {
         self.placement.meta.snapshot().role.clone()
     }
 
-    /// True while a standby fills all of its shards from their snapshots.
+    /// True while a standby reloads all of its shards from their snapshots.
     #[must_use]
     pub fn is_refilling(&self) -> bool {
         matches!(self.role(), ClusterRole::Standby { progress, .. }
             if progress.applying.is_some_and(|applying| applying.is_refill))
     }
 
-    /// The lag beyond which a standby is behind.
+    /// The lag in seconds beyond which a standby is reported as behind.
     #[must_use]
     pub fn lag_seconds_max(&self) -> u64 {
         (self.interval * 2 + LAG_SLACK).as_secs()
@@ -103,7 +103,7 @@ impl StandbyService {
         self.interval.min(POLL_MAX)
     }
 
-    /// The role, if this node leads the meta group.
+    /// The cluster's role, if this node is the metadata leader.
     pub(super) fn led_role(&self) -> Option<ClusterRole> {
         self.placement.meta.leads().then(|| self.role())
     }

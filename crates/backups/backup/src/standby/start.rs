@@ -20,14 +20,14 @@ use crate::{
     store_head::list_head,
 };
 
-/// Delay before the store is asked again.
+/// Delay before a failed storage read or role change is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Fences a primary if another cluster has taken over while it was away. Call it before the shards open. Returns
-/// why the store did not answer, if so.
+/// Fences this primary if another cluster took over while it was down. Call it before the shards open. Returns the
+/// error text if the storage did not respond.
 ///
 /// # Errors
-/// If the role cannot be stored. A store that does not answer is no error.
+/// If the role cannot be stored. Unresponsive storage is not an error.
 pub fn check_take_over(
     meta: MetaHandle,
     store: ObjectStore,
@@ -79,7 +79,7 @@ pub fn check_take_over(
     })
 }
 
-/// Makes a cluster without a stored role a standby. Call it before the node takes calls. `configured` are the
+/// Makes a cluster without a recorded role a standby. Call it before the node serves requests. `configured` lists the
 /// namespaces that the settings create.
 ///
 /// # Errors
@@ -98,7 +98,7 @@ pub fn become_standby(
     take_first_role(placement, configured, standby)
 }
 
-/// Like [`become_standby`], but freezes the cluster for a restore. It leaves a used one as it is.
+/// Like [`become_standby`], but freezes the cluster for a restore. A cluster that has been used is left unchanged.
 ///
 /// # Errors
 /// `UNAVAILABLE` while a group has no leader.

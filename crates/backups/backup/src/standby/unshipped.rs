@@ -31,19 +31,21 @@ use crate::{
     store_head::list_head,
 };
 
-/// The most executions in a page.
+/// Maximum number of executions in one page of results.
 const PAGE_MAX: usize = 500;
-/// The most runs of a backup that are compared. Each takes about 200 bytes of memory.
+/// Maximum number of runs in a backup that is compared with the shards. Each takes about 200 bytes of memory.
 const COMPARED_MAX: usize = 250_000;
 
 /// The stream of pages to the client.
 pub type UnshippedStream = BoxStream<'static, Result<UnshippedPage, Status>>;
 
 impl StandbyService {
-    /// Starts the list. It ends when the client stops reading.
+    /// Streams the executions whose changes the backup lacks, or that this cluster has lost. The listing stops when the
+    /// client stops reading.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the cluster is not fenced, or the store no longer tells what the new primary has.
+    /// `FAILED_PRECONDITION` if the cluster is not fenced, or the storage no longer shows which changes the new primary
+    /// has.
     pub fn unshipped(
         &self,
         request: ListUnshippedRequest,
@@ -78,7 +80,7 @@ impl StandbyService {
         Ok(stream::iter([first]).chain(pages).map(Ok).boxed())
     }
 
-    /// The manifest from which the new primary went on.
+    /// The manifest from which the new primary continued, or the restore point at `since` if that is given.
     async fn last_shipped(&self, since: Option<Time>) -> Result<Manifest> {
         let refuse = |what: String| Err(Error::FailedPrecondition(what));
         let role = self.role();
@@ -116,7 +118,7 @@ impl StandbyService {
     }
 }
 
-/// What a shard's log has after a manifest.
+/// The result of reading a shard's log entries after a manifest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LogReading {
     Complete,
@@ -214,7 +216,8 @@ impl Lister {
         Ok(if after >= led.index { LogReading::Complete } else { LogReading::Missing })
     }
 
-    /// The runs at the manifest. None if the store fails, or has too many.
+    /// Loads the runs as of the last shipped manifest from the backup. `None` if the storage fails, or there are too
+    /// many.
     async fn shipped_runs(&self) -> Option<RunComparison> {
         let timeline = Timeline::new(self.service.store().ok()?.clone());
         let plan = timeline.plan(self.last.clone(), None).await.ok()?;

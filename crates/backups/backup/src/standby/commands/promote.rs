@@ -32,10 +32,10 @@ use crate::{
     store_head::{StoreHead, cluster_of, list_head},
 };
 
-/// After this silence, a primary has more likely left the store than died unnoticed.
+/// A primary that has been silent this long has more likely moved to other storage than died unnoticed.
 const STALE_AFTER: Duration = Duration::from_secs(60 * 60);
 
-/// The guard of a promotion that accepts no loss beyond the primary's last seconds.
+/// Checks that the primary has stopped, and only recently, so that a promotion loses at most its last seconds.
 async fn check_primary_is_gone(
     store: &ObjectStore,
     head: &StoreHead,
@@ -72,7 +72,7 @@ async fn check_primary_once(
     Ok(())
 }
 
-/// The reply of a standby that had this role last.
+/// Builds the response to a promotion from the cluster's last role as a standby.
 fn promotion_reply(standby: &ClusterRole) -> Promoted {
     let ClusterRole::Standby { applied, taken_at, primary, progress, .. } = standby else {
         return Promoted::default();
@@ -88,7 +88,7 @@ fn promotion_reply(standby: &ClusterRole) -> Promoted {
     }
 }
 
-/// Adds the way to promote without the store.
+/// Adds advice to `error` on how to promote without the backup storage, and mentions any `damage`.
 fn with_last_resort(error: Error, damage: Option<RowDamage>) -> Error {
     const ADVICE: &str =
         "To promote anyway, make sure that the primary is stopped, and add --without-fencing";
@@ -107,11 +107,12 @@ fn with_last_resort(error: Error, damage: Option<RowDamage>) -> Error {
 }
 
 impl StandbyService {
-    /// Makes this standby the primary. Returns once its shards serve, or with `waits_for`.
+    /// Makes this standby the primary. Returns once its shards serve requests, or earlier with `waits_for` set if a
+    /// check is still running.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the request needs a flag, or the cluster is no standby. `UNAVAILABLE` without the store
-    /// or a majority; the message says whether the promotion goes on.
+    /// `FAILED_PRECONDITION` if the request needs a flag, or the cluster is not a standby. `UNAVAILABLE` if the storage
+    /// or a majority is unreachable; the message says whether the promotion continues.
     pub fn promote(&self, request: PromoteRequest) -> BoxFuture<'_, Result<Promoted>> {
         Box::pin(async move {
             let check = CommandCheck::parse(&request.check_id)?;
@@ -139,7 +140,7 @@ impl StandbyService {
         })
     }
 
-    /// Adds to a refusal that offers `--accept-loss` all else that the flag would override.
+    /// If `error` suggests `--accept-loss`, adds everything else that this flag would override.
     async fn with_all_overrides(&self, error: GuardError) -> Error {
         let mut what = match error {
             GuardError::Overridable(what) => what,
@@ -158,7 +159,7 @@ impl StandbyService {
         ))
     }
 
-    /// Adds a better choice to the refusal of a standby that cannot follow.
+    /// If this standby cannot follow its primary and another has a newer restore point, recommends that one in `error`.
     async fn with_further_standby(&self, error: Error) -> Error {
         let role = self.role();
         let (Error::FailedPrecondition(what), Some(store)) = (&error, self.backup.store()) else {
@@ -175,7 +176,8 @@ impl StandbyService {
         }
     }
 
-    /// Checks that the primary is gone, and that the rows are whole. Returns what a polling caller still waits for.
+    /// Checks that the primary has stopped, and that this standby's rows are intact. For a polling caller, returns what
+    /// the check is still waiting for.
     async fn guard_promotion(
         &self,
         store: &ObjectStore,

@@ -16,7 +16,8 @@ use crate::{
 };
 
 impl StandbyService {
-    /// This cluster if it is a standby, and the other standbys of the store. Without the store, it is only this one.
+    /// Lists the status of this cluster, if it is a standby, and of the other standbys of its backup. If the storage is
+    /// unreachable, only this cluster is listed.
     pub fn standbys(&self) -> BoxFuture<'_, Vec<StandbyStatus>> {
         Box::pin(async move {
             let Some(store) = self.backup.store() else { return Vec::new() };

@@ -25,24 +25,26 @@ use crate::{
     standby_record::StandbyRecord,
 };
 
-/// How long the standby has to take over, unless the request says otherwise. Callers then wait less than 10 s.
+/// Default time for the standby to take over. It keeps clients' wait below 10 s.
 const TAKE_OVER_DEFAULT: Duration = Duration::from_secs(8);
-/// The longest time that a request may give it.
+/// Maximum takeover timeout that a request may specify.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(300);
-/// Requests in series that a switch-over may take, with a margin.
+/// Number of sequential storage requests that a switchover may need, with a margin.
 const HAND_OVER_REQUESTS: u32 = 50;
 
-/// How far a request for a switch-over has come.
+/// The result of trying to start a switchover: it is waiting for a check, or has begun.
 enum HandOverStart {
     WaitsFor(String),
     Begun { role: Box<ClusterRole>, at: Instant, checked_rows: bool },
 }
 
 impl StandbyService {
-    /// Hands this primary's role to a standby, and returns once this cluster follows that one, or with `waits_for`.
+    /// Hands the primary role to a standby. Returns once this cluster follows the new primary, or earlier with
+    /// `waits_for` set if a check is still running.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` or `UNAVAILABLE`. The message says which cluster is the primary, if the hand-over began.
+    /// `FAILED_PRECONDITION` or `UNAVAILABLE`. If the switchover had begun, the message says which cluster is the
+    /// primary.
     pub fn switch_over(&self, request: SwitchOverRequest) -> BoxFuture<'_, Result<SwitchedOver>> {
         Box::pin(async move {
             let limit = match Duration::from_secs(request.timeout_seconds.into()) {
@@ -73,7 +75,7 @@ impl StandbyService {
         })
     }
 
-    /// The time that a standby has to take over. A distant store needs more.
+    /// The default timeout for the standby's takeover. It grows with the measured latency of the storage.
     async fn default_limit(&self) -> Duration {
         let began = Instant::now();
         if let Some(store) = self.backup.store() {
@@ -141,7 +143,7 @@ impl StandbyService {
         }
     }
 
-    /// The new primary.
+    /// Waits for the switchover to end, and returns the new primary.
     async fn await_hand_over(&self, mut role: ClusterRole, until: Instant) -> Result<OtherCluster> {
         loop {
             if timeout_at(until, role_changed(&self.placement.meta, &role)).await.is_err() {
