@@ -47,7 +47,7 @@ use crate::{
     transaction::{Transaction, is_same_poll, start_stamp, took_offer},
 };
 
-/// Identifies an activity in a call.
+/// Identifies the activity that a worker or a client reports on.
 #[derive(Clone, Copy, Debug)]
 pub enum ActivityRef<'a> {
     /// The activity with this task token.
@@ -67,18 +67,18 @@ pub struct Heartbeat {
     pub reset: bool,
 }
 
-/// What a worker receives in addition to the scheduled event.
+/// The data that a worker receives for an activity task, in addition to the scheduled event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ActivityTask {
     /// The current state of the activity.
     pub activity: Activity,
 }
 
-/// Placeholder until the started event has an ID.
+/// Placeholder for the ID of an activity's started event, which is assigned when the event is written.
 const PENDING_STARTED_EVENT_ID: i64 = 0;
 
 impl Transaction<'_> {
-    /// Hands an activity to a worker.
+    /// Starts an attempt of an activity on the polling worker. `stamp` identifies the offer that the worker took.
     ///
     /// # Errors
     /// `NOT_FOUND` if the offer is stale.
@@ -131,8 +131,8 @@ impl Transaction<'_> {
         self.record_worker();
     }
 
-    /// Finds the activity of a worker's report. `must_be_started` is false only for a completion by ID, which
-    /// may come before a worker starts the activity.
+    /// Finds the activity that a worker reports on. `must_be_started` is false only for a completion by ID, which may
+    /// come before a worker starts the activity.
     fn reported_activity(
         &self,
         which: ActivityRef<'_>,
@@ -222,7 +222,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Handles a failed attempt: the activity gets another attempt or closes.
+    /// Handles a failed attempt: schedules a retry, or closes the activity as failed.
     ///
     /// # Errors
     /// `NOT_FOUND` if the activity, this attempt, or the run has ended.
@@ -330,7 +330,7 @@ impl Transaction<'_> {
         );
     }
 
-    /// Records a heartbeat. The response carries pending requests to the activity.
+    /// Records a heartbeat. The response tells the worker whether the activity was canceled, paused or reset.
     ///
     /// # Errors
     /// `NOT_FOUND` if the activity, this attempt, or the run has ended.
@@ -360,7 +360,7 @@ impl Transaction<'_> {
         Ok(heartbeat)
     }
 
-    /// Applies a timeout. Returns true if the activity closed.
+    /// Times out an activity or its current attempt. Returns true if the activity closed, false if it will be retried.
     pub(crate) fn time_out_activity(&mut self, id: i64, kind: TimeoutType) -> bool {
         let Some(activity) = self.state.activities.get(&id) else { return false };
         let (details, cause) = (activity.heartbeat_details.clone(), activity.last_failure.clone());
@@ -402,7 +402,8 @@ impl Transaction<'_> {
         true
     }
 
-    /// Schedules the next attempt, or returns why there is none. A worker may also report a timeout.
+    /// Schedules the next attempt, or returns why there is none. `is_reported` is true if a worker reported the
+    /// failure, which may itself be a timeout failure.
     fn retry_activity(
         &mut self,
         id: i64,
@@ -509,8 +510,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Buffers the started event with the time of the start. It is written only when the activity closes, so
-    /// that attempts leave no trace in history.
+    /// Buffers an activity's started event, with the time at which the attempt started. The event is written only when
+    /// the activity closes, so that retried attempts add nothing to the history.
     fn hold_started_event(&mut self, id: i64) {
         let Some(activity) = self.state.activities.get(&id) else { return };
         let Some(started) = &activity.started else { return };
@@ -541,8 +542,8 @@ impl Transaction<'_> {
     }
 }
 
-/// The stored version of the worker that started an activity. For a deployment version, this is the name of
-/// the version's queue. No stamp of an older worker looks like that.
+/// The version stamp to store for the worker that started an activity. For a deployment version, its build ID is the
+/// name of the version's queue, which no stamp of an older worker resembles.
 fn started_by(poller: &Poller) -> Option<WorkerVersionStamp> {
     match Version::of_queue(&poller.queue) {
         Some((version, _)) => {

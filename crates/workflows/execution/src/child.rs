@@ -52,7 +52,7 @@ impl Transaction<'_> {
         self.ensure_workflow_task();
     }
 
-    /// Records that a child could not start. Ignores a child that already runs.
+    /// Records that a child could not start. Ignores a child that has already started.
     pub fn child_not_started(&mut self, initiated_event_id: i64, cause: i32) {
         let is_pending = |c: &Child| c.run_id.is_empty();
         if self.state.is_running()

@@ -43,7 +43,7 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Why commands were refused.
+/// Why a worker's commands were rejected.
 #[derive(Debug, PartialEq)]
 pub(crate) enum CommandError {
     /// The workflow task fails with this cause.
@@ -57,9 +57,9 @@ pub(crate) enum CommandError {
     },
     /// This release does not support the command.
     Unimplemented(String),
-    /// The call fails, and the worker keeps the task.
+    /// The call fails with `INVALID_ARGUMENT`, and the worker keeps the task.
     Refused(String),
-    /// Same, with another type of error.
+    /// The call fails with this error, and the worker keeps the task.
     Call(everspan_types::Error),
 }
 
@@ -78,7 +78,7 @@ impl CommandError {
     }
 }
 
-/// The worker and the workflow task of a command.
+/// The worker and the workflow task that a command came from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandContext<'a> {
     /// The event that completed the task.
@@ -95,11 +95,11 @@ pub(crate) struct CommandContext<'a> {
 pub(crate) struct CommandEffects {
     /// True if an activity was cancelled before it started. The workflow must learn of it.
     pub(crate) needs_workflow_task: bool,
-    /// Activities that the worker wants in the response, by scheduled event.
+    /// Scheduled event IDs of the activities that the worker asked to start eagerly.
     pub(crate) eager: Vec<i64>,
 }
 
-/// Applies commands in order, and then the messages that no command named. Stops at the first error.
+/// Applies the commands in order, and then the protocol messages that no command refers to. Stops at the first error.
 pub(crate) fn apply_all(
     tx: &mut Transaction<'_>,
     completed_event_id: i64,
@@ -143,8 +143,8 @@ fn activity_queue(command: &Command) -> Option<&str> {
     }
 }
 
-/// Makes [`apply_one`] of one line for each command type: its attributes, the cause of the failure if they are
-/// missing, and its file.
+/// Generates [`apply_one`] from a table. Each entry gives a command type, its attributes, the failure cause if they are
+/// missing, and the module that applies it.
 macro_rules! command_types {
     ($($kind:ident($attributes:ident) else $cause:ident => $file:ident,)*) => {
         fn apply_one(
@@ -218,7 +218,7 @@ fn is_closing(command: &Command) -> bool {
     )
 }
 
-/// A closing command must be the last.
+/// Checks that all command types are known, and that no command follows one that closes the run.
 fn check_sequence(commands: &[Command]) -> Result<(), CommandError> {
     let name = |c: &Command| camel(c.command_type().as_str_name(), "COMMAND_TYPE_");
     if let Some(c) = commands.iter().find(|c| c.command_type() == CommandType::Unspecified) {
@@ -295,7 +295,7 @@ fn check_memo(
     Ok(())
 }
 
-/// Refuses another item if `limit` are pending already.
+/// Fails the workflow task if `count` pending items have already reached `limit`.
 fn check_count(count: usize, limit: usize, cause: Cause, of: &str) -> Result<(), CommandError> {
     if count < limit {
         return Ok(());
@@ -305,8 +305,8 @@ fn check_count(count: usize, limit: usize, cause: Cause, of: &str) -> Result<(),
     Err(CommandError::task(cause, reason))
 }
 
-/// Records the namespace that a command names, for the event that it writes next. The gateway has checked that the
-/// worker may use it.
+/// Resolves the namespace that a command targets. If it is not the run's own, records it for the next event. The
+/// gateway has checked that the worker may use it.
 fn address_namespace(
     tx: &mut Transaction<'_>,
     name: &str,
@@ -326,15 +326,16 @@ fn address_namespace(
     Ok(id)
 }
 
-/// Why a command to another namespace fails by default. As in the Temporal server.
+/// Error text for a command to another namespace while such commands are disabled, which is the default. As in the
+/// Temporal server.
 pub const CROSS_NAMESPACE_OFF: &str = "cross namespace commands are not allowed";
 
-/// The gateway replaces a namespace that a command may not name with this text and the reason.
+/// Prefix that marks a forbidden namespace in a command. The gateway replaces the name with this and the reason.
 pub const REFUSED_NAMESPACE: &str = "\0refused: ";
 
-/// The gateway stores its reason for refusing a part of a command under this name. For an unknown search
-/// attribute it is in the metadata. For a Nexus operation that the worker may not start it is in the header,
-/// and the operation has no endpoint.
+/// Key under which the gateway stores why it rejected a part of a command. For an unknown search attribute, the key is
+/// in the payload's metadata. For a Nexus operation that the worker may not start, it is in the header, and the
+/// endpoint is empty.
 pub const REFUSED: &str = "refused";
 
 /// Refuses search attributes that the gateway marked as invalid.
@@ -361,7 +362,7 @@ fn queue_name(queue: Option<&TaskQueue>, own: &str, limit: usize) -> Result<Stri
     Ok(name.to_owned())
 }
 
-/// Refuses the server's internal queues, unless the run is on one.
+/// Rejects the server's internal task queues, unless the run's own queue, `own`, is internal too.
 fn check_internal_queue(name: &str, own: &str) -> Result<(), String> {
     if is_internal_queue(name) && !is_internal_queue(own) {
         return Err(format!(
@@ -379,7 +380,7 @@ fn shown_queue(queue: Option<&TaskQueue>, own: &str) -> String {
     format!("name:\"{name}\"  kind:TASK_QUEUE_KIND_NORMAL")
 }
 
-/// Reason for refusing the target of a command.
+/// Why the workflow that a command targets is invalid.
 enum TargetError {
     Missing,
     TooLong { length: usize, limit: usize },

@@ -19,7 +19,7 @@ use everspan_proto::{
 use everspan_types::Version;
 use prost::Message as _;
 
-/// Longest duration from the API. Longer ones are cut to it: 10,000 years would overflow arithmetic on
+/// Upper bound for durations from the API; longer ones are clamped. 10,000 years would overflow arithmetic on
 /// nanoseconds, 100 do not.
 const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
@@ -42,12 +42,13 @@ pub fn keyword_list(words: &[String]) -> Payload {
     json_list(&quoted)
 }
 
-/// The same of words that are JSON strings already.
+/// Like [`keyword_list`], for keywords that are already encoded as JSON strings.
 pub(crate) fn json_list(quoted: &[String]) -> Payload {
     attribute(b"KeywordList", format!("[{}]", quoted.join(",")))
 }
 
-/// Another server's history may call a list of texts a Keyword. Lists index it only with the type KeywordList.
+/// True if a list of several strings has the type Keyword, as another server's history may record it. The visibility
+/// index accepts it only with the type KeywordList.
 pub(crate) fn is_mistyped_list(value: &Payload) -> bool {
     if value.data.first() != Some(&b'[') {
         return false;
@@ -128,12 +129,12 @@ pub fn duration(d: Option<&prost_types::Duration>) -> Duration {
     checked_duration(d).unwrap_or_default()
 }
 
-/// A duration from outside is less than zero.
+/// Error for a negative duration in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("negative duration")]
 pub struct NegativeDuration;
 
-/// Checks and converts a duration from outside. A missing one is zero.
+/// Validates and converts a duration from a request. A missing one is zero.
 ///
 /// # Errors
 /// The error message of the Temporal server.
@@ -145,7 +146,7 @@ pub fn checked_duration(d: Option<&prost_types::Duration>) -> Result<Duration, N
     Ok((Duration::from_secs(seconds) + Duration::from_nanos(nanos.into())).min(DURATION_MAX))
 }
 
-/// Converts to the API's form.
+/// Converts a duration to its protobuf form.
 #[must_use]
 pub fn proto_duration(d: Duration) -> prost_types::Duration {
     prost_types::Duration {
@@ -155,7 +156,7 @@ pub fn proto_duration(d: Duration) -> prost_types::Duration {
     }
 }
 
-/// A normal queue.
+/// Builds the protobuf form of a normal (not sticky) task queue.
 #[must_use]
 pub fn normal_queue(name: &str) -> TaskQueue {
     TaskQueue {
@@ -175,8 +176,8 @@ pub fn sticky_queue(name: &str, normal: &str) -> TaskQueue {
     }
 }
 
-/// Longest chain of causes in a failure. Messages can only be decoded to a depth of 100, and each message
-/// around the failure adds to it.
+/// Longest chain of causes in a failure. Protobuf messages decode only to a depth of 100, and the messages that enclose
+/// the failure count too.
 pub const CAUSES_MAX: usize = 50;
 
 /// Drops causes that are too deeply nested to be decoded later.
@@ -229,8 +230,9 @@ pub fn camel(name: &str, prefix: &str) -> String {
         .collect()
 }
 
-/// Converts an override to the current fields. This form is stored and shown. Some SDKs fill the fields of two
-/// releases of the API, and leave out a current one. The earlier fields stand in for it, if they pin too.
+/// Converts a versioning override to the current API fields, the form that is stored and shown. Some SDKs set both
+/// deprecated and current fields, but omit one of the current ones. If both forms pin the run, the deprecated fields
+/// supply the missing value.
 #[allow(deprecated)]
 pub(crate) fn normal_override(given: &VersioningOverride) -> VersioningOverride {
     let old = match given.behavior() {
@@ -261,8 +263,8 @@ pub(crate) fn normal_override(given: &VersioningOverride) -> VersioningOverride 
     VersioningOverride { r#override: normal, ..VersioningOverride::default() }
 }
 
-/// Truncates a failure that is stored between attempts to `limit` bytes: first type and message, then the
-/// stack trace, then the causes.
+/// Truncates a failure that is stored between attempts to `limit` bytes. It keeps the type and the message first, then
+/// the stack trace, then the causes.
 #[must_use]
 pub fn truncate_failure(failure: &Failure, limit: usize) -> Failure {
     if failure.encoded_len() <= limit {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_calendar::{Cron, InvalidCron};
 use everspan_types::Time;
 
-/// Backoff of the next run, decided at `now`, if the last one was due at `scheduled`. None without a
+/// The delay from `now` until the next cron run, given that the last run was due at `scheduled`. None without a
 /// schedule, or if no time matches it.
 #[must_use]
 pub(crate) fn backoff(schedule: &str, scheduled: Time, now: Time) -> Option<Duration> {

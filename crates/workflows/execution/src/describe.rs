@@ -171,7 +171,7 @@ fn request_ids(state: &State) -> HashMap<String, RequestIdInfo> {
     reset.into_iter().chain(attached).chain([start]).chain(updates).collect()
 }
 
-/// The Temporal server's value for "no time": year one.
+/// The timestamp that the Temporal server uses for "no time": January 1 of year 1.
 const ZERO_TIME: prost_types::Timestamp =
     prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
 
@@ -277,7 +277,7 @@ fn pending_activity(a: &Activity, now: Time) -> PendingActivityInfo {
 }
 
 impl State {
-    /// Time skipping in the form of descriptions. `now` is by the run's clock.
+    /// The time skipping status for DescribeWorkflowExecution. `now` is by the run's clock.
     fn time_skipping_info(&self, now: Time) -> Option<TimeSkippingInfo> {
         let skipping = &self.time_skipping;
         let is_known = skipping.config.is_some() || !skipping.skipped.is_zero();

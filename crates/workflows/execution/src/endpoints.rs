@@ -1,4 +1,4 @@
-//! The destinations of Nexus requests, and how a decision looks them up.
+//! The destinations of Nexus requests, and how the state machine looks them up.
 
 use std::{fmt, sync::Arc};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Destination of the requests to an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Permanent ID. For a callback it is the target: see [`crate::nexus::delivery`].
+    /// Permanent ID. For a callback, it identifies the target address: see [`crate::nexus::delivery`].
     pub id: String,
     /// Namespace of its workers.
     pub namespace: NamespaceId,
@@ -31,10 +31,11 @@ pub enum EndpointQuery<'a> {
     Name(&'a str),
     /// The endpoint with this ID.
     Id(&'a str),
-    /// The endpoint for callbacks to the outside. None while a node runs a release that distinguishes targets
-    /// only by host.
+    /// The endpoint for callbacks to external URLs. The lookup returns None while a node runs a release that
+    /// distinguishes targets only by host.
     Callbacks,
-    /// The namespace with this name, as the destination of a command. None while a node cannot read such runs.
+    /// The namespace with this name, as the target of a cross-namespace command. The lookup returns None while a node
+    /// cannot read runs with such commands.
     Namespace(&'a str),
 }
 

@@ -11,8 +11,8 @@ pub(crate) fn run_closed_error() -> Error {
     Error::not_found("workflow execution already completed")
 }
 
-/// The error for calls while the workflow tries to close. A retry finds the workflow's next run, or learns that
-/// there is none.
+/// The retryable error for calls that arrive while the workflow is trying to close. A retry reaches the workflow's next
+/// run, or learns that there is none.
 pub(crate) fn workflow_closing() -> Error {
     Error::ResourceExhausted {
         cause: ResourceExhaustedCause::BusyWorkflow,
@@ -29,7 +29,7 @@ pub(crate) fn workflow_closed_failure() -> Failure {
     )
 }
 
-/// The failure of a rejected update if its own failure is not stored.
+/// The generic failure for a rejected update whose original failure was not stored.
 pub(crate) fn rejected_failure() -> Failure {
     server_application_failure("Workflow Update was rejected by the Workflow.", "UpdateRejected")
 }

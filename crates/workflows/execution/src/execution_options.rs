@@ -1,5 +1,5 @@
-//! Changes to a run's options after its start. They come from explicit requests, and from start requests that
-//! find the run open.
+//! Changes to a run's options after its start. They come from explicit requests, and from start requests that attach to
+//! an open run.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +90,7 @@ impl OptionsUpdate {
         given.map_or(Ok(()), |given| versioning::check(given, queue, has))
     }
 
-    /// Fills in the version if the override pins the run to its current one.
+    /// If the override pins the run without naming a version, fills in the version that the run is pinned to now.
     fn complete(&mut self, state: &State) -> Result<()> {
         let given = self.given.versioning_override.as_mut();
         let Some(given) = given.filter(|given| given.r#override.is_some()) else { return Ok(()) };
@@ -180,7 +180,8 @@ impl Transaction<'_> {
         (options, true)
     }
 
-    /// Attaches a start request that found this run open.
+    /// Attaches the request ID, callbacks and links of a conflicting start request to this open run, as its options
+    /// say.
     ///
     /// # Errors
     /// `NOT_FOUND` on a closed run; `FAILED_PRECONDITION` for too many callbacks.

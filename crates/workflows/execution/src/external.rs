@@ -29,7 +29,7 @@ use crate::{
 /// Reason in the event when a close policy terminates a child. As in the Temporal server.
 pub(crate) const CLOSED_BY_PARENT: &str = "by parent close policy";
 
-/// The receiver of a message, as events name it.
+/// The workflow that a signal or cancel request was sent to, with the fields that history events need.
 struct ExternalTarget {
     namespace: String,
     namespace_id: String,
@@ -113,7 +113,7 @@ impl Transaction<'_> {
         self.ensure_workflow_task();
     }
 
-    /// The receiver of a message, if this run is open and still waits for the answer.
+    /// The target of a sent request. None unless this run is open and still waits for the response.
     fn awaited_target(&self, sent: Option<&ExternalRequest>) -> Option<ExternalTarget> {
         let sent = sent.filter(|_| self.state.is_running())?;
         let (id, name) = self.state.namespace_of(sent.initiated_event_id);
@@ -131,7 +131,7 @@ impl Transaction<'_> {
     /// Accepts a signal from another workflow.
     ///
     /// # Errors
-    /// Same as [`Transaction::signal`]; `NOT_FOUND` if the signal is only for a child and this run is none.
+    /// Same as [`Transaction::signal`]; `NOT_FOUND` if `child_only` is set and this run is not the sender's child.
     pub fn signal_from(
         &mut self,
         sender: &Parent,
@@ -148,8 +148,8 @@ impl Transaction<'_> {
     /// Accepts a cancel request from another workflow.
     ///
     /// # Errors
-    /// Same as [`Transaction::request_cancel`]; `NOT_FOUND` if the request is only for a child and this run is none,
-    /// or if the first run differs.
+    /// Same as [`Transaction::request_cancel`]; `NOT_FOUND` if `child_only` is set and this run is not the sender's
+    /// child, or if the request names another first run.
     pub fn cancel_from(
         &mut self,
         sender: &Parent,
@@ -173,7 +173,7 @@ impl Transaction<'_> {
     /// Terminates a child whose parent closed.
     ///
     /// # Errors
-    /// `NOT_FOUND` if the run is closed or is another child.
+    /// `NOT_FOUND` if the run is closed, or is not the child that the sender means.
     pub fn terminate_from(&mut self, sender: &Parent, first_run_id: &str) -> Result<()> {
         self.check_first_run(first_run_id)?;
         // The first run identifies the child, even if a reset has given it another run as its parent.
@@ -185,15 +185,16 @@ impl Transaction<'_> {
         })
     }
 
-    /// Records the schedule that started this workflow on another server.
+    /// Links this imported workflow to the schedule that started it on the old server, so that its close is reported
+    /// there.
     pub fn watch_for(&mut self, schedule: Parent) {
         self.state.info.scheduled_by = Some(schedule);
     }
 
-    /// Ends this workflow, so that its schedule can start the next one.
+    /// Cancels or terminates this workflow, so that its schedule can start the next one.
     ///
     /// # Errors
-    /// `NOT_FOUND` if the run is closed or is another workflow.
+    /// `NOT_FOUND` if the run is closed, or is not the workflow that the schedule started.
     pub fn end_scheduled(&mut self, body: &Body) -> Result<()> {
         let Body::EndScheduled { first_run_id, is_terminate, identity, reason, request_id } = body
         else {

@@ -1,4 +1,4 @@
-//! Makes the record of a run's failure.
+//! Builds the [`FailureRecord`] that summarizes why a run failed.
 
 use everspan_proto::{
     enums::RetryState,
@@ -13,13 +13,13 @@ use crate::{
     transaction::SERVER_IDENTITY,
 };
 
-/// The record of a workflow that `events` have closed. `None` if it neither failed nor timed out.
+/// The failure record of a workflow that `events` closed. `None` if it neither failed nor timed out.
 #[must_use]
 pub fn failure_record(state: &State, events: &[HistoryEvent]) -> Option<FailureRecord> {
     Some(with_running_steps(state, events.iter().rev().find_map(FailureRecord::of_close)?))
 }
 
-/// The record of a workflow that the server terminated on its own, which it does only to enforce limits.
+/// The failure record of a workflow that the server terminated for exceeding a limit. `None` for any other close.
 #[must_use]
 pub fn exceeded_limit_record(state: &State, events: &[HistoryEvent]) -> Option<FailureRecord> {
     let terminated = events.iter().rev().find_map(|event| match &event.attributes {

@@ -12,8 +12,8 @@ use prost::Message as _;
 use crate::transaction::{Transaction, Transition};
 
 impl Transaction<'_> {
-    /// Ends the change: writes buffered events unless a workflow task blocks them, applies the limits on
-    /// sizes, and encodes the events.
+    /// Ends the change: writes buffered events unless a workflow task is running, enforces the size limits, and encodes
+    /// the events.
     #[must_use]
     pub fn finish(mut self) -> Transition {
         if self.is_soft {

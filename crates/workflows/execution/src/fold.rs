@@ -28,8 +28,8 @@ pub(crate) use self::options::record_event_id;
 
 use crate::state::{ExternalPayloads, State, nexus::Operation};
 
-/// Applies one event to the state. Its ID matters only if a later event refers to it. Buffered events have no
-/// ID yet, and none of them is of such a type.
+/// Applies one event to the state. The event's ID is used only for types that later events refer to. Buffered events
+/// have no ID yet, and are never of such a type.
 pub fn apply(state: &mut State, event: &HistoryEvent) {
     let id = event.event_id;
     let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
@@ -199,7 +199,7 @@ pub fn apply(state: &mut State, event: &HistoryEvent) {
     }
 }
 
-/// The status of a run that an event of this type closes.
+/// The run's status after an event of this type. None if the event does not close the run.
 #[must_use]
 pub fn closing_status(kind: EventType) -> Option<Status> {
     Some(match kind {
@@ -213,7 +213,7 @@ pub fn closing_status(kind: EventType) -> Option<Status> {
     })
 }
 
-/// Computes the state from a history. `held` are events that wait until the current workflow task ends.
+/// Rebuilds the state from a history. `held` are the buffered events, which wait for the current workflow task to end.
 #[must_use]
 pub fn replay<'a>(
     events: impl IntoIterator<Item = &'a HistoryEvent>,
@@ -232,7 +232,7 @@ pub fn replay<'a>(
 }
 
 impl State {
-    /// Closes an execution without a workflow, together with its activity or operation.
+    /// Closes a standalone execution when its activity or operation closes.
     fn close_standalone(&mut self, status: Status, time: Time) {
         self.info.status = status as i32;
         self.info.close_time = Some(time);

@@ -1,5 +1,5 @@
-//! What runs and gates send each other. A gate has the holders and the waiters of one concurrency limit for one key.
-//! It is on the shard whose slot its name hashes to.
+//! The messages between runs and gates. A gate tracks the running and the queued work of one concurrency limit for one
+//! key. It lives on the shard that its address hashes to.
 //!
 //! The messages of one workflow ID reach a gate in order. A gate's grants may reach runs in any order.
 
@@ -20,18 +20,19 @@ pub struct GateId {
 }
 
 impl GateId {
-    /// Takes the place of the workflow ID in messages, and so determines the gate's slot. Stored: never changes.
+    /// The gate's address, which messages use as the workflow ID, and which so determines its slot. It is stored, so
+    /// the format must not change.
     #[must_use]
     pub fn address(&self) -> String {
         format!("{}/{}", self.limit, self.key)
     }
 
-    /// See [`everspan_types::concurrency::GateName::rank`].
+    /// The gate's position in the order of acquisition: see [`everspan_types::concurrency::GateName::rank`].
     pub(crate) fn rank(&self) -> (bool, u64) {
         (self.key.is_empty(), self.limit)
     }
 
-    /// None unless its limit exists.
+    /// How many permits this gate may grant. None if its limit does not exist.
     pub(crate) fn permit_count(&self, limits: &ConcurrencyLimits) -> Option<PermitCount> {
         Some(limits.limits.get(&self.limit)?.permits_of(&self.key))
     }
@@ -41,7 +42,7 @@ impl GateId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PermitId {
     pub run_id: RunId,
-    /// A run never uses a number twice at one gate, so it recognises a grant for a permit that it has released.
+    /// Unique within the run and the gate, so the run recognizes a late grant for a permit that it has released.
     pub number: u64,
 }
 
@@ -49,7 +50,7 @@ pub struct PermitId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitOwner {
     pub permit: PermitId,
-    /// The run's ID as its shard knows it. That of a standalone activity has its prefix.
+    /// The workflow ID in its internal form, which has a prefix for a standalone activity.
     pub workflow_id: String,
     /// None for a workflow.
     pub activity_id: Option<String>,
@@ -60,14 +61,15 @@ pub struct PermitOwner {
 pub struct PermitRequest {
     pub owner: PermitOwner,
     pub priority: Priority,
-    /// Waiters of one priority get their permits in the order of this time. It is the server's, without skipped time.
+    /// Requests of equal priority are granted in the order of this time. It is by the server's clock, without skipped
+    /// time.
     pub time: Time,
     /// True if fairness keys take weighted turns within a priority, as at the gate of a whole task queue or type.
     pub takes_turns: bool,
 }
 
-/// A part of a closed workflow's permit. The parts travel through its descendants, behind the message on which those
-/// claim permits of their own. The permit is free once the gate has all parts.
+/// A share of a closed workflow's permit. The shares pass through its descendants, after the message that makes those
+/// claim their own permits. The permit is free once all shares have returned to the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitPart {
     pub permit: PermitId,
@@ -83,33 +85,35 @@ impl PermitPart {
 /// A run's message to a gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GateCall {
-    /// Wait for a permit. The gate answers with a grant. It ignores a permit that it has already.
+    /// Queue for a permit. The gate answers with a grant. It ignores a permit ID that it already knows.
     Request(PermitRequest),
-    /// Hold a permit at once, even beyond the limit. The gate does not answer.
+    /// Take a permit immediately, even if that exceeds the limit. The gate does not answer.
     Claim {
-        /// It may be a waiter.
+        /// The new holder. Its permit may already be in the queue.
         owner: PermitOwner,
-        /// A permit of the same workflow ID that passes its permit on, and ends.
+        /// A permit of the same workflow ID that ends, and is replaced by this one.
         replaces: Option<PermitId>,
     },
-    /// Free the permit, or stop waiting. The gate ignores a permit that it does not have.
+    /// Release the permit, or leave the queue. The gate ignores a permit that it does not know.
     Release(PermitId),
-    /// Free the permit if this is its last part. The gate ignores a permit that holds no permit.
+    /// Return one share of a permit; the last share releases it. The gate ignores a permit that is not held.
     ReleasePart(PermitPart),
-    /// Replaces requests and most claims since [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// Describe a permit and what to do with it. Replaces `Request` and most uses of `Claim` since
+    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Declare(Box<Declaration>),
-    /// Do the first stop, and pass the rest on. Sent since the same protocol.
+    /// Handle the relay's first stop, and forward the rest. Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Relay(Box<ReleaseRelay>),
-    /// The run replaces older candidates, and newer ones replace it. Sent since [`everspan_types::wire::DEBOUNCE`].
+    /// Register a run as a debounce candidate: it replaces older candidates, and newer ones replace it. Sent since
+    /// [`everspan_types::wire::DEBOUNCE`].
     Announce(DebounceCandidate),
-    /// The run is no longer a candidate. The gate ignores a run that it does not have.
+    /// The run is no longer a debounce candidate. The gate ignores a run that it does not know.
     Withdraw(RunId),
-    /// A worker has started the work. The gate ignores a permit without a reserved start. Sent since
-    /// [`everspan_types::wire::RATE_LIMITS`].
+    /// A worker has started the work, which uses up its reservation under the rate limit. The gate ignores a permit
+    /// without a reservation. Sent since [`everspan_types::wire::RATE_LIMITS`].
     Started(PermitId),
 }
 
-/// A run that has not begun, under a limit that keeps only the newest run. A newer run compares as greater.
+/// A run that no worker has started yet, under a limit that keeps only the newest run. A newer run compares as greater.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DebounceCandidate {
     pub start_time: Time,
@@ -118,12 +122,13 @@ pub struct DebounceCandidate {
 }
 
 impl DebounceCandidate {
-    /// The start time of a retry. Any other candidate replaces it, and it replaces none.
+    /// The start time that a retried run reports. Any other candidate replaces it, and it replaces none.
     pub const RETRY: Time = Time::ZERO;
 }
 
-/// Releases permits at several gates in the order of acquisition. It travels behind the messages of the waiter that
-/// gets the first permit. So that waiter is in the queue at the next gate before the permit there is free.
+/// A message that releases permits at several gates, in the order of acquisition. It is routed behind the messages of
+/// the waiter that gets the first permit, so that this waiter is queued at the next gate before the permit there is
+/// free.
 ///
 /// It must not overtake the owner's earlier messages. So the owner releases a [`PermitPart`] at each later gate, and a
 /// gate that lacks the part sends the relay through the owner.
@@ -131,58 +136,61 @@ impl DebounceCandidate {
 pub struct ReleaseRelay {
     pub workflow_id: String,
     pub run_id: RunId,
-    /// The gates that are left, each with the number of the permit to release, if any.
+    /// The gates still to visit, each with the number of the permit to release there, if any.
     pub stops: Vec<(GateId, Option<u64>)>,
-    /// The workflow ID of the latest waiter that got one of the permits.
+    /// The workflow ID of the waiter that most recently got one of the released permits.
     pub recipient: Option<String>,
-    /// True if it reaches the first stop behind all messages of the owner.
+    /// True if the relay is routed through the owner, so that it reaches the first stop after all of the owner's
+    /// messages.
     pub is_from_owner: bool,
 }
 
-/// A run's statement of what one of its permits is for, and of what it wants from the gate now.
+/// A run's full description of one of its permits, and what it asks the gate to do with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
     pub request: PermitRequest,
     pub intent: PermitIntent,
-    /// Equal for permits with the same gates, task queue, side of a ramp, priority, fairness key and ancestors. What
-    /// holds up one of them would hold up the others. See also [`ROUTE_MASK`].
+    /// A hash that is equal for permits with the same gates, task queue, side of a version ramp, priority, fairness key
+    /// and ancestors. Whatever blocks one permit of a cohort would block the others. See also [`ROUTE_MASK`].
     pub cohort: u64,
     /// The [`fingerprint`] of the first run ID of a workflow's chain. None for an activity.
     pub chain: Option<u64>,
-    /// The chains from which it may borrow a permit.
+    /// The [`Self::chain`] values of the ancestor workflows whose permits this one may borrow.
     pub ancestors: Vec<u64>,
-    /// True if the gate must tell the run that the permit has to wait, because the run holds other permits meanwhile.
+    /// True if the gate must notify the run when it queues this request, because the run holds other permits meanwhile.
     pub wants_notice: bool,
-    /// True for a reset run. It gets back a permit that its descendant has kept.
+    /// True for a run created by a reset. It gets back a permit that its descendant has kept.
     pub is_reset: bool,
 }
 
-/// What a [`Declaration`] wants.
+/// What a [`Declaration`] asks the gate to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermitIntent {
-    /// Wait for a grant. After a yield, wait at the front of the priority. A permit whose grant is on its way keeps it.
+    /// Queue for a grant. A permit that has yielded goes to the front of its priority. A grant that was already sent
+    /// stays valid.
     Wait,
-    /// Hold a permit at once, even beyond the limit.
+    /// Take the permit immediately, even if that exceeds the limit.
     Hold,
-    /// Leave the permit to other cohorts, since the work waits for something else.
+    /// Give the permit up to other cohorts, because the work is waiting for something else.
     Yield,
-    /// Return the permit, and wait behind the earlier waiters of the cohort.
+    /// Return the permit, and queue behind the earlier waiters of the same cohort.
     Requeue,
-    /// Yield, since no worker has taken the task.
+    /// Like `Yield`, because no worker has taken the task.
     Standby,
-    /// Yield, but keep the start that the gate's rate has reserved, until the next `Wait` or `Yield`. Sent since
+    /// Like `Yield`, but keep the reservation under the gate's rate limit until the next `Wait` or `Yield`. Sent since
     /// [`everspan_types::wire::KEPT_STARTS`].
     KeepStart,
 }
 
-/// A step in the search for the lenders that a waiter's [`Declaration::ancestors`] have no room for.
+/// A message in the search for ancestors that could lend a waiter their permit, but do not fit into its
+/// [`Declaration::ancestors`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LenderSearch {
-    /// From the gate: the receiver's declaration with this cohort has left it in the queue.
+    /// From the gate: the receiver is still queued after its declaration with this cohort, so it should start a search.
     Due { gate: GateId, cohort: u64 },
-    /// From the waiter, by way of each of its ancestors.
+    /// The waiter's request, which each ancestor forwards to its parent.
     Question(Box<LenderRequest>),
-    /// To the waiter: chains of its ancestors.
+    /// The result for the waiter: the chain fingerprints of ancestors that may lend a permit.
     Answer(Vec<u64>),
 }
 
@@ -190,24 +198,26 @@ pub enum LenderSearch {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LenderRequest {
     pub gate: GateId,
-    /// That of the gate's limit, which an ancestor's node may not know yet.
+    /// The scope of the gate's limit. It is included because an ancestor's node may not know the limit yet.
     pub scope: ConcurrencyScope,
-    /// The ancestor's run. If it is gone, a later run of its chain answers.
+    /// The ancestor run that is asked next. If it no longer exists, a later run of its chain answers.
     pub asked: RunId,
-    /// The chains found so far, nearest first.
+    /// The chain fingerprints of the possible lenders found so far, nearest first.
     pub lenders: Vec<u64>,
-    /// The ancestors of the last open run. The search may end before it reaches them.
+    /// The ancestors known to the last open run that was asked. They are added to the answer, because the search may
+    /// end before it reaches them.
     pub remembered: Vec<u64>,
     pub closed_in_row: u8,
     pub hops: u64,
-    /// A run on the way, for Brent's detection of cycles. Adoptions after resets can make a circle of parents.
+    /// A run visited earlier, for Brent's cycle detection. Adoptions after resets can create a cycle of parents.
     pub landmark: RunId,
 }
 
-/// The bits of a cohort that name its *route*: the task queue and the side of a ramp. Stored: never changes.
+/// The bits of a cohort that identify its *route*: the task queue and the side of a version ramp. Cohorts are stored,
+/// so the mask must not change.
 pub const ROUTE_MASK: u64 = 0xffff << 48;
 
-/// A short name for a chain of runs or a cohort. Stored: never changes.
+/// A 64-bit hash that identifies a chain of runs or a cohort. The result is stored, so the algorithm must not change.
 #[must_use]
 pub fn fingerprint(bytes: &[u8]) -> u64 {
     let (high, low) = Uuid::new_v5(&Uuid::nil(), bytes).as_u64_pair();

@@ -1,7 +1,8 @@
 //! Imports runs from another server, or from a file.
 //!
-//! The history arrives in parts, and each part is folded into the state at once. So a long history needs no more
-//! memory than a short one. Meanwhile the run *stands still*: it has no timers and no tasks, and refuses calls.
+//! The history arrives in parts, and each part is applied to the state immediately, so a long history needs no more
+//! memory than a short one. Until it *begins* here, the run is suspended: it has no timers and no tasks, and refuses
+//! calls.
 //!
 //! ```text
 //!            events          description            message of a relative, or order
@@ -10,9 +11,8 @@
 //!              └──▶ Copy       └──── as long as nothing has happened here
 //! ```
 //!
-//! Workflows that are parent and child of each other begin only once all of them are ready. If one of them sends
-//! another a message first, that one begins with it. A run that is ready holds the permits for the work that a worker
-//! has started.
+//! Parents and children begin only once all of them are ready. If one of them receives a message from another first,
+//! that message makes it begin. A ready run already holds the permits for work that a worker has started.
 
 mod begin;
 mod check;
@@ -41,9 +41,9 @@ use crate::{
     },
 };
 
-/// The source of the runs of a restored namespace.
+/// The value of [`Import::source`] for runs that were restored from a backup.
 pub const BACKUP_SOURCE: &str = "a backup";
-/// The feature of clients that get the request ID of a reset in a run's description. The Temporal server shows none.
+/// Client feature that asks for the request ID of a reset in a run's description. The Temporal server does not show it.
 pub const RESET_REQUEST_FEATURE: &str = "everspan-reset-request-id";
 
 /// Identifies a run that is being imported.
@@ -81,8 +81,8 @@ impl State {
     /// Adds the next part of the history. `bytes` is its encoded size. Nothing changes if an event is refused.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the run has its whole history, or exceeds a limit of this server;
-    /// `INVALID_ARGUMENT` with the event that cannot be taken.
+    /// `FAILED_PRECONDITION` if the history is already complete, or exceeds a limit of this server; `INVALID_ARGUMENT`,
+    /// naming the event, if one cannot be imported.
     pub fn import_events(
         &mut self,
         events: &[HistoryEvent],
@@ -144,7 +144,7 @@ impl State {
         Ok(())
     }
 
-    /// Derives what a run keeps besides the effects of its events.
+    /// Updates the state that [`fold::apply`] leaves out, such as the pending workflow task, from an imported event.
     fn derive_import_state(&mut self, event: &HistoryEvent, time: Time) {
         match &event.attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => self.record_origin(a),
@@ -189,7 +189,7 @@ impl State {
         }
     }
 
-    /// Takes the run's relations from its first event.
+    /// Sets the first run of the chain and the parent from the run's started event.
     fn record_origin(&mut self, a: &WorkflowExecutionStartedEventAttributes) {
         let run = |text: &str| Uuid::parse_str(text).ok().map(RunId);
         let info = &mut self.info;
@@ -210,8 +210,8 @@ impl State {
     }
 }
 
-/// True if the other server stored this event as the first of a change. A workflow can be reset to such events. A
-/// change that begins with another one continues the row before it.
+/// True if the source server stored this event at the start of a batch. A workflow can be reset to such events. A batch
+/// that starts with any other event is appended to the previous row.
 #[must_use]
 pub fn begins_batch(event: &HistoryEvent) -> bool {
     matches!(
@@ -223,8 +223,8 @@ pub fn begins_batch(event: &HistoryEvent) -> bool {
     )
 }
 
-/// True if the workflow has to see this event, false if it has seen all events before it. None if the event
-/// changes neither.
+/// How an event affects the need for a workflow task: true if the workflow must see the event, false if a task covers
+/// all events before it, and None if it has no effect.
 fn calls_for_workflow_task(kind: EventType) -> Option<bool> {
     match kind {
         EventType::WorkflowTaskScheduled | EventType::WorkflowTaskCompleted => Some(false),

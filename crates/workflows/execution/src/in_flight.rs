@@ -1,5 +1,4 @@
-//! Tasks that workers have or are about to get. Real time passes for these: a test server skips no time
-//! meanwhile.
+//! Tasks that workers are running or are about to take. A test server does not skip time while there are any.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,9 +6,9 @@ use everspan_types::Time;
 
 use crate::state::{State, nexus::Phase, permits::WORKFLOW};
 
-/// How long a task counts as about to start. If it waits longer, it has no worker, and a test expects its
-/// timeouts soon. A workflow task that failed before also counts this long, since SDKs keep such tasks until
-/// they time out.
+/// How long a waiting task counts as about to start. After that, it is assumed to have no worker, and a test expects
+/// its timeouts soon. A retried workflow task also counts only this long, since SDKs hold such tasks until they time
+/// out.
 pub const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// The tasks in flight of one run.
@@ -19,12 +18,12 @@ pub struct InFlightTasks {
     pub started: BTreeMap<(i64, u32), String>,
     /// Task queues of waiting activities, with the time of the latest offer.
     pub offered: BTreeMap<String, Time>,
-    /// When everything else in flight ends, if nothing changes; a past time if there is nothing.
+    /// When the run's other tasks stop counting as in flight, unless the run changes. In the past if there are none.
     pub until: Time,
 }
 
 impl InFlightTasks {
-    /// Collects them from the state of a run.
+    /// Collects the tasks in flight from the state of a run.
     #[must_use]
     pub fn of(state: &State) -> Self {
         let callbacks =

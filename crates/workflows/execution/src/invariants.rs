@@ -8,16 +8,16 @@ use crate::{
     transaction::Transition,
 };
 
-/// Which entries of a state a check reads.
+/// Which entries of a state the invariant check reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryScope {
-    /// Those that changed since the last write.
+    /// Only the entries that changed since the last write.
     Changed,
     All,
 }
 
 impl State {
-    /// The invariants that the state breaks.
+    /// Returns a description of each invariant that the state violates.
     #[must_use]
     pub fn broken_invariants(&self, scope: EntryScope) -> Vec<&'static str> {
         let mut broken = Vec::new();
@@ -94,7 +94,8 @@ impl HistoryEnd {
         Self { next_event_id: state.info.next_event_id, is_closed: state.info.close_time.is_some() }
     }
 
-    /// The first invariant that a change from here to `after` breaks, whatever the run's earlier state was.
+    /// Checks a change that started at this end of the history and resulted in `after`. Returns the first invariant
+    /// that it violates, whatever the run's earlier state was.
     #[must_use]
     pub fn broken_by(self, change: &Transition, after: &State) -> Option<&'static str> {
         let ids = change.events.iter().map(|event| event.event_id);

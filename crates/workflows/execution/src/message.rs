@@ -26,7 +26,7 @@ use crate::{
 /// Format version of stored messages.
 const VERSION: u8 = 1;
 
-/// The request ID of a signal or a cancel request, from the time, the run and the ID of the event that initiated it.
+/// Derives the request ID of a signal or a cancel request from the time, the run and the event that initiated it.
 pub(crate) fn request_id(time: Time, run_id: RunId, event_id: i64) -> String {
     RunId::derived(time, run_id, event_id.unsigned_abs()).to_string()
 }
@@ -48,7 +48,7 @@ pub struct Message {
 /// The result of a workflow that a Nexus operation started.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Completion {
-    /// Number of the callback in the workflow.
+    /// Index of the callback in the handler's workflow.
     pub callback: u64,
     /// The operation's request ID.
     pub request_id: String,
@@ -59,14 +59,14 @@ pub struct Completion {
     /// Link to the event that started the workflow. See [`Self::links`].
     #[serde(with = "proto_serde::option")]
     pub link: Option<Link>,
-    /// The event that closed it.
+    /// The event that closed the workflow.
     #[serde(with = "proto_serde")]
     pub event: HistoryEvent,
 }
 
 impl Completion {
-    /// Links for the operation's event. A completion from outside may have several: they are all on its
-    /// event.
+    /// The links to put on the operation's event. A completion from an external system may have several, which are all
+    /// stored on [`Self::event`].
     #[must_use]
     pub fn links(&self) -> Vec<Link> {
         match &self.link {
@@ -81,7 +81,7 @@ impl Completion {
 pub enum Body {
     /// Start a run as the sender's child.
     StartChild {
-        /// The start, with defaults filled in.
+        /// The start request, with defaults filled in.
         #[serde(with = "proto_serde")]
         request: Box<StartWorkflowExecutionRequest>,
         /// The root of the tree that the child joins.
@@ -89,7 +89,7 @@ pub enum Body {
     },
     /// The child started.
     ChildStarted {
-        /// Its first run.
+        /// The child's first run.
         run_id: RunId,
         /// The header of the start, for the parent's event.
         #[serde(with = "proto_serde::option")]
@@ -97,7 +97,7 @@ pub enum Body {
     },
     /// The child could not be started.
     ChildNotStarted {
-        /// Why, a `StartChildWorkflowExecutionFailedCause`.
+        /// A `StartChildWorkflowExecutionFailedCause`.
         cause: i32,
     },
     /// The child closed, with no further run in its chain.
@@ -106,12 +106,12 @@ pub enum Body {
         first_run_id: RunId,
         /// The run that closed.
         run_id: RunId,
-        /// The event that closed it.
+        /// The event that closed the run.
         #[serde(with = "proto_serde")]
         event: Box<HistoryEvent>,
     },
     Signal {
-        /// As a client would send it. The request ID makes it idempotent.
+        /// The signal, as a client would send it. Its request ID makes it idempotent.
         #[serde(with = "proto_serde")]
         request: Box<SignalWorkflowExecutionRequest>,
         /// True if the receiver accepts it only as a child of the sender.
@@ -124,7 +124,7 @@ pub enum Body {
     },
     /// A request to cancel.
     Cancel {
-        /// As a client would send it.
+        /// The cancel request, as a client would send it.
         #[serde(with = "proto_serde")]
         request: Box<RequestCancelWorkflowExecutionRequest>,
         /// True if the receiver accepts it only as a child of the sender.
@@ -144,11 +144,11 @@ pub enum Body {
     },
     /// Start a workflow for the sender, a schedule. The sender's event ID is the number of the action.
     StartScheduled {
-        /// The start, with defaults filled in.
+        /// The start request, with defaults filled in.
         #[serde(with = "proto_serde")]
         request: Box<StartWorkflowExecutionRequest>,
     },
-    /// A workflow that the schedule started must end before the next one starts.
+    /// Cancel or terminate a workflow that the sender, a schedule, started, so that the next one can start.
     EndScheduled {
         /// First run of the workflow. Other runs ignore the message.
         first_run_id: RunId,
@@ -163,17 +163,17 @@ pub enum Body {
     },
     /// A Nexus operation of the receiver ended.
     Complete(Box<Completion>),
-    /// Reports whether a completion found its operation.
+    /// The reply to [`Body::Complete`].
     CompleteAnswer {
         /// Number of the callback in the receiver.
         callback: u64,
-        /// True if it did.
+        /// True if the completion found its operation.
         is_taken: bool,
     },
     /// Start a run as the sender's child, which inherits the sender's worker version. Sent since protocol 4:
     /// see [`everspan_types::wire::VERSIONS`].
     StartVersionedChild {
-        /// The start, with defaults filled in.
+        /// The start request, with defaults filled in.
         #[serde(with = "proto_serde")]
         request: Box<StartWorkflowExecutionRequest>,
         /// The root of the tree that the child joins.
@@ -181,10 +181,10 @@ pub enum Body {
         /// The inherited version.
         inherited: InheritedVersion,
     },
-    /// Start a run as the sender's child, with a clock that is ahead like the sender's. Sent since protocol
-    /// 5: see [`everspan_types::wire::TIME_SKIPPING`].
+    /// Start a run as the sender's child, which inherits the time that the sender has skipped. Sent since protocol 5:
+    /// see [`everspan_types::wire::TIME_SKIPPING`].
     StartChildAhead {
-        /// The start, with defaults filled in.
+        /// The start request, with defaults filled in.
         #[serde(with = "proto_serde")]
         request: Box<StartWorkflowExecutionRequest>,
         /// The root of the tree that the child joins.
@@ -201,10 +201,10 @@ pub enum Body {
         /// First run of the workflow.
         first_run_id: RunId,
     },
-    /// For a gate, not for a run. Sent since protocol 13, like the next two: see
+    /// A call to a gate; the receiver is not a run. Sent since protocol 13, like the next two variants: see
     /// [`everspan_types::wire::CONCURRENCY_LIMITS`].
     ToGate { gate: GateId, call: GateCall },
-    /// A permit of the receiver holds a permit now. A receiver without that permit releases it.
+    /// A gate has granted one of the receiver's permits. A receiver that no longer has that permit releases it.
     Grant {
         gate: GateId,
         /// Number of the permit in the receiver.
@@ -212,47 +212,50 @@ pub enum Body {
     },
     /// The namespace has a new concurrency limit: claim or request the permits that are missing.
     ReviewPermits,
-    /// The sender, a parent, or its ancestors now hold permits at these gates. The child runs within them. Sent since
-    /// protocol 13.
+    /// The sender, a parent, or its ancestors now hold permits at these gates. The child runs under those permits
+    /// instead of requesting its own. Sent since protocol 13.
     SharePlaces {
         gates: Vec<GateId>,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// A part of a closed ancestor's permit. The receiver divides it among its children, or else releases it. Sent
-    /// since protocol 13.
+    /// A share of a closed ancestor's permit. The receiver divides it among its children, or releases it if it has
+    /// none. Sent since protocol 13.
     PassPlace {
         gate: GateId,
         part: PermitPart,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// From the receiver's own shard, or from a child that was just imported: check the wait of the sender's event, or
-    /// all waits if that is 0. Sent since protocol 14, like the next three: see [`crate::waits`].
-    /// If it names the receiving run after a loss, it is a [`crate::State::parent_check`].
+    /// Asks the receiver to check that what it waits for still exists: the wait of the sender's event, or all waits if
+    /// that event is 0. It comes from the receiver's own shard, or from a child that was just imported. If it names the
+    /// receiving run after a data loss, it is a [`crate::State::parent_check`]. Sent since protocol 14, like the next
+    /// three variants: see [`crate::waits`].
     CheckWaits {
         /// True if the cluster has lost executions or messages.
         is_after_loss: bool,
     },
-    /// The sender waits for this child. The child repeats its reports, and sends later ones to the sender.
+    /// The sender waits for this child. The child repeats its start and close reports, and sends later ones to the
+    /// sender.
     CheckChild {
-        /// None if the sender has not learned of the start.
+        /// The child's first run. None if the sender has not learned of the start.
         first_run_id: Option<RunId>,
-        /// Identifies the child in that case.
+        /// Identifies the child if `first_run_id` is None.
         start_request_id: String,
     },
-    /// The sender waits for the completion of a Nexus operation. The receiver repeats it if it has sent one.
+    /// The sender waits for the completion of a Nexus operation. The receiver resends the completion if it has already
+    /// sent it.
     CheckOperation {
         request_id: String,
-        /// The run that the handler linked. If it is set and lost, the answer is [`Body::Missing`].
+        /// The run that the handler linked. If it is set and that run does not exist, the answer is [`Body::Missing`].
         linked_run_id: Option<RunId>,
     },
     /// The child or the operation that the receiver checked does not exist.
     Missing {
-        /// True if the receiver knew of its start.
+        /// True if the receiver knew that the child or operation had started.
         has_started: bool,
     },
-    /// A permit of the receiver has to wait. Sent since protocol 14, like the next two: see
+    /// A gate has queued one of the receiver's permit requests. Sent since protocol 14, like the next two variants: see
     /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Queued { gate: GateId, number: u64 },
     /// The ancestors from which the receiver, a child of the sender, may borrow permits.
@@ -262,33 +265,35 @@ pub enum Body {
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// The time in the queue of one of several workflows that the sender started together.
+    /// Gives the receiver the time that orders it in a gate's queue, among workflows that the sender started together.
     Ticket {
-        /// That of the start.
+        /// The request ID of the receiver's start.
         request_id: String,
         time: Time,
         is_first: bool,
     },
-    /// A gate counts this permit of the receiver, which declares it again. Sent since protocol 14, like the next: see
-    /// [`everspan_types::wire::PERMIT_AUDITS`].
+    /// A gate's audit of one of the receiver's permits, which the receiver declares again. Sent since protocol 14, like
+    /// the next variant: see [`everspan_types::wire::PERMIT_AUDITS`].
     CheckPermit {
         gate: GateId,
         number: u64,
         /// True if its grant or its release may be lost.
         is_after_loss: bool,
     },
-    /// The sender asks for a [`Body::Lineage`]. Each of its ancestors adds itself, and passes this on.
+    /// The sender asks for a [`Body::Lineage`]. Each of its ancestors adds itself, and forwards the message to its
+    /// parent.
     TraceLineage {
         parent_workflow_id: String,
         ancestors: Vec<u64>,
         first_run_id: String,
-        /// The ancestor's run. If it is gone, a later run of its chain answers.
+        /// The ancestor run that is asked. If it no longer exists, a later run of its chain answers.
         asked: RunId,
     },
-    /// The receiver's shard sends this to its first stop, whether the run exists or not. Sent since
+    /// The receiver's shard forwards this relay to its first gate, whether or not the run exists. Sent since
     /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Relay(Box<ReleaseRelay>),
-    /// Others wait for the receiver's permit, and workers have left a task like its own. Sent since the same protocol.
+    /// Asks the receiver to yield its permit sooner: others wait for it, and no worker took a similar task. Sent since
+    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Hurry { gate: GateId, number: u64 },
     /// Start a run as the child of a sender that has a parent itself. Sent since [`everspan_types::wire::ANCESTRIES`].
     StartDescendant {
@@ -301,16 +306,18 @@ pub enum Body {
         /// See [`crate::State::ancestry`].
         ancestry: Vec<u64>,
     },
-    /// Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`], because only a declaration begins one.
+    /// A step in a waiter's search for an ancestor's permit. Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`],
+    /// because only a declaration starts a search.
     LenderSearch(LenderSearch),
-    /// A newer run replaces the receiver, unless the receiver has begun. Sent since [`everspan_types::wire::DEBOUNCE`].
+    /// Terminate the receiver in favor of a newer run, unless a worker has started it. Sent since
+    /// [`everspan_types::wire::DEBOUNCE`].
     Replace { gate: GateId, successor: DebounceCandidate },
-    /// A [`Body::Grant`] that also reserves a start of the limit's rate, so the gate expects [`GateCall::Started`].
+    /// A [`Body::Grant`] that also reserves a start under the rate limit, so the gate expects [`GateCall::Started`].
     /// Sent since [`everspan_types::wire::RATE_LIMITS`].
     RatedGrant { gate: GateId, number: u64 },
 }
 
-/// The sender of a message that needs no event.
+/// Builds the sender field of a message that no history event initiated.
 fn plain_sender(namespace: NamespaceId, workflow_id: String, run_id: RunId) -> Parent {
     Parent { namespace, namespace_name: String::new(), workflow_id, run_id, initiated_event_id: 0 }
 }
@@ -378,7 +385,7 @@ impl Message {
         }
     }
 
-    /// Builds a gate's message that passes a relay on. None after the last stop.
+    /// Builds the message by which gate `from` forwards a relay. None after the last stop.
     #[must_use]
     pub fn relay(namespace: NamespaceId, from: &GateId, relay: Box<ReleaseRelay>) -> Option<Self> {
         let next = relay.stops.first()?.0.clone();
@@ -395,7 +402,8 @@ impl Message {
         })
     }
 
-    /// A copy of a relay for the other gates, if this message takes one to a gate. A second release has no effect.
+    /// If this message takes a relay to a gate, returns a copy that skips that gate and visits the others. Releasing a
+    /// permit twice has no effect.
     #[must_use]
     pub fn relay_past_gate(&self) -> Option<Self> {
         let Body::ToGate { gate, call: GateCall::Relay(relay) } = &self.body else { return None };
@@ -405,7 +413,7 @@ impl Message {
         Self::relay(self.namespace, gate, rest)
     }
 
-    /// Builds a shard's message that has one of its runs review its permits.
+    /// Builds the message by which a shard asks one of its runs to review its permits.
     #[must_use]
     pub fn review_permits(namespace: NamespaceId, workflow_id: &str, run_id: RunId) -> Self {
         Self {
@@ -488,8 +496,9 @@ impl Message {
         )
     }
 
-    /// The same message, addressed to the latest run. It is for a completion whose run does not have the
-    /// operation: a reset may have started another run that has it, and the link to that run may be gone.
+    /// Readdresses a completion or an ancestor lookup to the latest run of its workflow ID. If the named run lacks the
+    /// operation, a reset may have started another run that has it, and the link to that run may be gone. None for
+    /// other messages, and for those that name no run.
     #[must_use]
     pub fn to_latest_run(&self) -> Option<Message> {
         let is_lost = matches!(
@@ -501,7 +510,7 @@ impl Message {
         is_lost.then(|| Message { run_id: None, ..self.clone() })
     }
 
-    /// True if only the workflow ID identifies the receiver.
+    /// True if the message starts a workflow, so that only the workflow ID identifies the receiver.
     #[must_use]
     pub fn is_start(&self) -> bool {
         self.start().is_some()
@@ -539,7 +548,7 @@ impl Message {
         }
     }
 
-    /// The answer if the child started, now or after an earlier copy of the message.
+    /// Builds the reply that the child has started, now or on an earlier delivery of this message.
     #[must_use]
     pub fn started(&self, run_id: RunId) -> Message {
         let header = match &self.body {
@@ -552,14 +561,14 @@ impl Message {
         self.answer(Body::ChildStarted { run_id, header })
     }
 
-    /// The answer if the workflow ID is in use.
+    /// Builds the reply that the child did not start, because its workflow ID is in use.
     #[must_use]
     pub fn not_started(&self) -> Message {
         let cause = StartCause::WorkflowAlreadyExists as i32;
         self.answer(Body::ChildNotStarted { cause })
     }
 
-    /// The answer for success, if the sender waits for one.
+    /// Builds the success reply. None if the sender does not wait for one.
     #[must_use]
     pub fn done(&self) -> Option<Message> {
         match self.body {
@@ -572,7 +581,8 @@ impl Message {
         }
     }
 
-    /// The answer if no such execution exists, or if it refuses the message.
+    /// Builds the message to send if the receiver does not exist or rejects this message. None if nothing needs to be
+    /// sent.
     #[must_use]
     pub fn not_found(&self) -> Option<Message> {
         match self.body {
@@ -624,7 +634,7 @@ impl Message {
         self.answer(Body::CompleteAnswer { callback: done.callback, is_taken })
     }
 
-    /// The answer if the run accepts no more signals.
+    /// Builds the reply to a signal whose receiver has reached its signal limit. None for other messages.
     #[must_use]
     pub fn too_many_signals(&self) -> Option<Message> {
         match self.body {

@@ -1,5 +1,5 @@
-//! The outcome of a standalone execution, from the last event of its history. Clients get it, and so do
-//! callbacks, in the form of a closed workflow.
+//! Derives the outcome of a standalone execution from the last event of its history. Clients get it directly. Callbacks
+//! get it as the closing event of a workflow.
 
 use everspan_proto::{
     activity::{ActivityExecutionOutcome, activity_execution_outcome::Value},
@@ -61,7 +61,7 @@ pub fn activity_outcome(state: &State, last: &HistoryEvent) -> Option<ActivityEx
     Some(ActivityExecutionOutcome { value: Some(value), retry_state })
 }
 
-/// Removes the marker that the server detected a timeout. The Temporal server omits it here.
+/// Clears the `source` field of a timeout failure, because the Temporal server omits it for standalone activities.
 pub(crate) fn without_source(failure: Failure) -> Failure {
     match &failure.failure_info {
         Some(FailureInfo::TimeoutFailureInfo(_)) => Failure { source: String::new(), ..failure },
@@ -114,7 +114,7 @@ pub fn null() -> Payload {
 }
 
 impl State {
-    /// Converts the last event to the closing event of a workflow.
+    /// Converts the last event of a standalone execution to the equivalent closing event of a workflow.
     pub(crate) fn as_close_of_workflow(
         &self,
         kind: StandaloneKind,

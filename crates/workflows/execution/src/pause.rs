@@ -115,14 +115,14 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Marks an activity as not to be offered.
+    /// Prevents an activity from being offered to workers.
     pub(crate) fn withhold_activity(&mut self, id: i64) {
         if let Some(activity) = self.state.activities.get_mut(&id) {
             activity.withheld = true;
         }
     }
 
-    /// Updates the search attribute.
+    /// Updates the search attribute that lists what is paused in the run.
     pub(crate) fn update_pause_attribute(&mut self) {
         let names = paused_things(self.state);
         let fields = &mut self.state.info.search_attributes.indexed_fields;
@@ -134,7 +134,8 @@ impl Transaction<'_> {
     }
 }
 
-/// Everything that is paused, in the form of the search attribute.
+/// The values of the pause search attribute: the workflow and its reason, if paused, and the types of paused
+/// activities.
 fn paused_things(state: &State) -> Vec<String> {
     let mut names = Vec::new();
     if let Some(pause) = &state.info.paused {

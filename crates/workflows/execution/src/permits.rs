@@ -43,7 +43,7 @@ use crate::{
     transaction::{Ctx, PendingTask, TaskChange, Transaction},
 };
 
-/// The key in [`State::permits`] of a task that limits may count.
+/// The task's key in [`State::permits`]. None for queries and Nexus tasks, to which no limit applies.
 fn owner_of(task: &TaskRef) -> Option<i64> {
     match task {
         TaskRef::Workflow { .. } => Some(WORKFLOW),
@@ -61,7 +61,7 @@ impl State {
             || *self.debounce_gates != self.needed_debounce_gates(limits)
     }
 
-    /// False if the permits of a waiting task may be outdated, so that it must not start before a review.
+    /// True if the task's permits are up to date. Otherwise it must not start until they are reviewed or confirmed.
     #[must_use]
     pub fn is_permitted(&self, limits: &KnownLimits, task: &TaskRef, now: Time) -> bool {
         let Some(owner) = owner_of(task) else { return true };
@@ -86,13 +86,13 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Checks all permits at the end of this change, not only those of what it touches. What runs already claims its
-    /// permits under the limits that still count.
+    /// Makes this change check all of the run's permits when it ends, not only those of the work that it touches. Work
+    /// that is already running claims permits under new limits that are still counting it.
     pub fn review_permits(&mut self) {
         self.permit_check = self.permit_check.max(PermitCheck::All);
     }
 
-    /// Records a gate's grant. Does nothing unless that permit waits.
+    /// Records a gate's grant, and offers the task if it may start now. Does nothing unless that permit is waiting.
     pub fn take_grant(&mut self, gate: &GateId, number: u64) {
         let (owner, now) = (Permit::owner(number), self.wall_clock());
         if self.state.waiter_mut(gate, number).is_none() {
@@ -172,7 +172,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// The workflow, and the activities whose permits this change may have outdated.
+    /// The keys in [`State::permits`] to check: the workflow, and the activities whose permits this change may affect.
     fn changed_owners(&self) -> BTreeSet<i64> {
         let state = &*self.state;
         let touched = state.activities.touched().chain(state.permits.touched());
@@ -184,7 +184,7 @@ impl Transaction<'_> {
         owners
     }
 
-    /// Withdraws offers. Those of this very change leave no trace.
+    /// Withdraws the offers of tasks. An offer made in this same change is dropped instead of added and removed.
     fn take_back(&mut self, offers: Vec<(i64, PendingTask)>) {
         if offers.is_empty() {
             return;

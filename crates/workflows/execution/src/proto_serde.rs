@@ -14,7 +14,7 @@ pub(crate) fn deserialize<'de, M: Message + Default, D: Deserializer<'de>>(
     M::decode(raw).map_err(D::Error::custom)
 }
 
-/// Same for `Option<M>`.
+/// Serializes an optional protobuf message as its encoded bytes.
 pub(crate) mod option {
     use super::{Deserialize, Deserializer, Error, Message, Serializer};
 

@@ -1,17 +1,18 @@
-//! Completed requests. If a response is lost, the client repeats the request with the same ID. The repetition
-//! changes nothing: not in an open run, not after its close, and not if a later request undid the first.
+//! Deduplicates requests by their IDs. If a response is lost, the client repeats the request with the same ID. The
+//! repetition has no effect, even after the run has closed or a later request has undone the first.
 //!
 //! A signal is stored by its ID. For other requests, a prefix for the type precedes the ID. The rows have the
 //! same form ([`State::request_row`]), and are not part of the history.
 
 use crate::{state::State, transaction::Transaction};
 
-/// Size of a generation of requests that write no event. A run keeps two generations of each type.
+/// Number of request IDs in one generation. For each type of request that writes no event, a run keeps the current
+/// generation and the previous one.
 const GENERATION: usize = 1_000;
-/// Precedes the keys of the older generation.
+/// Key prefix of the request IDs in the previous generation.
 const OLDER: &str = "older/";
 
-/// The key of a request once it is in the older generation.
+/// The key of a request after it has moved to the previous generation.
 #[must_use]
 pub fn older_key(key: &str) -> String {
     format!("{OLDER}{key}")
@@ -21,7 +22,7 @@ pub fn older_key(key: &str) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     Cancel,
-    /// Has no request ID. A node that may repeat it makes one up.
+    /// The API has no request ID for it, so a node that may retry the call generates one.
     Terminate,
     Pause,
     Unpause,
@@ -47,7 +48,7 @@ impl RequestKind {
         }
     }
 
-    /// The key under which the run stores the request, like the ID of a signal.
+    /// The key under which the run stores the request ID, in the same map as the IDs of signals.
     #[must_use]
     pub fn key(self, request_id: &str) -> String {
         format!("{}{request_id}", self.prefix())
@@ -88,7 +89,7 @@ impl State {
             .is_some_and(|s| s.progress.requests.iter().any(|id| id == request_id))
     }
 
-    /// Records a completed request. Requests without an ID are never repetitions.
+    /// Records a completed request for deduplication. Requests without an ID are not recorded.
     pub fn record_request(&mut self, kind: RequestKind, request_id: &str) {
         if request_id.is_empty() {
             return;
@@ -115,7 +116,7 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// True if the request was completed before. Then nothing is written, not even a task for a waiting
+    /// True if this request was already completed. The change then writes nothing, not even a task for a waiting
     /// update.
     pub(crate) fn is_repeated(&mut self, kind: RequestKind, request_id: &str) -> bool {
         let is_known = self.state.has_request(kind, request_id);

@@ -46,7 +46,8 @@ use crate::{
 /// Request ID in the started event of a task that no worker took.
 const EMPTY_REQUEST_ID: &str = "emptyUuid";
 
-/// Drops large events that `reapply` ignores, since a chain may have gigabytes of it.
+/// Drops the events that `reapply` ignores, to save memory: a chain may have gigabytes of history. A continued-as-new
+/// event is kept without its attributes.
 #[must_use]
 pub fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
     match event.event_type() {
@@ -66,13 +67,14 @@ pub fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
     }
 }
 
-/// Which outside events a reset applies again.
+/// Which kinds of external events a reset reapplies.
 #[derive(Clone, Copy, Debug)]
 struct ReapplyRules {
     signals: bool,
     updates: bool,
     nexus: bool,
-    /// Answers of children and other workflows. Those to a later run name its events, not the base's.
+    /// Responses of children and other workflows. False after a continue-as-new, because later responses refer to the
+    /// events of a later run, not of the base run.
     answers: bool,
 }
 
@@ -90,7 +92,7 @@ pub struct ResetState {
     permits: PassedPermits,
 }
 
-/// The event types that the request excludes from being applied again, in either of its two fields.
+/// The event types that the request excludes from being reapplied, from both its current and its deprecated field.
 #[must_use]
 pub fn excluded(request: &ResetWorkflowExecutionRequest) -> BTreeSet<i32> {
     #[allow(deprecated)]
@@ -112,7 +114,7 @@ pub fn excludes_all(excluded: &BTreeSet<i32>) -> bool {
         .all(|e| excluded.contains(&(*e as i32)))
 }
 
-/// The changes that the request wants right after the reset.
+/// The option updates that the request asks to apply right after the reset.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` for anything but a change of options, as in the Temporal server; `UNIMPLEMENTED` for
@@ -130,7 +132,8 @@ pub fn operations_after(request: &ResetWorkflowExecutionRequest) -> Result<Vec<O
 }
 
 impl State {
-    /// Records what a fold leaves out of an event that a reset or an import copies.
+    /// Records the worker build or request ID of an event that a reset or an import copies. [`fold::apply`] does not
+    /// record these.
     pub(crate) fn record_builds_and_requests(&mut self, event: &HistoryEvent) {
         match &event.attributes {
             Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => {
@@ -247,7 +250,8 @@ impl ResetState {
         }
     }
 
-    /// The messages by which the new run checks and adopts its children. `events` are as for [`ResetState::new`].
+    /// Builds the messages by which the new run checks and adopts its children. `events` are as for
+    /// [`ResetState::new`].
     pub fn child_checks(&mut self, ctx: Ctx<'_>, events: &[HistoryEvent]) -> Vec<Message> {
         let children: Vec<i64> = self.state.children.iter().map(|(id, _)| *id).collect();
         Transaction::new(&mut self.state, ctx).into_checks(&children, events, false)
@@ -337,8 +341,8 @@ fn awaits_answer(state: &State, initiated_event_id: i64) -> bool {
 }
 
 impl Transaction<'_> {
-    /// Marks the children that a reset's new run may adopt. The close policy reaches the others whichever run they take
-    /// for their parent.
+    /// Marks the children that the reset's new run may adopt. The close policy applies to all other children, whichever
+    /// run they consider their parent.
     pub fn leave_children_to(&mut self, next: &ResetState) {
         let shared = self.state.children.iter().filter(|(id, own)| {
             next.state.children.get(*id).is_some_and(|child| {
@@ -349,7 +353,7 @@ impl Transaction<'_> {
         self.passed_children = shared.map(|(id, _)| *id).collect();
     }
 
-    /// Fails the started activities. The others wait again from the start.
+    /// Fails the activities that have a started event before the reset point. Other activities are scheduled again.
     fn fail_started_activities(&mut self, started: &[(i64, i64, String)], reason: &str) {
         for (scheduled_event_id, started_event_id, identity) in started {
             let attributes = ActivityTaskFailedEventAttributes {
@@ -375,7 +379,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// No attempt may follow a cancel request, and the running one answers the base run.
+    /// Closes as canceled the activities with a cancel request. They must not be retried, and a running attempt reports
+    /// to the base run.
     fn cancel_requested_activities(&mut self) {
         let requested = self.state.activities.values().filter(|a| a.cancel_requested);
         let ids: Vec<i64> = requested.map(|a| a.scheduled_event_id).collect();
@@ -518,12 +523,13 @@ impl Transaction<'_> {
         );
     }
 
-    /// The started event of a pending child; 0 before the child has started.
+    /// The ID of a pending child's started event, or 0 if it has not started. None if the child is not pending.
     fn child_started_event(&self, initiated_event_id: i64) -> Option<i64> {
         self.state.children.get(&initiated_event_id).map(|c| c.started_event_id)
     }
 
-    /// Sets the started event in the close of a pending child to the one in this run.
+    /// Sets `started_event_id`, from a child's close event, to the ID of its started event in this run. Returns false
+    /// if the child is not pending.
     fn follows_start(&self, initiated_event_id: i64, started_event_id: &mut i64) -> bool {
         let Some(id) = self.child_started_event(initiated_event_id) else { return false };
         *started_event_id = id;

@@ -1,5 +1,4 @@
-//! A worker's response to its workflow task: it completed the task, could not do it, or its response is too
-//! large.
+//! Handles a worker's response to its workflow task: a completion, a failure, or a response that is too large.
 
 mod completion;
 mod eager;

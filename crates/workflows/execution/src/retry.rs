@@ -99,10 +99,10 @@ impl RetryPolicy {
         }
     }
 
-    /// Delay after `attempt` failed with `failure` at `now`, or why no attempt follows.
+    /// The delay before the next attempt, after `attempt` failed with `failure` at `now`.
     ///
     /// # Errors
-    /// The retry state for the closing event.
+    /// Why there is no next attempt, as the retry state for the closing event.
     pub fn next(
         &self,
         now: Time,

@@ -1,5 +1,5 @@
-//! An operator ends a run's waits for retries. The effect is that of their timers firing early: an activity's attempt
-//! count, heartbeat details and schedule-to-close deadline stay in force.
+//! Lets an operator skip a run's retry backoffs. The effect is as if their timers fired early: an activity keeps its
+//! attempt count, heartbeat details and schedule-to-close deadline.
 
 use everspan_proto::enums::TimeoutType;
 use everspan_types::{Error, Result, retry_now::RetryScope};

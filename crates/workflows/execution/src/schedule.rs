@@ -52,13 +52,13 @@ use crate::{
 
 /// Prefix of the workflow ID of a schedule; the schedule's ID follows. As in the Temporal server.
 pub const WORKFLOW_ID_PREFIX: &str = "temporal-sys-scheduler:";
-/// Namespace division of schedules in lists. As in the Temporal server.
+/// The namespace division that separates schedules from workflows in lists. As in the Temporal server.
 pub const DIVISION: &str = "TemporalScheduler";
 /// Memo field with the list entry of a schedule. As in the Temporal server.
 pub const LIST_INFO: &str = "ScheduleInfo";
-/// An attribute for filters of schedules: the time of the next action.
+/// Search attribute for filtering schedules by the time of their next action.
 pub const NEXT_ACTION_TIME: &str = "ScheduleNextActionTime";
-/// Another one: the number of open workflows.
+/// Search attribute for filtering schedules by their number of open workflows.
 pub const RUNNING_WORKFLOW_COUNT: &str = "ScheduleRunningWorkflowCount";
 /// The conflict token of a new schedule.
 pub const FIRST_TOKEN: i64 = 1;
@@ -68,7 +68,7 @@ const CATCHUP_DEFAULT: Duration = Duration::from_secs(365 * 24 * 3600);
 const CATCHUP_MIN: Duration = Duration::from_secs(10);
 /// How long an idle schedule is kept.
 const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Most buffered actions, and most backfills at a time.
+/// Maximum number of buffered actions, and of open backfills.
 const BUFFER_MAX: usize = 1_000;
 /// Number of past and of future actions in a description.
 const SHOWN_MAX: usize = 10;
@@ -102,8 +102,8 @@ pub fn start_of(
 }
 
 impl ScheduleProgress {
-    /// The time in the workflow ID of a triggered action. A client may ask for a whole second. Otherwise it
-    /// is the time of the call with a fraction, which no other action has: times of the spec are whole
+    /// The time to put in the workflow ID of a manually triggered action. A requested whole second is used as it is.
+    /// Any other time gets a unique fraction of a second, so it cannot collide with the spec's times, which are whole
     /// seconds.
     fn trigger_time(&self, requested: Option<&prost_types::Timestamp>, now: Time) -> Time {
         if let Some(second) = requested.filter(|time| time.nanos == 0) {
@@ -193,7 +193,7 @@ impl Schedule {
         self.progress.conflict_token
     }
 
-    /// Raises the conflict token above all that a cluster gave out before it went back in time at `rewound_at`.
+    /// Raises the conflict token above any that the cluster issued before its data was rolled back at `rewound_at`.
     pub fn skip_lost_tokens(&mut self, rewound_at: Time) {
         let first = (rewound_at.as_nanos() / 1_000).cast_signed();
         self.progress.conflict_token = self.progress.conflict_token.max(first);
@@ -205,7 +205,7 @@ impl Schedule {
         self.progress.number
     }
 
-    /// True if an action up to `number` started, but its workflow has not reported yet.
+    /// True if an action numbered `number` or lower was sent, but its workflow has not confirmed the start yet.
     #[must_use]
     pub fn is_starting(&self, number: i64) -> bool {
         self.progress.starting.first_key_value().is_some_and(|(first, _)| *first <= number)
@@ -237,7 +237,7 @@ impl Schedule {
         }
     }
 
-    /// How late an action is at `now`, without the time in which the schedule stood still.
+    /// How late an action is at `now`, not counting the time in which the schedule was suspended for a migration.
     fn lateness(&self, due: Time, now: Time) -> Duration {
         let origin = self.origin.as_ref().filter(|origin| due <= origin.begun);
         origin.map_or(now, |origin| origin.stopped).since(due)
@@ -247,7 +247,7 @@ impl Schedule {
         self.definition.policies.unwrap_or_default()
     }
 
-    /// The policy of an action, with the schedule's policy as default.
+    /// Resolves an action's overlap policy `own`, with the schedule's policy as default.
     fn policy(&self, own: i32) -> Policy {
         match Policy::try_from(own) {
             Ok(Policy::Unspecified) | Err(_) => self.policies().overlap_policy(),

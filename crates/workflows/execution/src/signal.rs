@@ -123,7 +123,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Records a signal. False if the run has it already, or has no room for it.
+    /// Records a signal. Returns false if it is a duplicate, or would exceed the run's size limits.
     fn accept_signal(&mut self, signal: Signal) -> Result<bool> {
         // Check this first: the signal may have ended the workflow, and the answer may have been lost.
         if !signal.request_id.is_empty() && self.state.signal_requests.contains(&signal.request_id)
@@ -146,7 +146,7 @@ impl Transaction<'_> {
         Ok(true)
     }
 
-    /// Signals and updates must not keep a workflow from closing forever.
+    /// Rejects a call while the workflow is trying to close, so that signals and updates cannot keep it open forever.
     pub(crate) fn check_not_closing(&self) -> Result<()> {
         if self.state.info.close_attempted && self.state.started_workflow_task().is_some() {
             return Err(workflow_closing());
@@ -190,7 +190,7 @@ impl Transaction<'_> {
         self.request_cancel_from(request, None)
     }
 
-    /// Same, from another workflow. `initiated_event_id` is the event that caused it.
+    /// Like [`Self::request_cancel`]. `sender` is the requesting workflow, if any, and the ID of its initiating event.
     pub(crate) fn request_cancel_from(
         &mut self,
         request: &RequestCancelWorkflowExecutionRequest,

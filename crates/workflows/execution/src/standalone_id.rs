@@ -4,8 +4,8 @@ use everspan_types::Error;
 
 /// The scheduled event of the activity or operation.
 pub const SCHEDULED_EVENT_ID: i64 = 1;
-/// ID of the activity that an undo of a move runs as its lease. No quota refuses it: that would close the way back.
-/// So only those who may change quotas can use it.
+/// ID of the standalone activity that serves as the lease while a migration is undone. It is exempt from quotas, which
+/// could otherwise block the undo. So only callers who may change quotas can use it.
 pub const UNDO_LEASE_ID: &str = "everspan-import-undo";
 
 /// Type of a standalone execution.
@@ -25,7 +25,7 @@ impl StandaloneKind {
         }
     }
 
-    /// Namespace division in lists.
+    /// The namespace division that separates these executions from workflows in lists.
     #[must_use]
     pub const fn division(self) -> &'static str {
         match self {
@@ -43,7 +43,7 @@ impl StandaloneKind {
         }
     }
 
-    /// The type for the prefix of a workflow ID. Workflows may also have such IDs.
+    /// The kind whose prefix the workflow ID has, if any. An ordinary workflow may also have such an ID.
     #[must_use]
     pub fn of(workflow_id: &str) -> Option<StandaloneKind> {
         let has_prefix = |kind: &StandaloneKind| workflow_id.starts_with(kind.id_prefix());
@@ -57,14 +57,14 @@ impl StandaloneKind {
     }
 }
 
-/// The client's ID of an execution.
+/// Strips the prefix from a standalone execution's workflow ID, which gives the ID that the client chose.
 #[must_use]
 pub fn id_of(workflow_id: &str) -> &str {
     let prefix = StandaloneKind::of(workflow_id).map_or("", StandaloneKind::id_prefix);
     workflow_id.strip_prefix(prefix).unwrap_or(workflow_id)
 }
 
-/// The error for a workflow ID without an execution.
+/// The `NOT_FOUND` error for a standalone execution with this workflow ID.
 #[must_use]
 pub fn unknown(workflow_id: &str) -> Error {
     let name = StandaloneKind::of(workflow_id).map_or("workflow", StandaloneKind::name);

@@ -38,17 +38,17 @@ pub struct Start<'a> {
     pub namespace: NamespaceId,
     /// The new run.
     pub run_id: RunId,
-    /// The call, validated by the gateway.
+    /// The start request, validated by the gateway.
     pub request: &'a StartWorkflowExecutionRequest,
     /// A signal that comes with the start.
     pub signal: Option<Signal>,
-    /// The parent, and the root of its tree, where the run is a child.
+    /// For a child workflow, its parent and the root of its tree.
     pub parent: Option<(Parent, Root)>,
     /// Data from the previous run of the chain.
     pub chain: Option<Chain>,
     /// The inherited version, from the parent or the previous run.
     pub inherited: InheritedVersion,
-    /// The inherited clock, from the parent or the previous run.
+    /// The time skipping state inherited from the parent or the previous run.
     pub time_skipping: Option<TimeSkippingStatePropagation>,
 }
 
@@ -73,7 +73,7 @@ pub struct Chain {
     pub continued_failure: Option<Failure>,
     /// Reset points of the previous runs.
     pub reset_points: Option<ResetPoints>,
-    /// The `task_id` of every event is above this.
+    /// A lower bound, exclusive, for the `task_id` of the new run's events.
     pub last_task_id: i64,
 }
 
@@ -86,7 +86,7 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
     start_with_permits(ctx, start, PassedPermits::default())
 }
 
-/// Like [`start`], for a run that gets permits from the previous one.
+/// Like [`start`], for a run that inherits permits from the previous one.
 fn start_with_permits(
     ctx: Ctx<'_>,
     start: Start<'_>,
@@ -244,7 +244,7 @@ fn is_unlimited(ctx: Ctx<'_>, request: &StartWorkflowExecutionRequest) -> bool {
     limits.workflow_gates(workflow_type, &key, attribute).is_empty()
 }
 
-/// True if versions allow the starting worker to get the first task.
+/// True if worker versioning allows the starting worker to get the first task eagerly.
 fn may_be_eager(ctx: Ctx<'_>, start: &Start<'_>) -> bool {
     let request = start.request;
     let by = Version::of_worker(request.eager_worker_deployment_options.as_ref());

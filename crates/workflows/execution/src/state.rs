@@ -77,7 +77,8 @@ pub struct State {
     /// The head record.
     pub info: Info,
     pub activities: Activities,
-    /// By `scheduled_event_id`, until the worker has replied or was told to stop.
+    /// The control queues of activities' workers, by `scheduled_event_id`. Each stays until the worker has replied or
+    /// was told to stop.
     pub control_queues: Tracked<i64, ControlQueue>,
     /// Running user timers by timer ID.
     pub timers: Tracked<String, UserTimer>,
@@ -93,7 +94,7 @@ pub struct State {
     pub external_signals: Tracked<i64, ExternalRequest>,
     /// Cancel requests to other workflows without an answer yet, by `initiated_event_id`.
     pub external_cancels: Tracked<i64, ExternalRequest>,
-    /// Where children, signals and cancel requests went that left the namespace, by `initiated_event_id`.
+    /// The target namespaces of cross-namespace children, signals and cancel requests, by `initiated_event_id`.
     pub foreign: Tracked<i64, ForeignNamespace>,
     /// Open Nexus operations by `scheduled_event_id`.
     pub nexus: Tracked<i64, Operation>,
@@ -103,13 +104,14 @@ pub struct State {
     pub deliveries: Tracked<u64, Delivery>,
     /// Accepted and completed updates by update ID.
     pub updates: Tracked<String, UpdateRecord>,
-    /// Failures in a row: of activities by `scheduled_event_id`, and of workflow tasks under 0. A schedule has its
-    /// skipped starts here, by the number of the action that runs.
+    /// Consecutive failures: of activities by `scheduled_event_id`, and of workflow tasks under key 0. A schedule
+    /// stores its skipped starts here, under the number of the running action.
     pub streaks: Tracked<i64, Streak>,
     /// Permits under concurrency limits: of activities by `scheduled_event_id`, and of the workflow under 0.
     pub permits: Tracked<i64, Permits>,
-    /// The chains of the ancestors below the root, nearest first. A later limit needs them, and their runs may be gone
-    /// by then. Imported runs have none, nor those from before [`everspan_types::wire::ANCESTRIES`].
+    /// The chain fingerprints of the ancestors below the root, nearest first. They are stored because a limit created
+    /// later needs them, and those runs may be deleted by then. Empty for imported runs, and for those from before
+    /// [`everspan_types::wire::ANCESTRIES`].
     pub ancestry: TrackedValue<Vec<u64>>,
     /// The gates at which a newer run may replace this one, sorted.
     pub debounce_gates: TrackedValue<Vec<GateId>>,
@@ -119,9 +121,9 @@ pub struct State {
     pub standalone_activity: Tracked<u8, StandaloneActivity>,
     /// SDK of the worker that last took an attempt of the standalone activity.
     pub worker_sdk: TrackedValue<Sdk>,
-    /// Who has worked on the standalone activity.
+    /// The workers of the standalone activity.
     pub activity_workers: TrackedValue<ActivityWorkers>,
-    /// The Nexus callers that started the execution, under an empty key, and its updates, by update ID.
+    /// The serialization contexts of Nexus callers: for the execution under an empty key, and for updates by update ID.
     pub nexus_contexts: Tracked<String, NexusContext>,
     /// Set if the execution is a standalone Nexus operation.
     pub standalone_operation: TrackedValue<Option<StandaloneOperation>>,
@@ -183,7 +185,7 @@ pub struct ExternalRequest {
 pub struct BufferedEvent(#[serde(with = "proto_serde")] pub HistoryEvent);
 
 impl State {
-    /// True if the run is open, paused or not, and has begun on this server.
+    /// True if the run is open, paused or not, and is not an import that is still suspended or read-only.
     #[must_use]
     pub fn is_running(&self) -> bool {
         let is_open =
@@ -204,7 +206,7 @@ impl State {
             + self.deliveries.bytes()
     }
 
-    /// This run, and one of its events.
+    /// Builds a reference to this run and one of its events, as used for the sender of a message.
     #[must_use]
     pub fn at_event(&self, initiated_event_id: i64) -> Parent {
         let info = &self.info;

@@ -17,11 +17,11 @@ use crate::{
     transaction::waiting_tasks,
 };
 
-/// The cause of workflow tasks that fail for any reason in the workflow's code. It tells nothing more.
+/// The generic cause of workflow tasks that fail in the workflow's code. It says nothing about the actual error.
 const CAUSE_UNKNOWN: &str = "WorkflowWorkerUnhandledFailure";
 /// The cause of workflow tasks that no worker answers in time.
 const CAUSE_TIMEOUT: &str = "StartToClose";
-/// Longest cause, in characters. A client may have set it.
+/// Maximum length of a cause, in characters. It is limited because a client may have set the attribute.
 const CAUSE_MAX: usize = 200;
 
 /// The part of a run that keeps failing.
@@ -33,9 +33,10 @@ pub enum FailingPart {
     WorkflowCode,
     /// A Nexus operation. Since [`everspan_types::wire::VERDICTS`].
     Operation,
-    /// New updates. Since [`everspan_types::wire::BLOCKED_UPDATES`].
+    /// Updates: new ones are rejected because earlier ones do not complete. Since
+    /// [`everspan_types::wire::BLOCKED_UPDATES`].
     Updates,
-    /// The server's own decisions, which panic. Since [`everspan_types::wire::SUPERVISED_RUNS`].
+    /// The server's own code, which panics on this run. Since [`everspan_types::wire::SUPERVISED_RUNS`].
     Server,
 }
 
@@ -49,11 +50,11 @@ pub struct StuckReason {
     pub detail: String,
     /// Time of the first failure.
     pub since: Time,
-    /// Empty for other parts than an activity.
+    /// ID of the failing activity; empty for other parts.
     pub activity_id: String,
 }
 
-/// An attempt of a worker that has worked for this run for long.
+/// A running activity attempt whose worker has been busy with this run for a long time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LongAttempt {
     /// The worker's identity.
@@ -71,26 +72,26 @@ pub struct LongAttempt {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SkippingSchedule {
     pub schedule_id: String,
-    /// Number of these starts.
+    /// Number of skipped starts.
     pub skipped: u64,
-    /// When it skipped the first.
+    /// When the first start was skipped.
     pub since: Time,
-    /// The workflow.
+    /// ID of the workflow that is still running.
     pub workflow_id: String,
 }
 
-/// All that holds one run up. Times are by the node's clock.
+/// Everything that may be blocking one run. Times are by the node's clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunObstacles {
     pub run_id: RunId,
     pub failing: Vec<StuckReason>,
     pub attempts: Vec<LongAttempt>,
-    /// The queues in which its tasks wait, each with the time of the oldest.
+    /// The queues in which the run's tasks wait, each with the time of its oldest task there.
     pub waiting: Vec<(QueueKey, Time)>,
 }
 
 impl RunObstacles {
-    /// Collects them from the state of a run.
+    /// Collects the blockers from the state of a run.
     #[must_use]
     pub fn of(state: &State) -> Self {
         let mut tasks = if state.is_active() { waiting_tasks(state) } else { Vec::new() };
@@ -109,16 +110,16 @@ impl RunObstacles {
     }
 }
 
-/// The only thing that a workflow waits for, apart from its clients.
+/// The only thing that a workflow waits for, apart from calls by its clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunDependency {
     Place(GateId),
-    /// Their workflow IDs. Without any, only a signal or an update lets it go on.
+    /// The workflow IDs of its pending children. If there are none, only a signal or an update lets it continue.
     Children(Vec<String>),
 }
 
 impl RunDependency {
-    /// None if anything else may let the run go on.
+    /// The run's only dependency. None if anything else, such as a timer or an activity, may let it continue.
     #[must_use]
     pub fn of(state: &State) -> Option<Self> {
         if let Some(permit) = state.awaited_permit(WORKFLOW) {
@@ -175,8 +176,8 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
     failing_code(state).into_iter().chain(activities).chain(operations).chain(updates).collect()
 }
 
-/// The first of a run's [`stuck_reasons`] for each part and name, with the cause of its error. Leaves out those that no
-/// filter finds, since an earlier release has marked the run.
+/// The first of a run's [`stuck_reasons`] for each part and name, with the cause of its error. Omits reasons that no
+/// filter would find, because an earlier release wrote the run's search attribute.
 #[must_use]
 pub fn stuck_errors<'a>(
     state: &State,
@@ -220,7 +221,7 @@ fn failing_code(state: &State) -> Option<StuckReason> {
     })
 }
 
-/// The attempts of those workers that have worked for a run for long.
+/// The running attempts of the workers that have had a long-running attempt of this run.
 #[must_use]
 pub fn long_attempts(state: &State) -> Vec<LongAttempt> {
     if !state.has_problem(failing::LONG_ATTEMPTS) || !state.is_active() {
@@ -244,7 +245,7 @@ pub fn long_attempts(state: &State) -> Vec<LongAttempt> {
     attempts.collect()
 }
 
-/// The starts that a schedule has skipped behind its running workflow, if any.
+/// The starts that a schedule has skipped because its last workflow is still running, if any.
 #[must_use]
 pub fn skipping_schedule(state: &State) -> Option<SkippingSchedule> {
     let running = state.schedule.as_ref()?.progress.running.first()?;

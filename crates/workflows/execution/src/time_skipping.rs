@@ -34,7 +34,7 @@ impl Transaction<'_> {
         );
     }
 
-    /// What the next run of the chain inherits: the clock, and the config if it is enabled.
+    /// The time skipping that the next run of the chain inherits: the skipped time, and the config if it is enabled.
     pub(crate) fn time_skipping_of_next(
         &self,
     ) -> (Option<TimeSkippingConfig>, Option<TimeSkippingStatePropagation>) {
@@ -48,8 +48,8 @@ impl Transaction<'_> {
         (config, some(passed_on))
     }
 
-    /// What a child inherits: always the clock, and time skipping unless the parent rules that out. The child
-    /// has its own fast-forwards and count of skips.
+    /// The time skipping that a child inherits: always the skipped time, and the config unless the parent disables
+    /// propagation. The child has its own fast-forwards and count of skips.
     pub(crate) fn time_skipping_of_child(
         &self,
     ) -> (Option<TimeSkippingConfig>, Option<TimeSkippingStatePropagation>) {

@@ -1,5 +1,5 @@
-//! What a run waits for. Each kind of timer has a file with its deadline and its effect, and a line in both
-//! lists here. The shard keeps one wake-up for each run, at the earliest deadline.
+//! The timers of a run. Each kind has a file with its deadline and its effect, and an entry in both `first_deadline`
+//! and `wake_timers`. The shard keeps one wake-up for each run, at the earliest deadline.
 //!
 //! The timeouts of the run itself close it, so their effect is in `wake.rs`. Callbacks to outside addresses
 //! have deadlines even after the close: see [`crate::nexus::delivery`].

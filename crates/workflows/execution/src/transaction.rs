@@ -38,7 +38,7 @@ use crate::{
     state::{Parent, State, permits::PermitCheck},
 };
 
-/// What a change may read besides the state.
+/// The inputs of a change besides the run's state: the time, the limits and the cluster's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Ctx<'a> {
     /// Time of the change.
@@ -65,7 +65,7 @@ pub struct Ctx<'a> {
 pub struct Transition {
     /// Events appended to history, with their IDs.
     pub events: Vec<HistoryEvent>,
-    /// The same, encoded as a `History` message; empty if there are none.
+    /// `events`, encoded as a `History` message; empty if there are none.
     pub history: Bytes,
     /// Changes to pending tasks, in order.
     pub tasks: Vec<TaskChange>,
@@ -88,9 +88,9 @@ pub struct Transition {
     pub timeouts: Vec<(TaskKind, TimeoutType)>,
     /// The attempts of a workflow's activities that failed, and leave no event.
     pub retried_attempts: Vec<RetriedAttempt>,
-    /// When to wake the run although no deadline of its own passes: workers that it waits for may have come, or
-    /// an attempt has run for so long that it matters whether its worker is still there, or a worker may have missed
-    /// a command.
+    /// When to wake the run to check on workers, although none of its own deadlines passes: workers of its version may
+    /// have appeared, an attempt may have run so long that its worker could be gone, or a worker may have missed a
+    /// command.
     pub next_worker_check: Option<Time>,
 }
 
@@ -101,7 +101,7 @@ pub struct RetriedAttempt {
     pub activity_id: String,
     pub activity_type: String,
     pub task_queue: String,
-    /// When it was offered to workers, and when one took it.
+    /// When the attempt was offered to workers. `started_time` is when one took it.
     pub scheduled_time: Time,
     pub started_time: Option<Time>,
     pub error: everspan_types::run_report::AttemptError,
@@ -124,12 +124,12 @@ pub struct Transaction<'a> {
     pub(crate) timeouts: Vec<(TaskKind, TimeoutType)>,
     /// See [`Transition::is_soft`].
     pub(crate) is_soft: bool,
-    /// The speculative task that existed before this change.
+    /// The stamp of the speculative task that existed before this change, if any.
     pub(crate) speculative_stamp: Option<u32>,
     /// See [`Transition::had_speculative_task`].
     pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
-    /// The activities whose commands to workers a wake-up may repeat. None in other changes.
+    /// In a wake-up, the activities whose cancel commands may be repeated. None in other changes.
     pub(crate) woken_attempts: Option<Vec<i64>>,
     pub(crate) retried_attempts: Vec<RetriedAttempt>,
     size_check: SizeCheck,
@@ -188,7 +188,7 @@ impl<'a> Transaction<'a> {
         self.state
     }
 
-    /// Makes changes that the caller did not cause, so that their events do not name it.
+    /// Runs `change` without the authenticated caller, so that events that the caller did not cause do not name it.
     pub(crate) fn without_principal<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
         let principal = self.ctx.principal.take();
         let value = change(self);
@@ -237,14 +237,14 @@ pub struct UpdateChange {
     pub what: UpdateEvent,
 }
 
-/// See [`UpdateChange`].
+/// What happened to an update in an [`UpdateChange`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum UpdateEvent {
     /// Accepted or completed; the state has the details.
     Recorded,
     /// The workflow rejected it.
     Rejected(Failure),
-    /// It ended without a result.
+    /// The update ended without a result.
     Aborted(Error),
     /// The run closed before it was accepted, but the workflow continues in another run.
     Continued,

@@ -48,10 +48,12 @@ use crate::{
 /// From this attempt of a workflow task on, updates are refused. They would only wait for a workflow that
 /// keeps failing. As in the Temporal server.
 const ATTEMPT_MAX: i32 = 3;
-/// Polls of streams leave this fraction of a run's updates to others.
+/// Stream polls may not use the last `updates_max / RESERVE_DIVISOR` updates of a run, which are reserved for other
+/// updates.
 const RESERVE_DIVISOR: usize = 20;
 
-/// True for a poll of a workflow stream. It stays in flight after its reader has left, so limits count it apart.
+/// True for an update that polls a workflow stream. It stays in flight after its reader has left, so limits count it
+/// separately.
 #[must_use]
 pub fn is_stream_poll(request: &Request) -> bool {
     request.input.as_ref().is_some_and(|input| input.name == STREAM_POLL)
@@ -94,7 +96,7 @@ impl State {
 
 impl Transaction<'_> {
     /// Admits an update. The call is idempotent for an update ID. The caller gets the result from
-    /// [`State::update_status`]. `accepted_polls` of the open updates are polls of streams; the number matters only
+    /// [`State::update_status`]. `accepted_polls` is the number of open updates that are stream polls; it matters only
     /// if the updates in flight have reached their limit.
     ///
     /// # Errors
@@ -139,7 +141,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Records that the updates which these events accepted have made the run refuse another.
+    /// Records that the open updates with these accepted event IDs have caused the run to reject another update.
     pub fn record_blocking_updates(&mut self, event_ids: &[i64]) {
         for event_id in event_ids {
             self.state
@@ -258,7 +260,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Rejects updates that a worker received but did not answer: it does not know them.
+    /// Rejects the updates that a worker received but did not answer, presumably because it does not support them.
     pub(crate) fn reject_unprocessed_updates(&mut self) {
         for id in self.state.registry.sent_ids() {
             self.state.registry.take(&id);
@@ -273,7 +275,7 @@ impl Transaction<'_> {
         self.report_update(id, UpdateEvent::Rejected(failure));
     }
 
-    /// Aborts updates that went out with a workflow task whose response was bad. Updates that wait for the
+    /// Aborts the updates that were sent with a workflow task whose response was invalid. Updates that wait for the
     /// next task stay. So do those in history, since the worker reads them again.
     pub(crate) fn abort_sent_updates(&mut self) {
         for id in self.state.registry.sent_ids() {
@@ -309,8 +311,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Forgets updates admitted before `before` that `is_awaited` rejects. Otherwise an update whose caller is
-    /// long gone would keep the run in memory.
+    /// Drops in-memory updates that were admitted before `before`, unless `is_awaited` returns true for their ID.
+    /// Otherwise an update whose caller is long gone would keep the run in memory.
     pub fn forget_updates(&mut self, before: Time, is_awaited: impl Fn(&str) -> bool) {
         self.state
             .registry

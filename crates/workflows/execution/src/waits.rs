@@ -34,7 +34,7 @@ fn start_request_id(run_id: RunId, event_id: i64) -> String {
     format!("{run_id}:{event_id}:0")
 }
 
-/// The ID of the request that an event initiated, as run `writer` sends it.
+/// The request ID with which run `writer` sends the child start, signal or cancel request that an event initiated.
 pub(crate) fn first_request_id(writer: RunId, event: &HistoryEvent) -> String {
     if let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(_)) =
         event.attributes
@@ -45,7 +45,8 @@ pub(crate) fn first_request_id(writer: RunId, event: &HistoryEvent) -> String {
     request_id(time, writer, event.event_id)
 }
 
-/// The run that wrote the events from this one on, if it names one. A reset copies the events of other runs.
+/// For a started event or a reset, the ID of the run that wrote the events from there on. A reset copies the events of
+/// other runs, so a history can have several writers.
 fn writer_from(event: &HistoryEvent) -> Option<&str> {
     match event.attributes.as_ref()? {
         Attributes::WorkflowExecutionStartedEventAttributes(a) => {
@@ -60,7 +61,7 @@ fn writer_from(event: &HistoryEvent) -> Option<&str> {
     }
 }
 
-/// The event that scheduled an operation, if this one records its start.
+/// For a Nexus operation's started event, the ID of its scheduled event. None for other events.
 fn started_operation(event: &HistoryEvent) -> Option<i64> {
     match event.attributes.as_ref()? {
         Attributes::NexusOperationStartedEventAttributes(a) => Some(a.scheduled_event_id),
@@ -68,7 +69,8 @@ fn started_operation(event: &HistoryEvent) -> Option<i64> {
     }
 }
 
-/// Builds a message that has the latest run of a workflow ID check the wait of an event, or all waits for event 0.
+/// Builds a message that asks the latest run of a workflow ID to check the wait of the event in `of`, or all waits if
+/// that event is 0.
 #[must_use]
 pub fn check_message(of: Parent, is_after_loss: bool) -> Message {
     let (namespace, workflow_id) = (of.namespace, of.workflow_id.clone());
@@ -82,12 +84,13 @@ pub fn check_message(of: Parent, is_after_loss: bool) -> Message {
 }
 
 impl State {
-    /// The events that scheduled the operations which wait for a completion.
+    /// The scheduled event IDs of the Nexus operations that have started and wait for their completion.
     pub fn started_operations(&self) -> impl Iterator<Item = i64> {
         self.nexus.values().filter(|o| o.started_time.is_some()).map(|o| o.scheduled_event_id)
     }
 
-    /// The events whose waits only a message can end, in order.
+    /// The sorted IDs of the events for which the run waits for a message: signals, cancel requests, children and
+    /// started Nexus operations.
     #[must_use]
     pub fn waits(&self) -> Vec<i64> {
         let requests = self.external_signals.iter().chain(self.external_cancels.iter());
@@ -106,7 +109,7 @@ impl State {
             || self.children.get(&id).is_some_and(|child| child.run_id.is_empty())
     }
 
-    /// The wait whose check needs this event: 0 if all may. None if no check does.
+    /// The wait whose check needs this event, as an event ID; 0 if any check may need it. None if no check does.
     #[must_use]
     pub fn wait_needing(&self, event: &HistoryEvent) -> Option<i64> {
         let request = Some(event.event_id).filter(|id| self.is_unanswered(*id));
@@ -127,14 +130,15 @@ impl State {
         pending
     }
 
-    /// True if this chain's parent or schedule is the run and the event in a child's request ID.
+    /// True if `request_id` is the start request ID that this chain's parent or schedule derives from its run and
+    /// event.
     #[must_use]
     pub fn is_started_as(&self, request_id: &str) -> bool {
         let mut starters = self.info.parent.iter().chain(&self.info.scheduled_by);
         starters.any(|by| start_request_id(by.run_id, by.initiated_event_id) == request_id)
     }
 
-    /// True if the run that waits for this child is not yet its parent.
+    /// True if `by`, a run that waits for this child, should become its parent but is not yet.
     #[must_use]
     pub fn needs_adoption(&self, by: &Parent) -> bool {
         let is_same = |p: &Parent| (p.namespace, &p.workflow_id) == (by.namespace, &by.workflow_id);
@@ -146,7 +150,8 @@ impl State {
         }
     }
 
-    /// The callback for a caller's operation, and the event with its outcome if the callback was made.
+    /// Finds the callback for a caller's Nexus operation. Returns its number and, if it has fired, the ID of the event
+    /// with its outcome.
     #[must_use]
     pub fn callback_for(&self, caller: &Parent, request_id: &str) -> Option<(u64, Option<i64>)> {
         let (number, callback) = self.callbacks.iter().find(|(_, callback)| {
@@ -160,7 +165,7 @@ impl State {
         Some((*number, (!callback.is_waiting()).then_some(outcome)))
     }
 
-    /// The checks of a schedule, for the workflows that hold up its next actions.
+    /// Builds the messages by which a schedule checks the workflows that block its next actions.
     #[must_use]
     pub fn schedule_checks(&self) -> Vec<Message> {
         let Some(schedule) = self.schedule.as_ref().filter(|s| !s.is_moving()) else {
@@ -189,8 +194,8 @@ impl Transaction<'_> {
         self.state.info.parent = Some(parent);
     }
 
-    /// The messages that check some of [`State::waits`]. `events` include those of [`State::wait_needing`]. The run does
-    /// not change.
+    /// Builds the messages that check `waits`, a subset of [`State::waits`]. `events` must include those that
+    /// [`State::wait_needing`] selects. The run does not change.
     #[must_use]
     pub fn into_checks(
         mut self,
@@ -218,7 +223,8 @@ impl Transaction<'_> {
         self.messages
     }
 
-    /// None unless the handler has linked an execution of this cluster.
+    /// Builds the message that checks a started Nexus operation. None unless its handler has linked an execution of
+    /// this cluster.
     fn operation_check(
         &self,
         id: i64,

@@ -1,5 +1,5 @@
-//! Wakes a run at its deadline: its own timeouts close it, and every other timer has its effect. An early
-//! wake-up finds nothing due and has no effect.
+//! Wakes a run at its deadline. The run's own timeouts close it, and other timers fire. An early wake-up finds nothing
+//! due and has no effect.
 
 use everspan_proto::enums::{RetryState, TimeoutType};
 use everspan_types::Time;

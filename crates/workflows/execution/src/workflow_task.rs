@@ -28,9 +28,9 @@ use crate::{
     versioning::Upgrade,
 };
 
-/// Last attempt with the plain workflow task timeout.
+/// The last attempt that uses the workflow task timeout without an extension.
 const BACKOFF_AFTER_ATTEMPT: i32 = 3;
-/// Extensions of the timeout for the attempts after that.
+/// The growing extension of the timeout for attempts after [`BACKOFF_AFTER_ATTEMPT`].
 const BACKOFF: Backoff = Backoff::from_millis(5_000, 600_000);
 
 impl Transaction<'_> {
@@ -220,7 +220,7 @@ impl Transaction<'_> {
         self.is_soft = self.state.info.workflow_task.as_ref().is_some_and(|t| t.is_speculative);
     }
 
-    /// Forgets the worker that caches the run.
+    /// Clears the run's sticky queue, so that its next tasks go to any worker.
     ///
     /// # Errors
     /// `NOT_FOUND` on a closed run.
@@ -250,16 +250,16 @@ impl Transaction<'_> {
         }
     }
 
-    /// Moves the run to another version whose worker may get its task. The run's activities wait until a
-    /// workflow task is completed there.
+    /// Starts the run's transition to another version, and schedules a workflow task. The run's activities wait until a
+    /// worker of that version has completed it.
     pub fn upgrade(&mut self, to: Upgrade) {
         self.begin_transition(to);
         self.ensure_workflow_task();
     }
 }
 
-/// Extra time for a task of a long history. Any task may need it, since the server cannot know that a worker has
-/// evicted the run. A Python worker replays about four times as fast.
+/// Extra timeout for replaying a long history. Any task may need it, since the server cannot know that a worker has
+/// evicted the run. A Python worker replays about four times as fast as this assumes.
 fn replay_time(events: i64, bytes: i64) -> Duration {
     let of_events = (events - 10_240).max(0) / 1_000;
     let of_bytes = (bytes - (10 << 20)).max(0) / 2_500_000;

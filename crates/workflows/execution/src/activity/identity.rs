@@ -1,4 +1,4 @@
-//! Matches tokens to attempts, in open, closed and deleted runs alike.
+//! Matches task tokens to activity attempts, in open, closed and deleted runs alike.
 
 use everspan_types::{TaskRef, TaskToken};
 use serde::{Deserialize, Serialize};
@@ -8,19 +8,19 @@ use crate::{
     transaction::started_elsewhere,
 };
 
-/// What tells a started attempt from the others of its activity. Its number alone does not: a reset gives it the number
-/// 1, which an earlier attempt had too.
+/// Identifies one started attempt of an activity. The attempt number is not enough: a reset changes it to 1, which an
+/// earlier attempt had too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptIdentity {
     pub number: i32,
-    /// The stamp of its start. For a moved attempt, this is its number on the other server.
+    /// The stamp assigned when the attempt started. For a migrated attempt, this is its number on the old server.
     pub stamp: u32,
-    /// True if it began on another server.
+    /// True if the attempt started on another server and was migrated here.
     pub is_moved: bool,
 }
 
 impl AttemptIdentity {
-    /// None unless a worker has the activity.
+    /// The identity of the activity's running attempt. None unless a worker has started one.
     pub(crate) fn of(state: &State, activity: &Activity) -> Option<Self> {
         let started = activity.started.as_ref()?;
         let is_moved =
@@ -28,7 +28,7 @@ impl AttemptIdentity {
         Some(Self { number: activity.attempt, stamp: started.stamp, is_moved })
     }
 
-    /// True if a token of the activity is that of this attempt.
+    /// True if `token`, which must belong to the same activity, was issued for this attempt.
     pub(crate) fn matches(self, token: &TaskToken) -> bool {
         let TaskRef::Activity { stamp, .. } = token.task else { return false };
         if stamp == TaskToken::MOVED_STAMP {

@@ -1,4 +1,4 @@
-//! An operator ends the attempt of a lost worker before its timeout.
+//! Lets an operator retry an activity whose worker is gone, without waiting for the attempt's timeout.
 
 use everspan_proto::{enums::TimeoutType, failure::Failure};
 use everspan_types::{Error, Result, Time};
@@ -10,7 +10,7 @@ impl Transaction<'_> {
     /// Ends the attempt that began at `started`, and schedules the next. It never closes the activity.
     ///
     /// # Errors
-    /// `NOT_FOUND` if that attempt has ended; `FAILED_PRECONDITION` if no other would follow its timeout.
+    /// `NOT_FOUND` if that attempt has ended; `FAILED_PRECONDITION` if a timeout of the attempt would not be retried.
     pub fn retry_lost_attempt(
         &mut self,
         activity_id: &str,

@@ -29,7 +29,7 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Selects the activities of a call.
+/// Selects the activities that an operator's call applies to.
 #[derive(Clone, Copy, Debug)]
 pub enum Selector<'a> {
     /// The activity with this ID.
@@ -41,7 +41,8 @@ pub enum Selector<'a> {
 }
 
 impl Selector<'_> {
-    /// The key of a request for these activities. Requests for others may have the same ID.
+    /// The deduplication key for request `id`. It includes the selector, because requests for other activities may use
+    /// the same ID.
     #[must_use]
     pub fn request_id(self, id: &str) -> String {
         match self {
@@ -109,7 +110,8 @@ impl Activity {
         self.started.is_none() && !self.cancel_requested
     }
 
-    /// Finishes a reset once a new attempt follows.
+    /// Clears the reset flags when a new attempt is scheduled, and drops the heartbeat details if the reset asked for
+    /// it.
     pub(super) fn forget_reset(&mut self) {
         if self.reset_heartbeats {
             self.heartbeat_details = None;
@@ -139,8 +141,8 @@ impl Activity {
         }
     }
 
-    /// When the current attempt is due after a change of policy from `before`. Only a wait from the old
-    /// policy changes. A wait that the application asked for, or that an operator ended, stays.
+    /// When the current attempt is due, now that the retry policy has changed from `before`. Only a backoff computed
+    /// from the old policy changes. A delay that the application requested, or that an operator ended, stays.
     fn due_after(&self, before: &RetryPolicy) -> Time {
         let as_it_is = self.attempt_scheduled_time;
         let Some(ended) = self.last_attempt_complete_time.filter(|_| self.attempt > 1) else {
@@ -159,8 +161,8 @@ impl Activity {
         ended + interval
     }
 
-    /// Changes the schedule-to-start timeout together with an equal schedule-to-close timeout. It is never retried, so
-    /// it would end a waiting activity at the old deadline.
+    /// Clears the schedule-to-start timeout in `options` if it equaled a schedule-to-close timeout that is changing, so
+    /// that it follows the new value. Otherwise it would fail a waiting activity at the old deadline, without a retry.
     fn follow_whole(&self, options: &mut ActivityOptions, mask: &BTreeSet<String>) {
         let whole = self.schedule_to_close;
         let requested = duration(options.schedule_to_close_timeout.as_ref());
@@ -247,7 +249,7 @@ impl Transaction<'_> {
         self.update_pause_attribute();
     }
 
-    /// Unpauses activities. Others stay as they are.
+    /// Unpauses the selected activities. Those that are not paused are left unchanged.
     ///
     /// # Errors
     /// `NOT_FOUND` if no activity matches or the run is closed.
@@ -306,9 +308,9 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Changes options of activities and returns those of the last one. If the call restores the original
-    /// options, it needs `originals`, in order. Unchanged options have no effect. A wait for the next attempt
-    /// changes only if it came from a changed policy.
+    /// Changes the options of the selected activities, and returns the new options of the last one. To restore the
+    /// original options, pass `originals`, sorted by event ID. Unchanged options have no effect. A pending backoff
+    /// changes only if it was computed from a retry policy that has changed.
     ///
     /// # Errors
     /// `NOT_FOUND` if no activity matches or the run is closed, `INVALID_ARGUMENT` for invalid options.
@@ -432,7 +434,7 @@ impl Transaction<'_> {
         select(self.state, which)
     }
 
-    /// Sets the next offer of an activity that no worker has. The caller has withdrawn any earlier offer.
+    /// Schedules the next attempt of an unstarted activity for `at`. The caller has withdrawn any earlier offer.
     fn reschedule_activity(&mut self, id: i64, at: Time) {
         let now = self.ctx.now;
         let Some(activity) = self.state.activities.get_mut(&id) else { return };
@@ -444,14 +446,14 @@ impl Transaction<'_> {
     }
 }
 
-/// Finds the original options of an activity. `originals` must be in order.
+/// Finds the original options of an activity. `originals` must be sorted by scheduled event ID.
 fn original_of(originals: &[OriginalOptions], scheduled_event_id: i64) -> Option<&OriginalOptions> {
     let at = originals.binary_search_by_key(&scheduled_event_id, |o| o.scheduled_event_id);
     originals.get(at.ok()?)
 }
 
-/// A delay below `most` that varies by activity and call. Decisions have no random numbers, so the time and
-/// the event ID replace them.
+/// A pseudo-random delay below `most`. The state machine must be deterministic, so the seed is the time and the event
+/// ID.
 pub(crate) fn jitter(now: Time, id: i64, most: Duration) -> Duration {
     let Ok(most) = u64::try_from(most.as_nanos()) else { return Duration::ZERO };
     if most == 0 {

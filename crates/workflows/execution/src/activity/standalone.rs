@@ -55,8 +55,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records that the last attempt timed out. The outcome may not show it, since it first reports that no
-    /// time was left for another attempt.
+    /// Stores a timeout as the last failure of a standalone activity. The activity's outcome may not show it, because
+    /// it reports instead that no time was left for a retry.
     pub(super) fn record_timeout(&mut self, kind: TimeoutType) {
         let name = match kind {
             TimeoutType::StartToClose => "StartToClose",
@@ -80,13 +80,13 @@ impl Transaction<'_> {
         }
     }
 
-    /// True if a schedule-to-close timeout is reported as such. An activity of a workflow reports that no
-    /// time was left for a retry.
+    /// True if this timeout is reported as a plain schedule-to-close timeout, as for a standalone activity. An activity
+    /// of a workflow instead reports that no time was left for a retry.
     pub(super) fn reports_schedule_to_close(&self, kind: TimeoutType) -> bool {
         self.state.is_standalone() && kind == TimeoutType::ScheduleToClose
     }
 
-    /// Applies a reset that waited for the attempt that just failed. Returns false if there was none.
+    /// Applies a reset that was deferred until the running attempt failed. Returns false if no reset was pending.
     pub(super) fn end_reset_attempt(&mut self, failure: &Failure, is_reported: bool) -> bool {
         let (now, limit) = (self.ctx.now, self.ctx.limits.activity_failure_bytes_max);
         let is_waiting = self.state.standalone_activity().is_some_and(|s| s.reset.is_some());
@@ -135,8 +135,8 @@ impl Transaction<'_> {
         self.state.info.task_queue = options.task_queue.clone().unwrap_or_default().name;
     }
 
-    /// Offers the activity at `at`. No worker has it, and it is not offered yet. The first attempt also waits
-    /// for the start delay. A paused activity is offered when it is unpaused.
+    /// Offers the standalone activity to workers at `at`. It must be neither started nor offered yet. The first attempt
+    /// also waits for the start delay. A paused activity is offered when it is unpaused.
     pub(crate) fn offer_the_activity_at(&mut self, at: Time) {
         let (now, first) = (self.ctx.now, self.state.info.execution_time);
         let is_first = self.state.standalone_activity().is_some_and(|s| s.first_started.is_none());

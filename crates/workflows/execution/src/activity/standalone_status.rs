@@ -10,17 +10,17 @@ use crate::state::State;
 /// Status of a standalone activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StandaloneStatus {
-    /// It waits for a worker, a backoff or its start.
+    /// The activity waits for a worker, or for its backoff or start delay to end.
     Scheduled,
-    /// A worker has it.
+    /// A worker is running an attempt.
     Started,
-    /// A worker has it, and must cancel it.
+    /// A worker is running an attempt, and a client has requested cancellation.
     CancelRequested,
-    /// It is paused, and no worker has it.
+    /// The activity is paused, and no attempt is running.
     Paused,
-    /// A worker has it. It pauses after this attempt.
+    /// A worker is running an attempt, after which the activity pauses.
     PauseRequested,
-    /// A worker has it. The next attempt is the first again.
+    /// A worker is running an attempt, after which the activity restarts at attempt 1.
     ResetRequested,
     Closed(Status),
 }

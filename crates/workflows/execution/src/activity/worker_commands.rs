@@ -1,4 +1,5 @@
-//! Tells workers to stop the attempts that a run no longer wants. A heartbeat would learn the same.
+//! Sends workers commands to stop activity attempts that the run no longer needs. Without a command, the worker learns
+//! this from its next heartbeat.
 
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use crate::{
     transaction::Transaction,
 };
 
-/// A node tries to deliver a command for this long.
+/// Interval at which a cancel command is repeated. A node tries to deliver each one for this long.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Transaction<'_> {
-    /// Records where the worker that has just started an attempt takes commands.
+    /// Records the control queue on which the worker of a newly started attempt receives commands.
     pub(super) fn record_control_queue(&mut self, id: i64, poller: &Poller) {
         if !poller.control_queue.is_empty()
             && let Some(activity) = self.state.activities.get(&id)
@@ -25,10 +26,10 @@ impl Transaction<'_> {
         }
     }
 
-    /// The commands for the attempts that this change has canceled, timed out or closed with the run.
+    /// Returns cancel commands for the attempts that this change canceled, timed out or ended by closing the run.
     ///
-    /// Commands can be lost. So each wake-up repeats those whose attempts the run still waits for. Also returns the
-    /// time of the next wake-up for that, by the node's clock.
+    /// Commands can be lost, so each wake-up repeats them for attempts that the run still waits for. Also returns the
+    /// time of the next such wake-up, by the node's clock.
     pub(crate) fn take_cancel_commands(&mut self) -> (Vec<CancelCommand>, Option<Time>) {
         let now = self.wall_clock();
         let state = &mut *self.state;
@@ -70,7 +71,7 @@ fn cancel_command(state: &State, scheduled_event_id: i64) -> Option<CancelComman
 }
 
 impl State {
-    /// The token of an attempt, from the stamp of its start.
+    /// Builds the task token of an activity attempt. `stamp` is the one assigned when the attempt started.
     #[must_use]
     pub fn activity_token(&self, scheduled_event_id: i64, attempt: i32, stamp: u32) -> TaskToken {
         // A poll that is repeated after a reset must get the token that commands name.

@@ -10,7 +10,7 @@ use crate::transaction::Transaction;
 
 const CAUSE: Cause = Cause::BadRequestCancelActivityAttributes;
 
-/// Requests cancellation of an activity. It is cancelled at once if no worker has it.
+/// Requests cancellation of an activity. An activity that no worker has started is canceled immediately.
 pub(super) fn apply(
     tx: &mut Transaction<'_>,
     by: CommandContext<'_>,

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::transaction::Transaction;
 
-/// Applies the message that the command names, in the order of the commands.
+/// Applies the update message that the command refers to, so that it takes effect in command order.
 pub(super) fn apply(
     tx: &mut Transaction<'_>,
     command: &Command,

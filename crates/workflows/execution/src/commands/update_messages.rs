@@ -25,7 +25,7 @@ use crate::{
 const PROTOCOL: &str = "temporal.api.update.v1";
 const CAUSE: Cause = Cause::BadUpdateWorkflowExecutionMessage;
 
-/// Messages of one completion that no command has named yet, in order.
+/// The messages of one workflow task completion that no command has referred to yet, in order.
 pub(crate) type Messages<'a> = VecDeque<&'a Message>;
 
 enum UpdateBody {
@@ -34,7 +34,7 @@ enum UpdateBody {
     Response(Response),
 }
 
-/// Applies the message that a command names.
+/// Removes the message with this ID from `messages`, and applies it.
 pub(super) fn take_message(
     tx: &mut Transaction<'_>,
     message_id: &str,
@@ -54,7 +54,7 @@ pub(super) fn take_message(
     take(tx, message)
 }
 
-/// Applies the messages that no command named.
+/// Applies the remaining messages, which no command referred to.
 pub(super) fn take_messages(
     tx: &mut Transaction<'_>,
     messages: &mut Messages<'_>,

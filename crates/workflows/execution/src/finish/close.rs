@@ -121,7 +121,7 @@ impl Transaction<'_> {
         );
     }
 
-    /// Fails a started workflow task, so that the run can write buffered events and the close.
+    /// Fails the running workflow task, if any, and writes the buffered events, so that the closing event can follow.
     fn abandon_workflow_task(&mut self) {
         if self.state.started_workflow_task().is_some() {
             let cause = WorkflowTaskFailedCause::ForceCloseCommand;
@@ -144,7 +144,7 @@ impl Transaction<'_> {
         self.state.info.first_task_at = None;
     }
 
-    /// Terminates a run that is too large, and returns the reason.
+    /// Terminates the run if it exceeds a size limit, and returns the reason.
     pub(super) fn limit_sizes(&mut self) -> Option<String> {
         let (text, exceeded) =
             self.exceeded_limit(0, self.unwritten_bytes()).filter(|_| self.state.is_running())?;
@@ -163,7 +163,8 @@ impl Transaction<'_> {
     }
 }
 
-/// True if a reset terminated the run. The workflow continues, so others get no notice of the close.
+/// True if the event terminates the run for a reset. The workflow continues in a new run, so the close is not reported
+/// to other executions.
 pub(super) fn is_reset(event: &HistoryEvent) -> bool {
     matches!(&event.attributes,
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a))

@@ -1,4 +1,4 @@
-//! Notifies others that a run closed: its starter, its children, and the targets of its callbacks.
+//! Notifies other executions that a run closed: its parent or schedule, its children, and the targets of its callbacks.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn close_policy(child: &Child, first_run_id: String) -> Option<Body> {
 }
 
 impl State {
-    /// The message that asks this run's parent for its close policy, which may be lost.
+    /// Builds a message that asks this run's parent to resend its close policy, in case that message was lost.
     #[must_use]
     pub fn parent_check(&self) -> Option<Message> {
         // A restore brings a run back on purpose.
@@ -47,8 +47,9 @@ impl State {
         })
     }
 
-    /// The answer to a [`State::parent_check`], if this run has closed and its policy was meant for the sender.
-    /// A run that a reset has replaced gives none: the new run's adoption of the child may be lost too.
+    /// The reply to a [`State::parent_check`]: the close policy, if this run has closed and the policy applies to the
+    /// sender. A run that a reset replaced does not reply, since the new run may have adopted the child in a lost
+    /// message.
     #[must_use]
     pub fn repeat_close_policy(&self, check: &Message, last: &HistoryEvent) -> Option<Message> {
         let closed =
@@ -129,8 +130,8 @@ impl Transaction<'_> {
         });
     }
 
-    /// Notifies the starter (a parent, a schedule or an operation) that its workflow ended with this run. A
-    /// reset closed the run, but the workflow ID continues as another workflow.
+    /// Reports this run's close to whatever started the workflow: a parent, a schedule or a Nexus operation. Used when
+    /// a reset closed the run, but the workflow ID continues as another workflow.
     pub fn abandon_starters(&mut self) {
         self.notify_starter(self.state.info.parent.clone());
         self.notify_starter(self.state.info.scheduled_by.clone());

@@ -1,4 +1,4 @@
-//! Moves the run's own clock ahead at the end of a change, while the run only waits for time to pass.
+//! Advances the run's clock at the end of a change, if the run is only waiting for time to pass.
 
 use everspan_types::Time;
 

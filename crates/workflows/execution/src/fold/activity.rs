@@ -1,4 +1,4 @@
-//! Activities: scheduled, cancel requested, closed.
+//! Applies the events of activities: scheduled, cancel requested and closed.
 
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,
@@ -59,8 +59,8 @@ pub(super) fn cancel_requested(
 }
 
 impl State {
-    /// Applies the event that closes an activity. An activity of a workflow disappears. A standalone activity
-    /// closes its execution, and stays for descriptions.
+    /// Applies the event that closes an activity. An activity of a workflow is removed from the state. A standalone
+    /// activity closes its execution, and is kept so that it can be described.
     pub(super) fn close_activity(&mut self, id: i64, status: Status, time: Time) {
         if self.standalone_activity().is_some() {
             self.close_standalone(status, time);

@@ -1,5 +1,5 @@
-//! The builds of the workers that completed a run's workflow tasks. They provide reset points and a search
-//! attribute.
+//! Records the builds of the workers that completed a run's workflow tasks, as reset points and in the search attribute
+//! `BuildIds`.
 
 use everspan_proto::{common::Payload, enums::VersioningBehavior};
 use everspan_types::Time;

@@ -1,4 +1,4 @@
-//! Callbacks that come with a start, an update, or a request that attached to the execution.
+//! Registers completion callbacks from a start, an update, or a request that attached to the execution.
 
 use everspan_proto::{common::Callback, enums::CallbackState};
 use everspan_types::Time;
@@ -9,8 +9,8 @@ use crate::state::{
 };
 
 impl State {
-    /// Applies an event with callbacks. They wait for the close of the execution or, if `update_id` is set,
-    /// for an update.
+    /// Registers an event's callbacks. They fire when the execution closes or, if `update_id` is set, when that update
+    /// ends.
     pub(super) fn add_callbacks(
         &mut self,
         given: &[Callback],

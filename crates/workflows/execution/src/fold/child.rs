@@ -1,4 +1,4 @@
-//! Child workflows: initiated, started.
+//! Applies the events that initiate and start child workflows.
 
 use everspan_proto::history::{
     ChildWorkflowExecutionStartedEventAttributes,

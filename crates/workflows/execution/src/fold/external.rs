@@ -1,4 +1,4 @@
-//! Signals and cancel requests to other workflows: initiated.
+//! Applies the events that initiate signals and cancel requests to other workflows.
 
 // Events still carry the deprecated field `control`.
 #![allow(deprecated)]

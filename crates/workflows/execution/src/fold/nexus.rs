@@ -1,4 +1,4 @@
-//! Nexus operations: scheduled, started, cancel requested, closed.
+//! Applies the events of Nexus operations: scheduled, started, cancel requested and closed.
 
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,
@@ -76,8 +76,8 @@ pub(super) fn cancel_request_ended(
 }
 
 impl State {
-    /// Applies the event that closes an operation. An operation of a workflow disappears. A standalone
-    /// operation closes its execution, and stays for descriptions.
+    /// Applies the event that closes an operation. An operation of a workflow is removed from the state. A standalone
+    /// operation closes its execution, and is kept so that it can be described.
     pub(super) fn close_operation(
         &mut self,
         id: i64,

@@ -1,4 +1,4 @@
-//! Changed options of a run, and requests that attached to it.
+//! Applies the events that change a run's options or attach requests to it.
 
 use everspan_proto::history::{
     HistoryEvent, WorkflowExecutionOptionsUpdatedEventAttributes, history_event::Attributes,
@@ -38,7 +38,7 @@ pub(super) fn apply_updated(
     }
 }
 
-/// Records the ID that a buffered event got.
+/// Stores the ID of a formerly buffered options-updated event in the requests that it attached.
 pub(crate) fn record_event_id(state: &mut State, event: &HistoryEvent) {
     let Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a)) = &event.attributes
     else {

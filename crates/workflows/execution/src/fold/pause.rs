@@ -1,4 +1,4 @@
-//! Runs that are paused and unpaused.
+//! Applies the events that pause and unpause a run.
 
 use everspan_proto::{
     enums::WorkflowExecutionStatus, history::WorkflowExecutionPausedEventAttributes,

@@ -1,4 +1,4 @@
-//! The clock of a single run.
+//! Applies the events that affect a run's time skipping.
 
 use everspan_proto::{
     common::TimeSkippingConfig,
@@ -28,7 +28,7 @@ pub(super) fn apply_started(
     skipping.set(a.time_skipping_config.clone(), target.map(Time::from_proto), time);
 }
 
-/// Applies an event with a new config.
+/// Applies a new time skipping config, and resets the count of skips.
 pub(super) fn apply_updated(state: &mut State, config: Option<&TimeSkippingConfig>, time: Time) {
     let skipping = &mut *state.time_skipping;
     skipping.set(config.cloned(), None, time);

@@ -1,4 +1,4 @@
-//! Updates: admitted by a reset, accepted, completed.
+//! Applies the events of updates: admitted by a reset, accepted and completed.
 
 use everspan_proto::{
     enums::EventType,

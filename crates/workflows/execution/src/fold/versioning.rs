@@ -1,4 +1,4 @@
-//! The worker version of a run, and its search attributes.
+//! Applies the events that change a run's worker version, and updates the versioning search attributes.
 
 use everspan_proto::{
     enums::VersioningBehavior as Behavior,
@@ -21,7 +21,7 @@ use crate::{
 /// Size limit of the versions in [`USED`], in bytes. The oldest are dropped.
 const USED_BYTES_MAX: usize = 2 * 1024;
 
-/// Applies a started event.
+/// Sets the run's initial versioning from its started event.
 pub(super) fn apply_started(state: &mut State, a: &WorkflowExecutionStartedEventAttributes) {
     state.info.is_auto_upgrade = false;
     set_override(state, a.versioning_override.as_ref());
@@ -52,7 +52,7 @@ pub(super) fn apply_started(state: &mut State, a: &WorkflowExecutionStartedEvent
     }
 }
 
-/// Applies a completed workflow task.
+/// Records the version and the versioning behavior of the worker that completed a workflow task.
 pub(super) fn apply_completed(state: &mut State, a: &WorkflowTaskCompletedEventAttributes) {
     let by = a.deployment_version.as_ref().map(Version::from_proto);
     if by.is_none() && *state.versioning == Versioning::default() {
@@ -74,7 +74,7 @@ pub(super) fn apply_completed(state: &mut State, a: &WorkflowTaskCompletedEventA
     update_search_attributes(state, &a.worker_deployment_name);
 }
 
-/// Applies changed options.
+/// Applies the versioning override of an options-updated event.
 pub(super) fn options_updated(
     state: &mut State,
     a: &WorkflowExecutionOptionsUpdatedEventAttributes,

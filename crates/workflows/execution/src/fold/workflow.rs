@@ -1,4 +1,4 @@
-//! The start of a run, its reset, and changes of its memo and search attributes.
+//! Applies the events that start or reset a run, or change its memo or search attributes.
 
 use everspan_proto::history::{
     HistoryEvent, UpsertWorkflowSearchAttributesEventAttributes,
@@ -88,8 +88,7 @@ pub(super) fn memo_changed(state: &mut State, a: &WorkflowPropertiesModifiedEven
 }
 
 impl State {
-    /// Restarts the timeouts at `now` for the run, its pending activities and its Nexus operations,
-    /// regardless of the first event.
+    /// Restarts the timeouts of the run, its pending activities and its Nexus operations at `now`, the time of a reset.
     pub(crate) fn begin_again(&mut self, now: Time) {
         let info = &mut self.info;
         info.original_start_time.get_or_insert(info.start_time);

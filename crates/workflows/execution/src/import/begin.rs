@@ -36,8 +36,8 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Begins a run that is ready. `events` are those of [`State::unanswered_requests`], or the last one of a closed
-    /// run. Deadlines that passed meanwhile are due at once. The call is idempotent.
+    /// Activates an imported run that is ready. `events` are those of [`State::unanswered_requests`], or the last event
+    /// of a closed run. Deadlines that passed during the import are due immediately. The call is idempotent.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the run is not ready.
@@ -92,8 +92,9 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// A file does not show whether a worker took an activity in time. Activities without a timeout of their own keep
-    /// their times, which order the queue.
+    /// Restarts the schedule-to-start timeouts of waiting activities, because a history file does not show whether a
+    /// worker took them in time. Activities without such a timeout of their own keep their times, which order the
+    /// queue.
     fn restart_schedule_to_start(&mut self) {
         let timed = self.state.activities.values().filter(|a| {
             a.is_due()
@@ -115,7 +116,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Notifies the parent of a child that closed on the other server after the parent had ended there.
+    /// Reports this child's close to its parent, if the child closed on the old server after the parent had ended
+    /// there.
     fn notify_of_earlier_close(&mut self, events: &[HistoryEvent]) {
         let info = &self.state.info;
         let (Some(parent), Some(event)) = (info.parent.clone(), events.last()) else { return };
@@ -134,7 +136,7 @@ impl Transaction<'_> {
         });
     }
 
-    /// Offers what waits for a worker.
+    /// Offers the run's waiting tasks and Nexus requests to workers.
     fn offer_imported(&mut self) {
         let tasks = waiting_tasks(self.state);
         self.tasks.extend(tasks.into_iter().map(TaskChange::Add));
@@ -146,8 +148,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Stops a run that began here and has not changed since, so that it can continue on the other server. The
-    /// call is idempotent.
+    /// Suspends a run that began here and has not changed since, so that it can continue on the old server. The call is
+    /// idempotent.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if something has happened to the run here.

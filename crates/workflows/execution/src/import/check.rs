@@ -1,4 +1,4 @@
-//! Checks whether an event of another server can follow the events before it.
+//! Validates the events of an imported history.
 
 use everspan_proto::{
     enums::EventType,
@@ -9,7 +9,7 @@ use crate::{fold::closing_status, state::State};
 
 const UNKNOWN: &str = "this release does not know events of this type";
 
-/// Returns why the event cannot be taken, if so.
+/// Returns why the event cannot be imported next, or None if it can.
 pub(super) fn refusal(state: &State, event: &HistoryEvent) -> Option<String> {
     let next = state.info.next_event_id;
     if event.event_id != next {
@@ -42,7 +42,8 @@ pub(super) fn is_opaque(state: &State, event: &HistoryEvent) -> bool {
     state.is_from_file() && event.event_id > 1 && event.event_type() == EventType::Unspecified
 }
 
-/// Returns why a run with this event can be read here but cannot continue, if so.
+/// Returns why a run with this event can only be imported read-only, or None if the event does not prevent it from
+/// running here.
 #[must_use]
 pub fn obstacle_to_begin(event: &HistoryEvent) -> Option<&'static str> {
     if event.event_type() == EventType::Unspecified {
@@ -82,7 +83,7 @@ fn unsupported_feature(attributes: &Attributes) -> Option<&'static str> {
     }
 }
 
-/// Checks that the item which the event ends or continues exists.
+/// Returns an error text if the event refers to an activity, child, request or Nexus operation that is not pending.
 fn dangling_reference(state: &State, attributes: &Attributes) -> Option<String> {
     let (what, id, is_there) = match attributes {
         Attributes::ActivityTaskStartedEventAttributes(a) => activity(state, a.scheduled_event_id),

@@ -1,4 +1,4 @@
-//! Converts a backup's undelivered data for a run, which is outside its history, to events.
+//! Converts a run's buffered events and undelivered messages in a backup to history events.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,22 +14,22 @@ use crate::{
     transaction::{Ctx, SERVER_IDENTITY, Transaction},
 };
 
-/// What a cluster had at one moment, and its histories did not show.
+/// The data of a cluster at one point in time that its histories do not contain yet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InTransit {
     /// Events that waited for the end of a workflow task, in order of arrival.
     pub buffered: HashMap<RunId, Vec<HistoryEvent>>,
-    /// Messages that their receivers had not taken, in each sender's order.
+    /// Undelivered messages, in each sender's order.
     pub messages: Vec<Message>,
-    /// Runs whose histories are open, but which must never begin.
+    /// Read-only imports: their histories are open, but they must never be activated.
     pub inactive_copies: HashSet<RunId>,
-    /// True if runs were between two shards, where nobody can read them.
+    /// True if some runs were moving between two shards, and so could not be read.
     pub has_moving_runs: bool,
 }
 
 impl State {
-    /// The events that continue an imported history with the run's buffered events, and with the replies that were on
-    /// their way to it. A started workflow task fails first, because its worker answers another run.
+    /// Returns the events that append the run's buffered events and undelivered replies to its imported history. A
+    /// running workflow task fails first, because its worker would respond to another run.
     #[must_use]
     pub fn events_in_transit(
         mut self,

@@ -15,8 +15,9 @@ use crate::state::{
 };
 
 impl State {
-    /// Completes the history with the other server's last description of the run. `parent_run_id` is the open run
-    /// that has this one as its child; a reset may have given the parent another run than the first event names.
+    /// Completes the import with the old server's last description of the run, and marks the run as ready.
+    /// `parent_run_id` is the open run that has this one as its child; after a reset, it may differ from the one in the
+    /// first event.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the run does not wait for events, or its history lacks events that the description
@@ -62,10 +63,10 @@ impl State {
         Ok(())
     }
 
-    /// Ends the import of a run that never begins: a read-only copy, or a closed run.
+    /// Ends the import of a run that will not execute here: a read-only copy, or a closed run.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the run does not wait for events.
+    /// `FAILED_PRECONDITION` if the run's import is not in progress.
     pub fn keep_import(&mut self, now: Time) -> Result<()> {
         match self.import.as_ref().map(|import| import.stage) {
             Some(ImportStage::Copy) => return Ok(()),
@@ -99,7 +100,7 @@ impl State {
 }
 
 impl Activity {
-    /// Continues the activity where the other server had it.
+    /// Copies the activity's options, attempt, heartbeat and pause from the old server's description.
     fn continue_from(&mut self, pending: &PendingActivityInfo) {
         let time = |t: &Option<prost_types::Timestamp>| {
             // Year one is the other server's value for "no time".

@@ -41,8 +41,8 @@ impl State {
         self.waits().into_iter().filter(|id| self.is_unanswered(*id)).collect()
     }
 
-    /// The other namespace that an imported request names. The request must fail: nobody has checked that its worker may
-    /// write there.
+    /// The target namespace of an imported request, if it is not the run's own. Such a request must fail, because
+    /// nobody has checked that its worker may write there.
     #[must_use]
     pub fn unreachable_namespace<'e>(&self, event: &'e HistoryEvent) -> Option<&'e str> {
         let (name, id, child) = match event.attributes.as_ref()? {
@@ -71,12 +71,12 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Sends the request of an event again.
+    /// Resends the child start, signal or cancel request that an event initiated.
     pub(super) fn repeat_request(&mut self, event: &HistoryEvent) {
         self.repeat_request_as(event, first_request_id(self.state.info.run_id, event));
     }
 
-    /// The same, with this request ID.
+    /// Like [`Self::repeat_request`], with the given request ID.
     pub(crate) fn repeat_request_as(&mut self, event: &HistoryEvent, request_id: String) {
         let id = event.event_id;
         if self.state.unreachable_namespace(event).is_some() {
@@ -113,7 +113,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Answers with a message, since a check of waits must not change the run.
+    /// Fails a request to an unknown namespace by sending the run a reply, since a check of waits must not change the
+    /// run directly.
     fn fail_for_unknown_namespace(&mut self, event_id: i64) {
         let body = if self.state.children.contains(&event_id) {
             Body::ChildNotStarted { cause: StartCause::NamespaceNotFound as i32 }

@@ -1,5 +1,5 @@
-//! Copies a standalone execution from its stored state: its history lacks attempts, heartbeats and pauses. It has no
-//! relatives to wait for, so it begins in the change that creates it.
+//! Imports a standalone execution from its stored state, because its history lacks attempts, heartbeats and pauses. It
+//! has no parent or children to wait for, so the change that creates it also activates it.
 
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{Error, Result};
@@ -63,7 +63,8 @@ fn refusal(run: &ImportedRun, original: &State, events: &[HistoryEvent]) -> Opti
     }
 }
 
-/// Leaves out what ties the original to its namespace: callbacks, permits, control queues and its wake-up.
+/// Copies the state, without what ties the original to its namespace: callbacks, permits, control queues and its
+/// wake-up.
 fn copy_state(run: &ImportedRun, original: &State) -> State {
     let old = &original.info;
     let info = Info {

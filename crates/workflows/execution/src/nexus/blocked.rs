@@ -1,4 +1,4 @@
-//! Requests that the server's own workers hold back, since their target does not answer or is busy.
+//! Requests that the server's own workers block, because their target is unresponsive or busy.
 //!
 //! Such a request was never sent, so it does not count as an attempt, and the retry delay does not grow. The
 //! worker decides how long the request waits. Then the shard offers it again.
@@ -14,12 +14,12 @@ use crate::{
     state::nexus::{HandlerRequest, Phase},
 };
 
-/// Why a request is held back.
+/// Why a request is blocked instead of sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockReason {
     /// The target did not answer the last requests.
     Unanswered,
-    /// The target already has the maximum number of requests.
+    /// The target already has the maximum number of concurrent requests.
     Busy,
 }
 
@@ -34,7 +34,7 @@ impl BlockReason {
         }
     }
 
-    /// Text for people. The first one is from the Temporal server.
+    /// The reason as shown to users. The text for `Unanswered` is the Temporal server's.
     fn reason(self) -> &'static str {
         match self {
             Self::Unanswered => "The circuit breaker is open.",
@@ -42,8 +42,8 @@ impl BlockReason {
         }
     }
 
-    /// The worker's response if it holds a request back. Handlers cannot send it: their failures have another
-    /// form.
+    /// The failure with which a worker reports that it blocked a request, to be retried after `wait`. Handlers cannot
+    /// send it: their failures have another form.
     #[must_use]
     pub fn failure(self, wait: Duration) -> Failure {
         let info = ApplicationFailureInfo {
@@ -58,7 +58,7 @@ impl BlockReason {
         }
     }
 
-    /// Extracts the reason and the wait from such a response.
+    /// Extracts the reason and the delay from a [`Self::failure`]. None for any other failure.
     fn of(failure: &Failure) -> Option<(Self, Duration)> {
         let Some(FailureInfo::ApplicationFailureInfo(info)) = &failure.failure_info else {
             return None;
@@ -69,7 +69,7 @@ impl BlockReason {
 }
 
 impl HandlerRequest {
-    /// Makes the request wait if the failure says that it was held back. Returns true if so.
+    /// If the failure says that the request was blocked, puts the request into backoff and returns true.
     ///
     /// The reason replaces the last attempt's failure, and has that failure as its cause.
     pub(super) fn wait_if_blocked(&mut self, now: Time, failure: &Failure) -> bool {
@@ -86,7 +86,7 @@ impl HandlerRequest {
         true
     }
 
-    /// Why the request waits, if it was held back.
+    /// Why the request is blocked. None if it is not.
     pub(super) fn blocked_reason(&self) -> Option<&'static str> {
         let is_waiting = matches!(self.phase, Phase::BackingOff { .. });
         let why = self.last_failure.as_ref().filter(|_| is_waiting).and_then(BlockReason::of);

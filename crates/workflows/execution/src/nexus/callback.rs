@@ -38,7 +38,7 @@ use crate::{
 pub const SYSTEM_URL: &str = "temporal://system";
 /// Most callbacks of an execution. As in the Temporal server.
 pub const CALLBACKS_MAX: usize = 32;
-/// Most callbacks of all updates of an execution.
+/// Maximum number of callbacks across all updates of an execution.
 pub const UPDATE_CALLBACKS_MAX: usize = 2_000;
 /// Header field of a callback with the [`CallbackToken`].
 pub const TOKEN_HEADER: &str = "temporal-callback-token";
@@ -56,8 +56,7 @@ pub fn callback_url(base: &url::Url, namespace: &str) -> url::Url {
 }
 
 impl CompletionCallback {
-    /// The callback in the form of DescribeWorkflowExecution. `delivery` is its request to the outside, if
-    /// any.
+    /// Converts the callback for DescribeWorkflowExecution. `delivery` is its request to an external URL, if any.
     #[must_use]
     pub fn describe(&self, delivery: Option<&Delivery>) -> CallbackInfo {
         let trigger = match delivery {
@@ -129,7 +128,8 @@ fn display_failure(failure: &Failure, is_final: bool) -> Failure {
 }
 
 impl State {
-    /// The content of a callback, if this event is the one that it waited for.
+    /// Builds the completion that callback `n` delivers, from the event that it waited for. None if there is no such
+    /// callback.
     #[must_use]
     pub fn completion(&self, n: u64, event: &HistoryEvent) -> Option<Completion> {
         let callback = self.callbacks.get(&n)?;
@@ -177,8 +177,8 @@ impl State {
     }
 }
 
-/// The outcome of an update without one in history: its workflow closed before completing it, or rejected it
-/// with a task.
+/// Builds a failed outcome event for an update that has none in history, because the workflow rejected it or closed
+/// before completing it. `event` is the completed workflow task or the closing event.
 fn without_outcome(event: &HistoryEvent, update_id: &str) -> HistoryEvent {
     let is_refused = event.event_type() == EventType::WorkflowTaskCompleted;
     let failure = if is_refused { rejected_failure() } else { workflow_closed_failure() };
@@ -202,12 +202,12 @@ fn failed_update(event: &HistoryEvent, update_id: &str, failure: Failure) -> His
 }
 
 impl Transaction<'_> {
-    /// Completes the callbacks for the close of the execution.
+    /// Fires the callbacks that wait for the execution to close.
     pub(crate) fn complete_callbacks(&mut self) {
         self.close_callbacks(|update_id| update_id.is_empty());
     }
 
-    /// Completes the callbacks of updates that this close left open.
+    /// Fires the callbacks of updates that were still open when the run closed.
     pub(crate) fn complete_update_callbacks(&mut self) {
         if self.state.deliveries.is_empty() {
             return;
@@ -229,14 +229,14 @@ impl Transaction<'_> {
         self.end_callbacks(&event, is_meant);
     }
 
-    /// Completes the callbacks of an update whose outcome was just written.
+    /// Fires the callbacks of an update whose outcome was just written.
     pub(crate) fn update_completed(&mut self, id: &str) {
         if let Some(event) = self.events.last().cloned() {
             self.end_callbacks(&event, |update_id| update_id == id);
         }
     }
 
-    /// Completes the callbacks of an update that the workflow rejected with the last completed task.
+    /// Fires the callbacks of an update that the workflow rejected in its last completed task.
     pub(crate) fn update_rejected(&mut self, id: &str, failure: &Failure) {
         if self.state.deliveries.is_empty() {
             return;
@@ -279,7 +279,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records the result of a callback.
+    /// Marks a callback as succeeded if the receiver accepted it, and otherwise as failed.
     pub fn callback_answered(&mut self, number: u64, is_taken: bool) {
         let now = self.ctx.now;
         if let Some(callback) = self.state.callbacks.get_mut(&number) {

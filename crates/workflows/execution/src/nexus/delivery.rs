@@ -5,7 +5,7 @@
 //! result. The server retries a failed request that is retryable, with a delay. If a worker dies, another one
 //! gets its request after the timeout. All this uses the node's clock, even if the run's own clock is ahead.
 //!
-//! The queue serves targets in turns. A target is the callback's namespace, scheme, host and port. The offer
+//! The queue is shared fairly among targets. A target is the callback's namespace, scheme, host and port. The offer
 //! stores it as [`Endpoint::id`].
 
 use everspan_types::{Error, OWN_NAMESPACE, Poller, Result, Time};
@@ -35,13 +35,13 @@ pub fn callbacks_endpoint() -> Endpoint {
     Endpoint { id: String::new(), namespace: OWN_NAMESPACE, queue }
 }
 
-/// The next deadline of a callback, even of a closed run.
+/// The earliest deadline of the run's external callbacks. A closed run can have one too.
 #[must_use]
 pub fn next_delivery(state: &State) -> Option<Time> {
     state.deliveries.first_deadline()
 }
 
-/// The target of a callback: its namespace, scheme, host and port.
+/// An ID for the target of callback `n`, derived from its namespace, scheme, host and port.
 fn target_of(state: &State, n: u64) -> Option<String> {
     let url = url_of(state, n)?;
     let port = url.port_or_known_default().unwrap_or_default();
@@ -133,7 +133,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Handles due callback deadlines, even of a closed run.
+    /// Times out and retries the external callbacks that are due. This also applies to a closed run.
     pub fn wake_deliveries(&mut self) {
         let now = self.wall_clock();
         for n in self.state.deliveries.due(now) {

@@ -21,7 +21,7 @@ impl HandlerRequest {
 }
 
 impl Operation {
-    /// The operation in a description.
+    /// Converts the operation for DescribeWorkflowExecution.
     #[must_use]
     pub fn describe(&self) -> PendingNexusOperationInfo {
         let blocked = self.start.blocked_reason().filter(|_| self.started_time.is_none());

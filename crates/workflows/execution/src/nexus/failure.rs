@@ -45,7 +45,7 @@ pub(super) fn is_retryable(failure: &Failure) -> bool {
     }
 }
 
-/// The workflow's failure for an unsuccessful operation.
+/// Wraps `cause` in the failure that the calling workflow receives for an unsuccessful operation.
 #[allow(deprecated)]
 pub(super) fn of_operation(operation: &Operation, cause: Failure) -> Failure {
     let info = NexusOperationFailureInfo {
@@ -65,7 +65,7 @@ pub(super) fn of_operation(operation: &Operation, cause: Failure) -> Failure {
     }
 }
 
-/// The cause for an operation that timed out.
+/// The failure cause for an operation that timed out.
 pub(super) fn timed_out(kind: TimeoutType) -> Failure {
     let info = TimeoutFailureInfo { timeout_type: kind as i32, ..TimeoutFailureInfo::default() };
     failure("operation timed out", FailureInfo::TimeoutFailureInfo(info))
@@ -76,7 +76,7 @@ pub(super) fn is_canceled(failure: &Failure) -> bool {
     matches!(failure.failure_info, Some(FailureInfo::CanceledFailureInfo(_)))
 }
 
-/// The cause for an operation whose workflow or update ended with this event; none if it completed.
+/// The failure cause for an operation whose handler workflow or update ended with this event. None if it succeeded.
 pub(super) fn of_close(event: &HistoryEvent) -> Option<Failure> {
     Some(match event.attributes.as_ref()? {
         Attributes::WorkflowExecutionCompletedEventAttributes(_) => return None,
@@ -107,7 +107,7 @@ pub(super) fn of_close(event: &HistoryEvent) -> Option<Failure> {
     })
 }
 
-/// A failure that is not retryable.
+/// Builds a non-retryable application failure.
 pub(super) fn final_failure(kind: &str, message: &str) -> Failure {
     let info = ApplicationFailureInfo {
         r#type: kind.into(),

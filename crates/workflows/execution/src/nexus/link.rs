@@ -54,7 +54,7 @@ pub fn to_nexus(link: &Link) -> Option<nexus::Link> {
     Some(nexus::Link { url: url.into(), r#type: format!("{PACKAGE}{name}") })
 }
 
-/// Adds the reference to a workflow's event.
+/// Adds the reference to a workflow's event to the URL's query string.
 fn refer(url: &mut Url, reference: Option<&Reference>) {
     let kind = |kind: EventType| camel(kind.as_str_name(), TYPE_PREFIX);
     match reference {
@@ -76,8 +76,8 @@ fn refer(url: &mut Url, reference: Option<&Reference>) {
     }
 }
 
-/// Converts a link from Nexus form. None for other links: links are only for people, and must not fail an
-/// operation.
+/// Converts a link from Nexus form. Returns None for an unrecognized link: links are only informational, and must not
+/// fail an operation.
 #[must_use]
 pub fn from_nexus(link: &nexus::Link) -> Option<Link> {
     let url = Url::parse(&link.url).ok().filter(|url| url.scheme() == "temporal")?;
@@ -116,7 +116,7 @@ fn parameter(url: &Url, name: &str) -> Option<String> {
     url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
-/// The workflow event in a URL.
+/// Parses the reference to a workflow event from the URL's query string.
 fn reference(url: &Url) -> Option<Reference> {
     let value = |name: &str| parameter(url, name);
     let event_type = event_type(&value("eventType")?)? as i32;
@@ -148,7 +148,7 @@ fn event_type(name: &str) -> Option<EventType> {
     EventType::from_str_name(&long)
 }
 
-/// The links of a request and of its callbacks. SDKs may send the same link in both.
+/// Merges the links of a request with those of its callbacks, without duplicates. SDKs may send the same link in both.
 #[must_use]
 pub(crate) fn with_callbacks(mut own: Vec<Link>, callbacks: &[Callback]) -> Vec<Link> {
     for link in callbacks.iter().flat_map(|callback| &callback.links) {
@@ -159,7 +159,7 @@ pub(crate) fn with_callbacks(mut own: Vec<Link>, callbacks: &[Callback]) -> Vec<
     own
 }
 
-/// The links of an execution without a workflow. Those of a callback stay with the callback.
+/// Collects the links of a standalone execution from its events. The links of callbacks are not included.
 #[must_use]
 pub(crate) fn of_history(events: &[HistoryEvent]) -> Vec<Link> {
     events.iter().flat_map(|event| event.links.clone()).collect()

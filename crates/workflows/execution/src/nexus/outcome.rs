@@ -125,9 +125,9 @@ impl Transaction<'_> {
     /// Handles a handler's reply. The token comes from the request.
     ///
     /// # Errors
-    /// `NOT_FOUND` if the run has closed, or the operation waits for the reply to another request. A reply
-    /// for a closed operation is ignored, unless a worker of another namespace sends it: that one may have made
-    /// the token up, and must not learn that the run exists.
+    /// `NOT_FOUND` if the run has closed, or the operation waits for the reply to another request. A reply for a closed
+    /// operation is ignored, unless it comes from a worker of another namespace: that worker may have forged the token,
+    /// and must not learn that the run exists.
     pub fn answer_nexus(&mut self, token: &NexusToken, answer: HandlerReply) -> Result<()> {
         let (id, stamp) = (token.scheduled_event_id, token.stamp);
         if let Some(callback) = callback_of(id) {

@@ -1,4 +1,4 @@
-//! Requests to handlers: the server offers them to workers, retries them, and stops at the timeout.
+//! Requests to Nexus handlers: the server offers them to workers, and retries them until the operation times out.
 
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ use crate::{
 
 /// Delay before the second attempt. It doubles with each attempt.
 pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-/// Delay before a missing endpoint is looked up again. Nodes catch up with changes in less time.
+/// Delay before a missing endpoint is looked up again. It is longer than nodes need to learn of a new endpoint.
 const MISSING_ENDPOINT_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Longest delay. This and [`RETRY_DELAY_MIN`] are as in the Temporal server.
+/// Longest retry delay. This and [`RETRY_DELAY_MIN`] are as in the Temporal server.
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// What a worker receives in addition to the operation's scheduled event.
@@ -46,7 +46,7 @@ pub struct NexusTask {
     pub operation_timeout: Option<Duration>,
 }
 
-/// `first`, doubled with each finished attempt.
+/// The delay `first`, doubled for each finished attempt, up to [`RETRY_DELAY_MAX`].
 pub(super) fn doubled_delay(first: Duration, attempts: i32) -> Duration {
     Backoff { first, max: RETRY_DELAY_MAX }.nth(attempts.max(0).unsigned_abs())
 }
@@ -61,8 +61,9 @@ impl Transaction<'_> {
         endpoints.find(known).or_else(|| endpoints.find(name))
     }
 
-    /// Sends a request for a command. If it fails at once, the workflow learns of it after the current
-    /// workflow task.
+    /// Offers the start or cancel request of an operation. If the endpoint is missing, the
+    /// request is retried at the next wake-up, so the workflow learns of a failure only after the current workflow
+    /// task.
     pub(crate) fn request_nexus(&mut self, id: i64) {
         let now = self.ctx.now;
         if let Some(endpoint) = self.nexus_endpoint(id) {

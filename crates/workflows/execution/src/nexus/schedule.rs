@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::state::Info;
 
-/// Longest name of a service or operation. This and the size limit of headers in bytes are as in the Temporal
+/// Maximum length of a service or operation name. This and the size limit of headers in bytes are as in the Temporal
 /// server.
 pub(crate) const NAME_MAX: usize = 1_000;
 const HEADER_MAX: usize = 8_192;
@@ -33,7 +33,7 @@ pub(crate) enum HeaderError {
     TooLarge,
 }
 
-/// Converts a header to the form of requests, with names in lower case.
+/// Validates a Nexus header, and converts its names to lower case.
 pub(crate) fn header(
     given: &HashMap<String, String>,
 ) -> Result<HashMap<String, String>, HeaderError> {
@@ -65,17 +65,17 @@ impl OperationTimeouts {
     }
 }
 
-/// Caps a timeout at `max`, unless that is zero. `is_set` also caps an unlimited timeout.
+/// Caps a timeout at `max`, unless that is zero. If `is_set`, an unlimited (zero) timeout also becomes `max`.
 fn cap(timeout: &mut Duration, max: Duration, is_set: bool) {
     if !max.is_zero() && (*timeout > max || is_set && timeout.is_zero()) {
         *timeout = max;
     }
 }
 
-/// The request ID of one of the run's operations. A client that has it can complete the operation, so
-/// handlers of other operations must not be able to derive it. Therefore it depends on the poll for the task,
-/// if any, and the start request of the first run. Only the callers know these. It also depends on the time,
-/// because `number` repeats after a restore, and a task may come without a poll.
+/// Derives the request ID for one of the run's operations. Anyone who has it can complete the operation, so handlers of
+/// other operations must not be able to guess it. It therefore depends on the ID of the task's poll, if any, and on the
+/// start request of the first run, which only the callers know. It also depends on the time, because `number` repeats
+/// after a restore, and a task may come without a poll.
 pub(crate) fn request_id(info: &Info, poll: &str, number: u64, now: Time) -> String {
     let secret = format!("{poll} {} {number} {}", info.start_request_id, now.as_nanos());
     Uuid::new_v5(&info.run_id.0, secret.as_bytes()).to_string()

@@ -1,5 +1,5 @@
-//! The built-in endpoint of every cluster. Its operations are API calls for which workflows have no command.
-//! The server's own workers take them, like requests to the outside.
+//! The built-in Nexus endpoint of every cluster. Its operations are API calls for which workflows have no command. The
+//! server's own workers execute them, as they do external requests.
 
 use everspan_proto::command::ScheduleNexusOperationCommandAttributes;
 use everspan_types::OWN_NAMESPACE;
@@ -8,20 +8,21 @@ use crate::endpoints::Endpoint;
 
 /// Name of the endpoint. Operators cannot create endpoints with such a name.
 pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
-/// Task queue of its operations, in [`OWN_NAMESPACE`].
+/// The task queue of the system endpoint, in [`OWN_NAMESPACE`].
 pub const SYSTEM_QUEUE: &str = "/_sys/operations";
-/// Its only service.
+/// The only service of the system endpoint.
 pub const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// The only operation: a workflow signals another one, and starts it if necessary.
 pub const SIGNAL_WITH_START: &str = "SignalWithStartWorkflowExecution";
 
-/// The destination of its requests.
+/// The destination of requests to the system endpoint.
 #[must_use]
 pub fn system_endpoint() -> Endpoint {
     Endpoint { id: String::new(), namespace: OWN_NAMESPACE, queue: SYSTEM_QUEUE.to_owned() }
 }
 
-/// Checks that the endpoint has the operation of a command. Errors have the text of the Temporal server.
+/// Validates a command that targets the system endpoint, and accepts any other. Errors have the text of the Temporal
+/// server.
 pub(crate) fn check(a: &ScheduleNexusOperationCommandAttributes) -> Result<(), String> {
     if a.endpoint != SYSTEM_ENDPOINT {
         return Ok(());

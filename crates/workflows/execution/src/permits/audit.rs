@@ -1,4 +1,4 @@
-//! A run's side of an audit, which makes gates and runs agree again.
+//! The run's side of a permit audit, which reconciles gates and runs.
 
 use everspan_types::{concurrency::KnownLimits, wire::PERMIT_AUDITS};
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Transaction<'_> {
-    /// Repeats all declarations and the lineage, because one of those messages may be lost.
+    /// Makes this change resend all declarations and the lineage, because one of those messages may have been lost.
     pub fn repeat_declarations(&mut self) {
         for owner in self.state.permits.iter().map(|(owner, _)| *owner).collect::<Vec<_>>() {
             if let Some(own) = self.state.permits.get_mut(&owner) {
@@ -37,7 +37,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Lets a waiter begin again under a new number. A repeated grant would be unsafe: it could cross a yield.
+    /// Releases a waiter's permits, and requests the awaited one again under a new number. Repeating the grant instead
+    /// would be unsafe, because it could race with a yield.
     fn restart_wait(&mut self, gate: &GateId, number: u64) {
         let run_id = self.state.info.run_id;
         let next = Permit::number(self.state.info.transitions, Permit::owner(number));

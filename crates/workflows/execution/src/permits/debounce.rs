@@ -31,8 +31,8 @@ use crate::{
 const IDENTITY: &str = "concurrency-limit";
 
 impl State {
-    /// True for a workflow that a client or a schedule started here, or its retry, whose state shows no sign of having
-    /// begun.
+    /// True if a newer run may replace this one: a client or a schedule started it here, or it retries such a run, and
+    /// its state shows no sign that a worker has started it.
     fn is_replaceable(&self) -> bool {
         let info = &self.info;
         let has_begun = info.previous_started_event_id > 0
@@ -58,13 +58,13 @@ impl State {
             .then(|| scope.workflow_key(&info.workflow_type, &fairness_key, attribute))?
     }
 
-    /// True if a newer run has replaced this one. Runs from before [`REPLACED_RETENTION`] do not know.
+    /// True if a newer run has replaced this one. Always false for runs replaced before [`REPLACED_RETENTION`].
     #[must_use]
     pub fn is_replaced(&self) -> bool {
         self.info.search_attributes.indexed_fields.contains_key(REPLACED_BY)
     }
 
-    /// What [`State::debounce_gates`] should be.
+    /// The gates at which the run should be a candidate: the correct value of [`State::debounce_gates`].
     pub(super) fn needed_debounce_gates(&self, limits: &KnownLimits) -> Vec<GateId> {
         if !self.is_replaceable() {
             return Vec::new();
@@ -118,15 +118,15 @@ impl Transition {
 }
 
 impl Transaction<'_> {
-    /// Announces the run to gates and withdraws it, so that they match its state. This must precede the requests for
-    /// permits: a gate relies on knowing a candidate before it lets that run begin.
+    /// Registers or withdraws the run as a candidate at gates, to match its state. Call it before permits are
+    /// requested: a gate must know a candidate before it lets that run start.
     pub(super) fn settle_debounce(&mut self) {
         let needed = self.state.needed_debounce_gates(self.ctx.concurrency);
         self.messages.extend(self.state.set_debounce_gates(needed));
     }
 
-    /// Takes over the announcements of the next run, so that they reach the gates before this run's releases. A newer
-    /// run that got the permit first would no longer replace a retry.
+    /// Moves the next run's announcements into this change, so that they reach the gates before this run's releases.
+    /// Otherwise a newer run could get the permit first, and would no longer replace the retry.
     pub(crate) fn announce_first(&mut self, next: &mut Transition) {
         self.messages.extend(next.messages.extract_if(.., |message| {
             matches!(message.body, Body::ToGate { call: GateCall::Announce(_), .. })

@@ -16,21 +16,21 @@ use crate::{
     transaction::Transaction,
 };
 
-/// What a new run gets from the previous run of its workflow ID.
+/// The permits and the ancestor data that a new run inherits from the previous run of its workflow ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PassedPermits {
     held: Vec<(GateId, PermitId)>,
     inherited: Vec<GateId>,
     ancestors: Vec<u64>,
     ancestry: Vec<u64>,
-    /// True if the new run goes on with the work of a run that has begun. Its keys are then fixed already.
+    /// True if the new run continues a run that a worker had already started. Its limit keys are then already fixed.
     has_begun: bool,
     /// True if the new run yields the permits unless a worker takes its first task.
     pub(crate) is_provisional: bool,
 }
 
 impl State {
-    /// The permits of the ancestors, for a later run of the same chain.
+    /// What a later run of the same chain inherits about its ancestors and their permits.
     #[must_use]
     pub fn ancestors_permits(&self) -> PassedPermits {
         let passed = PassedPermits { ancestry: self.ancestry.to_vec(), ..PassedPermits::default() };
@@ -39,7 +39,8 @@ impl State {
         PassedPermits { inherited, ancestors, ..passed }
     }
 
-    /// `passed` with the workflow's own permits. Call [`Transaction::forget_passed_permits`] once a successor has them.
+    /// Adds the workflow's own permits to `passed`. Call [`Transaction::forget_passed_permits`] once a successor has
+    /// them.
     #[must_use]
     pub fn with_own_permits(&self, passed: PassedPermits) -> PassedPermits {
         let run_id = self.info.run_id;
@@ -48,7 +49,7 @@ impl State {
         PassedPermits { held: held.collect(), ..passed }
     }
 
-    /// Like [`Self::with_own_permits`], for a reset to a point in this very run.
+    /// All permits and ancestor data to pass on when the workflow is reset to a point in this same run.
     #[must_use]
     pub fn permits_for_own_reset(&self) -> PassedPermits {
         let has_begun = has_started(self, WORKFLOW);
@@ -70,8 +71,8 @@ impl State {
             .is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
     }
 
-    /// Only records the ancestors' gates. For an imported run that has not begun: others use
-    /// [`Transaction::inherit_permits`].
+    /// Records the gates at which ancestors hold permits, without a review. Use it for an imported run that is not
+    /// active yet, and [`Transaction::inherit_permits`] for other runs.
     pub fn set_inherited_permits(&mut self, gates: &[GateId]) {
         let mut own = self.permits.remove(&WORKFLOW).unwrap_or_default();
         own.lost.append(&mut own.inherited);
@@ -79,8 +80,8 @@ impl State {
         self.permits.insert(WORKFLOW, Permits { inherited: gates.to_vec(), ..own });
     }
 
-    /// The messages that divide a part of a permit among the run's children. If it has none, or the part is too small,
-    /// one message releases the part.
+    /// Builds the messages that divide a share of a permit among the run's children. If the run has none, or the share
+    /// is too small, builds one message that returns the share to the gate.
     #[must_use]
     pub fn divide_permit(&self, gate: &GateId, part: PermitPart) -> Vec<Message> {
         let (info, count) = (&self.info, self.children.iter().count() as u64);
@@ -109,7 +110,8 @@ impl State {
         messages.collect()
     }
 
-    /// The permits that the workflow can pass on. A reserved start belongs to this run, so it passes none until then.
+    /// The held permits that the workflow can pass to its next run. Empty while it has a rate limit reservation, which
+    /// belongs to this run.
     fn held_permits(&self) -> impl Iterator<Item = &Permit> {
         let own = self.permits.get(&WORKFLOW).filter(|own| own.reserved.is_empty()).into_iter();
         own.flat_map(|own| &own.permits).filter(|permit| permit.is_held())
@@ -117,7 +119,8 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Drops the workflow's permits without a release, because its successor has them. The run closes in this change.
+    /// Removes the workflow's permits without releasing them, because its successor has them. The run closes in this
+    /// change.
     pub fn forget_passed_permits(&mut self) {
         if let Some(own) = self.state.permits.get_mut(&WORKFLOW)
             && own.reserved.is_empty()
@@ -126,7 +129,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Takes over permits in the first change of a run. Its end releases those that the run does not need.
+    /// Claims the inherited permits in the first change of a new run. The end of the change releases those that the run
+    /// does not need.
     pub(crate) fn take_passed_permits(&mut self, passed: PassedPermits, is_reset: bool) {
         let PassedPermits { held, inherited, ancestors, ancestry, has_begun, is_provisional } =
             passed;
@@ -161,15 +165,15 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records the gates at which the ancestors now hold permits. The workflow gives up its own permits there. If it
-    /// loses one, it claims or requests its own.
+    /// Records the gates at which the ancestors now hold permits, and releases the workflow's own permits there. Where
+    /// the ancestors no longer hold one, the workflow claims or requests its own.
     pub fn inherit_permits(&mut self, gates: &[GateId]) {
         self.state.set_inherited_permits(gates);
         self.review_permits();
     }
 
-    /// Releases the permits of a run that closes by way of its children. So no waiter gets one of those permits before
-    /// the descendants that go on have claimed theirs.
+    /// Releases the permits of a closing run through its children, so that no waiter gets one before the surviving
+    /// descendants have claimed theirs.
     pub(super) fn release_through_children(&mut self) {
         let lends = self.state.permits.get(&WORKFLOW).is_some_and(Permits::is_declared);
         if lends || self.state.children.is_empty() || self.state.held_permits().next().is_none() {
@@ -184,8 +188,8 @@ impl Transaction<'_> {
         self.forget_passed_permits();
     }
 
-    /// Shares the permits again with a child whose start a reset run learns. The child has ignored this run so far,
-    /// since an earlier run started it.
+    /// Resends the lineage and the shared permits to a child when a reset run learns of its start. The child has
+    /// ignored this run's messages so far, because an earlier run started it.
     pub(crate) fn share_permits_after_reset(&mut self, event_id: i64, child: &str, run_id: RunId) {
         let own =
             self.state.permits.get(&WORKFLOW).filter(|own| !own.standing.sent_lineage.is_empty());
@@ -203,8 +207,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Sends children the gates at which this workflow or its ancestors hold permits: to all if those changed, and
-    /// otherwise to the new ones. Such a message follows the child's start.
+    /// Tells children at which gates this workflow or its ancestors hold permits: all children if the gates changed,
+    /// and otherwise only new ones. The message is sent after the child's start.
     pub(super) fn share_permits(&mut self) {
         let state = &*self.state;
         let Some(own) = state.permits.get(&WORKFLOW).filter(|_| !state.children.is_empty()) else {

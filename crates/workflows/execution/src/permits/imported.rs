@@ -1,5 +1,5 @@
-//! The permits of imported runs. What ran on the other server claims its permits as soon as the run is ready. So the
-//! gates can know all holders before the first waiter begins.
+//! The permits of imported runs. Work that was running on the old server claims its permits as soon as the run is
+//! ready, so that gates know all holders before the first waiter starts.
 
 use everspan_proto::{
     common::{Priority, SearchAttributes},
@@ -19,17 +19,20 @@ use crate::{
     },
 };
 
-/// The keys that a workflow had at its first task. Limits count it under these, also if it has changed them since.
+/// The priority and search attributes that a workflow had at its first task. Limits keep counting it under the keys
+/// from these values, even if it has changed them since.
 #[derive(Clone, Debug, Default)]
 pub struct FixedKeys {
     priority: Option<Priority>,
     search_attributes: SearchAttributes,
     is_complete: bool,
-    /// True if no task has completed since a reset. The run may have waited for its permits, so it joins the queue.
+    /// True if no workflow task has completed since a reset. The run may have been waiting for permits, so it queues
+    /// again.
     pub is_reset: bool,
 }
 
-/// Whether the run has completed a workflow task since its last reset, if this event decides that.
+/// True for a completed workflow task, false for a reset, and None for other events. The last such event tells whether
+/// the run has completed a task since its last reset.
 #[must_use]
 pub fn completes_task(event: &HistoryEvent) -> Option<bool> {
     match event.attributes.as_ref()? {
@@ -44,7 +47,7 @@ pub fn completes_task(event: &HistoryEvent) -> Option<bool> {
 }
 
 impl FixedKeys {
-    /// Takes the next events of the history. Returns true once later events cannot matter.
+    /// Updates the keys from the next events of the history. Returns true once later events cannot change them.
     pub fn record(&mut self, events: &[HistoryEvent]) -> bool {
         for attributes in events.iter().filter_map(|event| event.attributes.as_ref()) {
             match attributes {
@@ -75,15 +78,15 @@ impl FixedKeys {
 }
 
 impl State {
-    /// True if the run is open and ready to begin. It then holds permits, but requests none.
+    /// True if the run is an open import that is ready to be activated. It then holds permits, but requests none.
     #[must_use]
     pub fn is_ready_to_begin(&self) -> bool {
         self.info.close_time.is_none()
             && self.import.as_ref().is_some_and(|import| import.stage == ImportStage::Ready)
     }
 
-    /// Claims the missing permits of what a worker has started, if the run is ready to begin. Returns the messages to
-    /// the gates.
+    /// Claims the missing permits of work that was already running, if the imported run is ready. Returns the messages
+    /// to the gates.
     #[must_use]
     pub fn claim_imported_permits(
         &mut self,

@@ -13,13 +13,15 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Most ancestors that a workflow learns unless it waits: the nearest ones. [`super::search`] finds the others.
+/// Maximum number of ancestors, nearest first, that a workflow learns without a search. A queued workflow finds the
+/// others with [`super::search`].
 pub(super) const ANCESTORS_MAX: usize = 32;
-/// Most chains that searches add to a lineage. A whole answer fits, so the next search finds nothing new.
+/// Maximum number of ancestors that searches add to a lineage. A full answer fits, so the next search finds nothing
+/// new.
 const DISTANT_MAX: usize = 2 * ANCESTORS_MAX;
 
 impl Info {
-    /// True if its parent is not the root.
+    /// True if the workflow has a parent that is not the root of its tree.
     #[must_use]
     pub fn has_grandparent(&self) -> bool {
         let both = self.parent.as_ref().zip(self.root.as_ref());
@@ -28,25 +30,27 @@ impl Info {
 }
 
 impl State {
-    /// True if only the runs of its ancestors know them all: see [`State::ancestry`].
+    /// True if the run has a grandparent but no stored [`State::ancestry`], so it must ask its ancestors' runs for it.
     #[must_use]
     pub fn lacks_ancestry(&self) -> bool {
         self.ancestry.is_empty() && self.info.has_grandparent()
     }
 
-    /// See [`crate::gate::Declaration::chain`].
+    /// The fingerprint of this run's chain: see [`crate::gate::Declaration::chain`].
     pub(super) fn chain(&self) -> u64 {
         fingerprint(self.info.first_run_id.0.as_bytes())
     }
 
-    /// See [`State::ancestry`]. It leaves room for the root.
+    /// The [`State::ancestry`] for a new child: this run's chain and its ancestry, truncated to leave room for the
+    /// root.
     pub(crate) fn ancestry_of_child(&self) -> Vec<u64> {
         let all = [self.chain()].into_iter().chain(self.ancestry.iter().copied());
         all.take(ANCESTORS_MAX - 1).collect()
     }
 
-    /// A child's requests for its ancestors. A run forgets them when it closes, and only a parent
-    /// that still waits for it tells it of a later limit.
+    /// Builds the requests by which a child asks its parent and its root for its lineage. It must ask because a run
+    /// forgets its ancestors when it closes, and only a parent that still waits for the child tells it about a new
+    /// limit.
     #[must_use]
     pub fn lineage_requests(&self) -> Vec<Message> {
         let info = &self.info;
@@ -76,8 +80,8 @@ impl State {
         [request(&parent.workflow_id, parent.run_id, &[])].into_iter().chain(to_root).collect()
     }
 
-    /// Requests on behalf of the children, if they can find some ancestors only through this run, since it has no
-    /// ancestry. `known` are those of its ancestors that need no request.
+    /// Builds lineage requests on behalf of the run's children. They are needed if the run has no stored ancestry, so
+    /// that the children can find some ancestors only through it. `known` are the ancestors that need no lookup.
     #[must_use]
     pub fn requests_for_children(&self, known: &[u64]) -> Vec<Message> {
         let info = &self.info;
@@ -107,7 +111,7 @@ impl State {
         requests.collect()
     }
 
-    /// Adds this run to a [`Body::TraceLineage`]. Returns the request to its parent, or else the answer.
+    /// Adds this run to a [`Body::TraceLineage`]. Returns the request to forward to its parent, or the final answer.
     #[must_use]
     pub fn trace_lineage(&self, mut request: Message) -> Option<Message> {
         let Body::TraceLineage { ancestors, asked, .. } = &mut request.body else { return None };
@@ -131,7 +135,7 @@ impl State {
         }
     }
 
-    /// False if this run's chain began after another run of its workflow ID.
+    /// True if this run may be a later run in the chain of `earlier`. False if its chain started after that run.
     pub(super) fn may_follow(&self, earlier: RunId) -> bool {
         let first = self.info.first_run_id;
         let time = |run: RunId| run.0.get_timestamp().map(|time| time.to_unix());
@@ -140,12 +144,13 @@ impl State {
         first != self.info.run_id && times.is_none_or(|(first, earlier)| first <= earlier)
     }
 
-    /// Permits do not cross namespaces.
+    /// The parent, if it is in the same namespace. Permits are not shared across namespaces.
     pub(super) fn parent_in_namespace(&self) -> Option<&Parent> {
         self.info.parent.as_ref().filter(|parent| parent.namespace == self.info.namespace)
     }
 
-    /// Records the ancestors that hold permits. The next change tells the gates. `now` is by the node's clock.
+    /// Records the ancestors that hold permits. The next change declares them to the gates. `now` is by the node's
+    /// clock.
     pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
         self.change_lineage(now, |nearest, _| {
             // A run gets several answers in any order, each with some of them.
@@ -158,7 +163,8 @@ impl State {
         });
     }
 
-    /// `change` gets the nearest ancestors, and the distant ones. Neither kind displaces the other.
+    /// Edits the lineage. `change` receives two lists: the nearest ancestors, and the distant ones that searches found.
+    /// Neither list displaces entries of the other.
     pub(super) fn change_lineage(
         &mut self,
         now: Time,
@@ -182,7 +188,7 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// See [`State::set_ancestors`].
+    /// Records the ancestors from a lineage message: see [`State::set_ancestors`].
     pub fn take_lineage(&mut self, ancestors: &[u64]) {
         let now = self.wall_clock();
         self.state.set_ancestors(ancestors, now);

@@ -13,10 +13,12 @@ use crate::{
     transaction::{Ctx, Transaction},
 };
 
-/// How long after its ticket a workflow returns a gate's only permit, since an earlier ticket may be on its way there.
+/// How long after receiving its ticket a workflow still hands back a gate's only permit, because a request with an
+/// earlier ticket may be on its way to that gate.
 pub(super) const TICKET_REORDER_WINDOW: Duration = Duration::from_millis(250);
 
-/// Puts a ticket behind each start that a limit may count, if there are several. `ctx.now` is by the node's clock.
+/// Inserts a ticket message after each start that a limit may apply to, if there are at least two such starts.
+/// `ctx.now` is by the node's clock.
 pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
     let KnownLimits::Some(all) = ctx.concurrency else { return };
     let is_counted = |message: &Message| {
@@ -51,7 +53,7 @@ pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
 }
 
 impl Transaction<'_> {
-    /// Records the workflow's time in the queue, unless it is in none.
+    /// Records the time that orders the workflow in a gate's queue. Does nothing if it has started, or has no permits.
     pub fn take_ticket(&mut self, time: Time, is_first: bool) {
         let until = self.wall_clock() + TICKET_REORDER_WINDOW;
         if !has_started(self.state, WORKFLOW)

@@ -1,4 +1,5 @@
-//! An attempt also keeps its permits after its run is deleted. Its shard then stores this record in place of the run.
+//! An activity attempt keeps its permits even after its run is deleted. The shard then stores an [`OrphanedAttempt`]
+//! instead of the run.
 //!
 //! To release such a permit early, fail the activity by its workflow ID and activity ID. That request returns
 //! `NOT_FOUND`, but takes effect.
@@ -18,8 +19,8 @@ use crate::{
     },
 };
 
-/// A running attempt of a deleted run. Times are by the node's clock. Only attempts that linger become one, so it
-/// exists since [`everspan_types::wire::PROVISIONAL_PERMITS`].
+/// A running activity attempt of a deleted run. Times are by the node's clock. It exists since
+/// [`everspan_types::wire::PROVISIONAL_PERMITS`], because only then do attempts keep permits after their run closes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanedAttempt {
     pub namespace: NamespaceId,
@@ -29,9 +30,9 @@ pub struct OrphanedAttempt {
     pub activity_id: String,
     pub attempt: AttemptIdentity,
     pub permits: Vec<Permit>,
-    /// When its permits end.
+    /// When the attempt's permits are released.
     pub until: Time,
-    /// The timeout that no heartbeat postpones.
+    /// The attempt's earliest timeout other than the heartbeat timeout. No heartbeat extends `until` beyond it.
     pub deadline: Time,
 }
 
@@ -49,12 +50,12 @@ impl OrphanedAttempt {
         }
     }
 
-    /// Records a heartbeat, whose refusal tells the worker to stop.
+    /// Records a heartbeat. The worker gets an error that tells it to stop, so the permits end after a grace period.
     pub fn take_heartbeat(&mut self, now: Time) {
         self.until = self.deadline.min(now + STOP_GRACE_PERIOD);
     }
 
-    /// The messages that free its permits.
+    /// Builds the messages that release the attempt's permits.
     pub fn releases(&self) -> impl Iterator<Item = Message> {
         self.permits.iter().map(|Permit { gate, number, .. }| {
             let call = GateCall::Release(PermitId { run_id: self.run_id, number: *number });

@@ -26,27 +26,27 @@ use crate::{
     transaction::Ctx,
 };
 
-/// How long a waiter keeps its permits if one is of a later gate. Of two that wait for each other, the other one yields
-/// first.
+/// How long a queued request keeps its other permits if one of them is from a later gate in the order of acquisition.
+/// It is the longer delay, so that if two owners wait for each other, the other one yields first.
 pub(super) const LATER_GATE_YIELD_DELAY: Duration = Duration::from_secs(1);
 
-/// What a workflow or an activity does, as far as permits are concerned.
+/// The state of a workflow or an activity, as far as it affects permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// It needs no permit: it has ended, is paused before its start, or is not due yet.
     Idle,
-    /// Its task may start once it has its permits. The time is by the run's clock.
+    /// Its task may start once it has its permits. `since` is by the run's clock.
     Due { since: Time, attempt: i32 },
     /// A worker has started it.
     Running { attempt: i32 },
 }
 
-/// The next permits of a workflow or an activity, and the messages that lead to them.
+/// The new permit state of a workflow or an activity, and the calls to gates that establish it.
 #[derive(Debug)]
 pub(super) struct PermitPlan<'a> {
     pub(super) state: &'a State,
     pub(super) owner: i64,
-    /// By the node's clock.
+    /// The current time, by the node's clock.
     pub(super) now: Time,
     /// True if all nodes know [`PROVISIONAL_PERMITS`].
     pub(super) declares: bool,
@@ -57,10 +57,10 @@ pub(super) struct PermitPlan<'a> {
 }
 
 impl<'a> PermitPlan<'a> {
-    /// None if the permits of `owner` are right. What runs already claims missing permits only in a review: its gates
-    /// stay the same when its options or search attributes change.
+    /// Plans the permit changes of `owner`. None if its permits are up to date. Running work claims missing permits
+    /// only in a review, so its gates stay the same when its options or search attributes change.
     ///
-    /// `change` is none for a mere check, in which no phase ends and no cohort changes.
+    /// `change` is None for a read-only check, in which no phase expires and no cohort changes.
     pub(super) fn of(
         state: &'a State,
         limits: &KnownLimits,
@@ -103,8 +103,8 @@ impl<'a> PermitPlan<'a> {
         (!is_same).then_some(plan)
     }
 
-    /// The claims at these gates that `owner` lacks, in a run that has not begun here. None unless a worker has started
-    /// it on the other server.
+    /// Plans the claims that `owner` lacks at these gates, in an imported run that is not active yet. None unless a
+    /// worker has started the work on the old server.
     pub(super) fn of_import(state: &'a State, owner: i64, gates: Vec<GateName>) -> Option<Self> {
         let Stage::Running { attempt } = stage_while_open(state, owner) else { return None };
         let next = Permits { attempt, ..state.permits.get(&owner).cloned().unwrap_or_default() };
@@ -202,7 +202,8 @@ impl<'a> PermitPlan<'a> {
         }
     }
 
-    /// Requests the first permit that is missing. A permit that has yielded is missing once nothing else is awaited.
+    /// Requests the first missing permit in `needed`. A yielded permit counts as missing only once no other request is
+    /// pending.
     fn request_next(&mut self, mut needed: Vec<GateId>, limits: Option<&ConcurrencyLimits>) {
         let request = self.pending_request();
         let is_outdated = |r: &PendingRequest| r.priority != request.priority;
@@ -284,7 +285,7 @@ impl<'a> PermitPlan<'a> {
         self.calls.push((permit.gate.clone(), GateCall::Declare(Box::new(declaration))));
     }
 
-    /// Tells the cohort to the gates that this plan has not told yet.
+    /// Declares the new cohort to each gate that this plan has no call for yet.
     fn declare_again(&mut self) {
         let kept = self.next.permits.iter().map(|permit| (permit.clone(), intent_of(permit)));
         let yielded = self.next.standing.yielded.iter().map(|p| (p.clone(), self.yield_intent(p)));
@@ -363,7 +364,7 @@ fn intent_of(permit: &Permit) -> PermitIntent {
     if permit.is_held() { PermitIntent::Hold } else { PermitIntent::Wait }
 }
 
-/// True if a worker has started the workflow or the activity, so that it waits for no permit any more.
+/// True if a worker has started the workflow or the activity, so that it no longer waits for permits.
 pub(super) fn has_started(state: &State, owner: i64) -> bool {
     matches!(stage(state, owner), Stage::Running { .. })
 }

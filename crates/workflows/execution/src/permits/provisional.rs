@@ -33,18 +33,18 @@ use crate::{
 
 /// How long a task keeps its permits while no worker takes it.
 const NO_WORKER_YIELD_DELAY: Duration = Duration::from_secs(1);
-/// That time doubles whenever a worker has waited in vain, up to so many times. So a slow cluster still starts the
-/// task.
+/// Maximum number of times that [`NO_WORKER_YIELD_DELAY`] doubles. It doubles whenever a worker times out waiting for
+/// the permits, so that a slow cluster still starts the task.
 const DOUBLINGS_MAX: u8 = 4;
-/// How long it keeps them after a gate has hurried it. That is enough for a poll that waits.
+/// How long a task keeps its permits after a gate has asked it to hurry. That is enough for a waiting poll to take it.
 const HURRIED_YIELD_DELAY: Duration = Duration::from_millis(20);
-/// How long a waiter keeps the permits of earlier gates.
+/// How long a queued request keeps the permits that it holds at earlier gates.
 const EARLIER_GATE_YIELD_DELAY: Duration = Duration::from_millis(200);
-/// How long a worker waits for the permits that its task has yielded.
+/// How long a worker waits for its task to get back the permits that it yielded.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl State {
-    /// True if the task is offered without its permits. See [`Transaction::confirm_permits`].
+    /// True if the task is offered to workers but has yielded its permits. See [`Transaction::confirm_permits`].
     #[must_use]
     pub fn is_on_standby(&self, task: &TaskRef) -> bool {
         self.permit_phase(task) == Some(PermitPhase::Standby)
@@ -65,7 +65,7 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Asks for the permits of a task on standby, because a worker is ready for it.
+    /// Requests the yielded permits of a task on standby again, because a worker is ready to take it.
     pub fn confirm_permits(&mut self, task: &TaskRef) {
         let until = self.wall_clock() + CONFIRMATION_TIMEOUT;
         let owner = owner_of(task).filter(|_| self.state.is_on_standby(task));
@@ -74,7 +74,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Handles a [`crate::message::Body::Hurry`]. A task for which a worker has waited in vain keeps its time.
+    /// Handles a [`crate::message::Body::Hurry`]: the task will yield its permits sooner. It is ignored if a worker has
+    /// already timed out waiting for this task's permits.
     pub fn hurry_permit(&mut self, number: u64) {
         let owner = Permit::owner(number);
         let is_due = !has_started(self.state, owner);
@@ -87,7 +88,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records a gate's notice that a permit has to wait.
+    /// Handles a gate's notice that a request was queued: sets the time at which the owner yields its other permits.
     pub fn take_queued_notice(&mut self, gate: &GateId, number: u64) {
         let now = self.wall_clock();
         let Some(own) = self.state.waiter_mut(gate, number) else { return };
@@ -104,7 +105,7 @@ impl Transaction<'_> {
 }
 
 impl PermitPlan<'_> {
-    /// Ends a phase whose time is over.
+    /// Moves to the next phase if the deadline of the current one has passed.
     pub(super) fn expire_phase(&mut self) {
         let phase = self.next.standing.phase;
         if phase.deadline().is_none_or(|until| until > self.now) {
@@ -143,7 +144,7 @@ impl PermitPlan<'_> {
         };
     }
 
-    /// Sets the phase that fits the permits of a due task.
+    /// Sets the phase of a task that is due, from the permits that it holds, awaits or has yielded.
     pub(super) fn enter_phase(&mut self, limits: Option<&ConcurrencyLimits>) {
         let keep_for = self.time_to_keep_starts(limits);
         let (now, request, own) = (self.now, self.pending_request(), &mut self.next);

@@ -1,11 +1,10 @@
-//! A run's side of rates. It reports starts to the gates that have reserved them. The grant asks for the report, so the
-//! node's copy of the limits may lag.
+//! The run's side of rate limits. A grant reserves a start, and the run reports to the gate when the work starts. The
+//! grant itself asks for that report, so the node's copy of the limits may be out of date.
 //!
-//! Two exhausted limits are rarely free at the same moment, so one must wait for the other. Work whose turn under a
-//! rate has come keeps that start for one period while it asks again for an earlier permit, and holds no permit
-//! meanwhile. If that is not enough, the earlier limit moves more slowly than the rate. The work then gives the start
-//! up, and keeps the earlier permit for at most one period instead. Either way, the limit that waits is idle for less
-//! than its own cycle.
+//! Two exhausted limits are rarely free at the same time, so one must wait for the other. Work that has a reserved
+//! start keeps it for one period while it requests an earlier permit again, and holds no permit meanwhile. If that is
+//! not enough, the earlier limit is slower than the rate. The work then gives up the reservation, and instead keeps the
+//! earlier permit for at most one period. Either way, the limit that waits is idle for less than its own cycle.
 
 use std::time::Duration;
 
@@ -18,7 +17,8 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Before [`everspan_types::wire::KEPT_STARTS`]: the longest period for which a waiter keeps its earlier permits.
+/// Before [`everspan_types::wire::KEPT_STARTS`]: the longest rate period for which a queued request keeps its earlier
+/// permits.
 const UNKEPT_PERIOD_MAX: Duration = Duration::from_secs(60);
 
 /// The shortest period of a gate's rates.
@@ -46,15 +46,16 @@ impl PermitPlan<'_> {
         }
     }
 
-    /// A gate cancels a reservation when its permit is returned, requested again or released.
+    /// Forgets the reserved starts of permits that were returned, requested again or released, since the gate cancels
+    /// them.
     pub(super) fn drop_canceled_reservations(&mut self) {
         let held = self.next.permits.iter().filter(|permit| permit.is_held());
         let kept = held.chain(&self.next.standing.yielded);
         self.next.reserved.retain(|limit| kept.clone().any(|permit| permit.gate.limit == *limit));
     }
 
-    /// Decides which held permits keep their starts when they yield. The waiter has passed the gate that it awaits
-    /// before it got those of later gates, so it is at the front of that queue.
+    /// Before permits yield, drops their reserved starts, except at gates after `awaited`. The owner passed `awaited`
+    /// before it got those reservations, so it is at the front of that gate's queue.
     pub(super) fn keep_starts_after(&mut self, awaited: &GateId) {
         for Permit { gate, .. } in &self.next.permits {
             if !self.keeps_starts || gate.rank() <= awaited.rank() {
@@ -68,7 +69,8 @@ impl PermitPlan<'_> {
         yielded.filter(|permit| self.next.reserved.contains(&permit.gate.limit))
     }
 
-    /// How long the yielded permits keep their starts. None if they have none, or if another permit has yet to yield.
+    /// How long the yielded permits keep their reserved starts. None if they have none, or if another permit has yet to
+    /// yield.
     pub(super) fn time_to_keep_starts(
         &self,
         limits: Option<&ConcurrencyLimits>,
@@ -87,8 +89,8 @@ impl PermitPlan<'_> {
         }
     }
 
-    /// How long to keep the earlier permits while asking `gate` again for a start that was given up. None if the usual
-    /// time applies.
+    /// How long to keep the earlier permits while requesting a start at `gate` again, after giving up its reservation.
+    /// None if the usual delay applies.
     ///
     /// The waiter is at the front of the queue, so one period is enough. Per-key gates come first, so it never keeps a
     /// shared permit for a key's rate.

@@ -1,4 +1,5 @@
-//! Begins a [`ReleaseRelay`], so that a key at its own limit keeps its priority and its weight at the later gates.
+//! Starts a [`ReleaseRelay`], so that a key that is at its own limit keeps its priority and its weight at the later
+//! gates.
 //!
 //! If a shard on the relay's path has no leader, the remaining permits stay taken until it has one.
 
@@ -6,7 +7,7 @@ use super::plan::PermitPlan;
 use crate::gate::{GateCall, PermitId, PermitPart, ReleaseRelay};
 
 impl PermitPlan<'_> {
-    /// Releases the permits if there are several, and none is awaited.
+    /// Releases the owner's permits through a relay, if it holds several and waits for none.
     pub(super) fn release_by_relay(&mut self) {
         if !self.declares || self.next.permits.len() < 2 || self.next.waiting().is_some() {
             return;

@@ -1,5 +1,5 @@
-//! Finds a waiter's lenders among more ancestors than its lineage holds. Only a workflow that a gate has queued
-//! searches, so depth costs nothing while permits are free.
+//! Searches for ancestors that can lend a permit, beyond those that fit into a workflow's lineage. Only a queued
+//! workflow searches, so deep trees cost nothing while permits are free.
 //!
 //! An imported or restored workflow records only its parent and its root. If the runs that link it to another ancestor
 //! are deleted, it cannot borrow that ancestor's permit, because a guess could exceed the limit. `everspan stuck` then
@@ -15,11 +15,11 @@ use crate::{
     transaction::Transaction,
 };
 
-/// A search ends at this many closed ancestors in a row. A chain of abandoned children may be endless.
+/// A search ends after this many consecutive closed ancestors, because a chain of abandoned children may be endless.
 const CLOSED_IN_ROW_MAX: u8 = 8;
 
 impl Declaration {
-    /// True if its lineage is full, and so may lack a lender.
+    /// True if the list of ancestors is full, so that it may omit one that could lend a permit.
     #[must_use]
     pub fn may_lack_lenders(&self) -> bool {
         self.ancestors.len() >= ANCESTORS_MAX
@@ -27,14 +27,14 @@ impl Declaration {
 }
 
 impl State {
-    /// True if the workflow waits at this gate, and has declared no other cohort since.
+    /// True if the workflow is queued at this gate, and `cohort` is still the one that it last declared.
     #[must_use]
     pub fn waits_in_cohort(&self, gate: &GateId, cohort: u64) -> bool {
         self.permits.get(&WORKFLOW).is_some_and(|own| own.standing.cohort == Some(cohort))
             && self.awaited_permit(WORKFLOW).is_some_and(|permit| permit.gate == *gate)
     }
 
-    /// The request to the parent that begins a search.
+    /// Builds the request to the parent that starts a search. None without a parent in the same namespace.
     #[must_use]
     pub fn ask_for_lenders(&self, gate: &GateId, scope: &ConcurrencyScope) -> Option<Message> {
         let parent = self.parent_in_namespace()?;
@@ -57,7 +57,7 @@ impl State {
         })
     }
 
-    /// Adds this run to a [`LenderRequest`]. Returns the request to the next run, or else the answer.
+    /// Adds this run to a [`LenderRequest`]. Returns the request to forward to the next run, or the final answer.
     #[must_use]
     pub fn pass_lender_request(&self, mut message: Message) -> Option<Message> {
         let Body::LenderSearch(LenderSearch::Question(request)) = &mut message.body else {
@@ -76,7 +76,8 @@ impl State {
         Some(Message { workflow_id: workflow_id.to_owned(), run_id: Some(run_id), ..message })
     }
 
-    /// Returns the run to ask next.
+    /// Adds this run to the request if it may lend a permit. Returns the workflow ID and run to ask next, or None to
+    /// stop.
     fn add_to(&self, request: &mut LenderRequest) -> Option<(&str, RunId)> {
         if let Some(to) = &self.info.reset_to {
             return Some((&self.info.workflow_id, to.run_id));
@@ -98,7 +99,8 @@ impl State {
         Some((&parent.workflow_id, parent.run_id))
     }
 
-    /// Also true before the run has claimed its permit under a new limit, and after it has passed it to its next run.
+    /// True if this run may hold a permit at the gate. That includes the time before it claims one under a new limit,
+    /// and after it has passed the permit to its next run.
     fn may_hold(&self, gate: &GateId, scope: &ConcurrencyScope) -> bool {
         let fairness_key = super::plan::priority(self, WORKFLOW).fairness_key;
         let attribute = |name: &str| self.info.search_attributes.indexed_fields.get(name);
@@ -107,7 +109,7 @@ impl State {
             || self.permits.get(&WORKFLOW).is_some_and(|own| own.all().any(|p| p.gate == *gate))
     }
 
-    /// True if the answer of a search adds to the lineage.
+    /// True if the run is open, and a search result has ancestors that its lineage lacks.
     #[must_use]
     pub fn lacks_lenders(&self, chains: &[u64]) -> bool {
         let known = self.lineage();
@@ -120,7 +122,7 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Records the answer of a search behind the nearest ancestors, and tells the gates.
+    /// Adds a search result to the lineage, after the nearest ancestors. This change then declares it to the gates.
     pub fn take_lenders(&mut self, chains: &[u64]) {
         let now = self.wall_clock();
         self.state.change_lineage(now, |_, distant| {

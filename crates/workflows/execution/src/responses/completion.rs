@@ -18,23 +18,23 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Request ID in the started event of a task that goes out in the response to a completion.
+/// The request ID in the started event of a task that is returned inline, in the response to a completion.
 const INLINE_REQUEST_ID: &str = "request-from-RespondWorkflowTaskCompleted";
-/// Most events that a speculative task may send if it is to leave no trace. The worker would get more of them
-/// again and again. As in the Temporal server.
+/// Maximum number of new events that a speculative task may carry and still be discarded. The worker receives the
+/// events of a discarded task again with the next one. As in the Temporal server.
 const DISCARDED_EVENTS_MAX: i64 = 10;
 
-/// The result of a completion.
+/// The result of completing a workflow task.
 #[derive(Debug, PartialEq)]
 pub struct WorkflowTaskCompletion {
-    /// The response to the worker. Bad commands change the run (the task fails) and are an error to the
-    /// worker.
+    /// The response to the worker. Invalid commands give an error here, although they change the run by failing the
+    /// task.
     pub reply: Result<()>,
     /// True if the response carries a new, started task.
     pub started_next: bool,
     /// Scheduled events of the activities that the response carries. They are recorded as started.
     pub eager: Vec<HistoryEvent>,
-    /// The event to which the worker resets its view of the history, if the task left no trace; 0 otherwise.
+    /// If a speculative task was discarded, the event to which the worker resets its view of the history; otherwise 0.
     pub reset_history_event_id: i64,
 }
 
@@ -272,7 +272,7 @@ impl Transaction<'_> {
         id
     }
 
-    /// True if a completion changes nothing that must be stored.
+    /// True if the task is speculative and its completion changes nothing that must be stored, so it can be discarded.
     fn leaves_no_trace(
         &self,
         task: &WorkflowTask,
@@ -289,7 +289,7 @@ impl Transaction<'_> {
             && request.messages.iter().all(is_rejection)
     }
 
-    /// Removes a completed task that leaves no trace.
+    /// Removes a completed speculative task without writing events.
     fn discard_workflow_task(&mut self) {
         self.state.info.workflow_task = None;
         self.state.info.workflow_task_attempt = 1;

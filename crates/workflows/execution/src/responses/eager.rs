@@ -1,4 +1,4 @@
-//! Activities that a worker gets in the response to its workflow task instead of a poll.
+//! Eager activities, which a worker receives in the response to its workflow task instead of by polling.
 
 use everspan_proto::{history::HistoryEvent, workflowservice::RespondWorkflowTaskCompletedRequest};
 use everspan_types::Poller;
@@ -6,9 +6,8 @@ use everspan_types::Poller;
 use crate::{state::State, transaction::Transaction};
 
 impl Transaction<'_> {
-    /// Records activities as started that a worker gets in the response to its workflow task instead of a
-    /// poll. Returns their scheduled events, without activities that were cancelled since or closed with the
-    /// run.
+    /// Starts the eager activities `ids` on the worker that completed the task. Returns their scheduled events, except
+    /// for activities that were canceled since or closed with the run.
     pub(super) fn start_eagerly(
         &mut self,
         ids: Vec<i64>,

@@ -1,4 +1,4 @@
-//! Workflow tasks that a worker could not do, and responses that are too large.
+//! Workflow tasks that a worker reports as failed, and responses that are too large.
 
 // Workers still send deprecated fields: binary checksums.
 #![allow(deprecated)]
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Transaction<'_> {
-    /// Handles a worker's report that it could not do the task.
+    /// Handles a worker's report that its workflow task failed.
     ///
     /// # Errors
     /// `NOT_FOUND` if the worker no longer has the task.

@@ -25,7 +25,7 @@ pub fn only_pauses(request: &PatchScheduleRequest) -> bool {
 }
 
 impl ScheduleTransaction<'_> {
-    /// Replaces the schedule. Actions that are due by the old one run first.
+    /// Replaces the schedule's definition. Actions that are due under the old definition run first.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the schedule changed after the request's conflict token.
@@ -60,8 +60,8 @@ impl ScheduleTransaction<'_> {
         Ok(())
     }
 
-    /// How long after its time an action may still be due. This is the jitter. It ends before the next time,
-    /// so only the last time matters.
+    /// How long after its nominal time an action may still be pending because of jitter. Jitter never reaches the
+    /// spec's next time, so only the latest time matters.
     pub(super) fn still_due(&self) -> Duration {
         let jitter = self.schedule.definition.spec.as_ref().map(|s| duration(s.jitter.as_ref()));
         let most = jitter.unwrap_or_default() + Duration::from_secs(1);

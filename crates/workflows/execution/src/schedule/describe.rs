@@ -21,12 +21,12 @@ use crate::state::{
 const LISTED_MAX: usize = 5;
 /// Number of calendars and of intervals in a list entry.
 const LISTED_SPECS_MAX: usize = 10;
-/// Search budget for the future times of one list entry. A page has up to a thousand entries. Beyond the
-/// budget, an entry shows fewer times.
+/// Search budget for computing the future times of one list entry. It is small because a page has up to a thousand
+/// entries. Beyond the budget, an entry shows fewer times.
 const LISTED_SEARCH_MAX: u32 = SEARCH_MAX / 1_000;
 /// Most times in one response.
 const TIMES_MAX: usize = 1_000;
-/// Notes of a schedule that stands still.
+/// The notes shown for a schedule that is suspended for a migration.
 const ON_ITS_WAY: &str = "on its way between two servers: everspan import has not finished";
 
 fn schedule_not_found() -> Error {
@@ -36,7 +36,7 @@ fn schedule_not_found() -> Error {
 /// The response to DescribeSchedule.
 ///
 /// # Errors
-/// `NOT_FOUND` if the execution is no schedule.
+/// `NOT_FOUND` if the execution is not a schedule.
 pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
     let schedule = state.schedule.as_deref().ok_or_else(schedule_not_found)?;
     let (info, p) = (&state.info, &schedule.progress);
@@ -56,7 +56,7 @@ pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
     })
 }
 
-/// The state that clients see. A schedule that stands still looks paused.
+/// The state that clients see. A schedule that is suspended for a migration appears paused.
 fn shown_state(schedule: &Schedule) -> ScheduleState {
     let state = schedule.progress.state.clone();
     if !schedule.is_moving() {
@@ -149,7 +149,7 @@ pub fn renew_listed(listed: &mut ScheduleListInfo, namespace: NamespaceId, id: &
     listed.future_action_times = times.into_iter().map(Time::to_proto).collect();
 }
 
-/// True if a list entry contains the whole spec. Lists cut long ones.
+/// True if a list entry contains the whole spec. Long specs are truncated in lists.
 fn is_listed_whole(spec: &api::ScheduleSpec) -> bool {
     let parts = [
         spec.structured_calendar.len(),
@@ -159,12 +159,11 @@ fn is_listed_whole(spec: &api::ScheduleSpec) -> bool {
     parts.iter().all(|count| *count < LISTED_SPECS_MAX)
 }
 
-/// The times of a schedule within a range, with jitter. It does not matter whether an action runs or ran
-/// then.
+/// The times of a schedule within a range, with jitter, whether or not an action ran or will run at them.
 ///
 /// # Errors
-/// `NOT_FOUND` if the execution is no schedule, `INVALID_ARGUMENT` without a range, or if a spec excludes too
-/// many times.
+/// `NOT_FOUND` if the execution is not a schedule; `INVALID_ARGUMENT` without a range, or if the spec excludes too many
+/// times.
 pub fn matching_times(
     state: &State,
     request: &ListScheduleMatchingTimesRequest,
@@ -205,7 +204,7 @@ impl Schedule {
         i64::try_from(bytes).unwrap_or(i64::MAX)
     }
 
-    /// The next actions after `from`, at most `max` and at most as many as the schedule may still take.
+    /// The times of the next actions after `from`: at most `max`, and no more than the schedule's remaining actions.
     fn future(&self, info: &Info, from: Time, max: usize) -> Vec<Timestamp> {
         let p = &self.progress;
         let left = usize::try_from(p.state.remaining_actions).unwrap_or(0);

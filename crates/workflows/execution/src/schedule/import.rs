@@ -7,7 +7,7 @@
 //!                                                    └───────────────────┘
 //! ```
 //!
-//! In each stage but `Begun` the schedule *stands still*: its due actions wait, and clients cannot change it.
+//! In every stage except `Begun` the schedule is *suspended*: its due actions wait, and clients cannot change it.
 
 use everspan_proto::{
     common::WorkflowExecution, history::HistoryEvent, schedule::ScheduleActionResult,
@@ -31,17 +31,17 @@ use crate::{
 /// A step of a schedule's import. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleStep {
-    /// Changes nothing.
+    /// Only reads the schedule.
     Describe,
-    /// Creates a schedule that stands still, or replaces one.
+    /// Creates a suspended schedule from the snapshot, or replaces one.
     Put(Box<ScheduleSnapshot>),
-    /// Lets it act. Names those of its running workflows that have closed since the snapshot.
+    /// Activates the schedule. Lists those of its running workflows that have closed since the snapshot.
     Begin(Vec<ClosedWorkflow>),
-    /// Suspends it, so that it can continue on another server.
+    /// Suspends the schedule, so that it can continue on another server.
     Return,
 }
 
-/// A schedule's workflow that closed while the schedule stood still.
+/// A workflow of a schedule that closed while the schedule was suspended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClosedWorkflow {
     pub workflow_id: String,
@@ -67,10 +67,10 @@ impl ScheduleStep {
 }
 
 impl ScheduleTransaction<'_> {
-    /// Takes all that a snapshot has.
+    /// Replaces the schedule's definition and state with those of a snapshot.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the snapshot does not stand still, has a malformed run ID, or exceeds a limit.
+    /// `INVALID_ARGUMENT` if the snapshot is not of a suspended schedule, has a malformed run ID, or exceeds a limit.
     pub fn put(&mut self, snapshot: &ScheduleSnapshot) -> Result<()> {
         let import = snapshot.import.clone().filter(|import| import.stage != ScheduleStage::Begun);
         let import = import
@@ -88,8 +88,8 @@ impl ScheduleTransaction<'_> {
         Ok(())
     }
 
-    /// Activates a schedule that stands still. The times that passed meanwhile are checked for overlap with the
-    /// workflows that ran then.
+    /// Activates a suspended schedule. For the times that passed meanwhile, the overlap policy applies to the workflows
+    /// that were running then.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the schedule may still act on the other server.
@@ -138,8 +138,8 @@ impl ScheduleTransaction<'_> {
     }
 }
 
-/// The progress in a snapshot. Its actions get numbers after those of `before`, so a late report cannot be mistaken for
-/// theirs.
+/// Builds the schedule's progress from a snapshot. Its actions are numbered after those of `before`, so that a late
+/// report about an earlier action cannot be mistaken for one of them.
 fn progress_of(snapshot: &ScheduleSnapshot, before: &ScheduleProgress) -> Result<ScheduleProgress> {
     let info = &snapshot.info;
     let lengths = [snapshot.buffer.len(), snapshot.backfills.len(), info.running_workflows.len()];

@@ -7,11 +7,11 @@ use crate::state::schedule::{DueAction, StopMode};
 /// What to do with the buffered actions.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct OverlapDecision {
-    /// Start now, even if others run.
+    /// Actions to start now, even if other workflows are running.
     pub(super) overlapping: Vec<DueAction>,
-    /// Start now, since no other runs.
+    /// The action to start now because no other workflow is running.
     pub(super) alone: Option<DueAction>,
-    /// Keep waiting.
+    /// Actions that stay in the buffer.
     pub(super) waiting: Vec<DueAction>,
     /// Number of skipped actions.
     pub(super) skipped: i64,
@@ -19,8 +19,8 @@ pub(super) struct OverlapDecision {
     pub(super) end: StopMode,
 }
 
-/// Applies the policies to the actions in order, as the Temporal server does. That server does not count
-/// actions that a later one replaces.
+/// Applies the overlap policies to the buffered actions in order, as the Temporal server does. Unlike that server, it
+/// counts an action that a later one replaces as skipped.
 pub(super) fn decide(
     buffer: Vec<DueAction>,
     is_running: bool,

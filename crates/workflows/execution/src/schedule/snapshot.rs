@@ -22,7 +22,7 @@ use crate::{
 /// Format version of snapshots and steps in the admin service.
 pub(super) const VERSION: u8 = 1;
 
-/// A schedule at one moment.
+/// A schedule's complete state at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ScheduleSnapshot {
     /// The definition, with the state that clients gave it.
@@ -42,16 +42,17 @@ pub struct ScheduleSnapshot {
     pub buffer: Vec<DueAction>,
     pub backfills: Vec<Backfill>,
     pub last: LastOutcome,
-    /// True if a workflow has not reported its start yet. It is in no other field.
+    /// True if a workflow has not confirmed its start yet. No other field mentions that workflow.
     pub is_starting: bool,
-    /// The moment, by the clock of the schedule's server. For a schedule that stands still, when it stopped.
+    /// When the snapshot was taken, by the clock of the schedule's server. For a suspended schedule, when it was
+    /// suspended.
     pub taken: Time,
-    /// None for a schedule that never moved.
+    /// The migration state. None for a schedule that was never migrated.
     pub import: Option<ScheduleImport>,
 }
 
 impl ScheduleSnapshot {
-    /// The snapshot of a schedule. None if the execution is no schedule.
+    /// Takes a snapshot of a schedule. None if the execution is not a schedule.
     #[must_use]
     pub fn of(state: &State, now: Time) -> Option<Self> {
         let schedule = state.schedule.as_deref()?;
@@ -90,13 +91,13 @@ impl ScheduleSnapshot {
         decode(VERSION, raw)
     }
 
-    /// Whether it is paused, its notes and its remaining actions.
+    /// The schedule's state: whether it is paused, its notes and its remaining actions.
     #[must_use]
     pub fn state(&self) -> ScheduleState {
         self.schedule.state.clone().unwrap_or_default()
     }
 
-    /// The workflow that it starts.
+    /// The workflow that the schedule starts.
     #[must_use]
     pub fn action(&self) -> Option<&NewWorkflowExecutionInfo> {
         match self.schedule.action.as_ref()?.action.as_ref()? {

@@ -25,12 +25,12 @@ use crate::{
     },
 };
 
-/// Most overlapping workflows that start in one change. The next ones follow after [`NEXT_CHANGE_DELAY`].
+/// Maximum number of overlapping workflows that one change starts. The next ones follow after [`NEXT_CHANGE_DELAY`].
 const STARTS_MAX: usize = 100;
-/// Size limit of their start requests, in bytes. All writes of a change form one log entry.
+/// Size limit of all start requests of one change, in bytes, because its writes form one log entry.
 const STARTS_BYTES_MAX: usize = 8 << 20;
 const NEXT_CHANGE_DELAY: Duration = Duration::from_secs(1);
-/// Most times of the spec that one change handles.
+/// Maximum number of due times that one change handles.
 const TIMES_MAX: usize = 10_000;
 
 /// A change to a schedule in progress.
@@ -42,7 +42,7 @@ pub struct ScheduleTransaction<'a> {
     messages: Vec<Message>,
     /// How many overlapping workflows may still start in this change.
     room: usize,
-    /// Part of `room` that buffered actions do not need.
+    /// The part of `room` that is left after the actions already in the buffer.
     starts_left: usize,
     /// Remaining part of [`TIMES_MAX`].
     times_left: usize,
@@ -63,7 +63,7 @@ pub struct ScheduleEffects {
 }
 
 impl<'a> ScheduleTransaction<'a> {
-    /// Begins a change at `now`. None if the execution is no schedule.
+    /// Begins a change at `now`. None if the execution is not a schedule.
     pub fn new(state: &'a mut State, now: Time) -> Option<Self> {
         let schedule = state.schedule.as_deref_mut()?;
         let mut tx = Self {
@@ -81,7 +81,7 @@ impl<'a> ScheduleTransaction<'a> {
         Some(tx)
     }
 
-    /// Computes how many workflows may start, by the current definition.
+    /// Recomputes how many workflows this change may start, from the current definition.
     pub(super) fn measure(&mut self) {
         let schedule = &*self.schedule;
         let overlapping = |start: &&DueAction| schedule.policy(start.policy) == Policy::AllowAll;
@@ -125,13 +125,14 @@ impl<'a> ScheduleTransaction<'a> {
         next.into_iter().chain(more).chain(held).min()
     }
 
-    /// Also buffers due actions that were left for later transactions, since the schedule is about to change.
+    /// Buffers all due actions, including those deferred to later transactions, because the schedule is about to
+    /// change.
     pub(super) fn buffer_times(&mut self) {
         self.starts_left = usize::MAX;
         self.take_times();
     }
 
-    /// Handles the times of the spec up to now. Returns when to continue.
+    /// Buffers an action for each time of the spec up to now. Returns when to run again.
     fn take_times(&mut self) -> Option<Time> {
         if !self.can_act() {
             self.pass_over();
@@ -168,8 +169,8 @@ impl<'a> ScheduleTransaction<'a> {
         }
     }
 
-    /// Skips the actions that are due now. If the jitter of a time is still running, its action starts if the
-    /// schedule is active again by then.
+    /// Skips the actions that are due now. An action that jitter still delays is kept, and starts if the schedule is
+    /// active again by then.
     fn pass_over(&mut self) {
         let since = self.now - self.still_due();
         let progress = &mut self.schedule.progress;
@@ -181,8 +182,8 @@ impl<'a> ScheduleTransaction<'a> {
         }
     }
 
-    /// Handles times of backfills while there is room. Returns when to continue if more are left that need
-    /// not wait for a workflow to end.
+    /// Buffers backfill actions while the buffer has room. Returns when to run again, if more are left that need not
+    /// wait for a workflow to end.
     fn take_backfills(&mut self) -> Option<Time> {
         while !is_half_full(self.schedule.progress.buffer.len()) {
             let backfill = self.schedule.progress.backfills.first()?.clone();
@@ -211,7 +212,8 @@ impl<'a> ScheduleTransaction<'a> {
         None
     }
 
-    /// True if this transaction has done enough. Returns when the next one follows.
+    /// Counts one due time against this transaction's budget. If the budget is used up, returns when the next
+    /// transaction should run.
     fn is_enough(&mut self) -> Option<Time> {
         if self.starts_left == 0 {
             return Some(self.now + NEXT_CHANGE_DELAY);
@@ -223,8 +225,8 @@ impl<'a> ScheduleTransaction<'a> {
         None
     }
 
-    /// The first time of the spec after `after`. If the remaining search budget is too small, returns when to
-    /// search again.
+    /// The first time of the spec after `after`. `which` selects the search budget: 0 for the spec, 1 for backfills. If
+    /// that budget runs out, the error says when to search again.
     fn search(&mut self, which: usize, after: Time) -> Result<Option<DueTime>, Time> {
         let left = &mut self.search_left[which];
         let is_first = *left == SEARCH_MAX;
@@ -243,7 +245,7 @@ impl<'a> ScheduleTransaction<'a> {
         !state.paused && (!state.limited_actions || state.remaining_actions > 0)
     }
 
-    /// Same, and counts one action.
+    /// Like [`Self::can_act`], but also uses up one of the schedule's remaining actions, if they are limited.
     fn use_action(&mut self) -> bool {
         let can_act = self.can_act();
         let progress = &mut self.schedule.progress;
@@ -383,7 +385,7 @@ impl<'a> ScheduleTransaction<'a> {
         self.messages.push(Message { namespace, workflow_id, run_id: None, sender, body });
     }
 
-    /// When an idle schedule is deleted.
+    /// When the schedule is deleted for being idle. None if it is not idle.
     fn idle_until(&self, next: Option<Time>) -> Option<Time> {
         let p = &self.schedule.progress;
         let has_work = !p.buffer.is_empty()
@@ -422,7 +424,7 @@ fn room(schedule: &Schedule) -> usize {
     (STARTS_BYTES_MAX / schedule.definition.encoded_len().max(1)).clamp(1, STARTS_MAX)
 }
 
-/// Backfills may fill half of the buffer. The rest is for the schedule's own times.
+/// True if backfills must wait. They may fill only half of the buffer; the rest is for the schedule's own times.
 fn is_half_full(waiting: usize) -> bool {
     waiting >= BUFFER_MAX / 2
 }

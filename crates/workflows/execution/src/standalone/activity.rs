@@ -101,7 +101,7 @@ pub fn start(
 }
 
 impl State {
-    /// The status in lists. It is paused only if the activity is paused and no worker has it.
+    /// The status that lists show. It is `Paused` only if the activity is paused and no attempt is running.
     #[must_use]
     pub fn activity_status(&self) -> Status {
         let is_waiting = |a: &Activity| a.paused.is_some() && a.started.is_none();

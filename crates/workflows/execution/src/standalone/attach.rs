@@ -1,4 +1,4 @@
-//! Start requests that find a standalone execution open and attach to it.
+//! Attaches conflicting start requests to an open standalone execution.
 
 use everspan_proto::{
     common::{Callback, Link, OnConflictOptions},

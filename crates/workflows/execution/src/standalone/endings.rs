@@ -1,4 +1,4 @@
-//! Clients cancel or terminate a standalone execution. Both calls are idempotent.
+//! Cancellation and termination of standalone executions by clients. Both calls are idempotent.
 
 use everspan_types::{Error, Result};
 

@@ -45,7 +45,7 @@ pub const ATTRIBUTES: [(&str, &str); 3] = [
     ("RequestId", "TemporalNexusRequestId"),
 ];
 
-/// The values of these attributes by stored name; none if the execution is no operation.
+/// The values of [`ATTRIBUTES`] by stored name. Empty if the execution is not a standalone operation.
 pub fn attributes(state: &State) -> impl Iterator<Item = (&'static str, &str)> {
     let values = state.the_operation().map(|o| [&*o.endpoint, &*o.service, &*o.request_id]);
     ATTRIBUTES.into_iter().map(|(_, name)| name).zip(values.into_iter().flatten())

@@ -1,4 +1,4 @@
-//! Tokens of clients that watch an execution.
+//! Long-poll tokens of clients that wait for a standalone execution to change.
 
 use everspan_types::{EnvelopeError, Error, Result, RunId, decode, encode};
 use serde::{Deserialize, Serialize};

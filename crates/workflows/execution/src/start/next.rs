@@ -39,14 +39,14 @@ pub(crate) struct Continuation {
     last_completion_result: Option<Payloads>,
 }
 
-/// True if the close of this run may need its first event.
+/// True if a retry or a cron run may follow this run. Closing it then needs its first event.
 #[must_use]
 pub fn may_repeat(state: &State) -> bool {
     state.is_running()
         && (state.info.retry_policy.is_some() || !state.info.cron_schedule.is_empty())
 }
 
-/// The next run's ID in the form of the closing event.
+/// The value of `new_execution_run_id` in the closing event: the next run's ID, or empty.
 pub(crate) fn next_run_id(next: Option<&Continuation>) -> String {
     next.map(|n| n.run_id.to_string()).unwrap_or_default()
 }
@@ -57,8 +57,8 @@ impl Transaction<'_> {
         RunId::derived(self.wall_clock(), self.state.info.run_id, 0)
     }
 
-    /// The run after a failure: a retry, or else the next cron run. Both get the last result in the chain. Neither
-    /// follows a cancel request, since it would do the canceled work after all.
+    /// Decides what follows a failed run: a retry, or else the next cron run. Both get the last result in the chain.
+    /// Neither follows a cancel request, since it would redo the canceled work.
     pub(crate) fn after_failure(&self, failure: &Failure) -> (RetryState, Option<Continuation>) {
         let info = &self.state.info;
         let state = match &info.retry_policy {
@@ -130,7 +130,7 @@ impl Transaction<'_> {
         self.started_attributes()?.continued_failure.clone()
     }
 
-    /// Starts the run that repeats this one.
+    /// Starts the retry or the next cron run, with the options from this run's first event.
     pub(crate) fn repeat(&mut self, next: Continuation) {
         if next.initiator == Initiator::CronSchedule {
             // A cron schedule never ends, so callers that wait for a result get the one of this run.
@@ -300,7 +300,7 @@ impl Transaction<'_> {
         points
     }
 
-    /// The backoff of the next run. It keeps runs at least [`MIN_INTERVAL`] apart.
+    /// Extends the next run's backoff if needed, so that runs start at least [`MIN_INTERVAL`] apart.
     fn spread(&self, backoff: Duration) -> Duration {
         let info = &self.state.info;
         let began =

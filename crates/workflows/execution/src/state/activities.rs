@@ -27,7 +27,7 @@ impl Activities {
         self.by_event.get(self.events.get(activity_id)?)
     }
 
-    /// Returns the activity of a scheduled event for changes. Its activity ID must stay the same.
+    /// Returns a mutable reference to the activity of a scheduled event. The caller must not change its activity ID.
     pub fn get_mut(&mut self, scheduled_event_id: &i64) -> Option<&mut Activity> {
         self.by_event.get_mut(scheduled_event_id)
     }

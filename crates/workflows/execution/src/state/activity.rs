@@ -24,13 +24,13 @@ pub struct Activity {
     pub activity_type: String,
     /// Its task queue.
     pub task_queue: String,
-    /// Zero means none.
+    /// Schedule-to-close timeout; zero means none.
     pub schedule_to_close: Duration,
-    /// Zero means none.
+    /// Schedule-to-start timeout; zero means none.
     pub schedule_to_start: Duration,
-    /// Zero means none.
+    /// Start-to-close timeout; zero means none.
     pub start_to_close: Duration,
-    /// Zero means none.
+    /// Heartbeat timeout; zero means none.
     pub heartbeat: Duration,
     /// How failures are retried.
     pub retry: RetryPolicy,
@@ -40,13 +40,13 @@ pub struct Activity {
     /// When the current attempt was or will be offered to workers. A reset that changes the timeouts of a running
     /// attempt sets it too, and they count from then.
     pub attempt_scheduled_time: Time,
-    /// From 1.
+    /// Number of the current attempt, from 1.
     pub attempt: i32,
-    /// Number of offers of the activity.
+    /// Incremented for each offer of the activity, so that stale offers can be recognized.
     pub stamp: u32,
     /// Set while the next attempt waits for its backoff.
     pub backoff_until: Option<Time>,
-    /// Set while a worker has it.
+    /// Set while a worker is running an attempt.
     pub started: Option<ActivityStarted>,
     /// Time of the last heartbeat, in any attempt.
     pub last_heartbeat_time: Option<Time>,
@@ -55,7 +55,7 @@ pub struct Activity {
     pub heartbeat_details: Option<Payloads>,
     /// True if the workflow asked to cancel the activity.
     pub cancel_requested: bool,
-    /// The event with that request.
+    /// ID of the event that requested cancellation.
     pub cancel_requested_event_id: i64,
     /// Why the previous attempt failed.
     #[serde(with = "proto_serde::option")]
@@ -64,27 +64,26 @@ pub struct Activity {
     pub last_worker_identity: String,
     /// When the previous attempt ended.
     pub last_attempt_complete_time: Option<Time>,
-    /// True if a worker reported that end. Descriptions show the end only then.
+    /// True if a worker reported the end of the previous attempt. Descriptions show its time only then.
     pub last_attempt_reported: bool,
     /// Priority of its tasks.
     #[serde(with = "proto_serde::option")]
     pub priority: Option<Priority>,
-    /// [`Activity::expiration`] at its last change. Nodes of the first release start no attempt after it;
-    /// nothing else uses it.
+    /// A stored copy of [`Activity::expiration`]. Only nodes of the first release read it: they start no attempt after
+    /// it.
     pub retry_expiration: Option<Time>,
     /// Set while the activity is paused: it is not offered, and only a running attempt can time out.
     pub paused: Option<Pause>,
     /// True if the activity is not offered for an outside reason: the whole run is paused, or a worker is
     /// about to get the activity without a poll.
     pub withheld: bool,
-    /// True if the activity was reset while a worker had it. Heartbeat responses report that until the next
-    /// attempt.
+    /// True if the activity was reset during a running attempt. Heartbeat responses report that until the next attempt.
     pub reset: bool,
     /// True if the next attempt starts without the heartbeat details of this one.
     pub reset_heartbeats: bool,
 }
 
-/// An activity attempt that a worker has.
+/// An activity attempt that a worker is running.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ActivityStarted {
     pub time: Time,
@@ -111,7 +110,7 @@ impl Activity {
         self.retry_expiration = self.expiration();
     }
 
-    /// True if no worker has the activity and it waits for no backoff.
+    /// True if the activity is neither running nor in backoff.
     #[must_use]
     pub fn is_due(&self) -> bool {
         self.started.is_none() && self.backoff_until.is_none()
@@ -123,7 +122,7 @@ impl Activity {
         self.is_due() && self.paused.is_none() && !self.withheld
     }
 
-    /// End of the backoff. None while the activity is paused, since its backoff then has no end.
+    /// When the retry backoff ends. None without a backoff, and while the activity is paused.
     pub(crate) fn backoff_end(&self) -> Option<Time> {
         self.backoff_until.filter(|_| self.paused.is_none())
     }

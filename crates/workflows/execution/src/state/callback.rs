@@ -21,7 +21,7 @@ pub struct CompletionCallback {
     pub attached_by: String,
     /// A `CallbackState`.
     pub state: i32,
-    /// When the receiver answered.
+    /// When the callback succeeded or permanently failed.
     pub complete_time: Option<Time>,
 }
 
@@ -53,9 +53,9 @@ impl CompletionCallback {
 pub struct Delivery {
     /// The update that it waits for; empty for the close of the execution.
     pub update_id: String,
-    /// The event with the result; 0 until then.
+    /// ID of the event with the result to deliver; 0 until the callback fires.
     pub event_id: i64,
-    /// Number of offers of the request.
+    /// Incremented for each offer of the request, so that stale offers can be recognized.
     pub stamp: u32,
     pub request: HandlerRequest,
 }
@@ -66,7 +66,7 @@ impl State {
         self.deliveries.get(&callback).map_or("", |delivery| &delivery.update_id)
     }
 
-    /// Number of callbacks for the close of the execution, and for updates.
+    /// Counts the callbacks: first those that wait for the execution to close, then those that wait for updates.
     pub(crate) fn count_callbacks(&self) -> (usize, usize) {
         let of_updates = self.deliveries.values().filter(|d| !d.update_id.is_empty()).count();
         (self.callbacks.len() - of_updates, of_updates)

@@ -8,7 +8,8 @@ use super::tracked::Entry;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlQueue {
     pub name: String,
-    /// As in the worker's token, like the stamp. A reset of the activity changes its own number.
+    /// The attempt number in the worker's token, like `stamp`. It is stored here because a reset changes the activity's
+    /// own number.
     pub attempt: i32,
     pub stamp: u32,
 }

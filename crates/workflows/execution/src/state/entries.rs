@@ -33,7 +33,7 @@ impl Entry for Permits {
         self.to_bytes()
     }
 
-    /// Uses the node's clock.
+    /// The deadline of the current phase, by the node's clock.
     fn deadline(&self) -> Option<Time> {
         self.standing.phase.deadline()
     }
@@ -50,7 +50,7 @@ impl Entry for UserTimer {
 }
 
 impl Entry for Activity {
-    /// Encodes nothing, since that would copy the heartbeat details.
+    /// Estimates the size without encoding the activity, since that would copy the heartbeat details.
     fn bytes(&self) -> usize {
         let names =
             [&self.activity_id, &self.activity_type, &self.task_queue, &self.last_worker_identity];
@@ -61,7 +61,7 @@ impl Entry for Activity {
             + self.last_failure.as_ref().map_or(0, Message::encoded_len)
     }
 
-    /// For an activity of a workflow, whose timeouts exclude pauses.
+    /// The earliest timeout or end of backoff. Valid only for an activity of a workflow, whose timeouts exclude pauses.
     fn deadline(&self) -> Option<Time> {
         self.timeouts(false).map(|(at, _)| at).chain(self.backoff_end()).min()
     }
@@ -82,7 +82,7 @@ impl Entry for Delivery {
         encode(VERSION, self).len()
     }
 
-    /// Uses the node's clock.
+    /// When the request times out or its backoff ends, by the node's clock.
     fn deadline(&self) -> Option<Time> {
         match self.request.phase {
             Phase::Taken { until, .. } | Phase::BackingOff { until } => Some(until),

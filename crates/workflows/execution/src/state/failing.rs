@@ -1,5 +1,6 @@
-//! The rule for what keeps failing, and the search attribute `EverspanReportedProblems`. With it, lists and new leaders
-//! find the runs that may be stuck. The Temporal server has no such attribute, so only filters know it.
+//! Decides which parts of a run count as persistently failing, and maintains the search attribute
+//! `EverspanReportedProblems`. Lists and new shard leaders use it to find runs that may be stuck. The Temporal server
+//! has no such attribute, so it is available only in filters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,35 +24,36 @@ use crate::convert::{json_string, keyword_list};
 
 /// Name of the search attribute.
 pub const ATTRIBUTE: &str = "EverspanReportedProblems";
-/// The value of runs with an activity that keeps failing.
+/// Attribute value for runs with an activity that keeps failing.
 pub const CATEGORY: &str = "category=ActivityFailed";
-/// The value of runs whose workflow code fails.
+/// Attribute value for runs whose workflow code fails.
 pub const CODE: &str = "category=WorkflowCodeFailed";
-/// The value of runs with a Nexus operation that keeps failing.
+/// Attribute value for runs with a Nexus operation that keeps failing.
 pub const OPERATIONS: &str = "category=NexusOperationFailed";
-/// The value of runs with an attempt that has run for long. They are stuck only if its worker is gone.
+/// Attribute value for runs with a long-running activity attempt. They are stuck only if its worker is gone.
 pub const LONG_ATTEMPTS: &str = "category=LongAttempt";
-/// The value of runs that refuse updates, since too many of theirs do not complete.
+/// Attribute value for runs that reject new updates because too many earlier ones have not completed.
 pub const UPDATES: &str = "category=UpdatesBlocked";
-/// The value of schedules that skip starts behind a workflow.
+/// Attribute value for schedules that skip starts because their last workflow is still running.
 pub const SKIPS: &str = "category=ScheduleSkips";
-/// The value of runs whose history is near a limit.
+/// Attribute value for runs whose history is near a size limit.
 pub const NEAR_LIMIT: &str = "category=NearLimit";
-/// Start of the values that name a type of activity.
+/// Prefix of the attribute values that name a failing activity type.
 pub const TYPE: &str = "activityType=";
-/// Start of the values that name a Nexus operation.
+/// Prefix of the attribute values that name a failing Nexus operation.
 pub const OPERATION: &str = "operation=";
-/// Start of the values that name the worker of a long attempt.
+/// Prefix of the attribute values that name the worker of a long-running attempt.
 pub const WORKER: &str = "worker=";
-/// Most values of each of these three sorts.
+/// Maximum number of activity types in the attribute, and likewise of operations and of workers.
 const NAMES_MAX: usize = 50;
-/// Start of the values with the cause of an error: one for each type, each operation and the code.
+/// Prefix of the attribute values with the cause of an error: one per activity type, per operation, and for the
+/// workflow code.
 pub const ERROR: &str = "error=";
-/// Failures in a row that count however quickly they come.
+/// Number of consecutive failures that counts as persistent, however quickly they occur.
 const FAILURES_MAX: u32 = 5;
-/// How long two to four failures in a row must hold a run up to count.
+/// Two to four consecutive failures count as persistent once they have delayed the run this long.
 const FAILING_TIME_THRESHOLD: Duration = Duration::from_secs(10);
-/// How long an attempt must send heartbeats at least to outweigh the failures before it.
+/// Minimum time for which an attempt must send heartbeats before its activity counts as recovered.
 const RECOVERY_TIME_MIN: Duration = Duration::from_secs(30);
 
 /// True if the running attempt has sent heartbeats for twice the average time between the failures.
@@ -62,18 +64,18 @@ fn has_recovered(activity: &Activity, failures: u32, lost: Duration) -> bool {
     heartbeat.since(started.time) >= RECOVERY_TIME_MIN.max(lost.saturating_mul(2) / failures.max(1))
 }
 
-/// True if this many failures in a row are more than a hiccup. `lost` is the time that they cost.
+/// True if this many consecutive failures count as persistent. `lost` is the time that they cost.
 fn is_lasting(failures: u32, lost: Duration) -> bool {
     failures >= FAILURES_MAX || failures >= 2 && lost >= FAILING_TIME_THRESHOLD
 }
 
 impl Operation {
-    /// Its service and its name.
+    /// The operation's name in the form `service.operation`.
     pub(crate) fn full_name(&self) -> String {
         format!("{}.{}", self.service, self.operation)
     }
 
-    /// Since when its current request keeps failing, if it does.
+    /// When the operation's current request began to fail. None unless it fails persistently.
     pub(crate) fn failing_since(&self) -> Option<Time> {
         let request = self.request()?;
         let failure = request.last_failure.as_ref()?;
@@ -90,12 +92,12 @@ impl Operation {
 }
 
 impl State {
-    /// True if the run is open and not paused. Others are never stuck.
+    /// True if the run is open and not paused. Only such runs can be stuck.
     pub(crate) fn is_active(&self) -> bool {
         self.is_running() && !self.is_paused()
     }
 
-    /// Since when an activity keeps failing, if it does and is not paused.
+    /// When an activity began to fail. None unless it fails persistently and is not paused.
     pub(crate) fn failing_since(&self, activity: &Activity) -> Option<Time> {
         let (since, failures) = self.activity_streak(activity)?;
         // The time between a waiter's failures may have passed in the queue.
@@ -113,7 +115,7 @@ impl State {
         self.code_streak().is_some_and(is_failing) || self.reports_faulty_code()
     }
 
-    /// The types of the activities that keep failing, each with the cause of the first one's error.
+    /// Maps each persistently failing activity type to the error cause of the first such activity.
     pub(crate) fn activity_causes(&self) -> BTreeMap<String, String> {
         let failing = self.activities.values().filter(|a| self.failing_since(a).is_some());
         first_causes(
@@ -121,7 +123,7 @@ impl State {
         )
     }
 
-    /// The same for Nexus operations.
+    /// Maps each persistently failing Nexus operation name to the error cause of the first such operation.
     pub(crate) fn operation_causes(&self) -> BTreeMap<String, String> {
         let failing = self.nexus.values().filter(|o| o.failing_since().is_some());
         first_causes(
@@ -129,7 +131,7 @@ impl State {
         )
     }
 
-    /// The cause of the error in the workflow's code, if that fails.
+    /// The error cause of the workflow's code. None unless the code is failing.
     pub(crate) fn code_cause(&self) -> Option<String> {
         self.is_code_failing().then(|| {
             let summary = self.code_streak().map(|streak| streak.summary.as_str());
@@ -137,7 +139,7 @@ impl State {
         })
     }
 
-    /// True if the attribute has this value.
+    /// True if [`ATTRIBUTE`] contains this value.
     #[must_use]
     pub fn has_problem(&self, value: &str) -> bool {
         let payload = self.info.search_attributes.indexed_fields.get(ATTRIBUTE);
@@ -145,8 +147,9 @@ impl State {
         list.is_some_and(|list| list.contains(&json_string(value)))
     }
 
-    /// Updates the attribute. Call it at the end of each change, before the changed rows are taken. Returns when
-    /// the run must wake because an attempt or a block of updates will have lasted for long, by the node's clock.
+    /// Updates [`ATTRIBUTE`]. Call it at the end of each change, before the changed rows are taken. Returns when to
+    /// wake the run, by the node's clock, because an attempt or blocked updates will then have lasted long enough to
+    /// report.
     pub(crate) fn report_problems(&mut self, now: Time, limits: &Limits) -> Option<Time> {
         let long = limits.unpolled_task_wait_max;
         self.drop_ended_streaks();
@@ -206,8 +209,8 @@ impl State {
         self.schedule.as_ref().map_or(0, |schedule| schedule.progress.skipped)
     }
 
-    /// Updates the streak and the attribute after a change of a schedule. `before` is [`State::skipped_starts`] before
-    /// that change.
+    /// Updates a schedule's streak of skipped starts and [`ATTRIBUTE`] after a change. `before` is
+    /// [`State::skipped_starts`] before that change.
     pub fn report_skips(&mut self, now: Time, before: i64) {
         let running = self.schedule.as_ref().and_then(|s| s.progress.running.first());
         let number = running.map(|workflow| workflow.number);
@@ -251,7 +254,8 @@ impl State {
     }
 }
 
-/// The cause of the first failure under each name. So a run is in one line for each of its failing steps.
+/// Maps each name to the cause of its first failure, so that a run is reported once per failing activity type or
+/// operation.
 fn first_causes<'a, N: Ord + AsRef<str>>(
     failures: impl Iterator<Item = (N, &'a Failure)>,
 ) -> BTreeMap<String, String> {
@@ -265,7 +269,7 @@ fn first_causes<'a, N: Ord + AsRef<str>>(
     named.collect()
 }
 
-/// The worker that has an attempt of the activity.
+/// The identity of the worker that is running an attempt of the activity.
 fn worker(activity: &Activity) -> Option<&str> {
     Some(&activity.started.as_ref()?.identity)
 }

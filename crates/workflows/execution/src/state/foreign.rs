@@ -1,14 +1,15 @@
-//! The namespaces of children, signals and cancel requests that leave the run's own.
+//! The target namespaces of cross-namespace children, signals and cancel requests.
 //!
-//! The command records them, not its event. An imported history names the namespaces of its source, and nobody has
-//! checked that its worker may write to those here. The rows outlast the responses, because a reset needs them.
+//! They are recorded when the command is applied, not derived from its event: an imported history names the namespaces
+//! of its source, and nobody has checked that its worker may write to those here. The rows are kept after the responses
+//! arrive, because a reset needs them.
 
 use everspan_types::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use super::{State, tracked::Entry};
 
-/// Another namespace than the run's. Since [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`].
+/// A namespace other than the run's own. Since [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForeignNamespace {
     pub id: NamespaceId,
@@ -27,13 +28,13 @@ impl State {
         }
     }
 
-    /// True if that is not the run's own namespace.
+    /// True if the event sent its child, signal or cancel request to another namespace.
     #[must_use]
     pub fn is_foreign(&self, initiated_event_id: i64) -> bool {
         self.foreign.contains(&initiated_event_id)
     }
 
-    /// Takes the namespaces of the events that a reset has copied from `base`.
+    /// Copies from `base` the target namespaces of the events that a reset has kept.
     pub(crate) fn inherit_foreign(&mut self, base: &State) {
         let end = self.info.next_event_id;
         for (id, namespace) in base.foreign.iter().take_while(|(id, _)| **id < end) {

@@ -25,13 +25,13 @@ use crate::{proto_serde, retry::RetryPolicy};
 /// Format version of a head row without the details, and of their row.
 const SPLIT: u8 = 3;
 
-/// Divides the fields of [`Info`]. It does not compile unless each is named exactly once.
+/// Splits the fields of [`Info`] into head and details. It does not compile unless each field is named exactly once.
 macro_rules! parts {
     (
         head { $($head:ident: $head_type:ty,)* }
         details { $($(#[$attribute:meta])* $detail:ident: $detail_type:ty,)* }
     ) => {
-        /// The fields of [`Info`] that every head row has: those that steps change, and those that identify the run.
+        /// The fields of [`Info`] that every head row has: those that change often, and those that identify the run.
         #[derive(Debug, Deserialize)]
         pub struct RunHead {
             $(pub $head: $head_type,)*
@@ -178,13 +178,13 @@ impl Info {
     }
 }
 
-/// The content of a run's row of details, if it has one. A comparison with it finds every change, so decisions need
-/// not report theirs.
+/// A copy of the run's stored details row, if it has one. Changes are detected by comparing with it, so the code that
+/// changes a run need not flag them.
 #[derive(Debug, Default)]
 pub struct StoredDetails(Option<Box<RunDetails>>);
 
 impl StoredDetails {
-    /// For a run that was just decoded with this head row.
+    /// Creates the copy for a run that was just decoded from this head row.
     #[must_use]
     pub fn loaded(head: &[u8], info: &Info) -> Self {
         Self(RunHead::is_split(head).then(|| info.to_details()))
@@ -194,7 +194,7 @@ impl StoredDetails {
         self.0.is_some()
     }
 
-    /// The new row, unless the stored one is still right.
+    /// Returns the new details row, and remembers it. None if the stored row is still up to date.
     pub(super) fn update(&mut self, info: &Info) -> Option<Vec<u8>> {
         let is_same = self.0.as_ref().is_some_and(|details| info.has_details(details));
         (!is_same).then(|| encode(SPLIT, &*self.0.insert(info.to_details())))

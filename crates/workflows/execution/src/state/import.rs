@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 use super::{Info, State};
 use crate::convert::{is_mistyped_list, keyword, retype_keyword_list};
 
-/// Namespace division in lists of the runs that have not begun here.
+/// The namespace division that hides runs from ordinary lists while they are being imported.
 pub const DIVISION: &str = "EverspanImport";
 /// The search attribute with the mode of a run that is not live.
 pub const MODE_ATTRIBUTE: &str = "EverspanRunMode";
-/// Its value for [`RunMode::Copy`].
+/// The value of [`MODE_ATTRIBUTE`] for [`RunMode::Copy`].
 pub const INACTIVE_COPY: &str = "InactiveCopy";
-/// The last worker of an imported activity that any worker may have taken.
+/// Placeholder worker identity for an imported activity, if it is unknown whether a worker started it.
 pub(crate) const UNKNOWN_WORKER: &str = "(unknown)";
 
-/// The ID that a run from a file gets if another namespace or workflow has the `usual` one.
+/// The run ID for a run imported from a file, if another namespace or workflow already uses the `usual` one.
 #[must_use]
 pub fn fallback_id(usual: RunId, namespace: &str, workflow_id: &str) -> RunId {
     usual.copy_id(&format!("{}:{namespace}{workflow_id}", namespace.len()))
@@ -32,46 +32,46 @@ pub struct Import {
     pub needs_workflow_task: bool,
 }
 
-/// See the picture at the top of [`crate::import`].
+/// The stage of a run's import. See the diagram at the top of [`crate::import`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportStage {
     Arriving,
     Ready,
     Begun {
         at: Time,
-        /// [`super::Info::next_event_id`] at that moment.
+        /// [`super::Info::next_event_id`] when the run was activated.
         next_event_id: i64,
     },
-    /// A read-only copy. It never begins.
+    /// A read-only copy, which is never activated.
     Copy,
 }
 
-/// What a run does on this server. It follows from the stage of its import.
+/// Whether a run executes on this server. It follows from the stage of its import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {
-    /// It started here, or has begun here after its import.
+    /// The run started here, or was activated here after its import.
     Live,
-    /// It will begin here. Until then, callers that would change it retry.
+    /// The run will be activated here. Until then, callers that try to change it must retry.
     Importing,
-    /// It never begins. Changes fail for good.
+    /// The run is a read-only import. Changes fail permanently.
     Copy,
 }
 
 /// What a mode permits. A run can be read and deleted in every mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunRules {
-    /// True if calls, messages, timers and tasks change it, and if it is archived after its close.
+    /// True if calls, messages, timers and tasks change the run, and if it is archived after it closes.
     pub advances: bool,
-    /// True if ordinary lists show it. Otherwise it is in [`DIVISION`].
+    /// True if ordinary lists show the run. Otherwise it is in [`DIVISION`].
     pub is_listed: bool,
-    /// True if it answers queries.
+    /// True if the run answers queries.
     pub answers_queries: bool,
-    /// True if it is deleted after its retention.
+    /// True if the run is deleted after its retention period.
     pub expires: bool,
 }
 
 impl RunMode {
-    /// The mode's row of the table.
+    /// What this mode permits.
     #[must_use]
     #[inline]
     pub const fn rules(self) -> RunRules {
@@ -85,26 +85,28 @@ impl RunMode {
 }
 
 impl Info {
-    /// True if a list of texts has the type Keyword, as release 0.4.0 imported it. Filters do not find it.
+    /// True if a search attribute holds a list of strings with the type Keyword, as release 0.4.0 imported it. Filters
+    /// do not find such a value.
     #[must_use]
     pub fn has_mistyped_list(&self) -> bool {
         self.search_attributes.indexed_fields.values().any(is_mistyped_list)
     }
 
-    /// Gives such lists the type KeywordList.
+    /// Changes the type of each list that is stored as a Keyword to KeywordList.
     pub fn retype_keyword_lists(&mut self) {
         self.search_attributes.indexed_fields.values_mut().for_each(retype_keyword_list);
     }
 }
 
 impl State {
-    /// True if the run arrived closed, with nothing but its history. Every change here counts a transition, and a
-    /// description brings the other server's count.
+    /// True if the run was imported closed, from its history alone. Its transition count shows this: every change here
+    /// increments it, and an imported description sets it to the old server's count.
     pub(crate) fn has_only_history(&self) -> bool {
         self.info.close_time.is_some() && (self.info.transitions == 0 || self.only_shows_file())
     }
 
-    /// When the retention of a closed run began, by the wall clock. None while the run is open, or on its way here.
+    /// When the retention period of a closed run began, by the wall clock. None while the run is open, or still being
+    /// imported.
     #[must_use]
     pub fn retained_since(&self) -> Option<Time> {
         let closed = self.wall_clock(self.info.close_time?);
@@ -133,8 +135,8 @@ impl State {
             }
     }
 
-    /// True if this run came after another one of its workflow ID. The order is total. Coarse clocks give several
-    /// runs of a chain the same start time.
+    /// True if this run came after `other`, a run of the same workflow ID. The order is total, even if coarse clocks
+    /// give several runs of a chain the same start time.
     #[must_use]
     pub fn is_later_than(&self, other: &Self) -> bool {
         let rank = |Self { info, .. }: &Self| {
@@ -154,14 +156,14 @@ impl State {
         shown.indexed_fields.insert(MODE_ATTRIBUTE.to_owned(), keyword(name));
     }
 
-    /// True for an inactive copy that lists do not show as one.
+    /// True for a read-only import that lacks [`MODE_ATTRIBUTE`], so that lists do not show its mode.
     #[must_use]
     pub fn lacks_mode_index(&self) -> bool {
         self.mode() == RunMode::Copy
             && !self.info.search_attributes.indexed_fields.contains_key(MODE_ATTRIBUTE)
     }
 
-    /// Stores the mode of an inactive copy as a search attribute. So every release derives the same rows of lists.
+    /// Stores the mode of a read-only import as a search attribute, so that every release derives the same index rows.
     pub fn index_mode(&mut self) {
         if self.mode() == RunMode::Copy {
             let fields = &mut self.info.search_attributes.indexed_fields;

@@ -73,7 +73,7 @@ pub struct Info {
     pub memo: Memo,
     #[serde(with = "proto_serde")]
     pub search_attributes: SearchAttributes,
-    /// Summary and details given at the start.
+    /// Summary and details given in the start request.
     #[serde(with = "proto_serde::option")]
     pub user_metadata: Option<UserMetadata>,
     /// Priority of the run's tasks.
@@ -111,9 +111,9 @@ pub struct Info {
     pub worker_version: Option<WorkerVersionStamp>,
     /// The first workflow task that each build of the worker completed.
     pub reset_points: Vec<ResetPoint>,
-    /// True if the workflow tried to close and the server sent it events that it had not seen.
+    /// True if the workflow tried to close, but its task failed because of events that it had not seen.
     pub close_attempted: bool,
-    /// Time in the stored wake-up row of the run.
+    /// The time in the run's stored wake-up row.
     pub wake_at: Option<Time>,
     /// Set while the run is paused.
     pub paused: Option<Pause>,
@@ -213,7 +213,7 @@ pub struct Root {
     pub run_id: String,
 }
 
-/// A point to which a run can be reset: just before a build of the worker touched it.
+/// A point to which a run can be reset: the first workflow task that a worker build completed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResetPoint {
     /// The run that contains the point: this one, or an earlier one of the chain.
@@ -222,10 +222,10 @@ pub struct ResetPoint {
     pub build_id: String,
     /// The worker's binary checksum.
     pub binary_checksum: String,
-    /// The first workflow task that it completed.
+    /// The completed event of the build's first workflow task.
     pub completed_event_id: i64,
     pub time: Time,
-    /// When that run is deleted, if another run followed it.
+    /// When the run that contains the point is deleted. Set only once another run has followed it.
     pub expire_time: Option<Time>,
 }
 
@@ -233,7 +233,7 @@ pub struct ResetPoint {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResetTo {
     pub run_id: RunId,
-    /// First event that differs from this run.
+    /// ID of the first event in which the new run differs from the reset one.
     pub from_event_id: i64,
 }
 

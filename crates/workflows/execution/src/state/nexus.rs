@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{endpoints::Endpoint, proto_serde};
 
-/// Type of the failure of a request that is held back because its target does not answer.
+/// Failure type of a request that is blocked because its target does not respond.
 pub(crate) const UNANSWERED: &str = "NexusTargetUnanswered";
 
 /// An open operation.
@@ -26,11 +26,11 @@ pub struct Operation {
     pub request_id: String,
     /// When it was scheduled.
     pub scheduled_time: Time,
-    /// Zero means none.
+    /// Schedule-to-close timeout; zero means none.
     pub schedule_to_close: Duration,
-    /// Zero means none.
+    /// Schedule-to-start timeout; zero means none.
     pub schedule_to_start: Duration,
-    /// Zero means none.
+    /// Start-to-close timeout; zero means none.
     pub start_to_close: Duration,
     /// When the handler started it asynchronously.
     pub started_time: Option<Time>,
@@ -40,16 +40,16 @@ pub struct Operation {
     pub start: HandlerRequest,
     /// The workflow's cancel request, if any.
     pub cancel: Option<Cancel>,
-    /// Number of offers of requests.
+    /// Incremented for each offer of a request, so that stale offers can be recognized.
     pub stamp: u32,
 }
 
 /// The workflow's request to cancel an operation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cancel {
-    /// Its event.
+    /// ID of the event that requested cancellation.
     pub requested_event_id: i64,
-    /// When the request to the handler became possible: after the start of the operation.
+    /// When the cancel request could first be sent to the handler, which is only after the operation has started.
     pub requested_time: Option<Time>,
     pub request: HandlerRequest,
 }
@@ -62,8 +62,7 @@ pub struct HandlerRequest {
     pub attempt: i32,
     /// When the last attempt ended.
     pub last_attempt_complete_time: Option<Time>,
-    /// Failure of the last attempt, or why the request was held back since: see
-    /// [`crate::nexus::BlockReason`].
+    /// Failure of the last attempt, or why the request has been blocked since: see [`crate::nexus::BlockReason`].
     #[serde(with = "proto_serde::option")]
     pub last_failure: Option<Failure>,
 }
@@ -71,10 +70,10 @@ pub struct HandlerRequest {
 /// Status of a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Not needed yet.
+    /// The request has not been offered to workers yet.
     #[default]
     Resting,
-    /// It waits for a worker.
+    /// The request waits for a worker.
     Offered {
         /// Time of the offer. It determines the position in the queue.
         since: Time,
@@ -82,7 +81,7 @@ pub enum Phase {
         until: Time,
         endpoint: Endpoint,
     },
-    /// A worker has it.
+    /// A worker is handling the request.
     Taken {
         /// Deadline of the answer.
         until: Time,
@@ -93,16 +92,16 @@ pub enum Phase {
         /// The worker's namespace.
         of_worker: NamespaceId,
     },
-    /// It failed or was held back, and is offered again later.
+    /// The request failed or was blocked, and is offered again at `until`.
     BackingOff { until: Time },
-    /// The handler answered it.
+    /// The handler answered the request.
     Succeeded,
-    /// It failed and is not retried.
+    /// The request failed, and is not retried.
     Failed,
 }
 
 impl Operation {
-    /// The next or current request.
+    /// The current request: the start request until the operation has started, then the cancel request, if any.
     #[must_use]
     pub fn request(&self) -> Option<&HandlerRequest> {
         match (self.started_time, &self.cancel) {
@@ -135,7 +134,7 @@ impl Operation {
         .filter_map(|(at, kind)| Some((at?, kind)))
     }
 
-    /// All times at which the operation needs a change.
+    /// The deadlines of the operation and of its current request.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Time> + use<> {
         let request = self.request().and_then(|request| match &request.phase {
             Phase::Offered { until, .. }

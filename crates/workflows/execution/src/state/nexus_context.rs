@@ -1,4 +1,5 @@
-//! The Nexus operation for which a handler started an execution or an update. SDKs choose the codec of payloads by it.
+//! Records the Nexus operation for which a handler started an execution or an update. SDKs use it to choose the payload
+//! codec.
 
 use everspan_proto::{nexus_api::PropagatedSerializationContext, update::Request};
 use serde::{Deserialize, Serialize};

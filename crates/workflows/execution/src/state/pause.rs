@@ -1,4 +1,4 @@
-//! A pause of a run or an activity.
+//! The record of who paused a run or an activity, when and why.
 
 use everspan_types::Time;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Search attribute that lists what is paused in a run.
 pub const ATTRIBUTE: &str = "TemporalPauseInfo";
 
-/// A pause of a run or an activity.
+/// Who paused a run or an activity, when and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
     pub time: Time,

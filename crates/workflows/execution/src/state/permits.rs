@@ -17,7 +17,8 @@ use crate::{
 pub const ATTRIBUTE: &str = "EverspanWaitsFor";
 /// Name of the attribute in descriptions that has a JSON object for each waiter.
 pub const WAITERS: &str = "EverspanWaiters";
-/// Name of the search attribute with the workflow ID of the newer run that replaced this one. Only filters know it.
+/// Name of the search attribute with the workflow ID of the newer run that replaced this one. It is available only in
+/// filters.
 pub const REPLACED_BY: &str = "EverspanReplacedBy";
 /// The key of the workflow's own permits in [`State::permits`].
 pub const WORKFLOW: i64 = 0;
@@ -25,22 +26,22 @@ pub const WORKFLOW: i64 = 0;
 const GATES_MAX: usize = 50;
 /// Most waiters in [`WAITERS`].
 const WAITERS_MAX: usize = 100;
-/// The low bits of a permit's number are its key in [`State::permits`].
+/// Number of low bits in a permit's number that hold its owner's key in [`State::permits`].
 const OWNER_BITS: u32 = 32;
 /// Version of a row without a [`PermitStanding`].
 const PLAIN: u8 = 2;
-/// Version of a row with one.
+/// Version of a row with a [`PermitStanding`].
 const DECLARED: u8 = 3;
 /// Version of a row with [`Permits::reserved`].
 const RESERVED: u8 = 4;
 
-/// A run's record that it has requested or holds a permit.
+/// A permit that a run has requested or holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
     pub gate: GateId,
     /// See [`crate::gate::PermitId::number`].
     pub number: u64,
-    /// None once it holds the permit.
+    /// The pending request. None once the permit is granted.
     pub request: Option<PendingRequest>,
 }
 
@@ -55,36 +56,39 @@ pub struct PendingRequest {
 /// The permits of a workflow, or of an attempt of an activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permits {
-    /// At most one of them waits.
+    /// The held and requested permits. At most one of them is waiting for a grant.
     pub permits: Vec<Permit>,
-    /// The attempt of the activity; 0 for a workflow, or if they belong to no attempt any more.
+    /// The activity attempt that the permits belong to; 0 for a workflow, or if that attempt is over.
     pub attempt: i32,
-    /// When the last wait ended, by the node's clock. The task waits for a worker only since then.
+    /// When the last wait for a permit ended, by the node's clock. The task counts as waiting for a worker only since
+    /// then.
     pub admitted_time: Time,
-    /// The gates at which an ancestor holds a permit. The workflow runs within those permits.
+    /// The gates at which an ancestor holds a permit. The workflow runs under those permits, and needs none of its own
+    /// there.
     pub inherited: Vec<GateId>,
-    /// The gates at which the ancestors gave up their permits, until a change knows whether the workflow needs them.
+    /// The gates at which the ancestors have given up their permits. They are kept until a change has decided whether
+    /// the workflow needs its own.
     pub lost: Vec<GateId>,
     /// The gates that the workflow last sent to its children.
     pub shared: Vec<GateId>,
-    /// True if the previous run passed its permits on. They stay during the delay of the first task.
+    /// True if the previous run passed its permits on to this one, which keeps them while its first task is delayed.
     pub is_successor: bool,
-    /// True from a reset until a worker starts a task. The run has a history, but waits like a new one. A reset within
-    /// an open run that has begun does not set it.
+    /// True from a reset until a worker starts a task: the run has a history, but queues for permits like a new one.
+    /// Not set if the reset point is in an open run that a worker had already started.
     pub is_reset: bool,
     #[serde(skip)]
     pub standing: PermitStanding,
-    /// The numbers of the limits whose gates have reserved a start, and must be told when it happens. The permit may
-    /// have yielded since.
+    /// The numbers of the limits whose gates have reserved a start under a rate limit, and must be told when the work
+    /// starts. The permit may have yielded since.
     #[serde(skip)]
     pub reserved: BTreeSet<u64>,
 }
 
-/// What [`Permits`] has since [`everspan_types::wire::PROVISIONAL_PERMITS`]. Times are by the node's clock.
+/// The fields that [`everspan_types::wire::PROVISIONAL_PERMITS`] added to [`Permits`]. Times are by the node's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitStanding {
     pub phase: PermitPhase,
-    /// The permits that have left their permits to others.
+    /// The permits that were granted, and then given up to others until the work can start.
     pub yielded: Vec<Permit>,
     /// See [`crate::gate::Declaration::cohort`]. None while the gates need a new declaration.
     pub cohort: Option<u64>,
@@ -92,38 +96,39 @@ pub struct PermitStanding {
     pub ancestors: Vec<u64>,
     /// The ancestors that the workflow last sent to its children.
     pub sent_lineage: Vec<u64>,
-    /// The time in the queue of a workflow that was started together with others.
+    /// The time that orders the workflow in a gate's queue, if it was started together with others.
     pub ticket: Option<Time>,
-    /// Until when an earlier ticket may be on its way to the gates.
+    /// Until this time, a request with an earlier ticket may still be on its way to the gates.
     pub contested_until: Option<Time>,
-    /// How often a worker has waited for the permits in vain.
+    /// How often a worker has timed out waiting for the yielded permits.
     pub misses: u8,
 }
 
-/// What the permits of a workflow or an attempt do next by themselves.
+/// The phase of a workflow's or an attempt's permits. It determines what happens to them at the deadline `until`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermitPhase {
-    /// Nothing.
+    /// No deadline is pending.
     #[default]
     Steady,
-    /// One waits, and the others will yield.
+    /// One permit is queued. The held ones yield at the deadline.
     Queued { until: Time },
-    /// All hold their permits, and will yield unless a worker takes the task.
+    /// All permits are held. They yield at the deadline, unless a worker takes the task.
     Offered { until: Time },
-    /// All have yielded, and the task is still offered.
+    /// All permits have yielded, but the task is still offered to workers.
     Standby,
-    /// A worker waits for the permits. The task will leave the backlog unless they come.
+    /// A worker waits for the yielded permits. The task leaves the backlog unless they are granted by the deadline.
     Confirming { until: Time },
-    /// The one that waits has a grant that it must not use, and will join the queue again.
+    /// The waiting permit got a grant that it must not use. At the deadline, it is returned and queues again.
     Returning { until: Time },
-    /// The run has closed while a worker had the attempt. They will end.
+    /// The run has closed while a worker was running the attempt. The permits are released at the deadline.
     Lingering { until: Time },
-    /// Nothing, but [`Self::Offered`] will be short.
+    /// No deadline is pending, but the next [`Self::Offered`] phase will be short.
     Hurried,
-    /// One waits, and the others have yielded. Those that have kept a reserved start will give it up. This phase and
-    /// the next exist since [`everspan_types::wire::KEPT_STARTS`].
+    /// One permit is queued, and the others have yielded. At the deadline, they give up their reserved starts. This
+    /// phase and the next exist since [`everspan_types::wire::KEPT_STARTS`].
     Keeping { until: Time },
-    /// Nothing, but a kept start was given up. The next wait for a rate keeps the earlier permits instead.
+    /// No deadline is pending, but a reserved start was given up. The next wait for a rate limit keeps the earlier
+    /// permits instead.
     Missed,
 }
 
@@ -144,14 +149,14 @@ impl PermitPhase {
 /// Which permits a change checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PermitCheck {
-    /// Those of what it touches.
+    /// Only the permits of the work that the change touches.
     Touched,
-    /// All. What runs already claims permits under the limits that still count.
+    /// All permits. Running work also claims permits under new limits that are still counting it.
     All,
 }
 
 impl Permit {
-    /// The number of a permit that the run's change number `transitions` creates for `owner`.
+    /// Builds the number of a new permit from the run's transition count and its owner's key in [`State::permits`].
     pub(crate) fn number(transitions: i64, owner: i64) -> u64 {
         transitions.unsigned_abs() << OWNER_BITS | owner.unsigned_abs()
     }
@@ -162,7 +167,7 @@ impl Permit {
         i64::from(number as u32)
     }
 
-    /// True if it holds its permit.
+    /// True if the permit has been granted.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.request.is_none()
@@ -176,17 +181,19 @@ impl Permits {
         self.permits.iter().find(|permit| !permit.is_held())
     }
 
-    /// All that their gates know: those that wait, hold or have yielded.
+    /// All permits that their gates know of: waiting, held and yielded.
     pub fn all(&self) -> impl Iterator<Item = &Permit> {
         self.permits.iter().chain(&self.standing.yielded)
     }
 
-    /// True if they follow the rules of [`everspan_types::wire::PROVISIONAL_PERMITS`]. They never go back.
+    /// True if the permits use the declarations of [`everspan_types::wire::PROVISIONAL_PERMITS`]. They never revert to
+    /// the older messages.
     pub(crate) fn is_declared(&self) -> bool {
         self.standing != PermitStanding::default()
     }
 
-    /// See [`State::broken_invariants`].
+    /// True if at most one permit is waiting, and the permits linger exactly if the run is closed. See
+    /// [`State::broken_invariants`].
     pub(crate) fn is_sound(&self, is_closed: bool) -> bool {
         self.permits.iter().filter(|permit| !permit.is_held()).count() <= 1
             && is_closed == matches!(self.standing.phase, PermitPhase::Lingering { .. })
@@ -219,7 +226,7 @@ impl Permits {
         Ok(Self { standing, ..plain })
     }
 
-    /// True if it needs no row.
+    /// True if there is nothing to store, so that no row is needed.
     pub(crate) fn is_empty(&self) -> bool {
         self.all().next().is_none()
             && self.standing.ancestors.is_empty()
@@ -231,13 +238,13 @@ impl Permits {
 }
 
 impl State {
-    /// The permit for which the workflow ([`WORKFLOW`]) or the activity of a scheduled event waits.
+    /// The permit that `owner` waits for. `owner` is [`WORKFLOW`], or an activity's scheduled event ID.
     #[must_use]
     pub fn awaited_permit(&self, owner: i64) -> Option<&Permit> {
         self.permits.get(&owner)?.waiting()
     }
 
-    /// True if the run has this permit, whether it waits or holds its permit.
+    /// True if the run has this permit, whether it is waiting, held or yielded.
     #[must_use]
     pub fn has_permit(&self, gate: &GateId, number: u64) -> bool {
         let own = self.permits.get(&Permit::owner(number));
@@ -246,7 +253,7 @@ impl State {
         })
     }
 
-    /// The permits among which this one waits.
+    /// The permits of the workflow or activity that waits for this permit. None if nothing waits for it.
     pub(crate) fn waiter_mut(&mut self, gate: &GateId, number: u64) -> Option<&mut Permits> {
         let owner = Permit::owner(number);
         self.awaited_permit(owner)
@@ -254,7 +261,7 @@ impl State {
         self.permits.get_mut(&owner)
     }
 
-    /// Since when a task that is due at `due` waits for a worker, by the node's clock. None while it waits for a
+    /// When a task that is due at `due` became available to workers, by the node's clock. None while it waits for a
     /// permit.
     pub(crate) fn admitted_time(&self, owner: i64, due: Time) -> Option<Time> {
         let due = self.wall_clock(due);

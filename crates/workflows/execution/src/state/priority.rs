@@ -28,7 +28,7 @@ impl State {
         (Some(priority.priority_key).filter(|key| *key != 0), fairness_key)
     }
 
-    /// Makes the attributes match the priority.
+    /// Updates the two search attributes to match the execution's priority.
     pub fn index_priority(&mut self) {
         let (priority_key, fairness_key) = self.priority_keys();
         let has_attribute = |name: &String| ATTRIBUTES.contains(&name.as_str());

@@ -10,9 +10,9 @@ use crate::convert::{camel, keyword_list};
 pub const ATTRIBUTE: &str = "TemporalReportedProblems";
 /// Failures in a row after which the attribute is set. This is the Temporal server's default.
 const FAILURES: i32 = 5;
-/// Prefix of the marks that count the failures since the last completed task, up to [`FAILURES`]. The attempt cannot
-/// count them, since each new event makes it 1 again. The marks are stored like [requests](crate::requests), in rows
-/// that all releases read.
+/// Key prefix of the marks that count failures since the last completed task, up to [`FAILURES`]. The attempt number
+/// cannot count them, because each new event resets it to 1. The marks are stored like [requests](crate::requests), in
+/// rows that all releases read.
 const MARK: &str = "failed-workflow-task/";
 
 /// Why a workflow task failed.
@@ -22,7 +22,7 @@ pub(crate) enum Problem {
     TimedOut(TimeoutType),
 }
 
-/// What is no fault of the workflow's code. The server ends such tasks for reasons of its own.
+/// Task failures that are not the fault of the workflow's code: the server ends such tasks for its own reasons.
 pub(super) const HARMLESS: [Problem; 7] = [
     Problem::TimedOut(TimeoutType::ScheduleToStart),
     Problem::Failed(WorkflowTaskFailedCause::UnhandledCommand),
@@ -33,7 +33,7 @@ pub(super) const HARMLESS: [Problem; 7] = [
     Problem::Failed(WorkflowTaskFailedCause::WorkflowPauseRequestedBeforeTaskStarted),
 ];
 
-/// Those of [`HARMLESS`] that new events cause. If they keep happening, the run makes no progress.
+/// The failures in [`HARMLESS`] that new events cause. If they keep happening, the run makes no progress.
 const CAUSED_BY_EVENTS: [Problem; 2] = [
     Problem::Failed(WorkflowTaskFailedCause::UnhandledCommand),
     Problem::Failed(WorkflowTaskFailedCause::ForceCloseCommand),
@@ -63,7 +63,7 @@ impl State {
         }
     }
 
-    /// Sets the attribute after enough failures in a row. The state already has the next attempt's number.
+    /// Sets the search attribute after enough consecutive failures. Call it after the attempt number has advanced.
     pub(crate) fn report_problem(&mut self, problem: Problem) {
         let info = &mut self.info;
         // Failures under an earlier release or on another server left no marks.

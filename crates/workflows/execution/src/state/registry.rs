@@ -41,7 +41,7 @@ pub struct PendingUpdate {
 pub struct Registry {
     pending: BTreeMap<String, PendingUpdate>,
     next_order: u64,
-    /// Updates on the workflow task that was started last.
+    /// IDs of the updates that were sent with the most recently started workflow task.
     outgoing: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ impl Registry {
         pending.request.as_mut().filter(|_| is_alive)
     }
 
-    /// True if no pending update is only in memory.
+    /// True if every pending update is also in the history, so that dropping the run from memory loses none.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.alive().all(|(_, p)| p.request.is_none())
@@ -84,7 +84,7 @@ impl Registry {
         self.alive().map(|(id, p)| 2 * id.len() + bytes(p)).sum()
     }
 
-    /// Pending updates by ID.
+    /// The pending updates that are not aborted, with their IDs.
     pub fn alive(&self) -> impl Iterator<Item = (&String, &PendingUpdate)> {
         self.pending.iter().filter(|(_, p)| !matches!(p.stage, Stage::Aborted { .. }))
     }
@@ -110,8 +110,8 @@ impl Registry {
         self.pending.remove(id)
     }
 
-    /// Adds the due updates to the workflow task that starts now. `resend` includes updates that went out
-    /// before with a failed task.
+    /// Assigns the admitted updates to the workflow task that starts now. `resend` also includes updates that were sent
+    /// with a failed task.
     pub(crate) fn send(&mut self, resend: bool) {
         let mut due: Vec<(u64, &String, &mut PendingUpdate)> = self
             .pending
@@ -129,7 +129,7 @@ impl Registry {
             .collect();
     }
 
-    /// The messages on the workflow task that was started last.
+    /// The update messages to send with the most recently started workflow task.
     #[must_use]
     pub fn messages(&self, started_event_id: i64) -> Vec<Message> {
         self.outgoing

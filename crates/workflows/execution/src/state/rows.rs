@@ -70,15 +70,15 @@ const DETAILS: u8 = 50;
 /// that loading a run skips them.
 const ATTEMPT_ERRORS: u8 = 240;
 
-/// A run keeps one row for its head record up to this many changes and bytes. A second row would cost a run with one
-/// activity or one long timer more than it saves.
+/// A run's head record is split into two rows only beyond this many changes, or this many bytes. For a run with one
+/// activity or one long timer, a second row would cost more than it saves.
 const WHOLE_TRANSITIONS_MAX: i64 = 6;
 const WHOLE_BYTES_MAX: usize = 1 << 10;
 
-/// Length of the part that the shard puts before the key of a row: a byte and the run ID.
+/// Length of the prefix that the shard adds to each row key: one byte and the run ID.
 const SHARD_PART: usize = 17;
 
-/// The key of a row within the run. It has room for what the shard puts before it.
+/// Builds the key of a row within the run, with spare capacity for the shard's prefix.
 pub(super) fn row_key(kind: u8, key: &[u8]) -> Vec<u8> {
     let mut row = Vec::with_capacity(SHARD_PART + 1 + key.len());
     row.push(kind);
@@ -98,8 +98,8 @@ impl State {
         self.add_changed_entries(protocol, vec![head])
     }
 
-    /// Like [`State::take_changed_rows_for`], but an open run may split its head record. It updates `stored`, so
-    /// either write the rows, or load the run again.
+    /// Like [`State::take_changed_rows_for`], but an open run may split its head record. It updates `stored`, so the
+    /// caller must either write the rows or reload the run.
     pub fn take_split_rows(&mut self, protocol: u8, stored: &mut StoredDetails) -> Vec<Row> {
         let whole = if protocol < SPLIT_HEADS || !self.is_running() {
             Some(self.encoded_info(protocol))
@@ -165,8 +165,8 @@ impl State {
         rows
     }
 
-    /// The row for external payloads, if it changed since the last call. Write it only once all nodes can
-    /// read it. Until then, the change waits in memory.
+    /// Appends the row for external payloads, if it changed since the last call. Call it only once all nodes can read
+    /// that row. Until then, the change stays in memory.
     pub fn take_changed_external_payloads(&mut self, rows: &mut Vec<Row>) {
         self.external_payloads.take_changed(EXTERNAL_PAYLOADS, rows);
     }
@@ -226,7 +226,7 @@ impl State {
         vec![IMPORT]
     }
 
-    /// For the row with a run's import state, whether the run is an inactive copy. None for other rows.
+    /// If `row` is the key of a run's import state, returns whether the run is a read-only import. None for other rows.
     #[must_use]
     pub fn is_copy_row(row: &[u8], value: Option<&[u8]>) -> Option<bool> {
         (row == [IMPORT]).then(|| {
@@ -235,7 +235,7 @@ impl State {
         })
     }
 
-    /// Key of the row of the workers that have dropped the run from their caches, within the run.
+    /// Key, within the run, of the row that lists the workers that have evicted the run from their caches.
     #[must_use]
     pub fn clean_caches_row() -> Vec<u8> {
         vec![CLEAN_CACHES]
@@ -253,13 +253,13 @@ impl State {
         vec![INFO]
     }
 
-    /// Key of the rest of a split head record within the run.
+    /// Key, within the run, of the details row of a split head record.
     #[must_use]
     pub fn details_row() -> Vec<u8> {
         vec![DETAILS]
     }
 
-    /// The state as decoded from its rows, without data that is only in memory.
+    /// The state as it would be decoded from its rows, without the data that is only in memory.
     #[must_use]
     pub fn stored(&self) -> State {
         let mut state = State { registry: Registry::default(), ..self.clone() };
@@ -271,7 +271,7 @@ impl State {
     /// Decodes only the head row of a run, its first.
     ///
     /// # Errors
-    /// If the row is damaged, of a newer version, or no head record.
+    /// If the row is damaged, of a newer version, or not a head record.
     pub fn head_of(row: &[u8], value: &[u8]) -> Result<RunHead, EnvelopeError> {
         if row != [INFO] {
             return Err(EnvelopeError::Body("the run's header record is missing".into()));

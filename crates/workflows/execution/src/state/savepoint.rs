@@ -1,6 +1,6 @@
-//! Savepoints: the commands of a completed workflow task apply one by one, but none of them if one is
-//! invalid. The maps of a state only remember changes, so the cost of a savepoint does not depend on the
-//! number of pending items.
+//! Savepoints make the commands of a workflow task atomic: they apply one by one, and all are undone if one is invalid.
+//! The maps of a state record only their changes, so the cost of a savepoint does not depend on the number of pending
+//! items.
 
 use super::State;
 

@@ -22,7 +22,7 @@ pub struct Schedule {
     pub(crate) definition: api::Schedule,
     pub(crate) progress: ScheduleProgress,
     pub(crate) last: LastOutcome,
-    /// None for a schedule that never moved.
+    /// The migration state. None for a schedule that was never migrated.
     pub(crate) origin: Option<ScheduleOrigin>,
     /// The definition's spec; none if this release cannot read it.
     pub(crate) spec: Option<Spec>,
@@ -31,18 +31,18 @@ pub struct Schedule {
     pub(crate) is_origin_stored: bool,
 }
 
-/// What a schedule keeps of its move. Since [`everspan_types::wire::SCHEDULE_IMPORTS`].
+/// What a schedule stores about its migration. Since [`everspan_types::wire::SCHEDULE_IMPORTS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ScheduleOrigin {
     pub(crate) import: ScheduleImport,
     /// Seed of the jitter on the first server.
     pub(crate) seed: String,
-    /// The schedule stood still between these two times. That does not count against the catch-up window.
+    /// The schedule was suspended from `stopped` to `begun`. That time does not count against the catch-up window.
     pub(crate) stopped: Time,
     pub(crate) begun: Time,
 }
 
-/// How far the move of a schedule is.
+/// The progress of a schedule's migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleImport {
     pub stage: ScheduleStage,
@@ -52,21 +52,21 @@ pub struct ScheduleImport {
     pub held_run: String,
 }
 
-/// A stage of a schedule's move. The schedule acts only in `Begun`.
+/// A stage of a schedule's migration. The schedule starts workflows only in `Begun`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScheduleStage {
-    /// The original may still be active.
+    /// The original schedule on the old server may still be active.
     Copied,
     /// The original is paused, but may still start triggered actions and backfills.
     Held,
     /// The original starts nothing.
     Ready,
     Begun,
-    /// It goes back to the other server.
+    /// The schedule is being returned to the old server.
     Returning,
 }
 
-/// The part that changes with every action.
+/// The part of a schedule's state that changes with every action.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ScheduleProgress {
     #[serde(with = "proto_serde")]
@@ -85,7 +85,7 @@ pub(crate) struct ScheduleProgress {
     pub(crate) running: Vec<RunningWorkflow>,
     pub(crate) recent: Vec<RecentAction>,
     pub(crate) actions: i64,
-    /// Number of times that were handled too late.
+    /// Number of due times that missed the catch-up window.
     pub(crate) missed: i64,
     /// Number of actions skipped because another one ran, or because their workflow ID was in use.
     pub(crate) skipped: i64,
@@ -180,7 +180,7 @@ impl Schedule {
         self.progress.wake_at
     }
 
-    /// Bytes that each start of a workflow copies: the action, and the outcome of the last one.
+    /// Size of the data that each workflow start copies: the action, and the last result and failure.
     #[must_use]
     pub fn action_bytes(&self) -> usize {
         self.definition.action.as_ref().map_or(0, prost::Message::encoded_len)
@@ -188,7 +188,7 @@ impl Schedule {
             + self.last.failure.as_ref().map_or(0, prost::Message::encoded_len)
     }
 
-    /// True if the schedule is on its way between two servers.
+    /// True if the schedule is suspended for a migration between two servers.
     #[must_use]
     pub fn is_moving(&self) -> bool {
         self.origin.as_ref().is_some_and(|origin| origin.import.stage != ScheduleStage::Begun)

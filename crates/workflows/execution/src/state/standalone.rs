@@ -28,22 +28,22 @@ pub struct StandaloneActivity {
     pub last_started: Option<Time>,
     /// Number of heartbeats in all attempts.
     pub heartbeats: i64,
-    /// The requests that ended it.
+    /// The cancel and terminate requests that it received.
     pub endings: EndRequests,
     /// A reset that waits until the current attempt ends.
     pub reset: Option<PendingReset>,
 }
 
-/// Who has worked on a standalone activity. Since [`everspan_types::wire::PRINCIPALS`].
+/// The workers of a standalone activity. Since [`everspan_types::wire::PRINCIPALS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityWorkers {
-    /// True if the caller of the start got the first attempt.
+    /// True if the first attempt was started eagerly, by the client that started the activity.
     pub is_first_eager: bool,
     /// The authenticated worker that last took an attempt, or reported on one.
     pub last: Option<Principal>,
 }
 
-/// The effect of a reset after the current attempt.
+/// A reset that takes effect when the current attempt ends.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PendingReset {
     /// The options to restore, from the start request.
@@ -56,7 +56,7 @@ pub struct PendingReset {
 pub struct StandaloneOperation {
     /// Identity of the client that started it.
     pub identity: String,
-    /// The requests that ended it.
+    /// The cancel and terminate requests that it received.
     pub endings: EndRequests,
 }
 
@@ -88,20 +88,20 @@ pub struct EndRequests {
 }
 
 impl State {
-    /// Type of the execution; none for a workflow.
+    /// The kind of standalone execution. None for a workflow.
     #[must_use]
     pub fn kind(&self) -> Option<StandaloneKind> {
         let activity = self.standalone_activity().map(|_| StandaloneKind::Activity);
         activity.or_else(|| self.standalone_operation.as_ref().map(|_| StandaloneKind::Operation))
     }
 
-    /// True if the execution is no workflow.
+    /// True for a standalone activity or a standalone Nexus operation.
     #[must_use]
     pub fn is_standalone(&self) -> bool {
         self.kind().is_some()
     }
 
-    /// The error for a call that does not fit the type or state of this execution.
+    /// The `NOT_FOUND` error for a call that does not fit the type or state of this execution.
     pub(crate) fn not_found_error(&self) -> Error {
         unknown(&self.info.workflow_id)
     }

@@ -21,14 +21,16 @@ use crate::convert::camel;
 /// Key of the streak of workflow tasks. No event has this ID.
 const WORKFLOW_TASKS: i64 = 0;
 
-/// Failures in a row of one activity or of a run's workflow tasks, or the starts that a schedule skipped behind one
-/// workflow. Since [`everspan_types::wire::VERDICTS`]. An open update has one once it has blocked another.
+/// A series of consecutive failures of one activity or of a run's workflow tasks, or of starts that a schedule skipped
+/// while one workflow ran. An open update also has one once it has blocked another update. Since
+/// [`everspan_types::wire::VERDICTS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Streak {
-    /// Time of the first one, by the run's clock.
+    /// Time of the first failure or skip, by the run's clock.
     pub since: Time,
     pub count: u32,
-    /// The last failure that a worker reported for a workflow task. SDKs let further attempts time out in silence.
+    /// The last failure that a worker reported for a workflow task. It is kept because SDKs let later attempts time out
+    /// without a report.
     pub summary: String,
 }
 
@@ -68,7 +70,8 @@ impl State {
         }
     }
 
-    /// The time of an activity's first failure in a row, and their number. Benign failures do not count, and end a row.
+    /// The start time and the length of an activity's current series of failures. A benign failure does not count, and
+    /// ends the series.
     pub(crate) fn activity_streak(&self, activity: &Activity) -> Option<(Time, u32)> {
         let failure = activity.last_failure.as_ref().filter(|_| activity.attempt > 1)?;
         match self.streaks.get(&activity.scheduled_event_id) {
@@ -79,7 +82,7 @@ impl State {
         }
     }
 
-    /// Records a failed attempt that will be retried. Call it before the activity has the next attempt's number.
+    /// Records a failed attempt that will be retried. Call it before the activity's attempt number advances.
     pub(crate) fn record_attempt_failure(&mut self, now: Time, event: i64, failure: &Failure) {
         let Some(activity) = self.activities.get(&event) else { return };
         let (since, count) = self.activity_streak(activity).unwrap_or((now, 0));
@@ -93,7 +96,8 @@ impl State {
         }
     }
 
-    /// The open updates that have blocked another: the event that accepted each, and when it first did.
+    /// The open updates that have blocked another update: for each, its accepted event ID and when it first blocked
+    /// one.
     pub(crate) fn blocking_updates(&self) -> impl Iterator<Item = (i64, Time)> {
         let open = self.updates.unfinished().filter(|update| update.is_open());
         open.filter_map(|u| {

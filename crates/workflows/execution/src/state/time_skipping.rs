@@ -21,7 +21,7 @@ pub struct TimeSkipping {
     pub config: Option<TimeSkippingConfig>,
     /// End of the fast-forward, by the run's clock.
     pub target: Option<Time>,
-    /// True if the clock reached that time.
+    /// True if the run's clock has reached `target`.
     pub is_reached: bool,
     /// Number of skips since the config was set, including earlier runs of the chain.
     pub skips: i32,
@@ -90,7 +90,7 @@ impl State {
     }
 }
 
-/// How far an inherited clock is ahead.
+/// The skipped time that a run inherits from its parent or its previous run.
 pub(crate) fn skipped_before(passed_on: Option<&TimeSkippingStatePropagation>) -> Duration {
     duration(passed_on.and_then(|from| from.initial_skipped_duration.as_ref()))
 }

@@ -61,28 +61,28 @@ impl<T: Default + PartialEq + Serialize> TrackedValue<T> {
 
 /// An entry of a [`Tracked`] map.
 pub trait Entry: Clone + Serialize {
-    /// The value of its row.
+    /// Encodes the entry as the value of its row.
     fn to_row(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
 
-    /// The next time at which the entry needs a change.
+    /// The entry's next deadline, if it has one.
     fn deadline(&self) -> Option<Time> {
         None
     }
 
-    /// True if the entry is still at work, in a map that also keeps the finished ones.
+    /// True if the entry is still in progress. Only maps that also keep finished entries need it.
     fn is_unfinished(&self) -> bool {
         false
     }
 
-    /// What the entry adds to [`State::bytes`](super::State::bytes).
+    /// The size that the entry adds to [`State::bytes`](super::State::bytes).
     fn bytes(&self) -> usize {
         0
     }
 }
 
-/// An ordered map that knows its touched keys.
+/// An ordered map that tracks which keys changed since the last write.
 #[derive(Clone, Debug)]
 pub struct Tracked<K, V> {
     /// Boxed, since a map reserves room for eleven entries at once, and most runs have one or none.
@@ -92,10 +92,11 @@ pub struct Tracked<K, V> {
     has_savepoint: bool,
 }
 
-/// What a [`Tracked`] map knows about its entries.
+/// The change tracking and the indexes of a [`Tracked`] map.
 #[derive(Clone, Debug)]
 struct EntryIndex<K, V> {
-    /// True for keys that have a row. An entry that came and went since the last write has none.
+    /// The keys that changed since the last write, each with whether it has a stored row. An entry that was added and
+    /// removed since then has none.
     touched: BTreeMap<K, bool>,
     /// Deadlines of the untouched entries.
     deadlines: Deadlines<K>,
@@ -147,7 +148,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         self.entries.get(key).map(Box::as_ref)
     }
 
-    /// Marks an entry as changed, before the change.
+    /// Marks an entry as changed. Call it before the change.
     fn touch(&mut self, key: &K) {
         let index = self.index.get_or_insert_default();
         let was_touched = index.touched.contains_key(key);
@@ -163,7 +164,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         }
     }
 
-    /// Returns the entry under `key` for changes.
+    /// Returns a mutable reference to the entry under `key`, and marks it as changed.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         if self.entries.contains_key(key) {
             self.touch(key);
@@ -330,7 +331,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         }
     }
 
-    /// Starts to remember changes.
+    /// Sets a savepoint: from now on, the old values of changed entries are kept for a rollback.
     pub(crate) fn set_savepoint(&mut self) {
         self.release_savepoint();
         self.has_savepoint = true;

@@ -40,7 +40,7 @@ impl UpdateRecord {
 }
 
 impl State {
-    /// Adds the updates that history admitted to the registry, after the rows were read.
+    /// Rebuilds the registry from the updates that the history records as admitted. Call it after loading the rows.
     pub(crate) fn restore_registry(&mut self) {
         let admitted = self.updates.iter().filter(|(_, u)| !u.is_accepted());
         let ids: Vec<String> = admitted.map(|(id, _)| id.clone()).collect();

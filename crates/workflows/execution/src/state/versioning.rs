@@ -34,9 +34,9 @@ pub const ATTRIBUTES: [&str; 4] = [ATTRIBUTE, DEPLOYMENT, VERSION, USED];
 /// A version that a caller sets for a run. It overrides what the workers report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pin {
-    /// Until the caller changes it.
+    /// The run stays on this version until the caller changes the override.
     Lasting(Version),
-    /// Until the run has completed a workflow task.
+    /// The run uses this version until it has completed one workflow task.
     Once(Version),
 }
 
@@ -50,8 +50,8 @@ impl Pin {
     }
 }
 
-/// A notice that the tasks of a pinned run would go to another version if it were not pinned. The workers got
-/// it, or the caller declined it.
+/// A notice that a pinned run would move to another version if it were not pinned. It was either sent to the workers,
+/// or declined by a previous run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// The other version; none for workers without a version.
@@ -83,12 +83,12 @@ pub struct Versioning {
     pub initial: i32,
     /// The last notice that the workers got.
     pub notified: Option<Notice>,
-    /// The last notice that the previous run did not follow.
+    /// The last notice that the previous run received without upgrading.
     pub declined: Option<Notice>,
-    /// All versions that completed a task of the run, latest last, in the form of lists.
+    /// All versions that completed a task of the run, latest last, formatted as in the search attribute.
     pub used: Vec<String>,
-    /// Task queues for activities that the run's version does not poll. Their tasks go to the current version
-    /// there.
+    /// The activity task queues that the run's version does not poll. Tasks on those queues go to their current
+    /// version.
     pub elsewhere: BTreeSet<String>,
 }
 
@@ -118,7 +118,7 @@ pub struct InheritedVersion {
     /// Set if the run starts on the current version: the version that it comes from, the revision of the
     /// routing for it, and how the first task finds its version, a `ContinueAsNewVersioningBehavior`.
     pub auto_upgrade: Option<(Version, i64, i32)>,
-    /// The last notice that the previous run did not follow.
+    /// The last notice that the previous run received without upgrading.
     pub declined: Option<Notice>,
 }
 
@@ -143,8 +143,8 @@ impl InheritedVersion {
 }
 
 impl State {
-    /// The current behavior. A transition takes precedence over an override, and that over the workers'
-    /// behavior.
+    /// The effective versioning behavior. A transition takes precedence over an override, and an override over the
+    /// behavior that workers report.
     #[must_use]
     pub fn behavior(&self) -> Behavior {
         let versioning = &*self.versioning;
@@ -170,7 +170,7 @@ impl State {
         versioning.version.as_ref().filter(|_| self.behavior() != Behavior::Unspecified)
     }
 
-    /// True if the run uses the version that completed its last workflow task, and moves nowhere else.
+    /// True if the run uses the version that completed its last workflow task, and no transition is in progress.
     pub(crate) fn is_settled(&self) -> bool {
         let versioning = &*self.versioning;
         versioning.transition.is_none() && self.version() == versioning.version.as_ref()
@@ -187,7 +187,7 @@ impl State {
         self.version().filter(|_| self.behavior() == Behavior::Pinned)
     }
 
-    /// The queue of the run's workflow tasks, by its plain name.
+    /// The run's workflow task queue, without a version in its name.
     #[must_use]
     pub fn workflow_queue(&self) -> QueueKey {
         QueueKey {
@@ -203,8 +203,8 @@ impl State {
         self.queue_of(&self.info.task_queue, false)
     }
 
-    /// True if the next workflow task goes to the ramping version, whatever its percentage. This holds for a
-    /// first task if the previous run asked for it.
+    /// True if the next workflow task goes to the ramping version, whatever its percentage. That applies to a first
+    /// task if the previous run asked for it.
     #[must_use]
     pub fn ramps(&self) -> bool {
         self.info.previous_started_event_id == 0
@@ -212,7 +212,8 @@ impl State {
             && self.pinned().is_none()
     }
 
-    /// Name of the queue where a task for the plain queue `queue` waits.
+    /// The name of the queue in which a task for `queue` waits: that of the pinned version if it applies, or else
+    /// `queue` itself.
     pub(crate) fn queue_of(&self, queue: &str, is_activity: bool) -> String {
         match self.pinned() {
             Some(version) if !is_activity || !self.versioning.elsewhere.contains(queue) => {
@@ -222,7 +223,7 @@ impl State {
         }
     }
 
-    /// The current override in the form of events.
+    /// The current versioning override in its protobuf form.
     pub(crate) fn versioning_override(&self) -> Option<VersioningOverride> {
         if self.info.is_auto_upgrade {
             return Some(auto_upgrade());
@@ -231,7 +232,7 @@ impl State {
     }
 }
 
-/// An override to the current version, in the form of the API.
+/// Builds the protobuf override that makes a run auto-upgrade.
 #[must_use]
 pub fn auto_upgrade() -> VersioningOverride {
     VersioningOverride { r#override: Some(Override::AutoUpgrade(true)), ..Default::default() }

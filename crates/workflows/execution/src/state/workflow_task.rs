@@ -17,8 +17,8 @@ pub struct WorkflowTask {
     pub started_event_id: i64,
     /// From 1; above 1 the task is transient.
     pub attempt: i32,
-    /// [`super::Info::workflow_task_stamp`] while the task waits. From its start on, it uniquely identifies
-    /// that start, and tokens carry it.
+    /// While the task waits, this is [`super::Info::workflow_task_stamp`]. Once it has started, it uniquely identifies
+    /// that start, and task tokens carry it.
     pub stamp: u32,
     /// When this task was scheduled.
     pub scheduled_time: Time,
@@ -36,7 +36,7 @@ pub struct WorkflowTask {
     pub is_sticky: bool,
     /// Request ID of the poll that took it.
     pub request_id: String,
-    /// Who took it.
+    /// Identity of the worker that took the task.
     pub identity: String,
     /// Worker version stamp of the poll that took it.
     #[serde(with = "proto_serde::option")]
@@ -47,7 +47,7 @@ pub struct WorkflowTask {
     pub suggest_continue_as_new: Vec<i32>,
     /// True if the task only carries updates and has no event and no row; see `speculative`.
     pub is_speculative: bool,
-    /// True if the task was scheduled for updates. It may not wait long on any queue.
+    /// True if the task was scheduled to deliver updates. It then has a short schedule-to-start timeout on any queue.
     pub is_for_update: bool,
 }
 

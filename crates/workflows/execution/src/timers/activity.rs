@@ -8,7 +8,7 @@ use crate::{
     transaction::Transaction,
 };
 
-/// The next deadline of an activity.
+/// The earliest timeout or end of backoff among the run's activities.
 pub(super) fn deadline(state: &State) -> Option<Time> {
     match state.the_activity() {
         // Its timeouts include pauses.
@@ -79,8 +79,8 @@ impl Transaction<'_> {
     }
 }
 
-/// Order of two timeouts at the same time. An eager activity starts at the time when it is scheduled. In the
-/// Temporal server it starts a little later, so the timeouts that count from its scheduling end first.
+/// Orders timeouts that expire at the same time. Here, an eager activity starts exactly when it is scheduled. In the
+/// Temporal server it starts a little later, so the timeouts that count from its scheduling expire first.
 const fn rank(kind: TimeoutType) -> u8 {
     match kind {
         TimeoutType::ScheduleToStart => 0,

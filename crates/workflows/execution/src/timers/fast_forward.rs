@@ -10,7 +10,7 @@ pub(super) fn deadline(state: &State) -> Option<Time> {
 }
 
 impl Transaction<'_> {
-    /// Ends time skipping once the clock reaches the end of the fast-forward without a skip.
+    /// Ends time skipping if the run's clock has reached the end of the fast-forward in real time, without a skip.
     pub(super) fn wake_fast_forward(&mut self) {
         let target = self.state.time_skipping.pending_target();
         if target.is_some_and(|at| at <= self.ctx.now) {

@@ -5,7 +5,7 @@ use everspan_types::Time;
 
 use crate::{state::State, transaction::Transaction};
 
-/// The timeout of the current task, or the time of the first one.
+/// When the current workflow task times out, or when the delayed first task is due.
 pub(super) fn deadline(state: &State) -> Option<Time> {
     let info = &state.info;
     // The replica that has the run in memory watches the timeout of a speculative task.

@@ -38,8 +38,8 @@ impl Transaction<'_> {
     }
 }
 
-/// The callback number of a task; none for an operation's task. Event IDs start at 1, so negative ones stand
-/// for callbacks.
+/// Decodes a task's event ID as a callback number. Event IDs start at 1, so negative ones stand for callbacks. None for
+/// the task of an operation.
 #[must_use]
 pub fn callback_of(scheduled_event_id: i64) -> Option<u64> {
     u64::try_from(-1 - scheduled_event_id).ok()
@@ -87,8 +87,8 @@ pub(crate) fn url_of(state: &State, n: u64) -> Option<Url> {
     Url::parse(state.callbacks.get(&n)?.url()).ok()
 }
 
-/// Fairness key for a request that an older release offered without a target name. It identifies the
-/// request's row in the backlog.
+/// The callback's host, which is the fairness key of a request that an older release offered without a target ID. It is
+/// needed to find the request's row in the backlog.
 fn host_of(state: &State, n: u64) -> String {
     let url = url_of(state, n);
     let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();

@@ -15,7 +15,7 @@ pub struct PendingTask {
     pub sequence: u64,
     /// The task within the run.
     pub task: TaskRef,
-    /// Orders the queue together with the time.
+    /// The priority, which orders the queue together with `sequence`.
     pub priority: Priority,
     /// True if this is a worker's sticky queue.
     pub sticky: bool,
@@ -27,6 +27,6 @@ pub enum TaskChange {
     Add(PendingTask),
     /// A worker took the task, or the run no longer needs it.
     Remove(PendingTask),
-    /// Stores a task that a soft change offered only in memory.
+    /// Stores the row of a task that an earlier change offered only in memory.
     Keep(PendingTask),
 }

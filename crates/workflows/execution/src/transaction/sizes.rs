@@ -15,10 +15,10 @@ use prost::Message;
 use super::Transaction;
 use crate::state::State;
 
-/// Temporal's text for a limit that a run exceeds, and the figures.
+/// An exceeded size limit: Temporal's error text, and the size and the limit.
 type ExceededRunSize = (&'static str, ExceededSize);
 
-/// The limit that a history and a state of so many bytes exceed.
+/// Returns the limit that a history of `history` bytes or a state of `state` bytes exceeds, if any.
 fn exceeded_bytes(limits: &Limits, history: i64, state: usize) -> Option<ExceededRunSize> {
     let of_state = || ExceededSize::of_payload(state, limits.state_bytes_max);
     match ExceededSize::of_history(SizeKind::HistoryBytes, history, limits.history_bytes_max) {
@@ -61,7 +61,7 @@ impl State {
         )
     }
 
-    /// The size that counts against the limit of the state. It is exact only near that limit.
+    /// The size that counts against `limits.state_bytes_max`. It is exact only near that limit.
     pub(crate) fn limited_bytes(&self, limits: &Limits) -> usize {
         match self.bytes() {
             _ if self.is_standalone() => 0,
@@ -70,7 +70,8 @@ impl State {
         }
     }
 
-    /// What the server records of attempts. The workflow cannot shorten that, so it never terminates the run.
+    /// Size of the data that the server records about attempts, such as failures. The workflow cannot reduce it, so it
+    /// does not count toward terminating the run.
     fn attempt_bytes(&self) -> usize {
         let size = |failure: &Option<Failure>| failure.as_ref().map_or(0, Message::encoded_len);
         let activities =
@@ -83,17 +84,18 @@ impl State {
     }
 }
 
-/// How far a change is with the check of the run's sizes.
+/// Whether a change has checked the run's size limits yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SizeCheck {
-    /// The end of the change checks them. It has the size of the state before the change.
+    /// Not checked yet: the end of the change does it. Holds the size of the state before the change.
     Due(usize),
-    /// Has the reason to terminate the run, if there is one.
+    /// Already checked. Holds the reason to terminate the run, if any.
     Done(Option<ExceededRunSize>),
 }
 
 impl Transaction<'_> {
-    /// Checks a child or the next run. A run that is too large already may pass its memo on.
+    /// Checks the input and memo sizes of a child or of the next run. A run that already exceeds the state limit may
+    /// pass its memo on.
     pub(crate) fn check_start_sizes(
         &self,
         input: Option<&Payloads>,
@@ -110,8 +112,8 @@ impl Transaction<'_> {
         )
     }
 
-    /// Checks the sizes before a signal is recorded. If it does not fit, the end of the change terminates the run. The
-    /// signal must leave no trace then, or a retry would be acknowledged, and a reset would deliver it.
+    /// Returns true if a signal of this size fits the run's limits. Otherwise the end of the change terminates the run,
+    /// and the signal must not be recorded: a retry would be acknowledged, and a reset would deliver it.
     pub(crate) fn reserve_signal(&mut self, bytes: usize) -> bool {
         let info = &self.state.info;
         let events = self.state.buffered.len() + 1 + usize::from(info.workflow_task.is_none());
@@ -120,7 +122,8 @@ impl Transaction<'_> {
         exceeded.is_none()
     }
 
-    /// The size of this change's events and of the buffered ones. A start has its own check.
+    /// The size of this change's events and of the buffered ones. Zero for a run's first change, which is checked
+    /// separately.
     pub(crate) fn unwritten_bytes(&self) -> usize {
         if self.first_event_id <= 1 {
             return 0;
@@ -129,7 +132,7 @@ impl Transaction<'_> {
         own + self.state.info.buffered_bytes
     }
 
-    /// The reason to terminate the run, if its history grows by so many events and bytes.
+    /// Returns the limit that the run would exceed if its history grew by `events` events and `bytes` bytes.
     pub(crate) fn exceeded_limit(&self, events: usize, bytes: usize) -> Option<ExceededRunSize> {
         let before = match self.size_check {
             SizeCheck::Due(before) => before,

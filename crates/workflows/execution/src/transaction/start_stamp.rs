@@ -9,20 +9,21 @@
 
 use everspan_types::{Time, checksum};
 
-/// Set in every stamp of a start. The counters in tokens of earlier releases never reach it.
+/// A bit that is set in every start stamp. The counters in tokens of earlier releases never reach it.
 const IS_START: u32 = 1 << 31;
 
-/// The stamp of a start, from that of the offer, the time, and the request ID of the poll.
+/// Computes a start stamp from the offer's stamp, the start time and the request ID of the poll.
 pub(crate) fn start_stamp(offer: u32, at: Time, poll: &str) -> u32 {
     checksum(&(offer, at, poll)) | IS_START
 }
 
-/// True if a start with this stamp, time and poll took the offer. Earlier releases stored the offer's own stamp.
+/// True if the start with this stamp, time and poll was made for `offer`. Earlier releases stored the offer's own
+/// stamp.
 pub(crate) fn took_offer(stamp: u32, at: Time, poll: &str, offer: u32) -> bool {
     stamp == start_stamp(offer, at, poll) || stamp == offer
 }
 
-/// True if a start with this stamp and poll was imported with its run. No poll of this server made it.
+/// True if the attempt with this stamp and poll ID started on another server, and was imported with its run.
 pub(crate) fn started_elsewhere(stamp: u32, poll: &str) -> bool {
     stamp & IS_START == 0 && poll.is_empty()
 }

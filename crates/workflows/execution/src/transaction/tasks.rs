@@ -67,7 +67,7 @@ fn pending_workflow_task(state: &State) -> Option<PendingTask> {
     workflow_task(state, task)
 }
 
-/// The run's workflow task, if it waits for a worker and has no row.
+/// The run's speculative workflow task, if it waits for a worker. Such a task has no row in the backlog.
 #[must_use]
 pub fn soft_task(state: &State) -> Option<PendingTask> {
     let task = state.info.workflow_task.as_ref()?;
@@ -81,7 +81,8 @@ impl State {
         self.similar_waiting_task(task).filter(|waiting| waiting.task == *task)
     }
 
-    /// The waiting task that has the event of this one. A workflow task may also have only its stamp.
+    /// The waiting task with the same scheduled event as `task`, whatever its stamp. A workflow task also matches by
+    /// its stamp alone.
     #[must_use]
     pub fn similar_waiting_task(&self, task: &TaskRef) -> Option<PendingTask> {
         match task {
@@ -116,7 +117,7 @@ pub fn waiting_tasks(state: &State) -> Vec<PendingTask> {
     own.chain(waiting_deliveries(state)).collect()
 }
 
-/// None while the workflow waits for a permit.
+/// Builds the backlog entry of a workflow task. None while the workflow waits for a permit.
 fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
     let since = state.admitted_time(WORKFLOW, task.scheduled_time)?;
     Some(PendingTask {
@@ -130,7 +131,7 @@ fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
     })
 }
 
-/// None while the activity waits for a permit.
+/// Builds the backlog entry of an activity. None while the activity waits for a permit.
 fn activity_task(state: &State, activity: &Activity) -> Option<PendingTask> {
     let since =
         state.admitted_time(activity.scheduled_event_id, activity.attempt_scheduled_time)?;
@@ -148,7 +149,7 @@ fn activity_task(state: &State, activity: &Activity) -> Option<PendingTask> {
     })
 }
 
-/// True if this poll took the task.
+/// True if `request_id`, which is stored with a started task, is that of this poll.
 pub(crate) fn is_same_poll(request_id: &str, poller: &Poller) -> bool {
     !request_id.is_empty() && request_id == poller.request_id
 }

@@ -65,14 +65,14 @@ impl Transaction<'_> {
         self.number(event)
     }
 
-    /// Records the caller in a new event.
+    /// Sets the event's principal to the authenticated caller, if there is one.
     fn attribute(&self, event: &mut HistoryEvent) {
         if let Some(principal) = self.ctx.principal {
             event.principal = Some(principal.to_proto());
         }
     }
 
-    /// Appends an event that the state already reflects.
+    /// Assigns the next ID to an event that was already applied to the state, and appends it. Returns the ID.
     fn number(&mut self, mut event: HistoryEvent) -> i64 {
         let id = self.state.info.next_event_id;
         event.event_id = id;
@@ -90,8 +90,8 @@ impl Transaction<'_> {
         micros.max(self.state.info.last_task_id.saturating_add(1))
     }
 
-    /// Accepts an event from outside the workflow. It enters history when no worker has a workflow task,
-    /// since a worker answers the history that it was given.
+    /// Applies and buffers an event from outside the workflow. It enters the history once no workflow task is running,
+    /// because a worker responds to the history that it was given.
     pub(crate) fn hold(&mut self, kind: EventType, attributes: Attributes) {
         let event = self.event(kind, attributes);
         self.hold_event(event);
@@ -145,7 +145,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Accepts an event that workers may ignore.
+    /// Like [`Self::hold`], for an event that workers may ignore.
     pub(crate) fn hold_ignorable(&mut self, kind: EventType, attributes: Attributes) {
         self.hold_event(HistoryEvent {
             event_time: Some(self.ctx.now.to_proto()),
@@ -177,7 +177,8 @@ pub(crate) fn is_close(event: &HistoryEvent) -> bool {
     )
 }
 
-/// For an event that closes something: its scheduled event ID, and the started event ID to fill in.
+/// For an event that closes an activity or a child: its scheduled or initiated event ID, and its started event ID field
+/// to fill in.
 fn close_ids(event: &mut HistoryEvent) -> Option<(i64, &mut i64)> {
     match event.attributes.as_mut()? {
         Attributes::ActivityTaskCompletedEventAttributes(a) => {

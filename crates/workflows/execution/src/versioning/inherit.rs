@@ -1,4 +1,4 @@
-//! What the next run of a chain, or a child, inherits of a run's version.
+//! Decides which worker version the next run of a chain, or a child, inherits.
 
 use everspan_proto::{
     enums::{
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Transaction<'_> {
-    /// True if workers of a version poll the queue of a workflow that this one starts.
+    /// True if workers of `version` poll the workflow task queue `queue`. That is assumed for the run's own queue.
     fn polls(&self, queue: &str, version: &Version) -> bool {
         let info = &self.state.info;
         let name = queue.to_owned();
@@ -24,7 +24,7 @@ impl Transaction<'_> {
         queue == info.task_queue || self.ctx.routing.has(&key, version)
     }
 
-    /// What a child on a task queue inherits, and its override.
+    /// The version and the versioning override that a child on task queue `queue` inherits.
     pub(crate) fn inherited_by_child(
         &self,
         queue: &str,
@@ -79,7 +79,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// What a retry or the next cron run inherits. This run started with `began`.
+    /// The version and the override that a retry or the next cron run inherits. `began` is this run's started event.
     pub(crate) fn inherited_by_repetition(
         &self,
         initiator: Initiator,

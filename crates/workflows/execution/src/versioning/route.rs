@@ -13,14 +13,15 @@ use crate::{
     transaction::{PendingTask, TaskChange, Transaction, waiting_tasks},
 };
 
-/// First wait before a run checks again for late workers of its version.
+/// Shortest interval at which a pinned run checks whether workers of its version have begun to poll an activity's
+/// queue.
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// Later waits are this fraction of the time that the activity has waited already.
+/// The interval between checks is the time that the activity has waited, divided by this.
 const RECHECK_DIVISOR: u32 = 8;
-/// After this long, the run stops looking.
+/// The run stops checking for workers of its version once the activity has waited this long.
 const LATE_WORKER_WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// A move to another version that must happen before a worker there may get the run's activity.
+/// A transition to another version, which must happen before a worker of that version may get the run's activity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade(VersionTarget);
 
@@ -38,13 +39,13 @@ impl State {
         QueueKey { namespace, kind: TaskKind::Activity, name: queue.to_owned() }
     }
 
-    /// The target of the run's workflow tasks if it is not pinned.
+    /// The version that would get the run's workflow tasks if the run were not pinned.
     fn target(&self, routing: &Routing) -> VersionTarget {
         let ramps = self.versioning.initial != 0 && self.ramps();
         routing.target(&self.workflow_queue(), &self.info.workflow_id, ramps)
     }
 
-    /// True if the worker that caches the run may get the next task.
+    /// True if the run stays on its version, so that the worker that caches it may get the next task.
     #[must_use]
     pub fn stays(&self, routing: &Routing) -> bool {
         self.pinned().is_some() || self.version() == self.target(routing).version.as_ref()
@@ -59,14 +60,15 @@ impl State {
         queues.any(|queue| routing.has(&self.activity_queue(queue), version))
     }
 
-    /// True if the run may wake only to check for late workers.
+    /// True if the run may wake only to check whether workers of its pinned version have begun to poll an activity's
+    /// queue.
     #[must_use]
     pub fn may_recheck_workers(&self) -> bool {
         self.pinned().is_some() && !self.versioning.elsewhere.is_empty()
     }
 
-    /// When to check for late workers again, if an activity waits for them. The interval grows with the time
-    /// that it has waited.
+    /// When to check again whether workers of the pinned version poll the queue of a waiting activity. The interval
+    /// grows with the time that the activity has waited.
     pub(crate) fn next_worker_check(&self, now: Time) -> Option<Time> {
         self.pinned().filter(|_| self.is_running())?;
         let elsewhere = &self.versioning.elsewhere;
@@ -113,17 +115,17 @@ impl State {
         routing.target(&self.activity_queue(queue), &self.info.workflow_id, false)
     }
 
-    /// True if the record is outdated of whether workers of a pinned run's version poll an activity task
-    /// queue.
+    /// True if the run's record of whether its pinned version polls this activity task queue no longer matches the
+    /// routing.
     fn is_queue_outdated(&self, routing: &Routing, queue: &str) -> bool {
         let polls = |version: &Version| routing.has(&self.activity_queue(queue), version);
         self.pinned()
             .is_some_and(|version| polls(version) == self.versioning.elsewhere.contains(queue))
     }
 
-    /// Returns the move to the polling worker's version that a waiting activity requires, if the run's next
-    /// workflow task would also go there. A standalone activity has no such task, and goes to the worker at
-    /// once.
+    /// Returns the transition that the run needs before the polling worker may get a waiting activity, if its next
+    /// workflow task would also go to that worker's version. A standalone activity has no such task, and goes to the
+    /// worker immediately.
     #[must_use]
     pub fn upgrade_for(
         &self,
@@ -168,7 +170,7 @@ impl Transaction<'_> {
         });
     }
 
-    /// Forgets the worker that caches the run, also for a waiting workflow task.
+    /// Clears the run's sticky queue, and moves a waiting workflow task from it to the normal queue.
     pub(crate) fn leave_worker(&mut self) {
         let info = &mut self.state.info;
         info.sticky = None;
@@ -178,16 +180,17 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns the target of the next task if the run is not pinned. If it is, records a notice for its
-    /// workers.
+    /// Returns the version that would get the next task if the run were not pinned. For a pinned run, it also records
+    /// whether to notify its workers of that version.
     pub(crate) fn resolve_target(&mut self) -> VersionTarget {
         let target = self.state.target(self.ctx.routing);
         self.notify_of(&target);
         target
     }
 
-    /// Moves the run to the target whose worker took the workflow task, unless it is already there. A
-    /// speculative task records nothing, since it may leave no trace. Its completion carries the version.
+    /// Starts the run's transition to `target`, whose worker took the workflow task, unless the run is pinned or
+    /// already there. A speculative task records nothing, since it may be discarded. Its completion carries the
+    /// version.
     pub(crate) fn follow_worker(&mut self, target: VersionTarget) {
         let is_there =
             self.state.pinned().is_some() || self.state.version() == target.version.as_ref();
@@ -261,15 +264,15 @@ impl Transaction<'_> {
         }
     }
 
-    /// Moves waiting activities to late workers of the run's version, if there are any.
+    /// Moves waiting activities to the run's pinned version, if its workers have begun to poll their queues.
     pub fn follow_late_workers(&mut self) {
         if self.state.has_late_workers(self.ctx.routing) {
             self.with_rerouting(|tx| tx.settle_activities(None));
         }
     }
 
-    /// Same for all activities, after the run's version changed. If they waited for the change, the time
-    /// since `since` does not count for their timeouts.
+    /// Recomputes which activity task queues the run's version polls, after the version changed. If activities waited
+    /// for that change, the time from `since` does not count toward their timeouts.
     pub(crate) fn settle_activities(&mut self, since: Option<Time>) {
         let queues: BTreeSet<String> =
             self.state.activities.values().map(|activity| activity.task_queue.clone()).collect();

@@ -24,7 +24,7 @@ impl Transaction<'_> {
         binary_checksum: &str,
     ) {
         let Some(mut task) = self.state.info.workflow_task.take() else { return };
-        // A task that fails for another reason must not keep signals out for good.
+        // A task that fails for another reason must not block signals permanently.
         self.state.info.close_attempted = cause == WorkflowTaskFailedCause::UnhandledCommand;
         self.state.record_task_failure(self.ctx.now, Problem::Failed(cause), failure.as_ref());
         if task.is_speculative {

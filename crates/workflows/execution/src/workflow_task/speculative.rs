@@ -17,8 +17,8 @@ use crate::{
 /// server.
 const SCHEDULE_TO_START: Duration = Duration::from_secs(5);
 
-/// Timeout of the run's speculative task, by the node's clock. The replica that has the run in memory watches
-/// it.
+/// When the run's speculative task times out, by the node's clock. It has no stored wake-up, so the replica that has
+/// the run in memory watches this deadline.
 #[must_use]
 pub fn speculative_deadline(state: &State) -> Option<Time> {
     let task = state.info.workflow_task.as_ref().filter(|t| t.is_speculative)?;

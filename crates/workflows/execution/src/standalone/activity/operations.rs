@@ -1,7 +1,7 @@
 //! Changes to standalone activities by operators: pause, unpause, reset, new options.
 //!
-//! Two things differ from activities of workflows. The API defines when the activity is first due and when it
-//! expires, and a pause does not extend that. And a reset does not affect the current attempt.
+//! Two things differ from activities of workflows. A pause does not postpone the activity's start or expiration, which
+//! the API defines. And a reset does not affect the current attempt.
 
 use everspan_proto::{
     activity::ActivityOptions,

@@ -18,7 +18,7 @@ impl Transaction<'_> {
     /// Hands the first attempt of a new activity to the caller of its start.
     ///
     /// # Errors
-    /// `NOT_FOUND` if a poll could not take it now either.
+    /// `NOT_FOUND` if the activity is not available to workers now.
     pub fn start_the_activity_eagerly(&mut self, r: &StartActivityExecutionRequest) -> Result<()> {
         let stamp = self.state.the_activity().ok_or_else(|| self.state.not_found_error())?.stamp;
         let poller = Poller {
@@ -32,7 +32,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Requests cancellation of the activity. It is cancelled at once if no worker has it. The call is
+    /// Requests cancellation of the activity. It is canceled immediately if no attempt is running. The call is
     /// idempotent.
     ///
     /// # Errors
