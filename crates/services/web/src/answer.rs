@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_codec_is_added_to_the_policy() {
+    fn content_security_policy_allows_only_codec_origin_as_extra_source() {
         assert!(policy("").contains("connect-src 'self'; form-action 'self'"));
         assert!(
             policy("http://127.0.0.1:8081").contains("connect-src 'self' http://127.0.0.1:8081;")

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_voters_are_a_majority() {
+    fn cluster_has_majority_while_most_metadata_voters_respond() {
         let mut cluster = samples::cluster(1);
         cluster.nodes.iter_mut().for_each(|node| node.is_meta_voter = true);
         cluster.nodes[2].is_there = false;
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_notable_shards_move_or_are_busy() {
+    fn truncated_shard_view_keeps_moving_and_busiest_shards() {
         let mut cluster = samples::cluster(5);
         assert_eq!(notable(&cluster, 5).len(), 5);
         cluster.shards[1].calls_per_second = Some(7.0);

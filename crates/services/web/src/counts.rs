@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_count_runs_alone_and_is_kept_for_long() {
+    fn slow_count_is_not_run_concurrently_and_is_cached_longer() {
         let (cache, query, began) = (CountCache::default(), query(1), Instant::now());
         let at = |seconds| began + Duration::from_secs(seconds);
         assert!(cache.begin(&query, began) && !cache.begin(&query, at(8)));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_is_limited() {
+    fn count_cache_size_is_bounded() {
         let cache = CountCache::default();
         assert!((0..KEPT_MAX + 5).all(|n| cache.begin(&query(n), Instant::now())));
         assert_eq!(cache.all().len(), KEPT_MAX);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_looked_up() {
+    fn name_search_filters_by_id_type_or_run_id() {
         let exact = search("it's", "", "").exact(ExecutionKind::Workflow);
         assert_eq!(exact, r"WorkflowId = 'it\'s' OR WorkflowType = 'it\'s'");
         let run = "01a2b0f4-9c1e-7d35-b1c2-6f0a44e7d913";
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_name_gives_beginnings() {
+    fn partial_name_search_builds_id_prefix_and_type_filters() {
         let row = |id: String| Listed {
             id,
             name: "Waiter".into(),
@@ -225,14 +225,14 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_stays_as_it_is() {
+    fn search_text_that_is_a_filter_is_passed_unchanged() {
         for text in ["Amount > 100", "WorkflowType in ('a')", "CloseTime is null", ""] {
             assert_eq!(search(text, "", "").exact(ExecutionKind::Activity), text);
         }
     }
 
     #[test]
-    fn choices_are_added() {
+    fn state_and_start_time_choices_are_appended_to_filter() {
         let search = search("A = 1 OR B = 2", "failed", "hour");
         assert_eq!(
             search.whole(&search.text, NOW),

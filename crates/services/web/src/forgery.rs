@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_sites_are_refused() {
+    fn csrf_check_rejects_requests_from_other_origins() {
         const HOST: &str = "127.0.0.1:7243";
         for (site, origin, is_ours) in [
             (Some("same-origin"), None, true),

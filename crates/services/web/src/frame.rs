@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_namespace_comes_first() {
+    fn initial_namespace_is_default_or_else_first_listed() {
         let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         assert_eq!(first(&names(&["billing", "default"])), "default");
         assert_eq!(first(&names(&["billing", "shop"])), "billing");
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn places_have_segments_of_their_own() {
+    fn sidebar_entries_have_unique_path_segments() {
         let segments: std::collections::BTreeSet<_> = SIDEBAR.iter().map(|entry| entry.3).collect();
         assert_eq!(segments.len(), SIDEBAR.len());
     }

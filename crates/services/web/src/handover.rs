@@ -129,7 +129,7 @@ mod tests {
     use crate::session::ReaderSession;
 
     #[test]
-    fn each_answer_fits_whatever_the_tokens_are() {
+    fn cookie_handover_responses_fit_header_limit_for_any_token_size() {
         let sizes = [0, 40, 900, 1_500, 2_600, 3_000, 3_001, 5_000, 9_000, 12_000];
         let tokens = sizes.map(|size| "x".repeat(size));
         let tokens = || tokens.iter().map(|token| Some(token.as_str()).filter(|t| !t.is_empty()));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handover_ends_with_its_last_step_or_its_time() {
+    fn cookie_handover_ends_after_last_step_expiry_or_eviction() {
         let (handovers, now) = (Handovers::default(), Instant::now());
         let two = || steps(vec![vec!["x".repeat(3_200)]], HandoverTarget::Page("/".into()));
         let has = |now, secret, number| handovers.step(now, secret, number).is_some();

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn only_parts_that_changed_are_sent() {
+    fn live_update_sends_only_changed_page_parts() {
         let mut sent = SentParts::default();
         assert_eq!(
             sent.news(&screen(1)).as_deref(),

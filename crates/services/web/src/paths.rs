@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_id_is_one_segment() {
+    fn any_id_is_encoded_as_one_path_segment() {
         assert_eq!(run("default", "a/b c?ä", "", ""), "/ui/default/workflows/a%2Fb%20c%3F%C3%A4");
         assert_eq!(run("n", "w", "r", "signal"), "/ui/n/workflows/w/r/signal");
         for (id, expected) in
@@ -141,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_encoded() {
+    fn query_parameters_are_url_encoded_and_empty_ones_omitted() {
         let address = Address::server("cluster").with("a", "").with("b", "x&y=1").with("c", "'");
         assert_eq!(address.get(), "/ui/cluster?b=x%26y%3D1&c=%27");
     }
 
     #[test]
-    fn nobody_is_led_elsewhere() {
+    fn return_address_outside_web_ui_falls_back_to_root() {
         assert_eq!(own("/ui/default/workflows?a=b"), "/ui/default/workflows?a=b");
         for bad in ["https://example.com/", "//example.com", "/uix", "", "/ui", "/ui/\\x", "/ui/ x"]
         {

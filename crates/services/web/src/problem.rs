@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn problems_say_what_to_do() {
+    fn error_page_explains_denied_unavailable_and_not_found() {
         let shown = |status: Status| Problem::from(status).screen().main.into_string();
         let denied = shown(Status::permission_denied(
             "Request unauthorized: api-key-1 needs the role read in the namespace shop",
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_passes_loads_again() {
+    fn error_page_reloads_only_for_transient_errors() {
         assert!(Problem::from(Status::unavailable("")).screen().refresh.is_some());
         assert!(Problem::from(Status::not_found("")).screen().refresh.is_none());
     }

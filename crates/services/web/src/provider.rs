@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_form_s_page_is_a_path() {
+    fn referer_url_is_reduced_to_path_and_query() {
         assert_eq!(path_of("https://a.test/ui/x/start?a=b#c"), "/ui/x/start?a=b");
         assert_eq!(path_of("/ui"), "");
     }

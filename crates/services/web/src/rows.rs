@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_keep_their_places() {
+    fn live_update_keeps_row_order_and_appends_new_rows() {
         let mut order = RowOrder::default();
         let mut keep = |rows: &[&'static str]| order.keep(rows.to_vec(), |row| row);
         assert_eq!(keep(&["b", "a"]), (vec!["b", "a"], true));
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_sent_if_it_has_other_rows() {
+    fn whole_table_is_resent_only_if_its_set_of_rows_changed() {
         let row = || vec![("r-1".to_owned(), html! { tr id="r-1" {} })];
         let sent = |is_other| {
             let mut parts = Parts::default();

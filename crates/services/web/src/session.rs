@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_is_found_among_others() {
+    fn session_cookie_is_found_by_exact_name_among_others() {
         let headers = ["a=b; everspan-key=esk_1%2B2", "everspan-form=x"];
         assert_eq!(find(&headers, SessionCookie::Key.name()).as_deref(), Some("esk_1+2"));
         assert_eq!(find(&headers, SessionCookie::Form.name()).as_deref(), Some("x"));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_and_other_sites_get_no_cookie() {
+    fn session_cookies_are_http_only_and_same_site() {
         let signed_in = ReaderSession { key: Some("k; Path=/"), ..ReaderSession::default() };
         assert_eq!(
             signed_in.begin(true)[0][0],
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn long_tokens_take_several_cookies() {
+    fn long_token_is_split_across_several_cookies() {
         let token = "0123456789".repeat(800);
         let set = SessionCookie::Key.set(Some(&token), false);
         let sent: Vec<&str> = set.iter().map(|value| value.split(';').next().unwrap()).collect();

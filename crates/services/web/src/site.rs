@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_are_limited() {
+    fn number_of_live_update_streams_is_limited() {
         let count = StreamCount::default();
         let permits: Vec<_> = (0..STREAMS_MAX).map_while(|_| count.take()).collect();
         assert_eq!(permits.len(), STREAMS_MAX);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tab_s_link_stays_short_and_says_what_it_leaves_out() {
+    fn stuck_tab_link_is_truncated_and_says_so() {
         let link = tab("shop", &listing(vec![mail_queue_group(); 800])).into_string();
         assert!(link.len() < 8_000 && link.contains("800"), "{link}");
         assert!(link.contains("largest"));
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_are_absent_if_nothing_is_stuck() {
+    fn stuck_summary_is_empty_unless_something_is_or_may_be_stuck() {
         assert_eq!(reasons_html(Vec::new(), false), "<div id=\"why\"></div>");
         assert!(reasons_html(Vec::new(), true).contains("More may be stuck"));
         let html = reasons_html(vec![mail_queue_group()], false);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn many_reasons_are_folded() {
+    fn long_list_of_stuck_causes_is_collapsed() {
         assert!(!reasons_html(vec![mail_queue_group(); 4], false).contains("<details"));
         assert!(
             reasons_html(vec![mail_queue_group(); 13], false)

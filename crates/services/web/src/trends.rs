@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_starts_in_one_interval_and_fails_in_another() {
+    fn trend_counts_start_and_failure_in_their_own_intervals() {
         let now = Time::from_millis(1_797_938_009_377);
         let mut trend = Trend::new(TrendRange::read("day").intervals(now));
         let (hour, first) = (Duration::from_secs(HOUR), trend.intervals.from);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_a_duration_counts_as_closed() {
+    fn trend_counts_run_without_duration_as_closed() {
         let now = Time::from_millis(1_797_938_009_377);
         let mut trend = Trend::new(TrendRange::read("day").intervals(now));
         trend.add("Completed", now, Some((now, None)));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ranking_of_too_many_types_is_a_sample() {
+    fn activity_ranking_becomes_sample_beyond_type_limit() {
         let mut ranking = ActivityRanking::default();
         assert!((0..ACTIVITY_TYPES_MAX).all(|n| ranking.figures_of(&n.to_string()).is_some()));
         assert!(ranking.figures_of("7").is_some() && !ranking.is_sample);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_interpolate() {
+    fn percentiles_interpolate_between_values() {
         let found = Percentiles::of((0..=10).map(|n| f64::from(n) * 2.0));
         assert_eq!(found, Some(Percentiles { median: 10.0, p95: 19.0 }));
         assert_eq!(Percentiles::of([]), None);

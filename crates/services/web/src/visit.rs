@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_has_its_page_s_address() {
+    fn live_parameter_is_split_from_query_string() {
         let (query, live) = without_live("query=a%3D1&live=1500&state=open");
         assert_eq!(
             (query.as_str(), live),
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_have_no_port() {
+    fn host_name_strips_port() {
         assert_eq!(host_name("127.0.0.1:7243"), "127.0.0.1");
         assert_eq!(host_name("[::1]:7243"), "[::1]");
         assert_eq!(host_name("temporal.example.com"), "temporal.example.com");

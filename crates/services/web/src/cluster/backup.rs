@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_trouble_has_a_mark() {
+    fn backup_finding_is_flagged_only_in_problem_states() {
         let mark = |role: &str, state: &str| {
             let (role, state) = (role.into(), state.into());
             of_backup(&BackupStatus { role, state, ..BackupStatus::default() }).mark
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_standby_does_not_follow() {
+    fn standby_without_recent_report_is_shown_as_not_reporting() {
         let (name, address) = ("west".into(), "w:7233".into());
         let mut standby = StandbyStatus { name, address, manifest: 7, ..StandbyStatus::default() };
         standby.lag_seconds = Some(0);

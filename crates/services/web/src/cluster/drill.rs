@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_to_replace_a_node_in_a_drill() {
+    fn node_cut_off_by_running_drill_is_not_an_urgent_problem() {
         let progress = DrillProgress {
             calls: 120,
             failed: 1,
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_come_back_needs_somebody() {
+    fn node_still_down_after_drill_is_an_urgent_problem() {
         let cluster = cluster_in_drill(DrillProgress { is_over: true, ..DrillProgress::default() });
         let (line, is_well) = outcome(&cluster).unwrap_or_default();
         assert!(line.ends_with("Replicas were missing a minute later") && !is_well, "{line}");

@@ -443,13 +443,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_said_of_a_calm_cluster() {
+    fn healthy_cluster_has_no_problems_or_headline() {
         assert_eq!((headings(&cluster(4)), headline(&cluster(4), None)), (vec![], None));
         assert_eq!(urgent(&cluster(4), None), 0);
     }
 
     #[test]
-    fn a_silent_node_is_named_with_what_it_has() {
+    fn unresponsive_node_is_reported_with_its_replica_count() {
         let mut one = cluster(4);
         one.nodes[2] = Node { is_there: false, silent_seconds: Some(130), ..node(3) };
         let reason = reasons(&one, None).remove(0);
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_without_a_leader_come_first() {
+    fn leaderless_shards_are_listed_before_unresponsive_nodes() {
         let mut one = cluster(2);
         (one.nodes[1].is_there, one.nodes[2].is_there) = (false, false);
         one.shards[1].leader = 0;
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_that_is_behind_waits_for_somebody() {
+    fn lagging_backup_is_reported_as_needing_attention() {
         let (role, state) = ("primary".into(), "behind".into());
         let backup = BackupStatus { role, state, age_ms: Some(120_000), ..BackupStatus::default() };
         let reason = reasons(&cluster(1), Some(&backup)).remove(0);
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_fills_up_is_said_in_time() {
+    fn disk_is_reported_once_90_percent_full() {
         let mut one = cluster(1);
         let disk = |free| Node { disk_bytes: Some(500), disk_free_bytes: Some(free), ..node(3) };
         one.nodes[2] = disk(51);
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_says_what_it_needs() {
+    fn drain_status_reports_missing_nodes_progress_and_completion() {
         let mut one = cluster(4);
         one.nodes[0].state = "draining".into();
         let expected =
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn moves_tell_how_far_they_are() {
+    fn slot_moves_and_replica_copies_report_progress() {
         let mut one = cluster(5);
         let slots = |from| SlotMove { from, to: from + 9, count: 512, left: 194, first: 0 };
         one.moves = vec![slots(5)];
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_not_complete_until_all_nodes_have_it() {
+    fn upgrade_is_reported_incomplete_while_nodes_run_older_release() {
         let mut one = cluster(1);
         one.nodes[1].protocol = 9;
         let expected = "The upgrade is not complete: node 1 and node 3 run an older release";

@@ -128,7 +128,7 @@ mod tests {
     use crate::cluster::samples::{cluster, node, shard};
 
     #[test]
-    fn a_node_has_what_the_leader_tells() {
+    fn replica_state_of_each_node_follows_leader_report() {
         let one = Shard { close: vec![1, 2], learners: vec![4], ..shard(1) };
         let silent = Node { is_there: false, ..node(3) };
         let found = [node(1), node(2), node(3), node(4), node(5)].map(|node| presence(&node, &one));
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_says_what_it_waits_for() {
+    fn shard_status_describes_moves_copies_and_unresponsive_nodes() {
         let mut all = cluster(5);
         let status_of = |all: &Cluster, n: usize| {
             let (tone, line) = state(all, &all.shards[n]);

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_sdk_names_its_handlers() {
+    fn handler_names_are_parsed_from_sdk_workflow_metadata() {
         let text = r#"{"definition":{"type":"Order","queryDefinitions":[{"name":"state"},{"name":"__stack_trace"}],
                        "signalDefinitions":[{"name":"go"}]}}"#;
         let of =

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_have_names() {
+    fn status_counts_skip_groups_without_a_value() {
         let value = |text: &'static str| Payload { data: text.into(), ..Payload::default() };
         let counts = status_counts([(vec![value("\"Running\"")], 7), (vec![], 1)]);
         assert_eq!(counts, StatusCounts::from([("Running".into(), 7)]));

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes_come_in_order_with_their_types() {
+    fn search_attributes_are_listed_by_name_with_their_types() {
         let list = AttributeList { namespace: "shop".into() };
         let own =
             [("Price".to_owned(), Kind::Double as i32), ("Color".to_owned(), Kind::Keyword as i32)];

@@ -380,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn activities_can_only_end() {
+    fn batch_menu_offers_no_signal_for_activities_or_nexus_operations() {
         let html = menu("shop", ExecutionKind::Activity, "A = 1", Some(212)).into_string();
         assert!(
             html.contains("Change all 212")
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_knows_what_it_asks() {
+    fn batch_form_accepts_only_operations_valid_for_execution_kind() {
         let params = |bulk: &str, kind: &str| {
             BulkParameters { bulk: bulk.into(), kind: kind.into(), ..BulkParameters::default() }
                 .read()

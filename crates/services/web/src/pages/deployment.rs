@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_says_what_it_gets() {
+    fn deployment_version_status_describes_its_traffic() {
         let now = Time::from_millis(600_000);
         let at = Some(prost_types::Timestamp { seconds: 300, nanos: 0 });
         let status_text = |status: Status| {

@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_is_a_percentage() {
+    fn ramp_percentage_must_be_between_0_and_100() {
         assert_eq!((percentage("10"), percentage(" 12.5 % ")), (Ok(10.0), Ok(12.5)));
         for bad in ["", "101", "-1", "half", "NaN"] {
             assert!(percentage(bad).is_err(), "{bad}");

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_work_has_a_way() {
+    fn routing_summary_names_current_and_ramping_versions() {
         let version = |build_id: &str| {
             (!build_id.is_empty()).then(|| WorkerDeploymentVersion {
                 build_id: build_id.into(),

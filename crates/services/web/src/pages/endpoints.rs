@@ -347,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_can_be_read_again() {
+    fn endpoint_form_values_round_trip_through_spec() {
         let worker = EndpointWords {
             name: "pay".into(),
             namespace: "billing".into(),
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_fields_of_the_target_are_needed() {
+    fn endpoint_form_requires_only_fields_of_chosen_target() {
         let wrong =
             EndpointWords { is_external: true, queue: "q".into(), ..Default::default() }.check();
         assert!(!wrong.of("name").is_empty() && !wrong.of("url").is_empty());

@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_lead_back_and_on() {
+    fn execution_list_links_to_previous_and_next_pages() {
         let params = ListParameters {
             after: "t2".into(),
             back: ",t1".into(),
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_leads_to_its_execution() {
+    fn execution_row_links_to_run_and_escapes_names() {
         let mut parts = Parts::default();
         let html = page("", ListParameters::default()).row(
             &one_row_result("").rows[0],

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_name_the_server() {
+    fn quickstart_programs_contain_server_address() {
         for sdk in &SDKS {
             let html = draw("[::1]:9", "default", sdk.key).into_string();
             assert!(html.contains("[::1]:9") && !html.contains(ADDRESS), "{}", sdk.name);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_name_another_namespace() {
+    fn quickstart_programs_contain_non_default_namespace() {
         for sdk in &SDKS {
             let text = |namespace: &str| -> String {
                 sdk.steps.iter().map(|(_, text)| sdk.text(text, ADDRESS, namespace)).collect()

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_shows_the_event_that_was_asked_for() {
+    fn history_page_is_positioned_at_requested_event() {
         assert_eq!(parameters("", "").top(50_000), 50_000);
         assert_eq!(parameters("", "31207").top(50_000), 31_227);
         assert_eq!(parameters("", "49950").top(50_000), 50_000);
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_event_has_its_data() {
+    fn expanded_history_event_shows_data_row_and_escapes_names() {
         let events = vec![scheduled(5, 0, "<i>Pay"), task_done(4, 0)];
         let (steps, run) = (
             steps_from_events(&events),
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_is_json_for_sdks() {
+    fn history_download_uses_json_format_of_sdks() {
         let text = json(&History { events: vec![scheduled(5, 0, "Pay")] }).unwrap();
         assert!(text.starts_with(r#"{"events":[{"eventId":"5","eventTime":"#), "{text}");
         assert!(text.contains(r#""activityTaskScheduledEventAttributes":{"activityId":"5","activityType":{"name":"Pay"}"#));

@@ -290,7 +290,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_797_938_009_377);
 
     #[test]
-    fn keys_that_end_soon_are_said_in_time() {
+    fn api_key_is_flagged_only_shortly_before_expiry() {
         let key = |expires: &str| ApiKey { expires: expires.into(), ..ApiKey::default() };
         assert!(ends_soon(&key("2026-12-25T00:00:00Z"), NOW));
         assert!(!ends_soon(&key("2027-03-25T00:00:00Z"), NOW) && !ends_soon(&key(""), NOW));
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_no_secrets_and_no_markup_of_users() {
+    fn api_key_list_escapes_description_and_links_to_revoke() {
         let list = KeyList { namespace: "shop".into() };
         let key = ApiKey {
             id: "5a0c".into(),

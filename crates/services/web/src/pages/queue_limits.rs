@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_changed_is_sent() {
+    fn queue_limits_form_sends_only_changed_settings() {
         let present = TaskQueueConfig {
             queue_rate_limit: Some(RateLimitConfig {
                 rate_limit: Some(RateLimit { requests_per_second: 50.0 }),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_beside_their_fields() {
+    fn queue_limits_form_shows_errors_beside_fields() {
         let typed = TypedLimits {
             rate: "many".into(),
             key_rate: "-1".into(),

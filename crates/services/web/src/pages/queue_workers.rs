@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_appears_once() {
+    fn worker_seen_in_heartbeats_and_polls_is_listed_once() {
         let slots = |used, free| {
             Some(WorkerSlotsInfo {
                 current_used_slots: used,

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_s_state_is_a_sentence() {
+    fn queue_status_reflects_backlog_rates_limits_and_verdicts() {
         for (queue, need, line) in [
             (queue(12, 0, 0, (212.4, 212.4)), QueueNeed::Nothing, "Keeping up"),
             (queue(4, 3, 1, (61.0, 50.0)), QueueNeed::Nothing, "Keeping up"),
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_need_workers_come_first() {
+    fn queue_list_puts_queues_that_need_workers_first() {
         let names = |order: &mut QueueList, queues| {
             let html = order
                 .draw(QueueListing { queues, silent_shards: 0, is_cut: false }, NOW)

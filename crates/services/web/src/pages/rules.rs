@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_is_a_sentence() {
+    fn workflow_rule_description_includes_its_filters() {
         let rule = |activities: &str, workflows: &str| WorkflowRuleSpec {
             visibility_query: workflows.into(),
             trigger: Some(Trigger::ActivityStart(ActivityStartingTrigger {

@@ -379,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_come_first() {
+    fn schedule_page_warns_only_when_latest_runs_failed() {
         let action = |id: &str, status: S| ScheduleActionResult {
             start_workflow_result: Some(WorkflowExecution {
                 workflow_id: id.into(),

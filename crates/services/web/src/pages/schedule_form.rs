@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_changed_stays() {
+    fn schedule_form_preserves_unedited_settings() {
         let present = schedule();
         let typed = TypedSchedule::of("s", &present);
         let changed = typed.apply_to(&present, Err("no JSON".into())).unwrap_or_default();
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn each_error_is_beside_its_field() {
+    fn schedule_form_assigns_each_error_to_its_field() {
         let typed = TypedSchedule {
             input: "{".into(),
             catch_up: "soon".into(),

@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_has_two_times_in_order() {
+    fn backfill_range_requires_start_before_end() {
         let sent = |from: &str, until: &str| {
             FormFields(vec![("from".into(), from.into()), ("until".into(), until.into())])
         };

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_or_its_beginning_is_looked_up() {
+    fn schedule_search_tries_exact_id_then_prefix() {
         assert_eq!(list("", "").filters(), [""]);
         assert_eq!(list("", "paused").filters(), ["TemporalSchedulePaused = true"]);
         assert_eq!(
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_schedule_says_why() {
+    fn paused_schedule_row_shows_notes_and_no_upcoming_times() {
         let info = ScheduleListInfo {
             paused: true,
             notes: "waits for <b>prices".into(),

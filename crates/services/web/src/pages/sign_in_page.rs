@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_provider_comes_first_where_there_is_one() {
+    fn sign_in_page_offers_identity_provider_only_if_configured() {
         let page = SignInPage { to: "/ui/a/workflows?x=<b>", refused: "<b>", is_known: true };
         let drawn = |has_provider| {
             page.draw("Sign in", has_provider, &form::FormToken::new(Some("token".into())))

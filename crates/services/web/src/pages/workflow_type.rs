@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_namespace_with_an_archive_can_lack_archived_runs() {
+    fn missing_archived_runs_warning_appears_only_with_an_archive() {
         let failure = Status::unavailable("a shard has no leader");
         let warns = |has_archive| {
             let sources = RunSources { has_archive, ..RunSources::default() };

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_parts_stay_on_a_line() {
+    fn pretty_json_keeps_short_containers_on_one_line() {
         let text =
             r#"{"order":84213,"items":[{"sku":"LAMP-0419","count":2}],"total":{"amount":182.4}}"#;
         let expected = "{\n  \"order\": 84213,\n  \"items\": [{ \"sku\": \"LAMP-0419\", \"count\": 2 }],\n  \
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost() {
+    fn json_formatting_preserves_numbers_key_order_and_duplicates() {
         let exact = r#"{"z":1.10,"a":123456789012345678901234567890,"z":"\u00dc \"\\ \n"}"#;
         assert_eq!(
             compact(exact).as_deref(),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_told() {
+    fn pretty_json_returns_none_for_invalid_or_too_deep_input() {
         for bad in ["", "{", "{\"a\":1,}", "hello", "1 2"] {
             assert_eq!(pretty(bad), None, "{bad}");
         }

@@ -109,14 +109,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_in_a_sentence() {
+    fn name_list_is_joined_and_abbreviated_after_three() {
         let text = |n: usize| names(&["a", "b", "c", "d", "e"].map(str::to_owned)[..n]).text();
         assert_eq!([text(0), text(1), text(2)], ["", "a", "a and b"]);
         assert_eq!([text(3), text(5)], ["a, b and c", "a, b and 3 more"]);
     }
 
     #[test]
-    fn words_of_users_stay_words() {
+    fn sentence_escapes_html_in_text_names_and_links() {
         let line = Sentence::new("<i>").strong("<b>").link("<a>", "/ui/x?a=\"".into());
         assert_eq!(
             line.render().into_string(),

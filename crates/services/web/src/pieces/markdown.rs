@@ -91,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn emphasis_is_drawn_and_links_stay_text() {
+    fn markdown_renders_emphasis_but_shows_links_as_text() {
         let drawn = draw("**a** *<i>* `c` [d](javascript:e)").into_string();
         let expected = "<b>a</b> <em>&lt;i&gt;</em> <code>c</code> d <span class=\"soft\">(javascript:e)</span>";
         assert_eq!(drawn, expected);
     }
 
     #[test]
-    fn other_signs_stay() {
+    fn markdown_leaves_non_markup_asterisks_and_brackets_unchanged() {
         for text in ["2*3*4", "0 * * * *", "a[0] (b)", "**", "ä*", "`"] {
             assert_eq!(plain(text), text);
         }

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_says_what_it_is() {
+    fn payload_is_shown_as_text_or_described_by_encoding() {
         for (payload, text) in [
             (of("json/plain", b"{\"a\":1}"), "{ \"a\": 1 }"),
             (of("binary/null", b""), "null"),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_codec_gets_what_the_server_cannot_read() {
+    fn encrypted_payload_is_embedded_for_browser_codec() {
         let secret = of("binary/encrypted", b"xyz");
         let encoded = to_json(&secret);
         assert_eq!(encoded["data"], "eHl6");
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_codec_s_answer_is_read() {
+    fn codec_response_is_parsed_and_invalid_one_rejected() {
         let secret = of("binary/encrypted", b"xyz");
         let text = format!("{{\"payloads\":[{}]}}", to_json(&secret));
         assert_eq!(parse_codec_json(&text).unwrap().payloads, [secret]);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn long_payloads_lead_to_the_whole() {
+    fn long_payload_is_truncated_with_link_to_full_text() {
         let text: &'static [u8] = format!("\"{}\"", "ä".repeat(SHOWN_MAX)).into_bytes().leak();
         let shown = block(&[of("json/plain", text)], Some("/ui/whole")).into_string();
         assert!(shown.contains(r#"<a class="link" href="/ui/whole">All 32 kB</a>"#));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_type_values() {
+    fn entered_json_values_become_separate_payloads() {
         let payloads = parse_json_values("{\"a\": 1.10}\n 2").unwrap().unwrap().payloads;
         assert_eq!(payloads.len(), 2);
         assert_eq!(payloads[0].data, "{\"a\": 1.10}");

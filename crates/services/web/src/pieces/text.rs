@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_ids_keep_their_end() {
+    fn long_id_is_split_so_its_end_stays_visible() {
         assert_eq!(halves("order-84213-7c1e"), ("order-84213-7c1e", ""));
         let (start, end) = halves("refund-3d1f07aa-52be-4c0e-9a61-7f0b2c9d8e14");
         assert_eq!((start, end), ("refund-3d1f07aa-52be-4c0e-9a61-7f0b", "2c9d8e14"));
@@ -122,13 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn users_texts_stay_text() {
+    fn copy_button_and_id_escape_html() {
         let shown = copy("\"><script>", "ID").into_string() + &id("<b>").into_string();
         assert!(!shown.contains("<script") && !shown.contains("<b>"), "{shown}");
     }
 
     #[test]
-    fn numbers_have_their_thousands_apart() {
+    fn numbers_and_sizes_are_formatted_with_separators_and_units() {
         assert_eq!((number(7_u64), number(48_213_u64)), ("7".into(), "48,213".into()));
         assert_eq!((number(-1_i64), number(1_000_000_i64)), ("0".into(), "1,000,000".into()));
         assert_eq!((size(312_u64), size(3_912_u64)), ("312 bytes".into(), "3.9 kB".into()));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_between_characters() {
+    fn text_is_truncated_at_character_boundaries() {
         assert_eq!((short("äöü", 2), short("äöü", 3)), ("äö…".into(), "äöü".into()));
         assert_eq!((head("äöü", 3), head("äöü", 9)), ("ä", "äöü"));
         assert_eq!(first_line("\n  a b \nc"), "a b");

@@ -193,7 +193,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_797_938_009_377);
 
     #[test]
-    fn durations_take_two_units_at_most() {
+    fn durations_are_formatted_with_at_most_two_units() {
         for (ms, text) in [
             (0, "0 ms"),
             (310, "310 ms"),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_have_times_in_utc() {
+    fn datetime_fields_are_formatted_and_parsed_in_utc() {
         let minute = Time::from_millis(1_797_937_980_000);
         assert_eq!(
             (for_field(NOW), from_field("2026-12-22T11:13")),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_seen_from_now() {
+    fn times_are_formatted_relative_to_now() {
         let ago = |s| relative(NOW - Duration::from_secs(s), NOW);
         assert_eq!(ago(0), "just now");
         assert_eq!(ago(3), "3 s ago");
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn exact_times_name_the_day_if_it_is_another() {
+    fn exact_time_includes_date_only_for_other_days() {
         let (hour, day) = (Duration::from_secs(HOUR), Duration::from_secs(DAY));
         assert_eq!(full(NOW).in_utc(), "22 Dec 2026, 11:13:29 UTC");
         assert_eq!(clock_ms(NOW).in_utc(), "11:13:29.377");

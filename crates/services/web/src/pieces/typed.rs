@@ -38,7 +38,7 @@ mod tests {
     use crate::pieces::time::exactly;
 
     #[test]
-    fn times_have_units() {
+    fn entered_duration_requires_unit_and_whole_seconds() {
         for (text, seconds) in
             [("30d", 2_592_000), (" 12 hours ", 43_200), ("90 min", 5_400), ("1 d 12 h", 129_600)]
         {
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_numbers_are_above_zero() {
+    fn entered_sizes_and_numbers_must_be_positive() {
         assert_eq!((number("100,000"), size("1.5 GB")), (Ok(100_000), Ok(1_500_000_000)));
         for bad in ["", "0", "ten", "-5", "1.5", "1,5"] {
             assert!(size(bad).is_err() && number(bad).is_err(), "{bad}");

@@ -505,7 +505,7 @@ mod tests {
     };
 
     #[test]
-    fn an_end_names_what_ended() {
+    fn activity_completion_event_names_activity_and_attempt() {
         let events = [scheduled(5, 0, "AuthorizeCard"), started(6, 1, 5, 2), completed(7, 2, 5)];
         let steps = steps_from_events(&events);
         let text = event_text(&events[2], &steps);
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_in_words() {
+    fn event_description_includes_timeouts_and_retry_policy() {
         let retry_policy = RetryPolicy {
             initial_interval: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
             backoff_coefficient: 2.0,
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn every_event_has_words() {
+    fn unknown_events_get_fallback_description() {
         assert_eq!(
             event_text(&HistoryEvent::default(), &RunSteps::default()).what,
             "Unknown event"
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn times_after_the_start_have_one_form() {
+    fn elapsed_time_uses_clock_format_from_one_minute() {
         for (ms, text) in
             [(386, "386 ms"), (4_500, "4.5 s"), (92_000, "1:32"), (5_333_000, "1:28:53")]
         {

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrapper_gives_way_to_its_cause() {
+    fn activity_failure_headline_uses_its_cause() {
         let failure = Failure {
             message: "activity error".into(),
             cause: Some(Box::new(application("AmountError", "refund exceeds the payment\nmore"))),
@@ -145,14 +145,14 @@ mod tests {
     }
 
     #[test]
-    fn types_that_say_nothing_are_left_out() {
+    fn failure_headline_omits_generic_error_types() {
         assert_eq!(headline(&application("Error", "connection refused")), "connection refused");
         assert_eq!(headline(&application("KeyError", "")), "KeyError");
         assert_eq!(headline(&Failure::default()), "no reason given");
     }
 
     #[test]
-    fn timeouts_say_who_was_late() {
+    fn heartbeat_timeout_headline_names_missing_heartbeats() {
         let mut info = TimeoutFailureInfo::default();
         info.set_timeout_type(TimeoutType::Heartbeat);
         let failure = Failure {

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_without_a_verdict_says_so() {
+    fn permit_wait_mentions_failed_stall_check() {
         let line = PermitWait { limit: 7, lacks_verdict: true, ..PermitWait::default() }.line();
         assert_eq!(
             line.text(),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_names_the_holders() {
+    fn permit_wait_names_permit_holders() {
         let start = "Waiting for one of 3 permits of customer-42, held by ";
         assert_eq!(wait(3, &["a", "b", "c"], 3), format!("{start}a, b and c"));
         assert_eq!(wait(3, &["a", "a", "b"], 5), format!("{start}a, b and 2 more"));

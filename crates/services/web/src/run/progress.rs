@@ -110,7 +110,7 @@ mod tests {
     use super::{super::step_labels::tests::at, *};
 
     #[test]
-    fn only_plain_numbers_are_progress() {
+    fn progress_is_read_only_from_valid_percent_or_done_and_total() {
         for (details, expected) in [
             (r#"{"Percent":12.5}"#, Some(12.5)),
             (r#"{"done":3,"total":4}"#, Some(75.0)),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_timeout_counts() {
+    fn activity_deadline_is_earliest_applicable_timeout() {
         let minute = Duration::from_secs(60);
         assert_eq!(deadline(at(0), Some(minute), Some(at(5_000))), Some(at(5_000)));
         let running = |heartbeat| RunningActivity {

@@ -61,7 +61,7 @@ mod tests {
     };
 
     #[test]
-    fn a_reset_keeps_what_ended_before() {
+    fn reset_preview_keeps_results_of_steps_before_reset_point() {
         let steps = steps_from_events(&[
             task_done(4, 0),
             scheduled(5, 0, "AuthorizeCard"),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_names_the_steps_after_the_failure() {
+    fn reset_warning_names_steps_that_ran_after_failure() {
         let steps = steps_from_events(&[
             task_done(4, 0),
             scheduled(5, 0, "Ship"),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_a_task_has_no_point() {
+    fn run_without_workflow_task_has_no_reset_point() {
         assert_eq!(point(&RunSteps::default(), None), None);
     }
 }

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_activity_says_when_it_is_tried_again() {
+    fn standalone_activity_status_shows_waiting_retrying_and_running() {
         let mut info = ActivityExecutionInfo {
             status: ActivityStatus::Running as i32,
             run_state: PendingActivityState::Scheduled as i32,
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_says_why() {
+    fn failed_standalone_activity_status_includes_failure_message() {
         let info =
             ActivityExecutionInfo { status: ActivityStatus::Failed as i32, ..Default::default() };
         let outcome = ActivityExecutionOutcome {

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_run_says_what_it_does() {
+    fn open_run_status_names_activity_child_or_timer() {
         let mut run = DescribeWorkflowExecutionResponse::default();
         let none = RunSteps::default();
         let idle = "Waiting for a signal or update";
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_began_early_is_not_about_to_start() {
+    fn delayed_run_that_started_early_is_not_shown_as_pending_start() {
         let execution_time = Some(at(3_600_000).to_proto());
         let info = WorkflowExecutionInfo { execution_time, ..Default::default() };
         let run = DescribeWorkflowExecutionResponse {
@@ -273,13 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_no_names_of_timers() {
+    fn run_status_omits_numeric_timer_id() {
         let run = DescribeWorkflowExecutionResponse::default();
         assert_eq!(text(&run, &steps_from_events(&[timer(5, 0, "7", 11)])).1, "Timer, 10 s left");
     }
 
     #[test]
-    fn a_closed_run_says_why() {
+    fn closed_run_status_includes_reason() {
         let info = |status: Status| WorkflowExecutionInfo {
             status: status as i32,
             execution_duration: Some(prost_types::Duration { seconds: 1_800, nanos: 0 }),

@@ -187,7 +187,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_activity_has_its_last_try_and_its_end() {
+    fn activity_step_records_last_attempt_and_outcome() {
         let steps = steps_from_events(&[
             scheduled(5, 0, "AuthorizeCard"),
             started(6, 3_000, 5, 2),
@@ -202,7 +202,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_next_timer_is_the_first_that_fires() {
+    fn next_timer_is_earliest_pending_one() {
         let steps = steps_from_events(&[
             timer(5, 0, "long", 60),
             timer(6, 0, "short", 5),
@@ -214,7 +214,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn events_are_folded_once() {
+    fn event_applied_twice_to_steps_counts_once() {
         let events = [task_done(4, 0), signal(5, 10, "go")];
         let mut steps = steps_from_events(&events);
         steps.fold(&events[1]);

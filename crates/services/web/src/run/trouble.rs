@@ -298,7 +298,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_a_verdict_makes_an_activity_stuck() {
+    fn failing_activity_is_stuck_only_with_server_verdict() {
         let other = PendingActivityInfo {
             activity_id: "6".into(),
             ..failing_activity("Stock", 2, 300_000)
@@ -324,14 +324,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_closed_run_announces_no_try() {
+    fn closed_run_shows_no_next_attempt_for_failing_activity() {
         let mut run = run(vec![failing_activity("Pay", 9, 300_000)]);
         run.workflow_execution_info.as_mut().unwrap().close_time = Some(at(1).to_proto());
         assert_eq!(lines(&run, &[]), ["false Pay fails: connection refused"]);
     }
 
     #[test]
-    fn paused_tries_say_so() {
+    fn failing_activity_status_mentions_paused_retries() {
         let paused = PendingActivityInfo { paused: true, ..failing_activity("Pay", 9, 300_000) };
         assert_eq!(
             lines(&run(vec![paused]), &[]),
@@ -340,7 +340,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn failing_code_has_the_trace_of_its_own_failure_only() {
+    fn workflow_code_failure_shows_trace_only_if_it_matches_verdict() {
         let verdicts = [verdict(StuckCause::CodeFails, "KeyError: 'vat_id'", "")];
         for (message, whole) in [("'vat_id'", "'vat_id'"), ("an earlier one", "")] {
             let failure = Failure { message: message.into(), ..Default::default() };

@@ -37,7 +37,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_797_938_009_377);
 
     #[test]
-    fn close_times_are_one_line() {
+    fn schedule_day_chart_merges_nearby_times_into_one_line() {
         let at = |minutes: u64| NOW + Duration::from_secs(minutes * 60);
         let lines = |times: &[Time], goes_on| {
             draw(times, goes_on, NOW).into_string().matches("<line").count()

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_come_back() {
+    fn schedule_durations_are_parsed_and_formatted() {
         for (text, seconds) in
             [("90s", 90), ("1h30m", 5_400), ("2d", 172_800), ("365d", 31_536_000)]
         {

@@ -153,12 +153,12 @@ mod tests {
     };
 
     #[test]
-    fn places_are_short_percentages() {
+    fn timeline_positions_are_formatted_as_short_percentages() {
         assert_eq!([percent(0.0), percent(0.5), percent(0.123_456)], ["0%", "50%", "12.35%"]);
     }
 
     #[test]
-    fn a_run_of_thousands_of_activities_stays_small() {
+    fn timeline_html_stays_small_for_thousands_of_activities() {
         let mut events = Vec::new();
         for n in 0..5_000_i64 {
             let ms = n.unsigned_abs() * 10;
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_text() {
+    fn timeline_escapes_html_in_step_names() {
         let steps = steps_from_events(&[scheduled(5, 0, "<script>alert(1)</script>")]);
         let closed = Timeline { closed: Some(at(1)), ..timeline(&steps, at(1)) };
         let drawn = closed.draw(|_| "/ui/x".into(), |_| Markup::default()).into_string();

@@ -322,7 +322,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_lane_shows_its_earlier_tries() {
+    fn timeline_row_shows_earlier_attempts_of_activity() {
         let steps = steps_from_events(&[
             scheduled(5, 0, "Pay"),
             started(6, 3_000, 5, 2),
@@ -336,7 +336,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_open_timer_says_what_is_left() {
+    fn timeline_row_of_pending_timer_shows_remaining_time() {
         let steps = steps_from_events(&[timer(5, 0, "remind", 60), signal(6, 10, "go")]);
         let (rows, _) = rows(&timeline(&steps, at(20_000)));
         assert_eq!((rows[0].mark, rows[0].took.0.as_str()), (Mark::Waits, "40 s left"));
@@ -345,7 +345,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn many_lanes_of_a_name_become_one() {
+    fn timeline_groups_many_steps_of_one_name_into_one_row() {
         let mut events = Vec::new();
         for n in 0..50_i64 {
             let ms = n.unsigned_abs() * 100;

@@ -165,7 +165,7 @@ mod tests {
     use crate::run::step_labels::tests::{completed, scheduled, started, timer};
 
     #[test]
-    fn labels_keep_apart_at_any_width() {
+    fn axis_labels_do_not_overlap_at_any_width() {
         for worked in [3, 17, 900, 61_000, 4_000_000, 90_000_000] {
             for waited in [1, 2_500, 900_000, 9_000_000_000] {
                 let events = [

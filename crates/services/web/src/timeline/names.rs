@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_name_gives_way_to_the_summary_or_to_the_part_that_differs() {
+    fn long_step_name_is_replaced_by_summary_or_distinct_suffix() {
         let step = |name: &str, summary: Option<&str>| RunStep {
             type_name: Some(name.into()),
             summary: summary.map(Into::into),

@@ -174,7 +174,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_hour_in_which_nothing_happens_folds() {
+    fn timeline_collapses_idle_hour() {
         let scale = scale(
             &[
                 scheduled(5, 0, "Pay"),
@@ -195,7 +195,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_moment_gets_little_room_beside_a_long_wait() {
+    fn timeline_gives_brief_activity_little_width_beside_long_wait() {
         let events = [
             scheduled(5, 0, "A"),
             started(6, 5, 5, 1),
@@ -207,13 +207,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn work_does_not_fold() {
+    fn timeline_does_not_collapse_running_activity() {
         let one = [scheduled(5, 0, "Pay"), started(6, 100, 5, 1)];
         assert_eq!(scale(&one, 600_000).folds().count(), 0);
     }
 
     #[test]
-    fn places_ascend_and_stay_within() {
+    fn timeline_positions_increase_and_stay_between_0_and_1() {
         let events = [
             scheduled(5, 0, "A"),
             completed(6, 10, 5),

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_has_a_host_and_a_port() {
+    fn new_node_address_must_be_host_and_port() {
         for good in ["10.0.0.4:7253", "node-4.example.com:7253", "[::1]:7253"] {
             assert_eq!(check(good), Ok(()), "{good}");
         }

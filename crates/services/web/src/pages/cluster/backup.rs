@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_says_what_it_is() {
+    fn backup_file_name_contains_cluster_name_and_time() {
         let now = Time::from_millis(1_797_938_009_377);
         assert_eq!(name("production", now), "production-2026-12-22T11-13-29Z.backup");
         assert!(name("", now).starts_with("everspan-2026-"));

@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_that_differ_weigh_most() {
+    fn replica_comparison_reports_differences_before_unresponsive_nodes() {
         let mut compared = Compared::default();
         compared.add(&Verified { rows: 5, same: vec![1, 2, 3], ..Verified::default() });
         assert_eq!(compared.line().2, "The same on all nodes");

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shard_is_a_column_through_all_nodes() {
+    fn cluster_map_draws_one_column_per_shard() {
         let one = cluster(17);
         let html = map_html(&one);
         assert_eq!(html.matches("<i class=\"leads\" title").count(), 17);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn few_shards_leave_room_and_many_are_chosen() {
+    fn cluster_map_pads_few_shards_and_truncates_many() {
         let (few, many) = (cluster(4), cluster(99));
         assert_eq!((Columns::of(&few).spare, Columns::of(&many).shards.len()), (13, 32));
         assert!(map_html(&many).contains("32 of 99 shards: those that move, and the busiest"));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn moves_are_arcs() {
+    fn cluster_map_draws_slot_moves_as_arcs_with_progress() {
         let mut one = cluster(17);
         one.moves = vec![SlotMove { from: 5, to: 17, first: 0, count: 512, left: 194 }];
         let html = map_html(&one);
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_earlier_releases_tell_less() {
+    fn cluster_map_handles_figures_that_nodes_do_not_report() {
         let mut one = cluster(1);
         assert!(
             !map_html(&one).contains("Requests per shard")

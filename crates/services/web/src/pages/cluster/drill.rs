@@ -177,7 +177,7 @@ mod tests {
     use crate::cluster::samples::cluster;
 
     #[test]
-    fn a_zone_is_that_of_the_node() {
+    fn zone_drill_targets_zone_of_chosen_node() {
         let mut one = cluster(1);
         one.nodes[1].zone = "b".into();
         let choice = |node, what: &str| DrillChoice { node, what: what.into(), seconds: 10 };

@@ -255,7 +255,7 @@ mod tests {
     use crate::cluster::samples::cluster;
 
     #[test]
-    fn readers_get_no_orders() {
+    fn cluster_page_hides_operations_from_read_only_users() {
         let one = cluster(2);
         let head = |may_change| {
             MapPage { namespace: "shop", cluster: &one, may_change }.head().into_string()
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_leads_on() {
+    fn unresponsive_node_links_to_drain_form_only_for_admins() {
         let mut one = cluster(2);
         one.nodes[2].is_there = false;
         let reasons = |may_change| {

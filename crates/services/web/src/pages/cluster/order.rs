@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_how_much_moves() {
+    fn drain_and_split_confirmations_state_how_much_moves() {
         let mut one = cluster(17);
         let (title, text) = request_for(ClusterOrder::Drain, 1, &one).unwrap_or_default();
         assert_eq!(title, "Drain node 1?");
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_may_only_sleep() {
+    fn drain_confirmation_for_unresponsive_node_suggests_checks_first() {
         let mut one = cluster(1);
         one.nodes[2].is_there = false;
         let (title, text) = request_for(ClusterOrder::Drain, 3, &one).unwrap_or_default();

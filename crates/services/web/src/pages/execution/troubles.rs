@@ -136,7 +136,7 @@ mod tests {
     use crate::run::step_labels::tests::at;
 
     #[test]
-    fn tries_are_a_sentence() {
+    fn failing_activity_summary_describes_past_and_next_attempts() {
         let failing = FailingActivity {
             id: "5".into(),
             name: "ReserveStock".into(),

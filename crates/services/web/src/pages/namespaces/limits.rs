@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_takes_a_number_none_or_nothing() {
+    fn limit_field_accepts_number_none_or_empty() {
         assert_eq!(typed_limit("open", ""), Ok(None));
         assert_eq!(typed_limit("open", "None"), Ok(Some(0)));
         assert_eq!(typed_limit("open", "100,000"), Ok(Some(100_000)));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_stand_beside_their_use() {
+    fn limits_table_shows_usage_beside_limit() {
         let limits = NamespaceLimits {
             own: Some(Limits { open: Some(5), ..Limits::default() }),
             in_force: Some(Limits { open: Some(5), ..Limits::default() }),

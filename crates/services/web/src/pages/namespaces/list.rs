@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reached_limit_comes_before_all_else() {
+    fn namespace_list_shows_reached_limit_instead_of_description() {
         let of = |open: u64, limit: u64| {
             let in_force = Limits { open: Some(limit), ..Limits::default() };
             let limits =
