@@ -255,7 +255,7 @@ mod tests {
 
     /// One test, since a process has one set of switches.
     #[test]
-    fn faults_need_permission_and_end_by_themselves() {
+    fn fault_injection_must_be_enabled_and_faults_expire() {
         let request =
             |lasts_ms| StartFaultRequest { lasts_ms, is_disk_full: true, ..Default::default() };
         assert!(matches!(start(request(10)), Err(Error::FailedPrecondition(_))));

@@ -62,7 +62,7 @@ fn a_missing_replica_degrades_the_cluster() {
 }
 
 #[test]
-fn a_small_lag_is_healthy_unless_it_may_need_a_copy() {
+fn small_replica_lag_is_healthy_unless_replica_may_need_full_copy() {
     let lagging = || cluster(3).with(2, |r| r.committed -= 5);
     assert_eq!(lagging().summary(), "healthy");
     assert_eq!(cluster(3).with(2, |r| r.leader = 0).summary(), "healthy");
@@ -92,14 +92,14 @@ fn a_replica_that_lacks_a_few_large_entries_degrades_the_cluster() {
 }
 
 #[test]
-fn a_sleeping_leader_without_a_majority_serves_nothing() {
+fn cluster_is_unavailable_when_only_idle_leader_remains() {
     let alone = cluster(3).without(2).without(3);
     assert_eq!(alone.summary(), "unavailable no_majority:0");
     assert!(alone.assess().serves_nothing && !cluster(3).without(3).assess().serves_nothing);
 }
 
 #[test]
-fn full_disks_are_no_reason_to_recover() {
+fn full_disk_finding_does_not_advise_recovery() {
     let advises_recovery =
         |facts: &HealthFacts| facts.assess().findings[0].next_step.contains("recover");
     let alone = cluster(3).without(2).without(3);
@@ -110,7 +110,7 @@ fn full_disks_are_no_reason_to_recover() {
 }
 
 #[test]
-fn planned_changes_are_healthy_unless_they_cannot_end() {
+fn moves_and_drains_are_healthy_unless_drain_cannot_finish() {
     let mut moving = cluster(4);
     moving.desired.insert(ShardId(1), vec![1, 2, 4]);
     assert_eq!(moving.summary(), "healthy");

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_says_what_it_changes() {
+    fn limits_request_is_parsed_into_changes_and_invalid_one_rejected() {
         let set = Limits { starts: Some(5), open: Some(0), ..Limits::default() };
         let reset = ["requests".to_owned()];
         let expected = vec![

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rest_is_a_number() {
+    fn stuck_response_reports_groups_beyond_limit_as_count() {
         let group = |count| StuckGroup {
             cause: if count == 0 { StuckCause::NoLeader } else { StuckCause::NoWorker },
             subject: "mail".into(),
