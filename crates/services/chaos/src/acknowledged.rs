@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_known_by_its_request() {
+    fn acknowledged_signal_is_identified_by_request_id() {
         let request = api::SignalWorkflowExecutionRequest {
             namespace: "shop".into(),
             workflow_execution: Some(WorkflowExecution {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn only_updates_with_a_trace_are_promised() {
+    fn only_accepted_or_successful_updates_count_as_acknowledged() {
         let update = |value, stage: Stage| api::UpdateWorkflowExecutionResponse {
             update_ref: Some(UpdateRef {
                 update_id: "u".into(),
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_gets_attempts_of_activities() {
+    fn activity_poll_response_is_recorded_per_attempt() {
         let task = |workflow_id: &str, stamp, attempt| {
             let token = TaskToken {
                 namespace: NamespaceId(Default::default()),

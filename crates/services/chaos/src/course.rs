@@ -185,7 +185,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_faults_and_each_kind_comes() {
+    fn fault_sequence_is_deterministic_per_seed_and_covers_every_kind() {
         let draw = |seed| {
             let mut course = course(seed);
             let faults = std::iter::repeat_with(|| course.next(&cluster(3)));
@@ -206,7 +206,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn nothing_breaks_while_something_is_broken() {
+    fn no_fault_is_injected_while_cluster_is_degraded() {
         let mut absent = cluster(3);
         absent.nodes[1].is_there = false;
         let mut lagging = cluster(3);
@@ -221,7 +221,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_breaks_always_leaves_a_majority() {
+    fn injected_faults_always_leave_a_majority() {
         let whole = cluster(5);
         assert!(survives(&whole, &[2].into()));
         assert!(!survives(&whole, &[2, 3].into()), "a shard has two of three replicas there");
@@ -234,7 +234,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn shards_are_merged_once_there_are_many() {
+    fn split_fault_merges_shards_once_there_are_many() {
         let mut many = cluster(3);
         let first = many.shards[0].clone();
         many.shards = (1..=8).map(|id| Shard { id, ..first.clone() }).collect();

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_keep_a_cut() {
+    fn cut_off_drill_is_enforced_by_the_other_nodes() {
         let cut = drill(DrillKind::CutOff, &[2]);
         assert_eq!(cut.part(1), DrillPart::CutOff([2].into()));
         assert_eq!(cut.part(2), DrillPart::Watch);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drill_needs_a_whole_and_willing_cluster() {
+    fn drill_requires_healthy_cluster_with_drills_enabled() {
         let mut whole = cluster(3);
         let stop = drill(DrillKind::Stop, &[2]);
         let refused = |drill: &Drill, cluster: &Cluster, me| {
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_summed_over_nodes() {
+    fn call_totals_of_several_nodes_are_merged() {
         let (mut one, mut other) = (CallTotals::default(), CallTotals::default());
         assert_eq!((one.count(), one.median()), (0, Duration::ZERO));
         for millis in [1, 2, 3, 4] {
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_and_missing_nodes_end_a_drill() {
+    fn drill_ends_early_on_failed_calls_or_missing_node() {
         let mut calls = CallTotals::default();
         calls.add(Duration::from_millis(1), true);
         assert_eq!(reason_to_end(&calls, 1, &[]), None);

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back() {
+    fn fault_kind_names_round_trip() {
         for kind in FaultKind::ALL {
             assert_eq!(kind.name().parse(), Ok(kind));
         }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_what_where_and_when_it_ends() {
+    fn fault_description_names_effect_node_and_duration() {
         let fault = |breakage| PlannedFault {
             kind: FaultKind::Mute,
             breakage,

@@ -255,7 +255,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn timers_fire_once_and_not_early() {
+    fn history_check_detects_timer_fired_early_or_twice() {
         assert_eq!(run(vec![timer(1), fired(1)]).wrong, [""; 0]);
         let early = run(vec![timer(2), fired(1)]).wrong;
         assert!(early[0].contains("too early"), "{early:?}");
@@ -264,7 +264,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn nothing_is_missing_double_or_after_the_end() {
+    fn history_check_detects_gaps_duplicates_and_events_after_close() {
         let mut gap = run(vec![signal("a")]);
         gap.take(&HistoryEvent { event_id: 3, ..Default::default() });
         assert_eq!(gap.wrong, ["event 3 follows event 1"]);
@@ -276,7 +276,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_activity_tells_why_it_ran_again() {
+    fn history_check_records_why_activity_was_retried() {
         let scheduled = h::ActivityTaskScheduledEventAttributes {
             activity_type: Some(ActivityType { name: "charge".into() }),
             ..Default::default()

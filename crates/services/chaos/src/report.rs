@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_for_people() {
+    fn chaos_report_lists_faults_retries_and_violations() {
         let seconds = |all: &[u64]| all.iter().map(|s| Duration::from_secs(*s)).collect();
         let mut report = ChaosReport {
             seed: 7,

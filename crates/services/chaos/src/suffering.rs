@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_calls_count_once_and_good_ones_never() {
+    fn disruption_time_merges_overlapping_calls_and_ignores_fast_successes() {
         let (mut suffering, millis) = (Suffering::default(), Duration::from_millis);
         for (ended, took, has_failed) in
             [(1_900, 1_800, false), (1_400, 400, false), (5_100, 9, false), (9_100, 1, true)]

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_is_in_some_run() {
+    fn acknowledged_write_missing_from_histories_is_a_violation() {
         let runs = [
             ("one".to_owned(), run(vec![signal("a")])),
             ("two".to_owned(), run(vec![signal("b")])),
@@ -107,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_is_given_once() {
+    fn activity_attempt_dispatched_twice_is_a_violation() {
         let given = || acknowledged("one", Promise::ActivityGiven(5, 1));
         let found = breaches(&[given(), given()], &BTreeMap::new());
         assert!(found[0].contains("event 5 2 times"), "{found:?}");
     }
 
     #[test]
-    fn who_deletes_a_workflow_does_not_miss_it() {
+    fn deleted_workflow_is_not_reported_as_lost() {
         let acknowledged =
             [acknowledged("one", Promise::Started), acknowledged("", Promise::Deleted)];
         assert_eq!(breaches(&acknowledged, &BTreeMap::new()), [""; 0]);
