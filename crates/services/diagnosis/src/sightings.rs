@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_connection_counts_once_a_heartbeat_is_overdue() {
+    fn worker_with_lost_connection_stops_being_busy_once_heartbeat_is_overdue() {
         for (why, key, is_aged, silence, is_busy) in [
             ("it was killed", "key", false, POLL_MAX, false),
             ("its heartbeat may still come", "key", false, POLL_MAX / 2, true),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_worker_s_own_heartbeats_keep_it_in_its_queue() {
+    fn only_own_heartbeats_keep_worker_present_in_queue() {
         let later = Time::ZERO + POLL_MAX;
         for (key, changed) in [("key", later), ("another", Time::ZERO)] {
             let mut all = after_task(key, None);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowded_namespace_says_so_and_recovers() {
+    fn namespace_with_too_many_workers_is_marked_incomplete_until_they_expire() {
         let [crowded, next] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         let mut all = Sightings::new(Time::ZERO);
         for n in 0..=ENTRIES_MAX {

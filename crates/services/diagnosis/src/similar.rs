@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_close_names_are_suggested() {
+    fn only_similar_names_are_suggested_for_typo() {
         let known = ["shop", "host-1", "order-fulfilment", "a"];
         for (typed, expected) in [
             ("shpo", Some("shop")),

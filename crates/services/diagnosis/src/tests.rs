@@ -129,7 +129,7 @@ fn a_ramping_version_without_workers_is_named() {
 }
 
 #[test]
-fn shards_are_summed_up_by_cause() {
+fn stuck_reports_of_shards_are_merged_by_cause() {
     let failing = |part, name: &str, runs, since| FailingRuns {
         namespace: NAMESPACE,
         part,
