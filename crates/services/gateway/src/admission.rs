@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_namespace_has_is_held_to_its_limits() {
+    fn start_is_rejected_at_open_execution_or_storage_limit() {
         assert!(
             over(START, LimitKind::OpenExecutions, 4) && over(START, LimitKind::OpenExecutions, 3)
         );
@@ -169,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn who_replaces_an_execution_opens_no_more() {
+    fn start_that_replaces_execution_is_exempt_from_open_limit() {
         let start = StartAttempt { begins: StartEffect::Replacement, ..START };
         assert!(!over(start, LimitKind::OpenExecutions, 1));
         assert!(over(start, LimitKind::StoredBytes, 1));
     }
 
     #[test]
-    fn a_node_admits_its_share_of_starts() {
+    fn node_admits_its_share_of_namespace_start_rate() {
         let mut starts = StartLimiter::default();
         let mut admitted = |after: u64, share| {
             let start =

@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_go_on_while_the_disk_hangs() {
+    async fn calls_continue_and_drop_audit_records_while_disk_hangs() {
         let (audit, go, written) = slow(SHORT_TIMEOUT);
         let inner = audit.0.clone().unwrap();
         let losses = &inner.losses;
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_wait_for_a_disk_that_is_slow() {
+    async fn calls_wait_for_slow_audit_disk_without_losing_records() {
         let (audit, go, written) = slow(Duration::from_secs(60));
         let calls = WAITING_MAX + 500;
         let calling = async {
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_nobody_waits_for_is_in_it() {
+    async fn audit_log_records_cancelled_and_denied_calls() {
         let (audit, go, written) = slow(SHORT_TIMEOUT);
         (0..2).for_each(|_| go.send(()).unwrap());
         drop(audit.begin(&CallerIdentity::Anyone, "Terminate", CallSubject::default()));
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_that_are_too_long_are_cut() {
+    async fn audit_log_truncates_overlong_names() {
         let (audit, go, written) = slow(SHORT_TIMEOUT);
         go.send(()).unwrap();
         let execution = format!("order-1é{}", "x".repeat(1 << 20));

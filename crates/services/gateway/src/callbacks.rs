@@ -141,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_itself_is_always_allowed() {
+    fn system_callback_url_is_always_allowed() {
         assert_eq!(check(&[], false, SYSTEM_URL), Ok(()));
     }
 
     #[test]
-    fn other_addresses_are_allowed_by_the_settings() {
+    fn external_callback_url_must_match_configured_addresses() {
         let url = "https://example.com/done";
         let refused =
             format!("invalid url: url does not match any configured callback address: {url}");

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_call_is_small() {
+    fn future_of_pending_call_stays_small() {
         // Each worker has some polls, and each caller may have a call that waits for a result.
         let size = size(Dispatcher::serve);
         assert!(size < 2_500, "{size} bytes");

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_failure_fits_into_headers() {
+    fn long_failure_is_truncated_to_fit_grpc_headers() {
         for word in ["x", "\n", "ü", "%"] {
             let message = word.repeat(20_000);
             let failure = Failure {

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_spread() {
+    fn maximum_connection_ages_are_jittered() {
         let limits = ConnectionLimits { age_max: Duration::from_secs(300), ..CALM };
         let ages: Vec<_> = (0..AGES).map(|number| limits.age(number)).collect();
         assert_eq!(ages.first(), Some(&Some(Duration::from_secs(270))));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_in_progress_end_well() {
+    async fn calls_in_progress_complete_when_connection_closes_gracefully() {
         // A connection ends because of its age, or because the server stops.
         for limits in [ConnectionLimits { age_max: SHORT_TIMEOUT, ..CALM }, CALM] {
             let (mut server, stream) = serve(limits);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn grace_has_an_end() {
+    async fn calls_are_aborted_after_grace_period_unless_connection_is_exempt() {
         let limits = ConnectionLimits { age_max: SHORT_TIMEOUT, grace: SHORT_TIMEOUT, ..CALM };
         let ((mut lasting, one), (mut other, two)) = (serve(limits), serve(limits));
         lasting.info.stay();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cancelled_call_ends() {
+    async fn cancelled_call_stops_its_handler_and_connection_stays_usable() {
         let (mut server, stream) = serve(CALM);
         let client = connect(stream).await;
         let slow = call(&client, "/slow");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_cancelled_at_once_leave_the_others_alone() {
+    async fn burst_of_cancelled_calls_does_not_break_connection() {
         let frame = |kind: u8, flags: u8, stream: u32, body: &[u8]| {
             [&[0, 0, body.len() as u8, kind, flags][..], &stream.to_be_bytes(), body].concat()
         };
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_answers_no_pings_is_let_go() {
+    async fn connection_is_closed_when_client_ignores_pings() {
         let limits =
             ConnectionLimits { keepalive: SHORT_TIMEOUT, keepalive_timeout: SHORT_TIMEOUT, ..CALM };
         let (server, mut client) = serve(limits);

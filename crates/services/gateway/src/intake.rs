@@ -92,7 +92,7 @@ mod tests {
     use crate::write_buffer::tests::WakeCounter;
 
     #[test]
-    fn the_next_round_waits_for_the_calls_of_the_last() {
+    fn reading_resumes_only_after_calls_of_previous_round_have_begun() {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Arc::new(Intake::default()));
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_without_calls_ends_with_the_poll() {
+    fn read_round_without_calls_resumes_on_next_poll() {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Intake::default());
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);

@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn one_poll_takes_a_call_and_its_worker_answers() {
+    fn nexus_call_is_taken_by_one_poll_and_answered_once() {
         let calls = Calls::default();
         let (id, mut answered) = add_waiting_call(&calls);
         assert!(!calls.answer(id, Ok(Response::default())), "nobody has it yet");
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_for_the_workers_of_one_namespace() {
+    fn nexus_call_id_is_bound_to_its_namespace() {
         let [a, b] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         assert!(is_call_for(call_id(a), a) && !is_call_for(call_id(a), b));
         assert_ne!(call_id(a), call_id(a));
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn other_nodes_request_calls() {
+    fn peer_node_can_take_and_fail_nexus_call() {
         let calls = Calls::default();
         let (id, mut answered) = add_waiting_call(&calls);
         let taken = calls.handle_peer_request(NexusCallRequest::Take(id, "one".into())).unwrap();

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_a_second() {
+    fn requests_and_lists_are_rate_limited_per_second() {
         let quotas = Quotas::default();
         assert_eq!(count_admitted::<api::DescribeTaskQueueRequest>(&quotas, T0, 100), 20);
         assert_eq!(
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_holds_as_it_is_now() {
+    fn changed_rate_limit_applies_immediately() {
         let quotas = Quotas::default();
         let at = |limit: Option<u64>, after: u64| {
             let now = T0 + Duration::from_secs(after);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn lesser_calls_give_way() {
+    fn high_priority_calls_use_up_low_priority_quota() {
         let quotas = Quotas::default();
         assert_eq!(count_admitted::<api::RespondWorkflowTaskFailedRequest>(&quotas, T0, 20), 20);
         assert_eq!(count_admitted::<api::ShutdownWorkerRequest>(&quotas, T0, 1), 0);
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn long_polls_at_once() {
+    fn concurrent_long_polls_are_limited_per_method() {
         let quotas = Quotas::default();
         let poll = || call(&api::PollWorkflowTaskQueueRequest::default());
         let mut waiting: Vec<MeteredCall> = (0..3).map(|_| poll()).collect();
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_last_only_if_it_waits() {
+    fn history_request_has_lowest_priority_only_as_long_poll() {
         let request = |wait_new_event| api::GetWorkflowExecutionHistoryRequest {
             wait_new_event,
             ..Default::default()

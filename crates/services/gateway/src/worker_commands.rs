@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_namespace_takes_all_places() {
+    fn one_namespace_cannot_take_all_shared_permits() {
         let [loud, quiet] = [1, 2].map(|n| NamespaceId(uuid::Uuid::from_u128(n)));
         let mut permits = SharedPermits::new(100);
         assert_eq!((0..100).filter(|_| permits.take(loud)).count(), 50);

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_that_fills_the_registry_keeps_no_other_out() {
+    fn namespace_that_fills_worker_registry_does_not_block_others() {
         let (next, all) = (NamespaceId(Uuid::max()), WorkerQuery::parse("").unwrap());
         let large = "x".repeat(BYTES_MAX / 64);
         for (count, queue) in [(WORKERS_MAX, "q"), (64, &large)] {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_come_and_go() {
+    fn worker_registry_lists_counts_and_removes_workers() {
         let mut registry = WorkerRegistry::default();
         let all = WorkerQuery::parse("").unwrap();
         let one = WorkerQuery::parse("TaskQueue = 'one'").unwrap();

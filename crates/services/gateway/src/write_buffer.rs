@@ -143,7 +143,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn small_writes_leave_together() {
+    fn small_writes_are_coalesced_into_one() {
         let (wakes, mut buffer) = (Arc::new(WakeCounter::default()), WriteBuffer::default());
         let waker = wakes.clone().into();
         let cx = &mut Context::from_waker(&waker);
@@ -160,7 +160,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_flush_waits_for_a_client_that_takes_no_more() {
+    fn flush_waits_without_spinning_for_blocked_client() {
         let (wakes, mut buffer) = (Arc::new(WakeCounter::default()), WriteBuffer::default());
         let waker = wakes.clone().into();
         let cx = &mut Context::from_waker(&waker);
@@ -176,7 +176,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn write_buffer_size_is_bounded() {
         let mut buffer = WriteBuffer::default();
         assert_eq!(buffer.keep(&[IoSlice::new(&[0; LARGE])]), None);
         let small = [0; LARGE / 2];

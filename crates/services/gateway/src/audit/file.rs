@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_give_way_to_new_ones() {
+    fn audit_file_rotates_when_full() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap_or_default();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_moved_gives_way_to_a_new_one() {
+    fn audit_file_is_reopened_after_being_moved() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
         let mut log = RotatingFile::open(file("audit.log"), 1_000, 2).unwrap();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_private_unless_a_group_was_chosen() {
+    fn audit_files_are_owner_only_unless_group_access_was_set() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let mode =
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_that_cannot_be_created_costs_no_old_one() {
+    fn interrupted_audit_rotation_loses_no_old_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
         let mut log = RotatingFile::open(file("audit.log"), 8, 3).unwrap();

@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     #[allow(deprecated)]
-    fn a_close_with_a_next_run_leads_there() {
+    fn close_event_with_next_run_is_converted_to_continued_as_new() {
         for (close, failure) in closes("next").into_iter().zip(["", "first", "workflow timeout"]) {
             let (before, after) = before_and_after_conversion(close);
             assert_eq!(after.event_type(), EventType::WorkflowExecutionContinuedAsNew);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_close_of_a_chain_stays() {
+    fn close_event_without_next_run_is_unchanged() {
         let canceled = Attributes::WorkflowExecutionCanceledEventAttributes(
             WorkflowExecutionCanceledEventAttributes::default(),
         );

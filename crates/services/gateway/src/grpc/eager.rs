@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stated_limit_is_known_as_long_as_its_poller() {
+    fn worker_rate_limit_is_remembered_as_long_as_its_poller() {
         let queue = |name: &str| QueueKey {
             namespace: NamespaceId(Uuid::nil()),
             kind: TaskKind::Activity,

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_too_old() {
+    fn clients_too_old_for_new_enum_values_are_detected_by_version() {
         for (name, version) in [
             ("temporal-python", "1.35.0"),
             ("temporal-python", "1.9"),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_run_is_running_to_those() {
+    fn paused_status_is_reported_as_running_to_old_clients() {
         let info = |status: Status| WorkflowExecutionInfo {
             status: status as i32,
             history_length: 8,
@@ -312,7 +312,7 @@ mod tests {
 
     /// Every RPC's response is searched, wherever it may contain such a value.
     #[test]
-    fn every_response_is_searched() {
+    fn new_enum_values_are_replaced_in_every_response_type() {
         let mut seen = Vec::new();
         for service in pool().unwrap().services().filter(|s| s.full_name().starts_with("temporal."))
         {

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_whole_and_plain() {
+    fn plain_and_gzip_messages_are_reassembled_from_any_chunks() {
         let long = vec![7; LIMIT];
         for (framed, message) in [(plain(b"short"), &b"short"[..]), (gzip(&long), &long)] {
             assert_eq!(read_pieces("gzip", &[&framed]).unwrap(), message);
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn large_messages_are_refused() {
+    fn oversized_grpc_messages_are_refused() {
         let refused = |encoding, framed: &[u8]| {
             let error = read_pieces(encoding, &[framed]).unwrap_err();
             assert_eq!(error.code(), Code::ResourceExhausted);
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_messages_are_refused() {
+    fn malformed_grpc_messages_are_refused() {
         let mut damaged = gzip(&[7; 100]);
         let cut = damaged.len() - 9;
         damaged.truncate(cut);

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rpc_has_its_method() {
+    fn every_rpc_path_resolves_to_its_method() {
         for rpc in RPCS {
             let method = find(rpc.path).unwrap_or_else(|| panic!("{}", rpc.path));
             assert_eq!(method.rpc, *rpc);

@@ -404,7 +404,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn masks_name_fields_in_snake_case() {
+    fn field_mask_paths_must_be_known_snake_case_fields() {
         let check = |path: &str| check_mask("error", &[path.to_owned()]);
         for path in ["priority", "priority.priority_key", "versioning_override.behavior"] {
             assert_eq!(check(path), Ok(()), "{path}");

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_versions_and_partitions_are_one_queue() {
+    fn queue_list_merges_task_kinds_versions_and_partitions() {
         let version = Version { deployment: "shop".into(), build_id: "2".into() };
         let backlog = |kind, name: &str, tasks, at| QueueBacklog {
             queue: queue(kind, name),

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn every_group_is_refused_for_the_first_thing_that_is_wrong() {
+    fn invalid_scaling_groups_are_refused_with_first_error() {
         use TaskQueueType::{Activity, Unspecified, Workflow};
         let lambda = || group(&[], "aws-lambda", "no-sync");
         for (groups, expected) in [

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_config_is_completed_or_refused() {
+    fn time_skipping_config_gets_defaults_or_is_refused_if_invalid() {
         let fast_forward = |id: &str, seconds| {
             let duration = Some(prost_types::Duration { seconds, nanos: 0 });
             Some(FastForwardConfig { id: id.into(), duration, ..Default::default() })

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_by_path_and_query() {
+    fn http_request_is_built_from_path_and_query() {
         assert_eq!(
             send_request("GET", "/api/v1/namespaces/n?id=x+y", "", None),
             (200, r#"{"namespaceInfo":{"name":"n","id":"x y"}}"#.into())
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_replaces_what_the_body_says() {
+    fn path_parameters_override_request_body() {
         let body = r#"{"input": ["hi"], "workflowExecution": {"workflowId": "other"}}"#;
         for (path, id) in
             [("/namespaces/n/workflows/a/signal/s", "a"), ("/namespaces/n/workflows//signal/s", "")]
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_with_a_body() {
+    fn http_request_is_built_from_json_body() {
         let body = r#"{"input": ["hi"], "signalName": "ignored"}"#;
         assert_eq!(
             send_request("POST", "/namespaces/n/workflows/a%2Fb/signal/s", body, None),
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_as_windows_tools_save_it() {
+    fn http_body_with_utf8_bom_is_accepted_and_utf16_rejected() {
         let path = "/namespaces/n/workflows/w/signal/s";
         let expected = (400, r#"{"code":3,"message":"n w s \"hi\""}"#.into());
         assert_eq!(send_request("POST", path, "\u{feff}{\"input\": [\"hi\"]}\r\n", None), expected);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_carry_their_details() {
+    fn http_error_response_includes_error_details() {
         assert_eq!(
             send_request("POST", "/namespaces/n/workflows/w", "{}", None),
             (409, r#"{"code":6,"message":"there","details":[{"@type":"type.googleapis.com/temporal.api.errordetails.v1.WorkflowExecutionAlreadyStartedFailure","startRequestId":"q","runId":"r"}]}"#.into())
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_routes() {
+    fn unknown_routes_and_malformed_paths_return_json_errors() {
         for (method, path, status, text) in [
             ("GET", "/api/v1/nope", 404, r#"{"code":5,"message":"Not Found"}"#),
             ("GET", "/", 404, r#"{"code":5,"message":"Not Found"}"#),
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_cause() {
+    fn bad_request_error_names_unknown_field_or_invalid_timeout() {
         for (uri, body, timeout, text) in [
             ("/cluster/namespaces", "{\"a\":1}", None, "(line 1:4): unknown field \\\"a\\\""),
             ("/cluster/namespaces", "{}", Some("soon"), "invalid grpc-timeout: soon"),

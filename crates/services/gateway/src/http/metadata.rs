@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forwarded() {
+    fn allowed_http_headers_are_forwarded_as_grpc_metadata() {
         let headers = [
             ("Authorization", "Bearer x"),
             ("Grpc-Metadata-Tenant", "a"),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not() {
+    fn other_http_headers_are_not_forwarded_as_grpc_metadata() {
         for header in [
             ("Cookie", "a=b"),
             ("Tenant", "a"),

@@ -48,7 +48,7 @@ mod tests {
     use super::takes_gzip;
 
     #[test]
-    fn gzip_is_sent_to_those_who_take_it() {
+    fn gzip_support_is_read_from_accept_encoding() {
         for (accepted, takes) in [
             ("gzip, deflate", true),
             ("deflate;q=1.0, GZip;q=0.5", true),

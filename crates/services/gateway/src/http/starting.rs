@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_starting_node_is_alive_and_nothing_else() {
+    async fn starting_node_passes_liveness_but_not_readiness_check() {
         let (_port, address) = open();
         for (line, status, body) in [
             ("GET /healthz", 200, "ok\n"),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_connection_is_lost_when_the_node_takes_the_port() {
+    async fn no_connection_is_lost_when_started_node_takes_over_port() {
         let (port, address) = open();
         let early = TcpStream::connect(address).await.unwrap();
         // Connections are accepted in order, so this answer shows that `early` was.

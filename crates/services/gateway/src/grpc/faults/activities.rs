@@ -398,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_attempt_gets_no_fault() {
+    fn last_activity_attempt_gets_no_injected_timeout() {
         let started = Time::from_millis(1_700_000_000_000);
         let policy = ProtoPolicy { maximum_attempts: 3, ..ProtoPolicy::default() };
         let attempt = |attempt, all: u64| FaultyAttempt {

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_about_a_workflow_names_it() {
+    fn fault_target_workflow_is_read_from_request() {
         let execution = WorkflowExecution { workflow_id: "w".into(), run_id: String::new() };
         let query = api::QueryWorkflowRequest {
             namespace: "n".into(),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_know_the_refusals() {
+    fn injected_refusals_use_standard_grpc_codes() {
         for (fault, code) in [
             (InjectedFault::Unavailable, Code::Unavailable),
             (InjectedFault::Exhausted, Code::ResourceExhausted),

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_with_an_id_of_the_application_comes_once() {
+    fn update_is_repeated_only_if_its_id_was_generated() {
         let id = Uuid::new_v4().to_string();
         for made_up in ["", &id] {
             let again = repeated_update(&update(made_up)).unwrap().request.unwrap().meta.unwrap();
