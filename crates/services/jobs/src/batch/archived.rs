@@ -92,7 +92,7 @@ mod tests {
     const DESCRIBE: &str = "DescribeWorkflowExecution";
 
     #[test]
-    fn runs_that_are_deleted_already_are_no_targets() {
+    fn archived_batch_skips_runs_already_deleted() {
         let info = |id: &str| WorkflowExecutionInfo {
             execution: Some(WorkflowExecution {
                 workflow_id: id.into(),

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_comes_again_has_the_same_id() {
+    fn batch_request_id_is_stable_per_job_and_target() {
         let order = |id| BatchOrder {
             id: Uuid::from_u128(id),
             start_time: Time::ZERO,

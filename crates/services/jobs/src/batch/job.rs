@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_done_once_and_not_faster_than_asked() {
+    fn batch_job_processes_each_target_once_within_rate_limit() {
         let mut play = JobSimulation::new(50, Duration::from_millis(20));
         let mut job = Job::new(T0, PACE, BatchProgress::default());
         play.run(&mut job, usize::MAX);
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_answers_hold_it_up() {
+    fn batch_job_concurrency_limit_holds_with_slow_responses() {
         let mut play = JobSimulation::new(9, Duration::from_secs(1));
         let mut job = Job::new(T0, Pace { per_second: 1e9, ..PACE }, BatchProgress::default());
         play.run(&mut job, usize::MAX);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_counts_each_once() {
+    fn batch_job_resumed_after_crash_counts_each_target_once() {
         for crash in 0..30 {
             let mut play = JobSimulation::new(30, Duration::from_millis(150));
             let mut job = Job::new(T0, PACE, BatchProgress::default());
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_begins_nothing_more_and_counts_what_was_begun() {
+    fn stopped_batch_job_starts_nothing_and_counts_calls_in_flight() {
         let mut job = Job::new(T0, PACE, BatchProgress::default());
         assert_eq!(job.next(T0), JobStep::Find(BatchCursor::Start));
         job.add_targets(T0, targets(0, 5), BatchCursor::End, Some(5));
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_work_later_is_tried_again() {
+    fn batch_job_retries_transient_failure_up_to_attempt_limit() {
         let mut job = Job::new(T0, PACE, BatchProgress::default());
         job.add_targets(T0, targets(0, 1), BatchCursor::End, Some(1));
         job.record_saved(T0);
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rate_is_too_low() {
+    fn batch_job_starts_first_call_at_any_rate() {
         for per_second in [f64::MIN_POSITIVE, 1e-30, 0.5, 1e300] {
             let mut job =
                 Job::new(T0, Pace { per_second, at_once: 1, ..PACE }, BatchProgress::default());

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_workflow_task_may_be_on_a_later_page() {
+    fn batch_reset_finds_first_workflow_task_on_later_history_page() {
         use EventType::{WorkflowExecutionStarted, WorkflowTaskCompleted, WorkflowTaskScheduled};
         let first = page(&[(1, WorkflowExecutionStarted), (2, WorkflowTaskScheduled)], "more");
         let second = page(&[(4, WorkflowTaskCompleted), (9, WorkflowTaskCompleted)], "and more");
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_reset_to_is_a_failure() {
+    fn batch_reset_fails_for_run_without_reset_point() {
         let scheduled = answer(&page(&[(2, EventType::WorkflowTaskScheduled)], ""));
         for lost in [Err(Status::not_found("gone")), answer(&page(&[], "")), scheduled] {
             let refusal = first_task(&ScriptedRpcs::new([(FORWARDS, lost)])).unwrap_err();

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_the_list_without_runs_that_the_job_has_reset() {
+    fn batch_targets_omit_runs_created_by_same_reset_job() {
         let counted = api::CountWorkflowExecutionsResponse { count: 7, ..Default::default() };
         let listed = api::ListWorkflowExecutionsResponse {
             executions: vec![info("old", 4), info("reset", 6)],
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_execution_is_its_current_run() {
+    fn batch_target_without_run_id_resolves_to_current_run() {
         const DESCRIBE: &str = "DescribeWorkflowExecution";
         let execution = |workflow_id: &str, run_id: &str| Execution {
             business_id: workflow_id.into(),

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_and_its_header() {
+    fn completion_callback_carries_result_and_nexus_headers() {
         let metadata = [("encoding".to_owned(), Bytes::from_static(b"json/plain"))].into();
         let result = Payload { metadata, data: "7".into(), ..Payload::default() };
         let attributes = WorkflowExecutionCompletedEventAttributes {
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_one() {
+    fn completion_callback_of_canceled_workflow_has_canceled_state() {
         let attributes = Attributes::WorkflowExecutionCanceledEventAttributes(
             WorkflowExecutionCanceledEventAttributes::default(),
         );
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn handler_errors_become_failures() {
+    fn nexus_handler_error_responses_become_failures() {
         let answer = |status: u16, retryable: &str, body: &'static str| {
             let mut answer = http::Response::builder().status(status);
             if !retryable.is_empty() {
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_parts_of_the_path() {
+    fn operation_url_escapes_names_as_path_segments() {
         let url = operation_url("https://a/b/", &["a/b", "c d"]).unwrap();
         assert_eq!(url.as_str(), "https://a/b/a%2Fb/c%20d");
         assert!(operation_url("https://a", &["..", "c"]).is_err());

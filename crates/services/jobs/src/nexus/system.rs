@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_in_both_forms() {
+    fn system_request_is_read_from_binary_or_json_protobuf() {
         let request = Request {
             workflow_id: "order".into(),
             signal_name: "paid".into(),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_helped_is_not_tried_again() {
+    fn system_endpoint_retries_only_transient_errors() {
         assert_eq!(refusal("", Status::already_exists("started"), false), "BAD_REQUEST");
         assert_eq!(refusal("own", Status::unavailable("later"), false), "UNAVAILABLE");
         assert_eq!(refusal("another", Status::unavailable("never called"), false), "BAD_REQUEST");

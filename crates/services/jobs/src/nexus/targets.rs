@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_breaker_opens_probes_and_closes() {
+    fn circuit_breaker_opens_probes_and_closes() {
         let (mut targets, gone) = (Targets::default(), to("gone"));
         fail_until_open(&mut targets, "gone");
         let mut now = T0;
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_between_answers_open_nothing() {
+    fn circuit_breaker_stays_closed_if_failures_alternate_with_responses() {
         let mut targets = Targets::default();
         for n in 0..100 {
             let outcome =
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn one_target_leaves_room_for_the_next() {
+    fn one_target_cannot_take_all_request_permits() {
         let mut targets = Targets::default();
         for address in 0..25 {
             while targets.begin(T0, &to(address)).is_ok() {}
@@ -366,7 +366,7 @@ mod tests {
     /// BlockReason requests come back at the pace at which the target responds. So the target is never idle for long,
     /// and few requests return in vain.
     #[test]
-    fn a_busy_target_is_kept_busy() {
+    fn saturated_target_keeps_high_throughput_with_few_retries() {
         const COUNT: u64 = 5_000;
         let (mut targets, slow) = (Targets::default(), to("slow"));
         // Events by time: a new request, or the end of one.
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_targets_that_are_gone_fit() {
+    fn breakers_of_many_dead_targets_stay_bounded_and_block_no_healthy_one() {
         let mut targets = Targets::default();
         for address in 0..10_000 {
             fail_until_open(&mut targets, &address.to_string());
