@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_come_back_as_they_were() {
+    fn payloads_round_trip_through_nexus_http_content() {
         for (given, kind) in [
             (payload(&[("encoding", "json/plain")], "1"), "application/json"),
             (payload(&[("encoding", "binary/plain")], "1"), "application/octet-stream"),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_payload_is_refused() {
+    fn malformed_payload_body_is_refused() {
         let mut header = HeaderMap::new();
         header.insert("content-type", PAYLOAD.parse().unwrap());
         assert!(read(&header, Bytes::from_static(b"\xff")).is_err());

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_of_the_api_are_what_they_were() {
+    fn temporal_failure_is_decoded_from_nexus_failure_details() {
         let details =
             r#"{"applicationFailureInfo": {"type": "Bad", "nonRetryable": true}, "new": 1}"#;
         let read = convert(failure(FAILURE, details)).unwrap();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_kept_whole() {
+    fn foreign_nexus_failure_is_preserved_in_application_failure() {
         let read = convert(failure("else", "[1]")).unwrap();
         let Some(FailureInfo::ApplicationFailureInfo(info)) = read.failure_info else { panic!() };
         let data = info.details.unwrap().payloads[0].data.clone();
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn others_come_back_as_they_were() {
+    fn foreign_nexus_failure_round_trips() {
         let body =
             r#"{"cause":{"message":"below"},"details":"d","message":"why","metadata":{"k":"v"}}"#;
         let read = of_failure(from_json(body.as_bytes()).unwrap()).unwrap();
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_come_back_as_they_were() {
+    fn temporal_failures_round_trip_through_nexus_json() {
         let cause = Failure { message: "below".into(), ..Failure::default() };
         let application = ApplicationFailureInfo { r#type: "Bad".into(), ..Default::default() };
         let handler = NexusHandlerFailureInfo { r#type: "INTERNAL".into(), retry_behavior: 2 };
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_codec_hid_in_a_handlers_error_comes_along() {
+    fn encoded_attributes_of_handler_error_round_trip() {
         let hidden = Payload { data: "secret".into(), ..Payload::default() };
         let handler = NexusHandlerFailureInfo { r#type: "INTERNAL".into(), retry_behavior: 0 };
         let failure = Failure {
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_that_only_wraps_another_is_that() {
+    fn operation_error_marked_as_wrapper_is_unwrapped_to_its_cause() {
         let body = r#"{"message":"operation error","details":{"state":"failed"},
             "metadata":{"type":"nexus.OperationError","unwrap-error":"true"},
             "cause":{"message":"sold out"}}"#;
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_operations_are_what_they_say() {
+    fn operation_error_state_maps_to_canceled_or_non_retryable_failure() {
         let read = |details: &str| convert(failure(OPERATION_ERROR, details)).unwrap().failure_info;
         let canceled = read(r#"{"state":"canceled"}"#);
         assert!(matches!(canceled, Some(FailureInfo::CanceledFailureInfo(_))));
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_canceled_operation_says_so() {
+    fn canceled_operation_becomes_canceled_failure() {
         let error = nexus_api::UnsuccessfulOperationError {
             operation_state: "canceled".into(),
             failure: Some(failure("else", "")),

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_come_back_as_they_were() {
+    fn nexus_links_round_trip_through_headers() {
         let link = |url: &str, kind: &str| nexus_api::Link { url: url.into(), r#type: kind.into() };
         let given = vec![link("temporal:///a?b=c,d", "one.Kind"), link("https://e", "two")];
         let mut header = HeaderMap::new();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_and_dates() {
+    fn nexus_header_durations_and_dates_are_parsed() {
         for (text, millis) in [("10ms", 10), ("1.5s", 1_500), ("2m", 120_000)] {
             assert_eq!(duration(text), Some(Duration::from_millis(millis)));
         }
