@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_of_other_errors_keeps_its_identity_when_its_filter_changes() {
+    fn other_errors_group_keeps_identity_when_its_filter_changes() {
         let of = |subject: &str, detail: &str, filter: &str| {
             let [subject, detail, filter] = [subject, detail, filter].map(String::from);
             identity(&StuckGroup { subject, detail, filter, ..StuckGroup::default() })
