@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_finds_its_rpc() {
+    fn typed_request_is_dispatched_to_its_rpc() {
         let sender = Sender::server(Duration::from_secs(1));
         let request = api::DescribeNamespaceRequest { namespace: "n".into(), ..Default::default() };
         let answer = Echo.call(&request, &sender).now_or_never().unwrap().unwrap();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_s_timeout_is_in_grpc_s_form() {
+    fn server_call_timeout_is_encoded_as_grpc_timeout_header() {
         for (timeout, read) in [
             (Duration::from_millis(1_500), Duration::from_millis(1_500)),
             (Duration::ZERO, Duration::from_millis(1)),
