@@ -31,14 +31,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_means_the_same_in_every_release() {
+    fn random_draws_for_a_seed_are_stable_across_releases() {
         let draws: Vec<u64> =
             (0..8).map(|n| draw(7, &["order-1", "lost-answer"], n, 100)).collect();
         assert_eq!(draws, [66, 47, 63, 59, 19, 23, 33, 36]);
     }
 
     #[test]
-    fn draws_are_spread_evenly() {
+    fn random_draws_are_uniformly_distributed() {
         let mut hits = [0_u32; 10];
         for n in 0..10_000 {
             hits[draw(1, &["w", "x"], n, 10) as usize] += 1;

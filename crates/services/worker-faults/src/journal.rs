@@ -292,7 +292,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn one_namespace_is_cleared_alone() {
+    fn clearing_fault_journal_of_one_namespace_keeps_others() {
         let mut journal = FaultJournal::default();
         let sites = [site(1, "w", 1), site(2, "w", 2)];
         for site in &sites {
@@ -310,7 +310,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn it_is_bounded_and_reports_what_it_dropped() {
+    fn fault_journal_is_bounded_and_reports_dropped_records() {
         let mut journal = FaultJournal::default();
         let (quiet, loud) = (site(1, "w", 0), site(2, "w", 1));
         journal.record_fault(quiet.clone(), InjectedFault::NoCache, FaultTarget::WorkflowTask);

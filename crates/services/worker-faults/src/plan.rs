@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_narrowest_rule_counts_alone() {
+    fn only_most_specific_fault_rule_applies() {
         let plan = plan(&[
             "reset=1%",
             "namespace=n: reset=2%",
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_replaces_that_of_its_scope() {
+    fn fault_rule_replaces_rule_with_same_scope() {
         let mut plan = plan(&["reset", "queue=q: reset", "no-cache"]);
         assert_eq!(plan.to_string(), "queue=q: reset=100%; no-cache=100% (seed 1)");
         plan.clear();

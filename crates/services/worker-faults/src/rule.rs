@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_written_as_they_are_read() {
+    fn fault_rules_round_trip_through_text() {
         for (text, written) in [
             ("none", "none"),
             ("lost-answer", "lost-answer=100%"),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_every_fault_and_can_be_restricted() {
+    fn all_rule_enables_default_faults_and_allows_overrides() {
         let rates = rule("all, slow-call=0%, no-cache").rates;
         assert_eq!(rates.of(InjectedFault::SlowCall), 0);
         assert_eq!(rates.of(InjectedFault::Reset), 0);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named() {
+    fn invalid_fault_rule_error_names_the_mistake() {
         for (text, named) in [
             ("", "there is no fault \"\""),
             (

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_waits_for_its_version() {
+    fn task_is_held_until_worker_of_desired_version_polls() {
         let mut queue = queue_polled_by(&["v10", "v2.1", "v9"]);
         assert_eq!(queue.route("v10", DesiredVersion::Newest, 1), Some(1));
         assert_eq!(queue.route("v10", DesiredVersion::Oldest, 2), None);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_task_of_a_version_that_left_goes_to_one_that_stays() {
+    fn task_held_for_departed_version_goes_to_remaining_version() {
         let mut queue = queue_polled_by(&["1", "2"]);
         assert_eq!(queue.route("2", DesiredVersion::Oldest, 7), None);
         assert!(!queue.is_deserted(VERSION_TTL / 2) && queue.is_deserted(VERSION_TTL));
@@ -128,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_version_waits_for_a_second_one() {
+    fn queue_with_one_version_briefly_waits_for_a_second() {
         assert!(queue_polled_by(&["1", "1"]).is_gathering(START_TIME));
         assert!(!queue_polled_by(&["1"]).is_gathering(SECOND_VERSION_WAIT));
         assert!(!queue_polled_by(&["1", "2"]).is_gathering(START_TIME));
     }
 
     #[test]
-    fn versions_are_ordered_as_people_read_them() {
+    fn build_ids_are_sorted_in_natural_order() {
         let ordered = ["", "a", "v0.9", "v0.10", "v1", "v1.0.1", "v2", "ä"].map(order);
         assert!(ordered.is_sorted_by(|a, b| a < b));
     }

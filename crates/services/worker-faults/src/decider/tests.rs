@@ -26,7 +26,7 @@ fn attempt(activity_id: &str, attempt: i32) -> ActivityAttempt<'_> {
 }
 
 #[test]
-fn the_faults_follow_from_the_seed_and_the_id() {
+fn injected_faults_depend_only_on_seed_and_workflow_id() {
     let faults = |seed, id: &str| {
         let mut decider = FaultDecider::new(FaultPlan::new(seed, ["all=50%".parse().unwrap()]));
         let (key, other) = (workflow(id), workflow("other"));
@@ -48,7 +48,7 @@ fn the_faults_follow_from_the_seed_and_the_id() {
 }
 
 #[test]
-fn the_order_of_answers_does_not_matter() {
+fn activity_faults_do_not_depend_on_response_order() {
     let mut decider = decider("lost-answer=50%");
     let key = workflow("w");
     let ids: Vec<String> = (0..20).map(|n| n.to_string()).collect();
@@ -64,7 +64,7 @@ fn the_order_of_answers_does_not_matter() {
 }
 
 #[test]
-fn everything_gets_through_in_the_end() {
+fn every_call_and_task_eventually_succeeds_at_full_fault_rate() {
     let mut decider = decider(
         "all=100%, final-replay=0%, exhausted, dead-worker, late-heartbeat, disconnect, reset",
     );
@@ -90,7 +90,7 @@ fn everything_gets_through_in_the_end() {
 }
 
 #[test]
-fn rules_hold_for_what_they_name() {
+fn fault_rules_apply_only_to_matching_workflow_or_queue() {
     let mut decider = decider("none; workflow=Order: no-cache");
     let key = workflow("w");
     assert!(!decider.task(&key, STEP).evicts);
@@ -103,7 +103,7 @@ fn rules_hold_for_what_they_name() {
 }
 
 #[test]
-fn a_workflow_goes_up_a_version_and_back() {
+fn upgrade_and_rollback_faults_switch_workflow_version() {
     use DesiredVersion::{Newest, Oldest};
     let versions = |rules| {
         let (mut decider, key) = (decider(rules), workflow("w"));
@@ -121,7 +121,7 @@ fn a_workflow_goes_up_a_version_and_back() {
 }
 
 #[test]
-fn what_no_event_names_is_kept_until_one_does() {
+fn faults_not_yet_in_history_are_returned_once() {
     let mut decider = decider("none");
     let key = workflow("w");
     decider.record_unmarked(&key, InjectedFault::SlowCall);
@@ -131,7 +131,7 @@ fn what_no_event_names_is_kept_until_one_does() {
 }
 
 #[test]
-fn the_oldest_workflow_is_dropped() {
+fn oldest_workflow_is_evicted_at_tracking_limit() {
     let mut decider = decider("none");
     for n in 0..=WORKFLOWS_MAX {
         decider.learn(&workflow(&n.to_string()), "q", "W");
@@ -141,7 +141,7 @@ fn the_oldest_workflow_is_dropped() {
 }
 
 #[test]
-fn no_cache_lets_a_workflow_wake_up_in_the_cache() {
+fn no_cache_fault_defers_eviction_of_sleeping_workflow() {
     let (mut decider, key) = (decider("no-cache"), workflow("w"));
     let evictions = [STEP, SLEEP, SLEEP, STEP].map(|task| decider.task(&key, task).evicts);
     assert_eq!(evictions, [true, false, false, true]);
@@ -172,7 +172,7 @@ fn concurrent_calls_get_each_refusal_once() {
 }
 
 #[test]
-fn faults_leave_half_of_each_timeout() {
+fn delaying_faults_use_at_most_half_of_each_timeout() {
     let seconds = |n: u64| Time::from_millis(n * 1_000);
     let (mut decider, parent, child) =
         (decider("late-message, repeated-message, message-burst"), workflow("p"), workflow("c"));
@@ -204,7 +204,7 @@ fn no_task_times_out_in_the_second_half_of_a_timeout() {
 }
 
 #[test]
-fn copies_of_messages_do_not_use_up_the_limits_of_a_run() {
+fn repeated_message_count_is_limited_per_workflow() {
     let (mut decider, key) = (decider("repeated-message"), workflow("w"));
     let copies = (0..2_000).filter(|_| decider.message(&key, "update a", 9).is_repeated).count();
     assert_eq!(copies, REPEATED_MESSAGES_MAX);
@@ -212,7 +212,7 @@ fn copies_of_messages_do_not_use_up_the_limits_of_a_run() {
 }
 
 #[test]
-fn copies_of_messages_do_not_fill_a_history() {
+fn repeated_message_bytes_are_limited_per_workflow() {
     let (mut decider, key) = (decider("repeated-message"), workflow("w"));
     let half = REPEATED_BYTES_MAX / 2;
     let copies = [1_000_000, half, half, 1].map(|n| decider.message(&key, "s", n).is_repeated);
@@ -220,7 +220,7 @@ fn copies_of_messages_do_not_fill_a_history() {
 }
 
 #[test]
-fn the_faults_of_all_cost_next_to_no_time() {
+fn faults_enabled_by_all_rule_use_brief_delays() {
     for (rule, is_brief) in [("all=100%", true), ("all, late-message, final-replay", false)] {
         let (mut decider, key) = (decider(rule), workflow("w"));
         assert_eq!(decider.delay(&key, InjectedFault::LateMessage) == BRIEF_DELAY, is_brief);
@@ -231,7 +231,7 @@ fn the_faults_of_all_cost_next_to_no_time() {
 }
 
 #[test]
-fn task_timeout_leaves_final_replay_the_first_executions() {
+fn with_final_replay_only_tasks_with_local_activities_time_out() {
     let (mut decider, key) = (decider("task-timeout, final-replay"), workflow("w"));
     let local = TaskSummary { has_local_activities: true, ..STEP };
     let discards = [STEP, local, local, CLOSE, CLOSE].map(|task| decider.task(&key, task).discard);

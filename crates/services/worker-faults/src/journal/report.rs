@@ -164,7 +164,7 @@ mod tests {
     use crate::{FaultJournal, FaultTarget, journal::tests::site};
 
     #[test]
-    fn it_names_the_work_the_fault_and_the_seed() {
+    fn fault_report_names_activity_fault_and_seed() {
         let mut journal = FaultJournal::default();
         let text = |journal: &FaultJournal| journal.report(FaultPlan::default(), None).to_string();
         let quiet = "Faults: none (seed 0)\nNo fault fired.\nNo worker reported non-determinism.\n";
