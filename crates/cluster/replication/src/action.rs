@@ -16,15 +16,15 @@ pub enum LogAction {
     },
     /// Checks that this replica still leads. [`crate::LogEvent::Confirmed`] returns the token.
     Confirm { term: u64, token: u64 },
-    /// Allows the log to drop entries up to this index.
+    /// Allows the log to drop entries up to this index, because their rows are in the database.
     Compact(u64),
     /// Transfers the leadership to this node.
     Transfer(u64),
     /// Transfers the leadership to the most up-to-date node.
     Resign,
-    /// Stops waiting for pending proposals.
+    /// Makes the group refuse pending proposals, and start a new term once the log can be written.
     GiveUp,
-    /// All rows have been copied, as of this index.
+    /// Reports that all rows have been copied from another replica, as of this log index.
     Restored(u64),
     /// Reports whether rows of this replica are damaged.
     SetDamaged(bool),
@@ -32,7 +32,8 @@ pub enum LogAction {
     Fetching(u64),
     /// Sets the desired members of the group.
     SetMembers(Members),
-    /// Attaches a note to the next proposal, which has this number.
+    /// Attaches a note to the group's next proposal, if that has the sequence number `seq`. Followers remember the
+    /// note.
     Annotate { seq: u64, note: EntryNote },
 }
 

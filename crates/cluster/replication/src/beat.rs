@@ -1,4 +1,4 @@
-//! The one message that replaces the heartbeats of sleeping groups; see `node/sleep.rs`.
+//! The node-to-node message that replaces the Raft heartbeats of all idle (sleeping) groups; see `node/sleep.rs`.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ impl GroupSet {
         self.0.is_empty()
     }
 
-    /// The groups that are also in `others`, or those that are not, depending on `are_among`.
+    /// Returns the intersection with `others` if `are_among` is true, and otherwise the groups that are not in
+    /// `others`.
     pub(crate) fn filter_by_membership(&self, are_among: bool, others: &Self) -> Vec<u64> {
         let words = self.0.iter().map(|(at, word)| {
             let other = others.0.get(at).copied().unwrap_or(0);
@@ -37,7 +38,7 @@ impl GroupSet {
     }
 }
 
-/// A message from one node to another about sleeping groups.
+/// One heartbeat from a node to another that stands for all of their idle (sleeping) Raft groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beat {
     /// Sleeping groups that the sender leads and the receiver follows.

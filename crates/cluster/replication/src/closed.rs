@@ -1,4 +1,5 @@
-//! Where the log ended when it was last closed cleanly. Without that, a truncated log looks like a power cut.
+//! Records where the log ended when it was last closed cleanly. Without that record, a truncated log would look like
+//! the result of a power cut.
 //!
 //! A log only grows, so the record stays true after later crashes, and under releases that ignore it.
 
@@ -8,15 +9,16 @@ use crate::{Error, Result};
 
 const FILE: &str = "closed-at";
 
-/// The number of the last file, and the bytes of its intact writes.
+/// The end of the log: the number of its last file, and the length of that file's intact writes in bytes.
 pub(crate) type LogEnd = (u64, usize);
 
-/// Needs no sync: all of the log is on disk, and a part of the record names no later position.
+/// Writes the log's end to a file in `dir`. This needs no sync: the whole log is already on disk, and a partly written
+/// record cannot name a later position.
 pub(crate) fn record(dir: &Path, (file, bytes): LogEnd) -> io::Result<()> {
     fs::write(dir.join(FILE), format!("{file} {bytes}\n"))
 }
 
-/// Checks that a log which has this end has lost nothing.
+/// Fails with [`Error::Corrupt`] if `end` is before the end that was recorded at the last clean close.
 pub(crate) fn check(dir: &Path, end: LogEnd) -> Result<()> {
     let path = dir.join(FILE);
     let text = fs::read_to_string(&path).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Notices that two replicas have different histories. Pure.
+//! Detects that two replicas have different log histories. Pure.
 //!
-//! Raft takes entries with the same index and term for equal, with all before them. A voter that has lost writes breaks
-//! that rule: it can elect a second leader for a term. So replicas also compare a [`Fingerprint`] where their logs
-//! meet. It travels in `reject_hint`, which raft-rs reads only in replies.
+//! Raft assumes that two entries with the same index and term are equal, and so are all entries before them. A voter
+//! that has lost writes breaks that rule: it can elect a second leader for a term. So replicas also compare a
+//! [`Fingerprint`] where their logs meet. It travels in `reject_hint`, which raft-rs reads only in replies.
 //!
 //! Nodes of release 0.4.0 send no fingerprints.
 
@@ -13,18 +13,19 @@ use raft::{
 
 use crate::log::Log;
 
-/// Most entries that a fingerprint skips.
+/// Maximum number of entries that a fingerprint skips in its backward search for a proposal.
 const SKIPPED_MAX: u32 = 1_024;
-/// Bytes of a proposal's data in its checksum. Its context already tells processes apart, but a machine's snapshot
-/// may include the process.
+/// Number of leading bytes of a proposal's data that its checksum covers. The entry's context already differs between
+/// processes, but that is not enough: a snapshot of a machine may include the running process.
 const SUMMED_BYTES: usize = 4 << 10;
 
-/// Identifies the last proposal up to some index. Other entries can be equal in two histories.
+/// Identifies the last proposal at or before a log index. Raft's own entries are skipped, because they can be equal in
+/// two different histories.
 #[derive(Clone, Copy, Debug)]
 struct Fingerprint {
-    /// Entries after the proposal.
+    /// Number of entries between the proposal and that index.
     skipped: u32,
-    /// 0 if the log does not reach back to a proposal.
+    /// Checksum of the proposal; 0 if the log does not reach back to one.
     checksum: u32,
 }
 
@@ -41,7 +42,7 @@ impl Fingerprint {
         found
     }
 
-    /// Earlier releases send 0, which contradicts nothing.
+    /// Decodes a fingerprint from a message. Earlier releases send 0, which never counts as a mismatch.
     fn from_bits(bits: u64) -> Self {
         let [a, b, c, d, low @ ..] = bits.to_be_bytes();
         Self { skipped: u32::from_be_bytes([a, b, c, d]), checksum: u32::from_be_bytes(low) }
@@ -51,7 +52,7 @@ impl Fingerprint {
         (u64::from(self.skipped) << 32) | u64::from(self.checksum)
     }
 
-    /// True if the other log is known to have something else in the place of this proposal.
+    /// True if the fingerprint `other` proves that its log has a different entry where this one has its proposal.
     fn is_missing_in(self, other: Self) -> bool {
         self.checksum != 0
             && (self.skipped < other.skipped || ![0, self.checksum].contains(&other.checksum))
@@ -65,7 +66,8 @@ fn entry_at(log: &RaftLog<Log>, index: u64) -> Option<&Entry> {
     }
 }
 
-/// 0 unless the entry is a proposal. A recovery empties changes of members, and keeps their terms.
+/// Checksum of a proposal's context and data; 0 for any other entry. Membership changes are left out, because a
+/// recovery empties them but keeps their terms.
 fn checksum(entry: &Entry) -> u32 {
     if entry.entry_type != EntryType::EntryNormal || entry.context.is_empty() {
         return 0;
@@ -76,7 +78,8 @@ fn checksum(entry: &Entry) -> u32 {
     hasher.finalize().max(1)
 }
 
-/// Index and term of the entry from which a leader's message continues.
+/// Index and term of the entry that precedes an append, or at which an offered snapshot ends. `None` for other
+/// messages.
 fn preceding_entry(message: &Message) -> Option<(u64, u64)> {
     match message.get_msg_type() {
         MessageType::MsgAppend => Some((message.index, message.log_term)),
@@ -88,7 +91,7 @@ fn preceding_entry(message: &Message) -> Option<(u64, u64)> {
     }
 }
 
-/// Adds the fingerprint to a message that leaves.
+/// Adds this log's fingerprint to an outgoing append or snapshot message.
 pub(crate) fn stamp(log: &RaftLog<Log>, message: &mut Message) {
     // A later leader may have replaced the entry meanwhile.
     if let Some((index, _)) =
@@ -98,8 +101,8 @@ pub(crate) fn stamp(log: &RaftLog<Log>, message: &mut Message) {
     }
 }
 
-/// The index at which a current leader's message contradicts this replica: a committed entry has another term, or an
-/// entry has the same term and other content. raft-rs would acknowledge both.
+/// Returns the index at which a current leader's message contradicts this replica's log, if any. Either a committed
+/// entry has another term, or an entry has the same term but other content. raft-rs would acknowledge both.
 pub(crate) fn diverges_at(raft: &Raft<Log>, message: &Message) -> Option<u64> {
     let log = &raft.raft_log;
     let (index, term) = preceding_entry(message).filter(|_| message.term >= raft.term)?;
@@ -124,8 +127,9 @@ pub(crate) fn diverges_at(raft: &Raft<Log>, message: &Message) -> Option<u64> {
     message.entries.iter().find(differs).map(|entry| entry.index)
 }
 
-/// A leader's reply to a follower that has committed entries beyond the leader's log. raft-rs would count them as
-/// copies of its next entries. The reply names a term that no entry has, so the follower stops.
+/// Builds a leader's reply to a follower that has committed entries beyond the leader's log. raft-rs would count them
+/// as copies of the leader's next entries. The reply names a term that no entry has, so the follower detects the
+/// divergence and stops.
 pub(crate) fn objection(raft: &Raft<Log>, message: &Message) -> Option<Message> {
     let is_beyond = message.get_msg_type() == MessageType::MsgAppendResponse
         && !message.reject

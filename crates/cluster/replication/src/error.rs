@@ -16,7 +16,7 @@ pub enum Error {
     /// The log refused a proposal. See [`crate::LogEvent::Refused`].
     #[error("{0}")]
     Refused(String),
-    /// The proposal belongs to a term that has ended. `Lost` already reported that.
+    /// The proposal belongs to a term that has ended. [`crate::LogEvent::Lost`] has already reported the end.
     #[error("Raft term {0} has ended")]
     Stale(u64),
     /// The input is invalid for the group.

@@ -5,22 +5,22 @@ use bytes::Bytes;
 /// An event that a group reports to its shard. Events come in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogEvent {
-    /// This replica leads, and has reported every entry of earlier terms.
+    /// This replica is now the leader, and has reported every committed entry of earlier terms.
     Leader { term: u64 },
     /// An entry is committed.
     Committed {
         index: u64,
         term: u64,
-        /// The proposal's number, if this leader made it in this term and no proposal was refused since. Then
-        /// the proposer has it staged. Otherwise the proposer applies `data`.
+        /// The proposal's sequence number, if this leader made it in this term and no proposal was refused since. The
+        /// proposer then already has the change staged. If `None`, it must apply `data`.
         seq: Option<u64>,
         /// The proposed data; empty for Raft's own entries.
         data: Bytes,
     },
-    /// Committed entries are on a majority of disks, but maybe not on this one. Their rows must not reach the store
-    /// first: after a crash, the log would lack entries that the rows have.
+    /// Some reported entries are on a majority of disks, but maybe not on this node's. Their rows must not reach the
+    /// database before they do: after a crash, the database would be ahead of the log.
     DiskLag {
-        /// The last entry on this disk. None if the disk has all reported entries again.
+        /// Index of the last entry on this node's disk. `None` once the disk has all reported entries again.
         synced: Option<u64>,
     },
     /// A proposal was definitively refused. Later proposals may depend on it, so the group refuses them too
@@ -42,17 +42,17 @@ pub enum LogEvent {
     /// replica, as of `index` or later, and then call [`crate::RaftNode::restored`]. Until then the group
     /// accepts no further entries, but it may still commit those that it has.
     Behind {
-        /// Index that the other replica must have applied.
+        /// Log index that the replica from which the rows are copied must have applied.
         index: u64,
         /// Term of the entry at `index`.
         term: u64,
         /// Node of the leader.
         from: u64,
     },
-    /// This replica still led when [`crate::RaftNode::confirm`] was called with this token. A majority has
-    /// confirmed it since.
+    /// A majority has confirmed that this replica was still the leader when [`crate::RaftNode::confirm`] was called
+    /// with this token.
     Confirmed {
-        /// The token. It also confirms all lower ones.
+        /// The token of that call. Calls with lower tokens are confirmed too.
         token: u64,
     },
     /// This replica no longer leads. Uncommitted proposals may or may not be committed later.

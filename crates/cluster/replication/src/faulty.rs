@@ -32,13 +32,13 @@ struct DiskState {
     files: BTreeMap<PathBuf, Contents>,
     /// Number of crashes. Handles from before a crash no longer work.
     generation: u64,
-    /// Writes and syncs left before all others fail.
+    /// Number of writes and syncs that still succeed. `None` means no limit.
     left: Option<u64>,
     capacity: Option<u64>,
     fail_writes: Option<i32>,
     fail_syncs: Option<i32>,
     skip_sync: bool,
-    /// A write that contains these bytes waits for the channel.
+    /// The next write that contains these bytes blocks until the channel's sender is dropped.
     blocked: Option<(&'static [u8], mpsc::Receiver<()>)>,
 }
 
@@ -48,7 +48,7 @@ struct Contents {
     live: Vec<u8>,
     /// Content that survives a crash for certain.
     synced: Vec<u8>,
-    /// Ranges that may differ between the two.
+    /// Byte ranges in which `live` and `synced` may differ.
     dirty: Vec<Range<usize>>,
 }
 
@@ -92,7 +92,7 @@ impl Contents {
 }
 
 impl DiskState {
-    /// Counts one write or sync.
+    /// Counts one write or sync. Fails if the handle is from before a crash, or the simulated power is off.
     fn step(&mut self, generation: u64) -> Result<()> {
         if generation != self.generation {
             return Err(Error::other("the machine has crashed since"));
@@ -116,7 +116,7 @@ impl DiskState {
     }
 }
 
-/// Returns an error as raft-engine's own file system does.
+/// Converts an error number to the error that raft-engine's own file system would return.
 fn failure(errno: i32) -> Error {
     match errno {
         ENOSPC => Error::new(ErrorKind::StorageFull, "nospace"),
@@ -160,7 +160,7 @@ impl FaultyFs {
         self.state.lock().capacity = bytes;
     }
 
-    /// Makes syncs succeed without effect, to show that tests notice.
+    /// Makes syncs report success without persisting anything, to prove that tests detect the data loss.
     pub fn skip_sync(&self, skip: bool) {
         self.state.lock().skip_sync = skip;
     }
@@ -187,10 +187,10 @@ impl FaultyFs {
         Ok(self.state.lock().contents(path)?.live.clone())
     }
 
-    /// Replaces all files, as another disk would. Their directories must exist.
+    /// Replaces all files, as if another disk had been mounted. Their directories must exist.
     ///
     /// # Errors
-    /// Those of the real directory.
+    /// If the empty counterparts in the real directory cannot be removed or created.
     pub fn replace_files(&self, files: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
         let mut state = self.state.lock();
         std::mem::take(&mut state.files).into_keys().try_for_each(fs::remove_file)?;

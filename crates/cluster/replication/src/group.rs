@@ -21,9 +21,10 @@ pub(crate) const HARD_STATE: &[u8] = b"hard-state";
 pub(crate) const CONF_STATE: &[u8] = b"conf-state";
 /// Key of the index of the last membership change; missing if the initial members are still the members.
 const CONF_INDEX: &[u8] = b"conf-index";
-/// Key of the index up to which a removed replica must have all entries again before it counts.
+/// Key of the commit index at the replica's removal. If the replica returns, it may vote only once its log reaches that
+/// index.
 pub(crate) const FLOOR: &[u8] = b"floor";
-/// Keys of the membership that belongs to the rows being fetched, and of its index.
+/// Keys of the membership of the snapshot that this replica is fetching, and of that snapshot's index.
 const OFFERED_STATE: &[u8] = b"offered-state";
 const OFFERED_INDEX: &[u8] = b"offered-index";
 
@@ -40,30 +41,31 @@ impl MessageExt for EntryExt {
 /// Ticks without a message of a leader after which a replica starts an election. Each replica of a group
 /// waits [`ELECTION_STEP`] longer than the one before it.
 pub(crate) const ELECTION_TICKS: usize = 10;
-/// Fixed rather than random: no two initial members start an election at once, and a simulation can be replayed.
+/// Difference in ticks between the election timeouts of consecutive initial members. It is fixed rather than random, so
+/// that no two of them start an election at once, and a simulation can be replayed.
 const ELECTION_STEP: usize = 3;
-/// Extra ticks for members that joined later, between and after those of the initial members. The node's number
-/// selects one. Six consecutive nodes have different values. If two nodes have the same, their clocks drift
-/// apart over time.
+/// Extra ticks of election timeout for members that joined later. They lie between and after those of the initial
+/// members. The node's number selects one, so six consecutive nodes have different values. If two nodes have the same,
+/// their clocks drift apart over time.
 const LATER_MEMBER_EXTRA_TICKS: [usize; 6] = [1, 2, 4, 5, 7, 8];
 /// Ticks between a leader's heartbeats.
 pub(crate) const HEARTBEAT_TICKS: usize = 3;
 /// Ticks within which all reachable nodes answer a leader.
 pub(crate) const COUNTED_TICKS: usize = ELECTION_TICKS - 2;
-/// Entries per tick that make a group busy. A busy group's leader sends the commit index with the next
-/// entries or the next heartbeat, because a message for each commit would double what followers read and
-/// answer. In other groups, followers learn it at once. Groups that allow holding count their entries together, so
-/// that the same load costs no more on many groups than on a few.
+/// Number of new entries per tick from which a group counts as busy. A busy group's leader sends the commit index only
+/// with the next entries or the next heartbeat, because a message for each commit would double the followers' traffic.
+/// In other groups, followers learn it at once. Groups that use [`crate::RaftNode::allow_holding`] count their entries
+/// together, so that the same load costs no more on many groups than on a few.
 const BUSY_ENTRIES: u64 = 3;
 
 /// Ticks without a message of a leader after which a replica with damaged rows starts an election. By then no
 /// other replica can lead, for example because only this one has all committed entries.
 const DAMAGED_TICKS: usize = 5 * ELECTION_TICKS;
 
-/// Ticks without a sign of a replica that fetches rows, after which the leader offers it rows again.
+/// Ticks without a progress report from a replica that fetches rows, after which the leader offers it a snapshot again.
 const FETCH_TICKS: usize = 50;
 
-/// Ticks that a replica waits in addition to [`ELECTION_TICKS`].
+/// Ticks that a replica waits in addition to [`ELECTION_TICKS`] before it starts an election.
 fn extra_election_ticks(node: u64, initial_members: &[u64]) -> usize {
     let position = initial_members.iter().position(|member| node_of(*member) == node_of(node));
     let later =
@@ -71,7 +73,7 @@ fn extra_election_ticks(node: u64, initial_members: &[u64]) -> usize {
     position.map_or(later, |position| position * ELECTION_STEP)
 }
 
-/// Whether a group sleeps.
+/// Whether a group is asleep: idle, with its Raft clock stopped and no heartbeats of its own.
 #[derive(Debug, Default)]
 pub(crate) enum Sleep {
     /// The group is awake.
@@ -88,48 +90,50 @@ pub(crate) struct RaftGroup {
     pub(crate) raw: RawNode<Log>,
     /// The desired members. The leader changes the membership to match.
     pub(crate) desired: Option<Members>,
-    /// Why the replica is broken: a peer's message contradicted it, and raft-rs panicked.
+    /// Why the replica has stopped, if it has. For example, a peer's message contradicted its log, and raft-rs
+    /// panicked.
     pub(crate) broken: Option<String>,
-    /// Term of the last reported `Leader`; 0 if the leadership was lost since.
+    /// Term of the last reported [`crate::LogEvent::Leader`]; 0 if the leadership was lost since.
     pub(crate) reported_term: u64,
-    /// Index of the last entry that was reported, or that the rows had from the start.
+    /// Index of the last entry that was reported as committed, or that was already applied when the group was opened.
     pub(crate) reported_index: u64,
-    /// Some reported entries are not on this disk yet.
+    /// True if some entries that were reported as committed are not on this node's disk yet.
     pub(crate) is_ahead_of_disk: bool,
-    /// Index up to which the rows are in the store.
+    /// Index up to which a checkpoint has written the entries' rows to the database.
     pub(crate) checkpointed: u64,
-    /// The last reported index at the previous scrub.
+    /// The value of `reported_index` at the previous secure deletion.
     pub(crate) scrub_mark: u64,
     /// The replica ignores and sends no messages, because it is about to be removed.
     pub(crate) is_silent: bool,
-    /// Its rows are damaged, so other replicas should lead.
+    /// True if the replica's rows are damaged, so that other replicas should lead.
     pub(crate) is_damaged: bool,
-    /// A proposal was refused, and so are all others until the next `Leader`.
+    /// True after a proposal was refused. The group then refuses all proposals until it next becomes the leader.
     pub(crate) is_fenced: bool,
-    /// Leader in the last reported `Follows`; 0 if there is none.
+    /// The leader in the last reported [`crate::LogEvent::Follows`]; 0 if there is none.
     pub(crate) reported_leader: u64,
-    /// Index up to which no replica needs the entries, as any leader reported.
+    /// The highest index that a leader has announced as present on all replicas. No replica needs the entries up to it.
     pub(crate) announced_shared: u64,
     /// Ticks since the group was opened, at most [`ELECTION_TICKS`].
     pub(crate) age: usize,
     /// True if the log had the group before this process opened it.
     pub(crate) is_old: bool,
-    /// Snapshot that this replica is fetching, as reported with `Behind`.
+    /// The snapshot that this replica is fetching, as reported with [`crate::LogEvent::Behind`].
     pub(crate) behind: Option<Snapshot>,
-    /// Replicas that fetch rows: the index of the rows, and ticks since the last sign.
+    /// For each replica that is fetching a snapshot: the snapshot's index, and the ticks since its last progress
+    /// report.
     pub(crate) fetching: BTreeMap<u64, (u64, usize)>,
-    /// The leader's latest offer of rows, while other groups take this node's turns to copy.
+    /// The leader's latest snapshot offer, postponed because this node is already copying the maximum number of shards.
     pub(crate) deferred_offer: Option<Box<Message>>,
-    /// Those of `fetching` that have begun, with the index of the rows that each has chosen.
+    /// The replicas in `fetching` that have begun to copy, each with the index of the snapshot that it has accepted.
     pub(crate) copying: BTreeMap<u64, u64>,
-    /// Nothing is retained on disk for a replica that lacks this entry.
+    /// Replicas that lack the entry at this index lag too far: no entries are retained on disk for them.
     pub(crate) given_up_at: u64,
-    /// For each replica, the first index of the latest retained entries sent to it, and the node's tick then.
+    /// For each replica: the first index of the latest chunk of retained entries sent to it, and the tick of that send.
     pub(crate) sent_retained: BTreeMap<u64, (u64, usize)>,
     /// Replicas that answered a heartbeat within [`COUNTED_TICKS`], and the ticks since. raft-rs forgets all answers at
     /// each quorum check.
     pub(crate) answered: BTreeMap<u64, usize>,
-    /// The log does not have the group yet. The first write includes the membership.
+    /// True if the group is not stored in the log yet. Its first write then includes the membership.
     pub(crate) is_new: bool,
     /// Whether the group sleeps.
     pub(crate) sleep: Sleep,
@@ -249,17 +253,17 @@ impl RaftGroup {
         })
     }
 
-    /// Returns the index up to which the log can be compacted, given that the rows have everything up to
-    /// `index`. Normally that is what every replica is known to have. If lagging replicas keep more than
-    /// `bytes_max` of entries, it is more, and the older ones move to disk. Entries that a fetching
-    /// replica needs afterwards are kept while there `is_room`.
+    /// Returns the index up to which the log can be compacted, given that the database has everything up to `index`.
+    /// Normally only entries that every replica is known to have are compacted. If lagging replicas need more than
+    /// `bytes_max` of entries, the older ones are compacted too, and move to disk. While `is_room` is true, entries
+    /// that a replica will need after its snapshot stay in memory.
     pub(crate) fn compact_index(&self, index: u64, bytes_max: usize, is_room: bool) -> u64 {
         let kept = self.shared_index().max(self.raw.store().index_with(bytes_max));
         let fetched = self.fetching.values().map(|(at, _)| *at).filter(|_| is_room).min();
         index.min(kept).min(fetched.unwrap_or(u64::MAX))
     }
 
-    /// Index of the last entry that every replica is known to have, or to get with the rows that it copies.
+    /// Index of the last entry that every replica is known to have, or will get with the snapshot that it is copying.
     pub(crate) fn shared_index(&self) -> u64 {
         if !self.has_peers() {
             return u64::MAX;
@@ -277,8 +281,8 @@ impl RaftGroup {
             .unwrap_or(0)
     }
 
-    /// Records which replicas are offered rows. The log keeps the entries after these rows. A replica that is
-    /// already fetching older rows continues with those.
+    /// Records which replicas these messages offer a snapshot, so that the log keeps the entries after it. A replica
+    /// that is already fetching an older snapshot continues with that one.
     pub(crate) fn record_fetching(&mut self, messages: &[Message]) {
         for message in messages.iter().filter(|m| m.get_msg_type() == MessageType::MsgSnapshot) {
             let index = message.get_snapshot().get_metadata().index;
@@ -287,14 +291,15 @@ impl RaftGroup {
         }
     }
 
-    /// Records a sign that a replica is fetching rows. If another leader offered them, their index is
-    /// unknown, so the log keeps all entries that it has.
+    /// Records a replica's report that it is still fetching a snapshot. If another leader offered the snapshot, its
+    /// index is unknown, so the log keeps all entries that it has.
     pub(crate) fn record_fetch_progress(&mut self, node: u64) {
         let oldest = self.raw.store().start().0;
         self.fetching.entry(node).or_insert((oldest, 0)).1 = 0;
     }
 
-    /// Records the index of the rows that a replica copies. It may have accepted an earlier offer than the latest.
+    /// Records the index of the snapshot that a replica is copying. It may have accepted an earlier offer than the
+    /// latest.
     pub(crate) fn record_copying(&mut self, node: u64, index: u64) {
         if let Some((at, _)) = self.fetching.get_mut(&node) {
             *at = index.min(*at);
@@ -302,8 +307,8 @@ impl RaftGroup {
         }
     }
 
-    /// Counts a tick for replicas that fetch rows. Forgets those that have the rows and most entries since.
-    /// Offers rows again to those that gave no sign for too long.
+    /// Counts a tick for replicas that are fetching a snapshot. Stops tracking those that have it and most entries
+    /// since. Offers a snapshot again to those that reported no progress for too long.
     pub(crate) fn expire_fetching(&mut self) {
         let leads = self.raw.raft.state == StateRole::Leader;
         let committed = self.raw.raft.raft_log.committed;
@@ -331,7 +336,8 @@ impl RaftGroup {
         }
     }
 
-    /// The message that reports to the leader that this replica has fetched the rows.
+    /// Builds the message that tells the leader that this replica has restored its snapshot. `None` without a known
+    /// leader.
     pub(crate) fn restored_message(&self) -> Option<Message> {
         let raft = &self.raw.raft;
         let mut message = Message { from: raft.id, to: raft.leader_id, ..Message::default() };
@@ -348,14 +354,15 @@ impl RaftGroup {
         self.is_old && self.age < ELECTION_TICKS || !self.may_vote()
     }
 
-    /// True if the replica was never removed, or has all entries again that it had then. After a removal it
-    /// starts again with the initial members as members, and may be one of them. Two such replicas, without the
-    /// entries committed since, could elect each other.
+    /// True if the replica was never removed, or again has all entries that were committed at its removal. After a
+    /// removal it restarts with the initial membership, and may itself be an initial member. Without this check, two
+    /// such replicas could elect each other although they lack committed entries.
     pub(crate) fn may_vote(&self) -> bool {
         self.raw.store().last() >= self.raw.store().floor
     }
 
-    /// True if the replica may become leader. It must also know the membership as of its removal.
+    /// True if the replica may stand for election. After a removal, it must first have applied the entries that were
+    /// committed then, so that it knows the membership.
     pub(crate) fn may_stand(&self) -> bool {
         self.reported_index >= self.raw.store().floor
     }
@@ -370,8 +377,8 @@ impl RaftGroup {
         self.broken.is_none() && !self.is_silent && self.may_stand()
     }
 
-    /// Counts a tick. `held_entries` are the new entries of all groups that allow holding. Returns true if there is
-    /// something to write or send.
+    /// Advances the group's Raft clock by one tick. `held_entries` is the number of new entries in all groups that use
+    /// [`crate::RaftNode::allow_holding`]. Returns true if there is something to write or send.
     pub(crate) fn tick(&mut self, held_entries: u64) -> bool {
         let entries = if self.allows_holding { held_entries } else { self.new_entries() };
         self.ticked_index = self.raw.raft.raft_log.last_index();
@@ -392,7 +399,7 @@ impl RaftGroup {
         self.raw.tick()
     }
 
-    /// True if this replica leads, has reported that, and may take calls.
+    /// True if this replica is the leader and has reported that to its shard, so it may serve calls.
     pub(crate) fn leads(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader && self.reported_term == raft.term
@@ -405,7 +412,7 @@ impl RaftGroup {
     }
 }
 
-/// The state of a replica's rows when it is opened.
+/// How far a replica's rows in the database have followed the log, at the time when the replica is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowsAt {
     /// Index up to which committed entries are applied.
@@ -414,7 +421,8 @@ pub struct RowsAt {
     pub restored: Option<(u64, u64)>,
 }
 
-/// True if the rows come from a snapshot that the log does not know yet. Then the log starts again there.
+/// True if the database was restored from a snapshot that the log has not recorded yet. The log must then restart at
+/// that snapshot.
 fn lacks_restored<F: FileSystem>(id: u64, rows: RowsAt, engine: &Engine<F>) -> Result<bool> {
     let Some((index, term)) = rows.restored.filter(|(index, _)| *index == rows.applied) else {
         return Ok(false);
@@ -430,7 +438,7 @@ fn lacks_restored<F: FileSystem>(id: u64, rows: RowsAt, engine: &Engine<F>) -> R
     }
 }
 
-/// Restarts the log after `index`. One entry replaces all earlier ones.
+/// Adds to `batch` the replacement of the group's whole log by one empty entry, with the index and term in `at`.
 pub(crate) fn restart_log(
     batch: &mut LogBatch,
     id: u64,
@@ -459,7 +467,7 @@ pub(crate) fn put_members(
     Ok(())
 }
 
-/// Writes the membership that belongs to the rows about to be fetched.
+/// Adds to `batch` the membership and index of a snapshot that is about to be fetched.
 pub(crate) fn put_offered(batch: &mut LogBatch, id: u64, snapshot: &Snapshot) -> Result<()> {
     let meta = snapshot.get_metadata();
     batch.put_message(id, OFFERED_STATE.to_vec(), meta.get_conf_state())?;
@@ -483,7 +491,7 @@ pub(crate) fn put_removed(
     Ok(())
 }
 
-/// What the log stores for a group.
+/// Reads whether the log has a replica of the group, the record of a removed one, or nothing.
 pub(crate) fn trace<F: FileSystem>(id: u64, engine: &Engine<F>) -> Result<Trace> {
     let conf_state: Option<ConfState> = engine.get_message(id, CONF_STATE)?;
     Ok(match conf_state {

@@ -18,7 +18,7 @@ use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use crate::zeros::ZeroingWriter;
 
-/// The first failed sync. After it, the state of the disk is unknown.
+/// The reason of the first failed sync, if there was one. After it, the state of the disk is unknown.
 #[derive(Debug, Default)]
 pub(crate) struct SyncFailure {
     reason: Mutex<Option<String>>,

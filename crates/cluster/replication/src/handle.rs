@@ -21,13 +21,14 @@ use crate::{
 /// Receives a group's events, in order. The log's thread calls it, so it must not block or wait for the log.
 pub type Sink = Box<dyn FnMut(Vec<LogEvent>) + Send>;
 
-/// Receives the reason of [`crate::RaftNode::amnesia`], on the log's thread.
+/// A callback for when the log has lost writes. It runs on the log's thread, with the reason from
+/// [`crate::RaftNode::amnesia`].
 pub type AmnesiaHook = Box<dyn FnMut(&str) + Send>;
 
-/// Longest disk operation in a cluster, in milliseconds. After that, another replica leads.
+/// Milliseconds after which a disk operation in a cluster counts as hung, so that another replica should lead.
 const HANG_MAX: u64 = 2_000;
-/// Most bytes of proposals queued for the log's thread; it refuses more. The same limit holds separately for
-/// messages of other nodes, which also get a twelfth of the budget of memory at most.
+/// Maximum bytes of proposals queued for the log's thread; it refuses more. Messages from other nodes have a separate
+/// limit of the same size, or a twelfth of the memory budget if that is less.
 pub const QUEUED_BYTES_MAX: usize = 256 << 20;
 
 /// A request to the log's thread.
@@ -167,7 +168,7 @@ pub(crate) struct LogStatus {
     pub(crate) retained_bytes: AtomicU64,
 }
 
-/// Milliseconds on a clock of this process, at least 1.
+/// Milliseconds since the first call, on a monotonic clock. At least 1, so that 0 can mean "none".
 pub(crate) fn monotonic_millis() -> u64 {
     static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
     u64::try_from(BEGAN.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
@@ -214,7 +215,7 @@ impl Handle {
         let _ = self.tx.send(LogCall::AllowHolding { group });
     }
 
-    /// See [`crate::RaftNode::trace`].
+    /// Reads whether the log has a replica of the group. Blocks the caller's thread. See [`crate::RaftNode::trace`].
     ///
     /// # Errors
     /// Those of [`crate::RaftNode::trace`].
@@ -225,7 +226,8 @@ impl Handle {
         answer.recv().map_err(|_| gone())?
     }
 
-    /// See [`crate::RaftNode::compacted`].
+    /// Returns the index up to which a group's log is compacted. Blocks the caller's thread. See
+    /// [`crate::RaftNode::compacted`].
     ///
     /// # Errors
     /// If the log's thread has ended.
@@ -236,7 +238,7 @@ impl Handle {
         answer.recv().map_err(|_| gone())
     }
 
-    /// See [`crate::RaftNode::scrub`]. It blocks the caller's thread.
+    /// Securely deletes old entries from the log's files. Blocks the caller's thread. See [`crate::RaftNode::scrub`].
     ///
     /// # Errors
     /// Those of the log, or if its thread has ended.
@@ -247,14 +249,14 @@ impl Handle {
         answer.recv().map_err(|_| gone())?
     }
 
-    /// Proposes an entry. The group's sink gets `Committed` or `Refused` with `seq`, or `Lost`. Only for
-    /// proposers that cannot have missed the end of a term. All others use [`Handle::propose_in`].
+    /// Proposes an entry. The group's sink gets `Committed` or `Refused` with `seq`, or `Lost`. Use it only if the
+    /// proposer cannot have missed a loss of leadership. Otherwise use [`Handle::propose_in`].
     pub fn propose(&self, group: u64, seq: u64, data: Bytes) {
         self.send(group, None, seq, data);
     }
 
-    /// Proposes an entry that was decided as leader in `term`. The log drops it if that term is over, because
-    /// `Lost` already reported that.
+    /// Proposes an entry that the caller prepared as the leader of `term`. If that term is over, the log drops the
+    /// entry silently, because the sink has already got `Lost`.
     pub fn propose_in(&self, group: u64, term: u64, seq: u64, data: Bytes) {
         self.send(group, Some(term), seq, data);
     }
@@ -272,25 +274,27 @@ impl Handle {
         let _ = self.tx.send(message);
     }
 
-    /// True if the queue is so full that callers should wait. A proposal that no longer fits ends the term.
+    /// True if the proposal queue is half full, so that callers should wait. A proposal that no longer fits is refused,
+    /// and that ends the leader's term.
     #[must_use]
     pub fn is_congested(&self) -> bool {
         self.shared.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX / 2
     }
 
-    /// Allows the log to drop entries whose rows are in the store.
+    /// Allows the log to drop a group's entries up to `index`, because their rows are in the database.
     pub fn compact(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Compact { group, index });
     }
 
-    /// See [`crate::RaftNode::find_note`]. It waits while the disk does.
+    /// Looks up a note that a leader attached to an entry: see [`crate::RaftNode::find_note`]. The call waits while the
+    /// log's thread waits for the disk.
     pub async fn find_note(&self, key: Bytes) -> Option<(Duration, Bytes)> {
         let (done, answer) = oneshot::channel();
         let _ = self.tx.send(LogCall::FindNote { key, done });
         answer.await.ok().flatten()
     }
 
-    /// In a cluster, for how long the current disk operation has run.
+    /// How long the current disk operation has been running. Zero if there is none, and on a single node.
     #[must_use]
     pub fn disk_wait(&self) -> Duration {
         match self.shared.at_disk.load(Ordering::SeqCst) {
@@ -299,40 +303,41 @@ impl Handle {
         }
     }
 
-    /// See [`crate::RaftNode::set_retained_bytes_max`].
+    /// Limits the disk space for entries that lagging replicas need. See [`crate::RaftNode::set_retained_bytes_max`].
     pub fn set_retained_bytes_max(&self, bytes: u64) {
         let _ = self.tx.send(LogCall::SetRetainedBytesMax(bytes));
     }
 
-    /// [`crate::RaftNode::retained_bytes`], up to a second ago.
+    /// Disk space of the entries that lagging replicas need, in bytes. The value may be a second old.
     #[must_use]
     pub fn retained_bytes(&self) -> u64 {
         self.shared.retained_bytes.load(Ordering::Relaxed)
     }
 
-    /// See [`crate::RaftNode::kept_bytes`]. 0 if the log's thread has ended.
+    /// Bytes of entries that are kept only for the continuous backup. 0 if the log's thread has ended.
     pub async fn kept_bytes(&self) -> usize {
         let (done, answer) = oneshot::channel();
         let _ = self.tx.send(LogCall::KeptBytes(done));
         answer.await.unwrap_or(0)
     }
 
-    /// Calls [`crate::RaftNode::keep_from`] with each group and index, and then [`crate::RaftNode::extents`]. Empty if
-    /// the log's thread has ended.
+    /// Returns the range of committed entries of each replica. First, for each group and index in `kept`, it releases
+    /// the backup's entries before that index: see [`crate::RaftNode::keep_from`]. Empty if the log's thread has ended.
     pub async fn extents(&self, kept: Vec<(u64, u64)>) -> Vec<LogExtent> {
         let (done, answer) = oneshot::channel();
         let _ = self.tx.send(LogCall::Extents { kept, done });
         answer.await.unwrap_or_default()
     }
 
-    /// The [`crate::RaftNode::fingerprint`] of each group and index. Empty if the log's thread has ended.
+    /// Returns the [`crate::RaftNode::fingerprint`] of each entry, given by group and index. Empty if the log's thread
+    /// has ended.
     pub async fn fingerprints(&self, entries: Vec<(u64, u64)>) -> Vec<u64> {
         let (done, answer) = oneshot::channel();
         let _ = self.tx.send(LogCall::Fingerprints { entries, done });
         answer.await.unwrap_or_default()
     }
 
-    /// See [`crate::RaftNode::read_entries`].
+    /// Reads a range of a group's committed entries. See [`crate::RaftNode::read_entries`].
     ///
     /// # Errors
     /// Those of [`crate::RaftNode::read_entries`].
@@ -361,59 +366,61 @@ impl Handle {
         }
     }
 
-    /// Makes the group refuse pending proposals, and start a new term once the log can be written. The sink
-    /// gets `Refused`. For proposers that no longer wait for a log that cannot be written.
+    /// Makes the group refuse pending proposals, and start a new term once the log can be written. The sink gets
+    /// `Refused`. Call it when the proposer stops waiting for a log that cannot be written.
     pub fn give_up(&self, group: u64) {
         let _ = self.tx.send(LogCall::Dropped { group, seq: 0, reason: "given up" });
     }
 
-    /// See [`crate::RaftNode::confirm`]. Does nothing if `term` is over.
+    /// Asks a majority to confirm that this replica still leads: see [`crate::RaftNode::confirm`]. Does nothing if
+    /// `term` is over.
     pub fn confirm(&self, group: u64, term: u64, token: u64) {
         let _ = self.tx.send(LogCall::Confirm { group, term, token });
     }
 
-    /// See [`crate::RaftNode::set_incarnations`].
+    /// Sets the replica IDs of nodes that rejoined after losing their logs. See [`crate::RaftNode::set_incarnations`].
     pub fn set_incarnations(&self, ids: Vec<u64>) {
         let _ = self.tx.send(LogCall::SetIncarnations(ids));
     }
 
-    /// Sets what happens when a peer shows that the log has lost writes, or its files turn out to be damaged.
+    /// Sets the callback that runs when a peer shows that this log has lost writes, or when the log's files turn out to
+    /// be damaged.
     pub fn on_amnesia(&self, hook: AmnesiaHook) {
         let _ = self.tx.send(LogCall::OnAmnesia(hook));
     }
 
-    /// See [`crate::RaftNode::resign`].
+    /// Transfers a group's leadership to its most up-to-date voter. See [`crate::RaftNode::resign`].
     pub fn resign(&self, group: u64) {
         let _ = self.tx.send(LogCall::Resign { group });
     }
 
-    /// See [`crate::RaftNode::transfer`].
+    /// Transfers a group's leadership to the node `to`. See [`crate::RaftNode::transfer`].
     pub fn transfer(&self, group: u64, to: u64) {
         let _ = self.tx.send(LogCall::Transfer { group, to });
     }
 
-    /// See [`crate::RaftNode::set_members`].
+    /// Sets the desired members of a group. See [`crate::RaftNode::set_members`].
     pub fn set_members(&self, group: u64, desired: Members) {
         let _ = self.tx.send(LogCall::SetMembers { group, desired });
     }
 
-    /// See [`crate::RaftNode::statuses`]. The log's thread calls `reply`, so it must not block.
+    /// Passes the status of every replica on this node to `reply`. The log's thread calls it, so it must not block.
     pub fn statuses(&self, reply: impl FnOnce(Vec<GroupStatus>) + Send + 'static) {
         let _ = self.tx.send(LogCall::Standings(Box::new(reply)));
     }
 
-    /// See [`crate::RaftNode::silence`].
+    /// Stops or resumes a replica's Raft messages, before its removal. See [`crate::RaftNode::silence`].
     pub fn silence(&self, group: u64, is_silent: bool) {
         let _ = self.tx.send(LogCall::Silence { group, is_silent });
     }
 
-    /// See [`crate::RaftNode::set_damaged`].
+    /// Marks a replica's rows as damaged or repaired. See [`crate::RaftNode::set_damaged`].
     pub fn set_damaged(&self, group: u64, is_damaged: bool) {
         let _ = self.tx.send(LogCall::Damaged { group, is_damaged });
     }
 
-    /// See [`crate::RaftNode::remove_replica`]. The group's sink gets no further events. The log's thread calls
-    /// `done`, so it must not block.
+    /// Removes this node's replica of a group: see [`crate::RaftNode::remove_replica`]. The group's sink gets no
+    /// further events. The log's thread calls `done`, so it must not block.
     pub fn remove(
         &self,
         group: u64,
@@ -429,7 +436,7 @@ impl Handle {
         let _ = self.tx.send(LogCall::Fetching { group, from });
     }
 
-    /// See [`crate::RaftNode::restored`].
+    /// Reports that a replica's rows have been copied as of `index`. See [`crate::RaftNode::restored`].
     pub fn restored(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Restored { group, index });
     }
@@ -446,13 +453,13 @@ impl Handle {
         hangs.then(|| "the disk does not respond".into())
     }
 
-    /// See [`crate::RaftNode::restart_reason`].
+    /// Watches for a reason to restart the node. See [`crate::RaftNode::restart_reason`].
     #[must_use]
     pub fn watch_restart_reason(&self) -> watch::Receiver<Option<String>> {
         self.shared.restart_reason.subscribe()
     }
 
-    /// Whether a replica has stopped because another one contradicts it, with all later changes.
+    /// Watches whether any replica on this node has stopped because another replica contradicts its log.
     #[must_use]
     pub fn watch_broken(&self) -> watch::Receiver<bool> {
         self.shared.has_broken_replica.subscribe()

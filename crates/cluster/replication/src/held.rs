@@ -1,7 +1,7 @@
 //! Buffers the committed entries of a busy follower, so that its shard applies many entries at a time. Pure.
 //!
-//! No caller waits for the rows of a shard's follower. Waking its shard for each entry would take longer than the entry
-//! does.
+//! No caller waits for a follower to apply entries. Waking its shard for each entry would cost more than applying the
+//! entry.
 
 use std::time::{Duration, Instant};
 
@@ -9,20 +9,20 @@ use foldhash::{HashMap, HashSet};
 
 use crate::LogEvent;
 
-/// Longest time that an event is held.
+/// Longest time for which an event is buffered.
 const HOLD_PERIOD: Duration = Duration::from_millis(20);
 
 /// Events by group, each in order.
 pub(crate) type GroupEvents = HashMap<u64, Vec<LogEvent>>;
 
-/// Events that their shards have yet to get.
+/// Buffered log events that are not delivered to their shards yet.
 #[derive(Debug, Default)]
 pub(crate) struct HeldEvents {
-    /// The groups whose entries may be held.
+    /// The groups whose committed entries may be buffered.
     holdable: HashSet<u64>,
-    /// The followers that got entries in this period, and what came for them since.
+    /// The groups that got entries as followers in this period, each with the events buffered since.
     groups: GroupEvents,
-    /// End of this period.
+    /// When the current buffering period ends.
     until: Option<Instant>,
 }
 
@@ -31,7 +31,8 @@ impl HeldEvents {
         self.holdable.insert(group);
     }
 
-    /// Takes new events, and returns those to deliver now. A group's first entries after a pause are not held.
+    /// Buffers new events, and returns those to deliver now. A group's first entries after an idle period are delivered
+    /// at once.
     pub(crate) fn pass(&mut self, now: Instant, mut incoming: GroupEvents) -> GroupEvents {
         incoming.retain(|group, events| {
             let may_wait = events.iter().all(is_entry_of_another) && self.holdable.contains(group);
@@ -64,7 +65,7 @@ impl HeldEvents {
         self.until
     }
 
-    /// Returns all that is held.
+    /// Removes and returns all buffered events.
     pub(crate) fn release(&mut self) -> GroupEvents {
         self.until = None;
         let mut groups = std::mem::take(&mut self.groups);

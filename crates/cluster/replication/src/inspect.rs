@@ -39,7 +39,7 @@ const FORMAT: [u8; 16] = [0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0];
 const FILE_HEADER: usize = MAGIC.len() + FORMAT.len();
 const BATCH_HEADER: usize = 16;
 const CRC: usize = 4;
-/// Highest number of a compression type: lz4.
+/// Highest valid number of a compression type, which is that of lz4.
 const COMPRESSION_MAX: u64 = 1;
 
 /// Checks for damage that a crash cannot explain, and makes sure that all readable content is on disk.
@@ -94,7 +94,7 @@ pub(crate) fn inspect<F: FileSystem>(dir: &Path, fs: &Arc<F>) -> Result<()> {
     write_back(&path, fs, &data, latest).map_err(io)
 }
 
-/// Records where a stopped log ends, so that it does not open with less. All its writes must have been synced.
+/// Records where a stopped log ends, so that the next start detects a truncation. All its writes must have been synced.
 ///
 /// # Errors
 /// If the log cannot be read, or the record cannot be written.
@@ -132,7 +132,7 @@ fn read<F: FileSystem>(path: &Path, fs: &Arc<F>) -> std::io::Result<Vec<u8>> {
     Ok(data)
 }
 
-/// Range of the last intact batch before any broken one. The range of the first batch includes the file
+/// Byte range of the last intact batch before the first broken one. The range of a file's first batch includes the file
 /// header.
 fn walk(data: &[u8], signature: u32) -> Range<usize> {
     let has_header = data.strip_prefix(MAGIC).is_some_and(|rest| rest.starts_with(&FORMAT));

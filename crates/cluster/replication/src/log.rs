@@ -14,8 +14,8 @@ use crate::retained::RetainedChunk;
 pub(crate) const APPEND_BYTES: usize = 1 << 20;
 /// Approximate memory overhead of a proposal, in bytes.
 pub(crate) const PROPOSAL_OVERHEAD: usize = 128;
-/// Storage for raft-rs. It keeps all entries since the last compaction in memory. The shard's checkpoints
-/// bound them, and so do the limits for lagging replicas and for backups. Older entries may be retained on disk.
+/// Storage for raft-rs. It keeps all entries since the last compaction in memory. The shard's checkpoints limit their
+/// number, and so do the limits for lagging replicas and for backups. Older entries may be retained on disk.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     pub(crate) hard_state: HardState,
@@ -27,11 +27,11 @@ pub(crate) struct Log {
     pub(crate) entries: VecDeque<Entry>,
     /// Approximate size of the entries in bytes.
     pub(crate) bytes: usize,
-    /// Index at which a removed replica counts again; see `RaftGroup::may_vote`.
+    /// Index that the log of a once-removed replica must reach before it may vote again; see `RaftGroup::may_vote`.
     pub(crate) floor: u64,
-    /// Index of the last reported entry. The rows include it, or will in a moment.
+    /// Index of the last entry reported as committed. The shard has applied it, or is about to.
     pub(crate) reported: u64,
-    /// Compacted entries for lagging replicas. They have no gap, and end at `before`.
+    /// Compacted entries that are kept on disk for lagging replicas. They have no gap, and end at `before`.
     pub(crate) retained: VecDeque<RetainedChunk>,
     /// The retained entries that the leader is sending right now.
     pub(crate) sending: Vec<Entry>,
@@ -78,13 +78,14 @@ impl Log {
         chunk.filter(|chunk| chunk.before.0 < index)
     }
 
-    /// The sizes of the retained chunks with entries after `index`.
+    /// The size in bytes of each chunk on disk that has entries after `index`.
     pub(crate) fn retained_sizes_after(&self, index: u64) -> impl Iterator<Item = u64> {
         let first = self.retained.partition_point(|chunk| chunk.last.0 <= index);
         self.retained.range(first..).map(RetainedChunk::bytes)
     }
 
-    /// The oldest entries in memory, up to `index`, that have one term and fit into one message.
+    /// Returns the next entries to move to disk: the oldest in memory, up to `index`, that share a term and fit into
+    /// one message.
     pub(crate) fn next_chunk(&self, index: u64) -> Vec<Entry> {
         let (term, mut bytes) = (self.entries.front().map(|entry| entry.term), 0);
         let fits = |entry: &&Entry| {
@@ -107,7 +108,7 @@ impl Log {
         self.retained.drain(..count);
     }
 
-    /// Drops entries up to `index`. If there are any in memory, it also drops the retained ones.
+    /// Drops entries up to `index` from memory. If that drops any, it also drops all entries retained on disk.
     pub(crate) fn compact(&mut self, index: u64) {
         if index > self.before.0 {
             self.retained.clear();
@@ -248,7 +249,7 @@ impl Storage for Log {
         Ok(self.last())
     }
 
-    /// Returns a snapshot without rows. The replica that gets it fetches the rows itself.
+    /// Returns a snapshot that has only an index, a term and the membership. Its receiver fetches the rows separately.
     fn snapshot(&self, at_least: u64, _: u64) -> raft::Result<Snapshot> {
         // The membership may have been written before the rows.
         if self.reported < at_least.max(self.conf_index).max(1) {

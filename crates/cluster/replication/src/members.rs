@@ -34,7 +34,8 @@ use crate::{
 /// Number of entries that a replica may lag behind and still count as up to date, because new entries arrive
 /// all the time.
 pub(crate) const CLOSE: u64 = 256;
-/// The same in bytes, since a few entries can be large. Only those that no longer fit into memory count.
+/// Bytes of entries that a replica may lag behind and still count as up to date, since a few entries can be large. Only
+/// entries that have moved from memory to disk count.
 pub(crate) const CLOSE_RETAINED_BYTES: u64 = 4 << 20;
 
 /// The desired members of a group.
@@ -50,7 +51,8 @@ pub struct Members {
 }
 
 impl Members {
-    /// The same with the replica IDs of the latest incarnations. The group may know a later one than this node does.
+    /// Converts node numbers to the replica IDs of the nodes' latest incarnations. The group's membership `now` may
+    /// have a later incarnation than this node's `witness` knows.
     pub(crate) fn by_id(&self, now: &ConfState, witness: &Witness) -> Self {
         let latest = |node: &u64| {
             let members = now.voters.iter().chain(&now.learners).copied();
@@ -64,12 +66,13 @@ impl Members {
     }
 }
 
-/// The nodes that decide what a group commits. An earlier incarnation counts as `incarnation::former` of its node.
+/// The voters whose majority commits a group's entries. A node's earlier incarnation is listed as `incarnation::former`
+/// of that node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Votes {
-    /// A majority of these must agree.
+    /// The current voters. A majority of them must agree.
     pub now: BTreeSet<u64>,
-    /// During a membership change, a majority of these must agree too; empty otherwise.
+    /// The outgoing voters during a membership change; empty otherwise. A majority of them must agree too.
     pub before: BTreeSet<u64>,
 }
 
@@ -79,13 +82,13 @@ impl Votes {
         Self { now: set(&members.voters), before: set(&members.voters_outgoing) }
     }
 
-    /// Like [`Votes::of`], with nodes in place of replica IDs.
+    /// Like [`Votes::of`], but with node numbers instead of replica IDs.
     pub(crate) fn by_node(members: &ConfState, witness: &Witness) -> Self {
         let set = |ids: &[u64]| ids.iter().map(|id| witness.name_of(*id)).collect();
         Self { now: set(&members.voters), before: set(&members.voters_outgoing) }
     }
 
-    /// All nodes that take part in decisions.
+    /// All voters, current and outgoing.
     pub(crate) fn all(&self) -> BTreeSet<u64> {
         self.now.union(&self.before).copied().collect()
     }
@@ -97,7 +100,7 @@ impl Votes {
         if self.before.is_empty() { &self.now } else { &self.before }.contains(&node)
     }
 
-    /// True if the present nodes have a majority.
+    /// True if the reachable nodes are a majority of the current voters, and of the outgoing ones if there are any.
     #[must_use]
     pub fn has_quorum(&self, is_reachable: impl Fn(u64) -> bool) -> bool {
         let most = |nodes: &BTreeSet<u64>| {
@@ -124,9 +127,10 @@ pub struct GroupStatus {
     pub learners: BTreeSet<u64>,
     /// True if the desired membership is reached. Only a leader knows.
     pub is_settled: bool,
-    /// Reachable nodes with all entries but the latest. Only a leader knows.
+    /// Reachable nodes whose logs are nearly up to date. Only a leader knows.
     pub caught_up: BTreeSet<u64>,
-    /// The bytes of log entries that nodes lack, if megabytes of them no longer fit into memory. Only a leader knows.
+    /// For each node that lags by megabytes of entries which have moved to disk: the bytes that it lacks. Only a leader
+    /// knows.
     pub missing_bytes: BTreeMap<u64, u64>,
     /// True if rows of the replica are damaged; see [`crate::RaftNode::set_damaged`].
     pub is_damaged: bool,
@@ -134,7 +138,7 @@ pub struct GroupStatus {
     pub is_copying: bool,
 }
 
-/// What a log stores for a group.
+/// Whether a node's log has a replica of a group, the record of a removed one, or nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trace {
     Nothing,
@@ -147,7 +151,7 @@ pub enum Trace {
 /// A leader's next step of a membership change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum MemberStep {
-    /// The desired membership is reached.
+    /// The group has the desired membership.
     Done,
     /// Another step has to finish first.
     Wait,
@@ -171,7 +175,7 @@ fn change(changes: impl IntoIterator<Item = (ConfChangeType, u64)>) -> MemberSte
 }
 
 /// Returns the leader's next step from the current to the desired membership. `me` is the leader. `is_caught_up`
-/// returns whether a node is reachable and has all entries but the latest.
+/// returns whether a node is reachable and nearly up to date.
 pub(crate) fn next_step(
     now: &ConfState,
     desired: &Members,
@@ -222,8 +226,8 @@ pub(crate) fn next_step(
     }
 }
 
-/// Proposes a change, with the current membership as its context unless that is joint. Release 0.4.0 ignores the
-/// context. Returns false if the change is refused.
+/// Proposes a membership change. Its context carries the current membership, unless that is joint. Release 0.4.0
+/// ignores the context. Returns false if the change is refused.
 pub(crate) fn propose(raw: &mut RawNode<Log>, mut change: ConfChangeV2) -> bool {
     let now = raw.store().conf_state();
     if now.voters_outgoing.is_empty() {
@@ -233,8 +237,8 @@ pub(crate) fn propose(raw: &mut RawNode<Log>, mut change: ConfChangeV2) -> bool 
     raw.propose_conf_change(Vec::new(), change).is_ok()
 }
 
-/// Replaces the membership with `base`, which is not joint. Members that stay keep their progress. It bypasses
-/// `apply_conf_change`, where a leader would commit entries with the majorities of the steps in between.
+/// Replaces the membership with `base`, which must not be joint. Members that stay keep their progress. It bypasses
+/// `apply_conf_change`, where a leader would commit entries with the majorities of the intermediate memberships.
 fn adopt(raw: &mut RawNode<Log>, base: &ConfState) -> raft::Result<()> {
     let last = raw.raft.raft_log.last_index();
     let tracker = raw.raft.mut_prs();

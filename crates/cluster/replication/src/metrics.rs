@@ -7,12 +7,12 @@ use prometheus::{
     register_int_counter, register_int_gauge,
 };
 
-/// Accepted proposals.
+/// Number of accepted proposals.
 pub(crate) static PROPOSALS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     register_int_counter!("everspan_proposals_total", "Proposals to Raft groups").ok()
 });
 
-/// Their bytes.
+/// Bytes of accepted proposals, before compression.
 pub(crate) static PROPOSED_BYTES: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     let help = "Bytes of proposals to Raft groups, before the log compresses them";
     register_int_counter!("everspan_proposed_bytes_total", help).ok()
@@ -88,7 +88,7 @@ pub(crate) fn add_sent_messages(count: usize) {
     }
 }
 
-/// Sleeping groups.
+/// Number of replicas on this node that are asleep because their group is idle.
 static ASLEEP: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
     let help = "Replicas of idle shards, which send no Raft messages";
     register_int_gauge!("everspan_replicas_asleep", help).ok()

@@ -60,10 +60,10 @@ pub const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// Default limit for entries kept in memory for lagging replicas, in bytes.
 const LAG_BYTES_MAX: usize = 256 << 20;
-/// Smallest share of that limit for one group, in bytes.
+/// Minimum share of one group in the memory limit for lagging replicas, in bytes.
 const LAG_BYTES_MIN: usize = 64 << 10;
-/// Factor on that limit while replicas fetch rows, so the log still has the entries that they need
-/// afterwards. It applies only if the disk has less room for them.
+/// Multiplies the memory limit for lagging replicas while replicas fetch snapshots, so that the log still has the
+/// entries that they need afterwards. It applies only if the disk allows less space for those entries.
 const FETCH_SHARE: usize = 4;
 /// Default number of idle ticks before a group sleeps.
 const SLEEP_TICKS: usize = 20;
@@ -74,17 +74,17 @@ pub struct Config {
     pub dir: PathBuf,
     /// This node's replica ID: not 0, and never used by another log.
     pub node_id: u64,
-    /// A random number for each start. Entries store the numbers of proposals XORed with it, so two processes that
-    /// lead in the same term never write equal entries.
+    /// A random number that differs for each start. Entries store their proposal's sequence number XORed with it, so
+    /// two processes that lead in the same term never write equal entries.
     pub salt: u64,
     /// Size at which the log starts a new file, in bytes.
     pub file_bytes: u64,
     /// Total size above which the log deletes old files, in bytes; at least `file_bytes`.
     pub purge_bytes: u64,
-    /// Most bytes of entries of all groups kept in memory for lagging replicas. Older entries go to disk: see
+    /// Maximum bytes of entries, over all groups, kept in memory for lagging replicas. Older entries go to disk: see
     /// [`RaftNode::set_retained_bytes_max`].
     pub lag_bytes_max: usize,
-    /// Most bytes of entries of all groups kept in memory for a continuous backup; 0: none.
+    /// Maximum bytes of entries, over all groups, kept in memory for a continuous backup. 0 keeps none.
     pub kept_bytes_max: usize,
     /// Idle ticks before a group sleeps; 0: never.
     pub sleep_ticks: usize,
@@ -137,7 +137,7 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     /// See [`Config::salt`].
     salt: u64,
     pub(crate) witness: Witness,
-    /// See [`RaftNode::amnesia`].
+    /// Why this log may have lost votes or entries, if it may have: see [`RaftNode::amnesia`].
     pub(crate) amnesia: Option<String>,
     pub(crate) has_diverged: bool,
     has_superseded_replica: bool,
@@ -156,30 +156,30 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) sleep_ticks: usize,
     /// Nodes that share, or shared, sleeping groups with this one.
     pub(crate) neighbours: BTreeMap<u64, Neighbour>,
-    /// Beats to send to them.
+    /// Heartbeats for sleeping groups that wait to be sent, each with its destination node.
     pub(crate) beats: Vec<(u64, Beat)>,
     /// Ticks since the log was opened.
     pub(crate) ticks: usize,
     /// Groups that may have something to write or report.
     pub(crate) touched: BTreeSet<u64>,
-    /// Groups with a refused proposal.
+    /// Groups that refused a proposal, and must start a new term.
     pub(crate) fenced: BTreeSet<u64>,
     /// Groups that wait for a running or a failed write.
     pub(crate) unwritten: Vec<(u64, Ready)>,
-    /// The leaders' entries for the next write.
+    /// For each group that this node leads: the appended entries that the next write must sync.
     unsynced: BTreeMap<u64, UnsyncedEntries>,
     writing: Option<WriteContent>,
     /// Input that waits for a running or a failed write, in order.
     pub(crate) waiting: VecDeque<PendingInput>,
-    /// See [`RaftNode::take_rejected`].
+    /// Errors of received messages that had to wait for a write, by group: see [`RaftNode::take_rejected`].
     rejected: Vec<(u64, Error)>,
     pub(crate) waiting_bytes: usize,
     pub(crate) waiting_bytes_max: usize,
-    /// Latest leadership check per group that waits for the current write.
+    /// For each group: the token of the latest leadership check that waits for the current write.
     pub(crate) confirms: BTreeMap<u64, u64>,
     /// Groups whose membership the next write includes.
     pub(crate) reconfigured: BTreeSet<u64>,
-    /// `Behind` events to report once the membership that belongs to the offered rows is written.
+    /// `Behind` events to report once the membership of the offered snapshot is on disk.
     pub(crate) offered: Vec<(u64, LogEvent)>,
     /// Indices up to which the next write compacts the groups.
     pub(crate) compactions: BTreeMap<u64, u64>,
@@ -191,7 +191,8 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) written_bytes: u64,
     /// Messages to peers, by group.
     pub(crate) outbox: Vec<(u64, Message)>,
-    /// For followers: node, group, and the index up to which all replicas have the entries.
+    /// Announcements to send to followers: the node, the group, and the index up to which all replicas have the
+    /// entries.
     pub(crate) shared_indexes: Vec<(u64, u64, u64)>,
     /// Events to report with the next poll.
     pub(crate) pending_events: Vec<(u64, LogEvent)>,
@@ -310,8 +311,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.waiting_bytes_max = bytes;
     }
 
-    /// Opens a group, or creates it with this node as its only voter. The next polls report every committed
-    /// entry after `applied`, and then `Leader`.
+    /// Opens a group, or creates it with this node as its only voter. The next polls report every committed entry after
+    /// `applied`, and then [`LogEvent::Leader`].
     ///
     /// # Errors
     /// [`Error::Corrupt`] if the log does not match `applied`.
@@ -387,18 +388,19 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.get(&group).is_some_and(|found| found.broken.is_none() && found.leads())
     }
 
-    /// True if a group's proposals and leadership checks need not wait.
+    /// True if a group can take proposals and leadership checks now, without waiting for a write.
     fn takes_leader_input(&self, group: u64) -> bool {
         !self.awaits_write() || (self.writing.is_some() && self.is_leading(group))
     }
 
-    /// During a running write, the caller limits the input.
+    /// True if `bytes` more of input may wait for a write. Always true during a running write, when the caller limits
+    /// the input.
     fn has_room_to_wait(&self, bytes: usize) -> bool {
         self.writing.is_some() || self.waiting_bytes + bytes <= self.waiting_bytes_max
     }
 
-    /// Like [`RaftNode::propose`], for a proposer that may not know yet that it lost the leadership. The log
-    /// accepts the proposal only if `term` is that of the last `Leader`.
+    /// Like [`RaftNode::propose`], for a proposer that may not know yet that it lost the leadership. The log accepts
+    /// the proposal only if `term` is that of the last [`LogEvent::Leader`].
     ///
     /// # Errors
     /// [`Error::Stale`] if the term is over; otherwise see [`RaftNode::propose`].
@@ -414,7 +416,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.notes.annotate(group, seq ^ self.salt, note);
     }
 
-    /// The age and the value of the latest note with this key that a leader sent here. Its entry may be uncommitted.
+    /// Returns the age and the value of the latest note with this key that this node received from a leader. The note's
+    /// entry may be uncommitted.
     #[must_use]
     pub fn find_note(&self, key: &[u8]) -> Option<(Duration, Bytes)> {
         let (tick, value) = self.notes.get(key)?;
@@ -462,12 +465,12 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Compacts entries up to `index`, whose rows are in the store: in memory now, on disk with the next
-    /// write. In a cluster, it drops only entries that all replicas have, and more if the entries use too
-    /// much memory. The leader knows which these are, and informs the followers.
+    /// Compacts entries up to `index`, whose rows are in the database: in memory now, and on disk with the next write.
+    /// In a cluster, it keeps entries that some replica lacks, unless they use too much memory. The leader knows which
+    /// these are, and informs the followers.
     ///
     /// # Errors
-    /// [`Error::Raft`] if the entries have not been reported yet.
+    /// [`Error::Raft`] if the entries have not been reported as committed yet.
     pub fn compact(&mut self, group: u64, index: u64) -> Result<()> {
         let Some(opened) = self.groups.get_mut(&group) else { return Ok(()) };
         if index > opened.reported_index && opened.has_peers() {
@@ -486,7 +489,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// The bytes that one group may keep for lagging replicas, and whether there is room for those that fetch rows.
+    /// Returns the bytes of entries that one group may keep in memory for lagging replicas, and whether memory has room
+    /// for the entries that replicas need after their snapshots.
     fn lag_share(&self) -> (usize, bool) {
         let share = self.lag_bytes_max / self.groups.len().max(1);
         let lag_bytes = self.measured_bytes.saturating_sub(self.kept_bytes());
@@ -502,8 +506,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.values().map(|group| group.raw.store().bytes()).sum()
     }
 
-    /// Like [`RaftNode::memory_bytes`], and records the result, which limits the entries kept for replicas
-    /// that fetch rows. Call it every other second.
+    /// Like [`RaftNode::memory_bytes`], but also stores the result, which limits the entries kept for replicas that
+    /// fetch snapshots. Call it about every two seconds.
     pub fn measure(&mut self) -> usize {
         self.measured_bytes = self.memory_bytes();
         self.measured_bytes
@@ -519,7 +523,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Returns the groups that still need old files and should write a checkpoint.
     ///
     /// # Errors
-    /// Those of the log.
+    /// If the log cannot be written, or its files cannot be purged.
     pub fn purge(&mut self) -> Result<Vec<u64>> {
         if let Some(error @ Error::Unsynced(_)) = &self.stalled {
             return Err(error.clone());

@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use foldhash::HashMap;
 
-/// Ticks for which a follower remembers a note at least. Nodes detect a failed node sooner.
+/// Minimum number of ticks for which a follower remembers a note. Nodes detect a failed node sooner than that.
 const GENERATION_TICKS: usize = 150;
-/// Bytes of notes after which a generation ends early.
+/// Bytes of new notes after which the older generation of notes is dropped early.
 const GENERATION_BYTES_MAX: usize = 4 << 20;
 const SEQ_BYTES: usize = 8;
 
-/// A value that the followers of a group can look up by its key.
+/// A key and a value that travel with a log entry. The group's followers can look the value up for some seconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryNote(Box<[u8]>);
 
 impl EntryNote {
-    /// `None` if the key has more than 255 bytes.
+    /// Creates a note. `None` if the key has more than 255 bytes.
     #[must_use]
     pub fn new(key: &[u8], value: &[u8]) -> Option<Self> {
         Some(Self([&[u8::try_from(key.len()).ok()?][..], key, value].concat().into()))
@@ -48,7 +48,7 @@ impl EntryNotes {
         self.next.insert(group, (seq, note));
     }
 
-    /// The context of a proposal's entry.
+    /// Builds the `context` field of a proposal's entry: its sequence number, followed by its note if it has one.
     pub(crate) fn context(&mut self, group: u64, seq: u64) -> Bytes {
         match self.next.remove(&group) {
             Some((of, note)) if of == seq => [&seq.to_le_bytes()[..], &note.0[..]].concat().into(),

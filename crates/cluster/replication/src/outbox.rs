@@ -18,10 +18,10 @@ pub type Outgoing = Box<dyn FnMut(u64, Bytes) + Send>;
 /// Size after which a new batch starts, in bytes. The transport drops a batch that does not fit as a whole.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Sends messages in the order in which it gets them.
+/// Batches Raft messages by destination node, and sends them in order.
 pub(crate) struct LogOutbox {
     outgoing: Outgoing,
-    /// Messages with their groups.
+    /// Messages that wait for the next batch, each with its group.
     deferred: Vec<(u64, Message)>,
 }
 
@@ -38,7 +38,7 @@ impl LogOutbox {
         has_any
     }
 
-    /// Keeps messages until the next call.
+    /// Sends the messages that were deferred before, and defers these until the next call of any method.
     pub(crate) fn defer(&mut self, messages: Vec<(u64, Message)>) {
         self.flush();
         self.deferred = messages;

@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-/// Least time from the start of one write of a busy log to the start of the next. A slower disk never waits.
+/// Minimum time between the starts of two writes of a busy log. If a write takes longer, there is no added delay.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// Proposals in one write that make a log busy. Fewer callers are served at the speed of the disk.
+/// Number of proposals in one write from which a log counts as busy. With fewer, writes are not delayed.
 const BUSY: usize = 6;
 
-/// How long a proposal waits for others. The last write had `proposals`, and began `since` ago.
+/// How long to delay the next write, so that more proposals can join it. The last write had `proposals`, and began
+/// `since` ago.
 ///
 /// A log with peers never waits: each commit takes three of its polls, and most of its input needs no write.
 /// Pauses of 1 to 10 ms save syncs there, but little processor time.

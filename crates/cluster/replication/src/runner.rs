@@ -37,10 +37,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const PURGE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between measurements of the entries in memory, in a cluster.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Most messages and bytes handled before the next write, so that a flood cannot starve the disk.
+/// Maximum number of calls, and of their bytes, handled before the next write, so that a flood cannot starve the disk.
 const DRAIN_MAX: usize = 8_192;
 const DRAIN_BYTES_MAX: usize = 32 << 20;
-/// How long leaders keep working during one write. Then they fall silent, so that nodes with working disks take over.
+/// How long leaders keep handling input during one write. After that they stop responding, so that nodes with working
+/// disks take over.
 const OVERLAP_MAX: Duration = Duration::from_secs(1);
 
 /// The log's thread. It ends when this is dropped.
@@ -123,8 +124,9 @@ impl Drop for Runner {
     }
 }
 
-/// True if this node's checkpoints lag too far for more entries. The leader sends them again. No commit waits for
-/// entries that are committed already, so they yield first, before this node's own leaders must reject calls.
+/// True if this node's checkpoints lag too far to accept the message's entries. The leader sends them again. Entries
+/// that are already committed are dropped first, because no commit waits for them. That happens before this node's own
+/// leaders must reject calls.
 fn lacks_room_for(message: &crate::Message, tables: Fill) -> bool {
     message.entries.last().is_some_and(|last| {
         tables >= if last.index < message.commit { Fill::Full } else { Fill::Double }
@@ -144,7 +146,7 @@ struct LogDriver<F: FileSystem> {
     is_failed: bool,
     /// Whether there are peers; `None` if that may have changed since the last check.
     has_peers: Option<bool>,
-    /// Number of proposals among the calls that were handled last, and when that began.
+    /// Number of proposals in the last batch of handled calls, and when that batch began.
     proposals: usize,
     drained_at: Instant,
     /// Bytes of the calls that were handled since the last write began.

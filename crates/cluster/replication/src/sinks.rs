@@ -1,4 +1,4 @@
-//! Passes the events of groups to their sinks.
+//! Delivers the events of Raft groups to their callbacks (sinks).
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ pub(crate) struct Sinks {
 }
 
 impl Sinks {
-    /// Delivers these events, and the held ones that are due.
+    /// Delivers these events, unless they may be buffered, and the buffered ones that are due.
     pub(crate) fn deliver(&mut self, reported: Vec<(u64, LogEvent)>) {
         let mut by_group = GroupEvents::default();
         for (group, event) in reported {

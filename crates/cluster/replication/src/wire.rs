@@ -28,11 +28,11 @@ const BEAT: u8 = 4;
 pub(crate) enum PeerMessage {
     /// A Raft message of a group.
     Message(u64, Message),
-    /// See [`crate::RaftNode::receive_shared_index`].
+    /// A group, and the index up to which all its replicas have the entries.
     SharedIndex(u64, u64),
-    /// See [`crate::RaftNode::receive_fetching`].
+    /// A group, and the node whose replica is still fetching rows.
     Fetching(u64, u64),
-    /// See [`crate::RaftNode::receive_beat`].
+    /// A node, and its heartbeat for sleeping groups.
     Beat(u64, Beat),
 }
 
@@ -50,14 +50,14 @@ pub(crate) fn put_message(out: &mut BytesMut, group: u64, message: &Message) -> 
     written.map_err(|e| Error::Raft(format!("cannot encode a message: {e}")))
 }
 
-/// The bytes that a message takes on its way to another node.
+/// The encoded size of a Raft message between nodes, in bytes.
 #[must_use]
 pub fn message_len(message: &Message) -> usize {
     let mut out = BytesMut::new();
     put_message(&mut out, 0, message).map_or(0, |()| out.len())
 }
 
-/// The same for a beat.
+/// The encoded size of a [`Beat`] between nodes, in bytes.
 #[must_use]
 pub fn beat_len(beat: &Beat) -> usize {
     let mut out = BytesMut::new();
@@ -72,14 +72,15 @@ pub(crate) fn put_shared_index(out: &mut BytesMut, group: u64, index: u64) {
     out.put_u64_le(index);
 }
 
-/// Appends a sign that the replica on `node` is fetching rows.
+/// Appends a report that the replica on `node` is still fetching rows.
 pub(crate) fn put_fetching(out: &mut BytesMut, group: u64, node: u64) {
     out.put_u8(FETCHING);
     out.put_u64_le(group);
     out.put_u64_le(node);
 }
 
-/// Appends a beat of `node`. Each set has its number of words, and then each word with its position.
+/// Appends a [`Beat`] from `node`. Each set of groups is encoded as its number of bitmap words, followed by each word's
+/// position and bits.
 pub(crate) fn put_beat(out: &mut BytesMut, node: u64, beat: &Beat) {
     out.put_u8(BEAT);
     out.put_u64_le(node);
@@ -98,8 +99,9 @@ fn read_groups(raw: &mut Bytes) -> Option<GroupSet> {
     (0..count).map(word).collect::<Option<_>>().map(GroupSet)
 }
 
-/// Copies a message if the received batch is much larger. Otherwise its entries would keep the whole batch in
-/// memory, perhaps for long. They are neighbours in one group, and leave at about the same time.
+/// Copies a message out of its received batch, of `whole` bytes, if that is much larger. Otherwise the message's
+/// entries would keep the whole batch in memory, perhaps for long. One copy serves all of them, since they are
+/// consecutive in one group and are freed at about the same time.
 fn copy_if_small(message: Bytes, whole: usize) -> Bytes {
     if whole > 2 * message.len() + 1024 { Bytes::copy_from_slice(&message) } else { message }
 }

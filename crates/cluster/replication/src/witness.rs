@@ -19,39 +19,41 @@ const VERSION: u8 = 1;
 struct PeerLog {
     id: u64,
     writes: u64,
-    /// The highest count of this log that it may have received. It is stored before it is sent.
+    /// The highest write count of this log that the peer may have received. It is stored before it is sent.
     sent_max: u64,
-    /// A message of it has arrived since this log was opened. Until then `sent_max` stays, so an older copy cannot
-    /// catch up with what the peer has seen.
+    /// True once a message from the peer has arrived since this log was opened. Until then `sent_max` does not rise, so
+    /// a rolled-back log cannot catch up with the count that the peer has seen.
     has_answered: bool,
-    /// `has_answered` as of the latest record. A first message may arrive while that is being written.
+    /// The value of `has_answered` in the latest stored record. The peer's first message may arrive while that record
+    /// is being written.
     is_recorded: bool,
 }
 
-/// What a message shows about the two logs.
+/// What a received message shows about the incarnations and write counts of its sender and of this node.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Testimony {
     Consistent,
-    /// It was meant for an earlier incarnation of this node.
+    /// The message was addressed to an earlier incarnation of this node.
     ToFormer,
-    /// It comes from an earlier incarnation of its node.
+    /// The message comes from an earlier incarnation of the sending node.
     FromFormer,
-    /// This log has lost writes, for this reason.
+    /// This node's log has lost writes. The text explains the evidence.
     Amnesia(String),
 }
 
 #[derive(Debug)]
 pub(crate) struct Witness {
     me: u64,
-    /// False until all nodes speak `wire::INCARNATIONS`.
+    /// True if the log counts its writes. False until all nodes support `wire::INCARNATIONS`.
     pub(crate) is_counting: bool,
     pub(crate) writes: u64,
-    /// By the number of the node.
+    /// The state of each peer's log, by node number.
     peers: BTreeMap<u64, PeerLog>,
 }
 
 impl Witness {
-    /// `record` is the last result of [`Witness::next_record`] that was written.
+    /// Loads the write counts of the replica `me`. `record` is the last result of [`Witness::next_record`] that was
+    /// written, if any.
     pub(crate) fn open(me: u64, record: Option<&[u8]>) -> Result<Self, EnvelopeError> {
         let stored = record.map(|raw| decode(VERSION, raw)).transpose()?;
         let (writes, peers): (u64, Vec<(u64, u64, u64)>) = stored.unwrap_or_default();
@@ -62,7 +64,7 @@ impl Witness {
         Ok(Self { me, is_counting: record.is_some(), writes, peers })
     }
 
-    /// The record for the next write.
+    /// Encodes the write counts that the log's next write must store.
     pub(crate) fn next_record(&mut self) -> Vec<u8> {
         self.peers.values_mut().for_each(|peer| peer.is_recorded = peer.has_answered);
         let next = self.writes + 1;
@@ -80,7 +82,7 @@ impl Witness {
         }
     }
 
-    /// True if a peer gets the current count only after another write.
+    /// True if the log must write once more before a peer may be sent its current write count.
     pub(crate) fn needs_write(&self) -> bool {
         self.peers.values().any(|peer| peer.has_answered && peer.sent_max < self.writes)
     }
@@ -93,7 +95,8 @@ impl Witness {
         self.peers.get(&node).map_or(node, |peer| peer.id)
     }
 
-    /// The node of a replica, for callers outside the log; [`former`] if the node has a later incarnation.
+    /// Converts a replica ID to the node number that callers outside the log use. For a superseded incarnation, it
+    /// returns [`former`] of that node.
     pub(crate) fn name_of(&self, id: u64) -> u64 {
         let node = node_of(id);
         if id < self.id_of(node) { former(node) } else { node }
@@ -113,17 +116,17 @@ impl Witness {
         true
     }
 
-    /// The IDs of the peers that have not answered yet.
+    /// The replica IDs of the peers from which no message has arrived since the log was opened.
     pub(crate) fn unanswered_peers(&self) -> impl Iterator<Item = u64> {
         self.peers.values().filter(|peer| !peer.has_answered).map(|peer| peer.id)
     }
 
-    /// Gives up what the other logs once had.
+    /// Resets the known write counts of all peers to 0, so that none is suspected of having lost writes.
     pub(crate) fn forget_counts(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.writes = 0);
     }
 
-    /// Adds both counts to a message that leaves.
+    /// Adds this log's write count, and the highest one seen of the receiver, to an outgoing message.
     pub(crate) fn stamp(&self, message: &mut Message) {
         let peer = self.peers.get(&node_of(message.to));
         let Some(peer) = peer.filter(|peer| peer.id == message.to) else { return };

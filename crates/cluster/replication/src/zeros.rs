@@ -17,7 +17,7 @@ use raft_engine::env::WriteExt;
 
 /// Zeros are written in pieces of this size. After larger ones, Linux has more to scan at each sync.
 static PIECE: [u8; 64 << 10] = [0; 64 << 10];
-/// Bytes of zeros after a write that has used up the earlier ones.
+/// Bytes of zeros to write ahead once the log's data has passed the earlier zeros.
 const AHEAD: usize = 512 << 10;
 /// Largest write that gets zeros after it, in bytes. With larger ones, writing everything twice would cost more than
 /// it saves.
@@ -29,7 +29,7 @@ pub(crate) struct ZeroingWriter<W> {
     is_append_file: bool,
     /// End of the space that was allocated through this writer.
     allocated: usize,
-    /// End of the zeros.
+    /// File offset up to which zeros have been written.
     zeroed: usize,
 }
 
@@ -39,7 +39,7 @@ impl<W: Write + Seek> ZeroingWriter<W> {
         Self { inner, is_append_file, allocated: 0, zeroed: 0 }
     }
 
-    /// Writes zeros after the next `length` bytes, unless there are some.
+    /// Writes zeros ahead of the next write of `length` bytes, unless that write is large or ends within earlier zeros.
     fn zero_after(&mut self, length: usize) -> Result<()> {
         let start = self.inner.stream_position()?;
         let end = usize::try_from(start).map_or(usize::MAX, |start| start.saturating_add(length));
@@ -146,7 +146,7 @@ mod tests {
         }
     }
 
-    /// The bytes of a file as runs of one value: the value, and their number.
+    /// Run-length encodes the file: each byte value, and how often it repeats.
     fn runs(writer: &ZeroingWriter<MarkedFile>) -> Vec<(u8, usize)> {
         writer.inner.bytes.get_ref().chunk_by(u8::eq).map(|run| (run[0], run.len())).collect()
     }

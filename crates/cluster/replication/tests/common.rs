@@ -71,7 +71,7 @@ pub(crate) fn noise(seed: u64) -> Bytes {
     noise.collect::<Vec<_>>().into()
 }
 
-/// Sequence numbers and indices of the reported own proposals.
+/// Sequence numbers and indices of the committed entries that this leader proposed.
 pub(crate) fn own(events: &[(u64, LogEvent)]) -> Vec<(u64, u64)> {
     let own = |e: &(u64, LogEvent)| match &e.1 {
         LogEvent::Committed { seq: Some(seq), index, .. } => Some((*seq, *index)),
@@ -80,7 +80,7 @@ pub(crate) fn own(events: &[(u64, LogEvent)]) -> Vec<(u64, u64)> {
     events.iter().filter_map(own).collect()
 }
 
-/// Entries of earlier terms that are reported for replay.
+/// The texts of the committed entries that are reported without a sequence number, as after a restart.
 pub(crate) fn replayed_entries(events: &[(u64, LogEvent)]) -> Vec<String> {
     let text = |e: &(u64, LogEvent)| match &e.1 {
         LogEvent::Committed { seq: None, data, .. } if !data.is_empty() => {

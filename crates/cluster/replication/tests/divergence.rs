@@ -1,4 +1,4 @@
-//! Two histories in one term, after a voter has lost its writes.
+//! Tests that replicas detect two different histories in one term, after a voter has lost its writes.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! A log as every release wrote it: raft-engine's files, and what we put into them.
+//! Golden files of the log, in the format of every release: raft-engine's files, and the records in them.
 
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc)]
 
@@ -72,7 +72,7 @@ fn golden_log() {
     kind.check(&sample, &rows, |rows| committed_entries(directory(rows).path()));
 }
 
-/// The last entry has lost its data, and keeps its fingerprint.
+/// Secure deletion has removed the last entry's data, but its fingerprint must stay readable.
 #[test]
 fn golden_scrubbed_log() {
     let dir = tempfile::tempdir().unwrap();

@@ -14,7 +14,7 @@ struct PacedNode {
     _dir: tempfile::TempDir,
 }
 
-/// Node 1 leads.
+/// Creates three nodes, and elects node 1.
 fn nodes_with_leader() -> [PacedNode; 3] {
     let mut nodes = [1, 2, 3].map(|node_id| {
         let dir = tempfile::tempdir().unwrap();

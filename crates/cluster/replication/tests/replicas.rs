@@ -62,11 +62,11 @@ struct Replica {
     id: u64,
     disk: Disk,
     node: Option<RaftNode<FaultyFs>>,
-    /// Index up to which its store has the rows. The store survives crashes.
+    /// Index up to which its simulated database has applied the log. The database survives crashes.
     applied: u64,
     /// The last restored snapshot.
     restored: Option<(u64, u64)>,
-    /// Index and term of the rows to copy, and whether the store has them.
+    /// The snapshot that it must copy: its index, its term, and whether the database already has it.
     behind: Option<(u64, u64, bool)>,
     /// Index of the last reported entry.
     reported: u64,
@@ -95,7 +95,7 @@ struct World {
     network: Vec<(u64, u64, Message)>,
     /// Beats in transit: arrival tick, sender, receiver.
     beats: Vec<(u64, u64, u64, Beat)>,
-    /// There are no proposals or other requests.
+    /// True during an idle phase, without proposals or other requests.
     is_calm: bool,
     /// Disk space for the entries of lagging replicas.
     retained_bytes_max: u64,

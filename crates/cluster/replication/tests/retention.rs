@@ -1,4 +1,5 @@
-//! A node that was away gets what it missed from the others' disks, or else copies a few shards at a time.
+//! Tests that a returning node catches up from entries on the other nodes' disks, or else copies a few shards at a
+//! time.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,7 +18,7 @@ struct Member {
     log: RaftNode<FaultyFs>,
     /// The committed data of each group.
     data: BTreeMap<u64, Vec<Bytes>>,
-    /// The index of each group's copy.
+    /// For each group that the node must copy, the index of the offered snapshot.
     copies: BTreeMap<u64, u64>,
     received_bytes: usize,
     disk: Disk,
@@ -30,13 +31,13 @@ struct Cluster {
     absent: u64,
     /// The node that gets all messages except those with entries, or 0.
     starved: u64,
-    /// So many of the next messages with entries get lost.
+    /// Number of upcoming messages with entries that the network drops.
     losses: usize,
     seq: u64,
 }
 
 impl Cluster {
-    /// Node 1 leads all groups, and node 3 has just left.
+    /// Creates a cluster in which node 1 leads all groups, and node 3 has just been disconnected.
     fn new(groups: u64, retained_bytes_max: u64) -> Self {
         let nodes = [1, 2, 3].map(|node_id| {
             let disk = Disk::new();
@@ -63,7 +64,7 @@ impl Cluster {
         }
     }
 
-    /// Writes a checkpoint of each commit. Returns the number of messages.
+    /// Polls a node, checkpoints each of its commits, and delivers its messages. Returns the number of messages.
     fn poll(&mut self, from: u64) -> usize {
         let node = &mut self.nodes[from as usize - 1];
         for (group, event) in node.log.poll().unwrap() {

@@ -1,4 +1,4 @@
-//! The log's thread.
+//! Tests of the thread that drives the log.
 
 #![allow(clippy::unwrap_used, missing_docs)]
 

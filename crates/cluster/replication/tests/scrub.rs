@@ -6,7 +6,7 @@ use everspan_replication::{Config, RaftNode, faulty::FaultyFs};
 
 use crate::common::{Disk, noise, propose, replayed_entries};
 
-/// Which of the ten entries of [`node_with_entries`] are in a file.
+/// The indices of those entries from [`node_with_entries`] whose data is still in a log file.
 fn stored_indexes(disk: &Disk) -> Vec<u64> {
     let files = disk.fs.files().into_iter();
     let bytes: Vec<u8> = files.flat_map(|(path, _)| disk.fs.contents(&path).unwrap()).collect();

@@ -1,4 +1,4 @@
-//! Begins and ends the copies of rows by replicas that the log cannot bring up to date.
+//! Starts and ends the copying of a shard's rows to a replica that lags too far to catch up from the log.
 //!
 //! A node copies a few shards at a time, so each copy is short, and a restart loses little. The leader renews its offer
 //! to a waiting replica every few seconds. The copy thus begins at a recent index, however long it has waited.
@@ -17,11 +17,12 @@ use crate::{
     group::{ELECTION_TICKS, RaftGroup},
 };
 
-/// Most shards that a node copies at a time. Group 0 never waits.
+/// Maximum number of shards that a node copies at a time. Group 0, the metadata, is exempt.
 const COPIES_MAX: usize = 3;
 
 impl RaftGroup {
-    /// A copy whose group has lost its leader may never end, so it does not hold up the others.
+    /// True if this replica is copying rows and its group has a leader. A copy without a leader may never end, so it
+    /// must not block other copies.
     fn has_active_copy(&self) -> bool {
         let raft = &self.raw.raft;
         let has_leader =
@@ -35,7 +36,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.range(1..).filter(|(_, group)| group.has_active_copy()).count() < COPIES_MAX
     }
 
-    /// Begins the waiting copies for which there is room.
+    /// Starts postponed copies while the node is below [`COPIES_MAX`].
     pub(super) fn admit_copies(&mut self) {
         let waits =
             |id: &&u64| self.groups.get(id).is_some_and(|group| group.deferred_offer.is_some());
@@ -51,7 +52,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Reports `Behind` with the offered rows, unless this replica already has the entries of the snapshot.
+    /// Handles a leader's snapshot offer. Unless this replica already has those entries, it reports
+    /// [`LogEvent::Behind`], or postpones the offer while the node copies too many shards.
     pub(super) fn receive_snapshot(&mut self, group: u64, message: Message) -> Result<()> {
         // The sender leads. Handle its term first, as with a heartbeat.
         let mut heartbeat = Message { from: message.from, to: message.to, ..Message::default() };
@@ -78,8 +80,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Reports that the rows have been copied from another replica as of `index`, as `Behind` requested, and
-    /// are on disk. The group then accepts the entries that follow.
+    /// Reports that the rows which [`LogEvent::Behind`] requested have been copied as of `index`, and are on disk. The
+    /// group then accepts the entries that follow.
     pub fn restored(&mut self, group: u64, index: u64) {
         if self.awaits_write() {
             return self.waiting.push_back(PendingInput::Restored { group, index });

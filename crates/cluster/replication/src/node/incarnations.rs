@@ -12,10 +12,11 @@ use crate::{
     witness::{Testimony, Witness},
 };
 
-/// Stands for the group in records and messages that are about the whole log.
+/// The group ID of records and messages that concern the whole log, not one group.
 const WHOLE_LOG: u64 = u64::MAX;
 const WITNESS: &[u8] = b"witness";
-/// Ticks after the start in which a log asks its peers what they know of it. Later, Raft's own messages tell.
+/// Ticks after its start during which a log asks its peers how many of its writes they have seen. Later, Raft's own
+/// messages carry that count.
 const INQUIRY_TICKS: usize = 3 * ELECTION_TICKS;
 
 pub(super) fn read_witness<F: FileSystem>(me: u64, engine: &Engine<F>) -> Result<Witness> {
@@ -31,14 +32,14 @@ impl<F: FileSystem> RaftNode<F> {
         ids.iter().for_each(|id| self.learn_incarnation(*id));
     }
 
-    /// Why this log may have lost votes or entries, if so. It then takes and sends no messages, and the node must
-    /// return as a new incarnation.
+    /// The reason why this log may have lost votes or entries, or `None`. With a reason, the log neither accepts nor
+    /// sends messages, and the node must rejoin as a new incarnation.
     #[must_use]
     pub fn amnesia(&self) -> Option<&str> {
         self.amnesia.as_deref()
     }
 
-    /// The number of writes of a node's log, as this log would know it after a crash.
+    /// The write count of a node's log as stored on this log's disk, and so as known after a crash.
     #[must_use]
     pub fn stored_writes_of(&self, node: u64) -> u64 {
         let count = |stored: Witness| {
@@ -54,7 +55,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Adds the count of writes to a batch. Returns false if the log does not count them yet.
+    /// Adds the write counts to a batch. Returns false if the log does not count its writes yet.
     pub(super) fn put_count(&mut self, batch: &mut LogBatch) -> Result<bool> {
         if self.witness.is_counting {
             batch.put(WHOLE_LOG, WITNESS.to_vec(), self.witness.next_record())?;
@@ -72,7 +73,7 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(size)
     }
 
-    /// True if a message may go on to its group.
+    /// Checks the addresses and write counts of a received message. Returns true if its group should handle it.
     pub(super) fn admits(&mut self, group: u64, message: &Message) -> Result<bool> {
         let (kind, from, to) = (message.get_msg_type(), message.from, message.to);
         if node_of(to) != self.id() || kind == MessageType::MsgPropose {
@@ -96,7 +97,8 @@ impl<F: FileSystem> RaftNode<F> {
         Error::Corrupt(self.amnesia.get_or_insert(reason).clone())
     }
 
-    /// Asks the peers while this node still withholds its votes. Sleeping groups would tell it nothing.
+    /// Shortly after the start, while this node still withholds its votes, asks peers how many of its writes they have
+    /// seen. Sleeping groups send no messages that would carry that count.
     pub(super) fn inquire(&mut self) {
         let is_due = self.ticks < INQUIRY_TICKS && self.ticks.is_multiple_of(HEARTBEAT_TICKS);
         if is_due && self.witness.is_counting {

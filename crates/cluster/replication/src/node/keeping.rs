@@ -1,6 +1,6 @@
 //! Keeps committed entries for a continuous backup until it has shipped them, and reads them.
 //!
-//! Group 0 keeps none. Beyond a limit for the node, the groups that keep the most lose theirs.
+//! Group 0 keeps none. If the node exceeds its limit, the groups that keep the most bytes drop their entries.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::{
     members::Votes,
 };
 
-/// Most entries of one read, so that it does not delay the log's writes.
+/// Maximum number of entries in one read, so that it does not delay the log's writes.
 const READ_ENTRIES_MAX: usize = 16_384;
 
-/// What the groups of a node keep.
+/// Tracks the log entries that a node's groups keep in memory for the continuous backup.
 #[derive(Debug)]
 pub(crate) struct KeptEntries {
-    /// 0 without a backup.
+    /// The limit for all groups together; 0 without a backup.
     bytes_max: usize,
-    /// The first entry that each group keeps. A group without one keeps all.
+    /// Index of the first entry that each group keeps. A group that is not listed keeps all.
     from: BTreeMap<u64, u64>,
-    /// Bytes of entries that a group has for the backup alone, as of its last compaction.
+    /// For each group: bytes of entries that only the backup needs, as of its last compaction.
     bytes: BTreeMap<u64, usize>,
     total_bytes: usize,
 }
@@ -49,7 +49,7 @@ impl KeptEntries {
         self.total_bytes = self.total_bytes + bytes - before.unwrap_or(0);
     }
 
-    /// The group that must drop its entries next, if any.
+    /// The group that keeps the most bytes, if the total exceeds the limit. It must drop its entries next.
     fn excess(&self) -> Option<u64> {
         if self.total_bytes <= self.bytes_max {
             return None;
@@ -58,7 +58,7 @@ impl KeptEntries {
     }
 }
 
-/// The committed entries of one replica.
+/// The range of committed entries that one replica's log has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogExtent {
     pub group: u64,
@@ -70,20 +70,20 @@ pub struct LogExtent {
     pub first: u64,
     /// Index of the last committed entry.
     pub last: u64,
-    /// No committed entry after this index has data.
+    /// Index of the last committed entry with data, or `first` if the log has none.
     pub changed_at: u64,
-    /// Fingerprint of the entry from which the group keeps its entries; 0 if unknown.
+    /// Fingerprint of the first entry that the group keeps for the backup; 0 if unknown.
     pub kept_fingerprint: u64,
 }
 
 /// Consecutive committed entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryRange {
-    /// Fingerprint of the entry before them; 0 if unknown.
+    /// Fingerprint of the entry just before the range; 0 if unknown.
     pub after_fingerprint: u64,
-    /// Index of the last one.
+    /// Index of the last entry in the range.
     pub last: u64,
-    /// The data of those that have some.
+    /// The proposed data of the entries, in order. Raft's own entries have none, and are left out.
     pub data: Vec<Bytes>,
 }
 
@@ -115,7 +115,7 @@ fn fingerprint(log: &Log, index: u64) -> Option<u64> {
 }
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Makes a group keep the entry at `index` and all later ones, and frees the earlier ones.
+    /// Keeps a group's entries from `index` on for the backup, and allows the earlier ones to be compacted.
     pub fn keep_from(&mut self, group: u64, index: u64) {
         if self.kept.bytes_max > 0 && self.kept.from.insert(group, index) != Some(index) {
             self.compact_within_limit(group);
@@ -128,7 +128,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.kept.total_bytes
     }
 
-    /// Compacts a group as far as its rows, its peers and the backup allow.
+    /// Compacts a group as far as its checkpoint, its peers and the backup allow. If the backup's entries exceed their
+    /// limit, it drops those of the largest groups.
     pub(crate) fn compact_within_limit(&mut self, group: u64) {
         self.compact_unneeded(group, self.kept.limit(group));
         while let Some(largest) = self.kept.excess() {
@@ -136,7 +137,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Compacts what neither rows nor peers need, up to `limit`. Counts the rest of that as kept.
+    /// Compacts the entries that are checkpointed and that no peer needs, but only up to `limit`. Counts those beyond
+    /// `limit` as kept for the backup.
     fn compact_unneeded(&mut self, group: u64, limit: u64) {
         let (share, is_room) = self.lag_share();
         let Some(opened) = self.groups.get_mut(&group) else {
@@ -154,7 +156,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.kept.record_bytes(group, kept);
     }
 
-    /// The committed entries of all replicas on this node. It wakes no group.
+    /// The range of committed entries of each working replica on this node. The call wakes no sleeping group.
     #[must_use]
     pub fn extents(&self) -> Vec<LogExtent> {
         let working = self.groups.iter().filter(|(_, group)| group.broken.is_none());
@@ -187,7 +189,8 @@ impl<F: FileSystem> RaftNode<F> {
         found.or_else(|| self.scrubbed_fingerprint(group, index)).unwrap_or(0)
     }
 
-    /// Returns the first entries of `after + 1..=last`. The last one of them may exceed `bytes_max`.
+    /// Returns a prefix of the committed entries `after + 1..=last`. It ends with the entry that reaches `bytes_max`,
+    /// or earlier if there are too many entries.
     ///
     /// # Errors
     /// If the log does not have the whole range as committed.

@@ -35,7 +35,7 @@ pub(crate) fn step_membership(me: u64, group: &mut RaftGroup, witness: &Witness)
     }
 }
 
-/// True if a node is reachable and has all entries but the latest.
+/// True if a node is reachable and its log is nearly up to date.
 fn is_caught_up(group: &RaftGroup, node: u64) -> bool {
     let raft = &group.raw.raft;
     let progress = raft.prs().get(node);
@@ -61,7 +61,8 @@ fn missing_bytes(group: &RaftGroup, node: u64) -> Option<u64> {
     (retained > CLOSE_RETAINED_BYTES).then(|| retained + log.bytes() as u64)
 }
 
-/// Like [`apply`], but idempotent. A change that does not decode breaks the group.
+/// Applies a committed membership change like [`apply`], unless it was applied before. A change that does not decode
+/// stops the replica.
 pub(crate) fn apply_once(id: u64, group: &mut RaftGroup, entry: &Entry) -> bool {
     if entry.index <= group.raw.store().conf_index() {
         return false;
@@ -81,8 +82,8 @@ pub(crate) fn apply_once(id: u64, group: &mut RaftGroup, entry: &Entry) -> bool 
 }
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Sets the desired members of a group. Call it on all of them. The leader changes the membership step by
-    /// step, for as long as it takes. It waits for a future voter that is unreachable.
+    /// Sets the desired members of a group. Call it on each of their nodes. The leader changes the membership step by
+    /// step, without a timeout. If a future voter is unreachable, it waits.
     pub fn set_members(&mut self, group: u64, desired: Members) {
         let found = self.groups.get_mut(&group).filter(|_| !desired.voters.is_empty());
         if let Some(found) = found.filter(|found| found.desired.as_ref() != Some(&desired)) {
@@ -191,7 +192,7 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Index up to which a group's log is compacted. All rows of these entries are on disk.
+    /// Index up to which a group's log is compacted. The database has the rows of all those entries.
     #[must_use]
     pub fn compacted(&self, group: u64) -> u64 {
         self.engine.first_index(group).filter(|first| *first > 1).unwrap_or(0)
@@ -205,7 +206,7 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(read_index(group, FLOOR, &self.engine)?.unwrap_or(0))
     }
 
-    /// What the log stores for a group.
+    /// Reads whether the log has a replica of the group, the record of a removed one, or nothing.
     ///
     /// # Errors
     /// If the log is damaged.

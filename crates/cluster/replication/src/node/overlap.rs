@@ -22,8 +22,8 @@ use super::{
 use crate::event::LogEvent;
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Like [`RaftNode::poll`], but returns the next write for the caller to run. During that write, it returns none,
-    /// and handles the leaders' new input. Afterwards, take the events and the messages.
+    /// Like [`RaftNode::poll`], but returns the next write for the caller to run. While that write runs, further calls
+    /// return `None` and only handle the leaders' new input. After each call, take the events and the messages.
     ///
     /// It does nothing after a failed write. [`RaftNode::poll`] retries that.
     pub fn start_write(&mut self) -> Option<LogWrite<F>> {
@@ -51,8 +51,8 @@ impl<F: FileSystem> RaftNode<F> {
         None
     }
 
-    /// Ends the write of [`RaftNode::start_write`]. Call that again before [`RaftNode::take_events`].
-    /// [`RaftNode::stalled`] has the error, if any.
+    /// Ends the write that [`RaftNode::start_write`] returned. Call `start_write` again before
+    /// [`RaftNode::take_events`]. If the write failed, [`RaftNode::stalled`] has the error.
     pub fn finish_write(&mut self, outcome: WriteOutcome) {
         self.stalled = self.record_write(outcome).err();
         if self.stalled.is_none() {
@@ -60,7 +60,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// The events that [`RaftNode::start_write`] has found.
+    /// Returns and clears the events that [`RaftNode::start_write`] has collected.
     pub fn take_events(&mut self) -> Vec<(u64, LogEvent)> {
         take(&mut self.pending_events)
     }
@@ -72,7 +72,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.pending_events = reported;
     }
 
-    /// True if a message may reach its group during a write.
+    /// True for a follower's reply to this node as the current leader. Only such messages reach their group during a
+    /// write.
     pub(super) fn is_reply_to_leader(&self, group: u64, message: &Message) -> bool {
         let kind = message.get_msg_type();
         matches!(kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
@@ -98,8 +99,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.report_ahead_of_disk(id);
     }
 
-    /// Reports the committed entries that raft-rs withholds until they are on this disk. A change of members still
-    /// waits for that.
+    /// On a leader, reports committed entries that raft-rs would withhold until they are on this node's disk. A
+    /// membership change still waits for the disk.
     fn report_ahead_of_disk(&mut self, id: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let log = &group.raw.raft.raft_log;

@@ -68,7 +68,7 @@ impl<F: FileSystem> RaftNode<F> {
             && self.offered.is_empty())
     }
 
-    /// Continues all that has waited for a write.
+    /// Resumes the groups, and handles the input that waited, after a write has ended.
     pub(super) fn after_write(&mut self, reported: &mut Vec<(u64, LogEvent)>) -> Result<()> {
         reported.append(&mut self.offered);
         self.advance(reported);
@@ -76,8 +76,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.start_new_terms()
     }
 
-    /// Begins a poll, and returns the messages and events that it would hand over first, unless it has nothing to do.
-    /// The node takes no input until that poll.
+    /// Begins a poll, and returns the messages and events that need not wait for its write. `None` if there is nothing
+    /// to write. The node handles no input until [`RaftNode::poll_sending`] completes the poll.
     pub(crate) fn before_write(&mut self) -> Option<(ByGroup<Message>, ByGroup<LogEvent>)> {
         if self.stalled.is_some() || !self.unwritten.is_empty() {
             return None;
@@ -92,7 +92,8 @@ impl<F: FileSystem> RaftNode<F> {
         Some((self.take_messages(), reported))
     }
 
-    /// Collects the `Ready` of all touched groups; during a write, only of those that lead.
+    /// Collects the `Ready` of every group with new activity. During a write, it does so only for groups that this node
+    /// leads.
     pub(super) fn collect(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
         self.send_retained();
         for id in std::mem::take(&mut self.touched) {
@@ -219,7 +220,7 @@ impl<F: FileSystem> RaftNode<F> {
     }
 }
 
-/// Converts committed entries to events, and applies membership changes. Returns true if there was one.
+/// Converts committed entries to events, and applies membership changes. Returns true if the membership changed.
 pub(super) fn report_committed(
     id: u64,
     group: &mut RaftGroup,

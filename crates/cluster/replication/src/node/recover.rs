@@ -1,12 +1,13 @@
-//! The last resort: groups that have permanently lost most of their replicas continue with the remaining
-//! ones.
+//! Recovery from quorum loss, as a last resort: groups that have permanently lost most of their replicas continue with
+//! the remaining ones.
 //!
 //! An entry is committed once a majority has it. If that majority is lost, its entries are unknown: an
 //! acknowledged entry may have existed only on the lost replicas. The remaining replicas continue with the
 //! entries that they have.
 //!
-//! A replica without a vote may have some of the lost entries. The remaining voters skip many terms, so that it cannot
-//! take their entries for its own, and can tell a recovery from an accident. It then starts again as an empty replica.
+//! A non-voting replica may have some of the lost entries. The remaining voters skip many terms, so that it cannot
+//! confuse their entries with its own, and can distinguish a recovery from an accidental divergence. It then starts
+//! again as an empty replica.
 //!
 //! A learner that runs release 0.4.0 neither discards its replica nor learns the new voters.
 
@@ -24,7 +25,7 @@ use crate::{
     members::Votes,
 };
 
-/// Terms that a recovery skips: far more than the lost replicas can have used without the remaining ones.
+/// Number of terms that a recovery skips: far more than the lost replicas can have used on their own.
 const SKIPPED_TERMS: u64 = 1 << 16;
 
 /// The [`RaftNode::restart_reason`] after a replica was removed because of a recovery.
@@ -35,7 +36,7 @@ pub const SUPERSEDED: &str =
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrphanedGroup {
     pub group: u64,
-    /// Nodes that vote.
+    /// The group's voters before the recovery.
     pub voters: BTreeSet<u64>,
     /// Remaining voters, or remaining learners if no voter is left. They become the only voters.
     pub left: BTreeSet<u64>,
@@ -60,10 +61,10 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(nodes)
     }
 
-    /// Returns the groups of this log that have no majority among the nodes `left`, and a voting replica
-    /// here. In the group `followed`, some nodes are permanent learners. If no voter of it is left, a learner
-    /// here counts as well. With `apply`, the remaining replicas become the only voters, and the lost nodes
-    /// must never return. Call it before any group is opened, on each remaining node, with the same nodes.
+    /// Returns the groups that have a voting replica on this node, but no majority among the surviving nodes `left`.
+    /// The group `followed` has permanent learners: if none of its voters survives, a learner on this node counts as
+    /// well. If `apply` is true, the surviving replicas become the only voters, and the lost nodes must never return.
+    /// Call it before any group is opened, on each surviving node, with the same `left`.
     ///
     /// # Errors
     /// If the log cannot be read or written.
@@ -118,8 +119,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(found)
     }
 
-    /// Removes a replica if a message shows that a recovery has superseded it, and then returns an error. The replica
-    /// has acknowledged nothing to the recovered group, so it need not be silent first.
+    /// Removes a non-voting replica, and returns an error, if a message shows that a recovery discarded entries which
+    /// it has committed. The replica has acknowledged nothing to the recovered group, so it need not be silenced first.
     pub(super) fn remove_if_superseded(&mut self, id: u64, message: &Message) -> Result<()> {
         if !self.groups.get(&id).is_some_and(|group| is_superseded(group, message)) {
             return Ok(());
@@ -130,7 +131,7 @@ impl<F: FileSystem> RaftNode<F> {
     }
 }
 
-/// True if a replica has no vote, and has committed other entries than a recovered leader.
+/// True if a non-voting replica has committed entries that the message's leader no longer has after a recovery.
 fn is_superseded(group: &RaftGroup, message: &Message) -> bool {
     let (raft, log) = (&group.raw.raft, &group.raw.raft.raft_log);
     if raft.promotable() || message.term < raft.term {
@@ -145,7 +146,8 @@ fn is_superseded(group: &RaftGroup, message: &Message) -> bool {
     offers_earlier_rows || (is_recovered(message.term) && diverges_at(raft, message).is_some())
 }
 
-/// Drops membership changes in the log that are not applied yet, because other nodes voted then.
+/// Turns the log's unapplied membership changes into empty entries, because they were proposed under the voters from
+/// before the recovery.
 fn forget_changes<F: FileSystem>(
     group: u64,
     engine: &Engine<F>,

@@ -95,8 +95,8 @@ impl<F: FileSystem> RaftNode<F> {
         (leader != raft::INVALID_ID && leader != self.id).then_some(node_of(leader))
     }
 
-    /// Why a replica has stopped, if the node should restart to open it again. It should not after a divergence: its
-    /// log may be the only one of its history, and a restart could hide that.
+    /// Why a replica has stopped, if the node should restart to reopen it. `None` after a divergence: this log may be
+    /// the only copy of its history, and a restart could hide that.
     #[must_use]
     pub fn restart_reason(&self) -> Option<&str> {
         let reason = self.groups.values().find_map(|group| group.broken.as_deref());
@@ -158,7 +158,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// True if this replica leads in `term`, as reported with `Leader`.
+    /// True if this replica leads in `term`, and has reported that with `LogEvent::Leader`.
     #[must_use]
     pub fn leads_in(&self, group: u64, term: u64) -> bool {
         self.groups.get(&group).is_some_and(|found| found.leads() && found.reported_term == term)
@@ -211,8 +211,9 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Declares that no caller waits for a group's followers. On a busy node, they then learn of commits only with
-    /// the next entries or the next heartbeat. The group must also handle [`LogEvent::DiskLag`].
+    /// Declares that no caller waits for a group's followers, so commit messages to them may be delayed. On a busy
+    /// node, they then learn of commits only with the next entries or the next heartbeat. The group must also handle
+    /// [`LogEvent::DiskLag`].
     pub fn allow_holding(&mut self, group: u64) {
         if let Some(found) = self.groups.get_mut(&group) {
             found.allows_holding = true;
@@ -228,7 +229,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Input for [`RaftNode::receive_shared_index`] on other nodes since the last call: node, group, index.
+    /// Returns and clears the announcements for [`RaftNode::receive_shared_index`] on other nodes. Each has the
+    /// destination node, the group and the index.
     pub fn take_shared_indexes(&mut self) -> Vec<(u64, u64, u64)> {
         std::mem::take(&mut self.shared_indexes)
     }
@@ -273,7 +275,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.values().any(|group| group.has_peers() || is_to_have(group))
     }
 
-    /// Messages to other nodes since the last call, by group.
+    /// Returns and clears the Raft messages for other nodes, each with its group.
     pub fn take_messages(&mut self) -> Vec<(u64, Message)> {
         if self.amnesia.is_some() {
             self.outbox.clear();
@@ -292,8 +294,9 @@ impl<F: FileSystem> RaftNode<F> {
         messages
     }
 
-    /// Adds to a heartbeat's reply the committed entry whose rows this replica fetches. A leader that has restarted may
-    /// not know of that commit. It could then neither serve the rows, nor commit anything without this replica.
+    /// Adds to a heartbeat reply the index and term of the snapshot that this replica is fetching. A restarted leader
+    /// may not know that this entry is committed. It could then neither serve the snapshot, nor commit anything without
+    /// this replica.
     fn name_awaited_entry(&self, group: u64, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && let Some(snapshot) = self.groups.get(&group).and_then(|found| found.behind.as_ref())

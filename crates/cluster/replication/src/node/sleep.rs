@@ -43,10 +43,11 @@ use crate::{
     witness::Witness,
 };
 
-/// Ticks without a beat after which a follower's clock runs again, one before the first possible election.
+/// Ticks without a [`Beat`] from the leader after which a sleeping follower wakes: one tick before the earliest
+/// possible election.
 const FOLLOWER_TICKS: usize = ELECTION_TICKS - 1;
-/// Ticks without a beat of a follower's node after which a leader's clock runs again. Nobody waits for that,
-/// and a slow node should not have to answer thousands of heartbeats.
+/// Ticks without a [`Beat`] from a follower's node after which a sleeping leader wakes. This can be long: nobody waits
+/// for it, and a slow node should not have to answer thousands of heartbeats.
 const LEADER_TICKS: usize = 5 * ELECTION_TICKS;
 
 /// Another node that shares sleeping groups with this one.
@@ -54,14 +55,15 @@ const LEADER_TICKS: usize = 5 * ELECTION_TICKS;
 pub(crate) struct Neighbour {
     /// Sleeping groups that this node leads and the other is a member of.
     led: GroupSet,
-    /// Those of `led` that fell asleep while the other node did not answer.
+    /// The groups in `led` that fell asleep while the other node was unreachable.
     missed: GroupSet,
     /// Sleeping groups that the other node leads and this one follows.
     followed: GroupSet,
     cannot_sleep: GroupSet,
-    /// Ticks since its last beat.
+    /// Ticks since the last [`Beat`] from the other node.
     silence: usize,
-    /// The last beat listed sleeping groups, so one more beat must follow when none are left.
+    /// True if the two nodes shared sleeping groups at the last [`Beat`]. One more must then be sent when none are
+    /// left.
     listed_sleepers: bool,
 }
 
@@ -117,7 +119,7 @@ impl RaftGroup {
         raft.state == StateRole::Follower && node_of(raft.leader_id) == leader && self.has_all()
     }
 
-    /// True if all entries are committed and reported, and nothing else is pending.
+    /// True if all entries are committed and reported, and the replica has no other pending work.
     fn has_all(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let last = log.last_index();
@@ -166,7 +168,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.awake.insert(id);
     }
 
-    /// Like [`RaftNode::keep_awake`], for a received message.
+    /// Wakes a group for a received message. Heartbeats of an awake group, and late replies to a sleeping leader, do
+    /// not count as activity.
     pub(crate) fn keep_awake_for(&mut self, id: u64, message: &Message) {
         let kind = message.get_msg_type();
         let is_beat = matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse);
@@ -184,7 +187,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.len() - self.awake.len()
     }
 
-    /// Puts idle groups to sleep that this node leads.
+    /// Puts the idle groups that this node leads to sleep.
     pub(crate) fn sleep_idle_groups(&mut self) {
         if self.sleep_ticks == 0 {
             return;
@@ -216,7 +219,8 @@ impl<F: FileSystem> RaftNode<F> {
         });
     }
 
-    /// Counts a tick for nodes that share sleeping groups with this one, and prepares beats for them.
+    /// Counts a tick for the nodes that share sleeping groups with this one. Wakes the groups of nodes that have gone
+    /// silent, and queues the [`Beat`]s that are due.
     pub(crate) fn beat(&mut self) {
         if matches!(self.stalled, Some(Error::Unsynced(_))) {
             // This node can no longer lead. Its silence makes the others elect new leaders.
@@ -251,7 +255,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Handles a beat from another node.
+    /// Handles another node's heartbeat for sleeping groups. Puts followers to sleep or wakes groups, as it says.
     pub fn receive_beat(&mut self, from: u64, beat: &Beat) {
         if self.writing.is_some() {
             return self.waiting.push_back(PendingInput::Beat { from, beat: beat.clone() });
@@ -282,7 +286,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Beats for [`RaftNode::receive_beat`] on other nodes since the last call, by node.
+    /// Returns and clears the heartbeats for [`RaftNode::receive_beat`] on other nodes, each with its destination node.
     pub fn take_beats(&mut self) -> Vec<(u64, Beat)> {
         std::mem::take(&mut self.beats)
     }

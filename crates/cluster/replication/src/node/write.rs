@@ -40,7 +40,7 @@ pub(super) struct UnsyncedEntries {
     pub(super) number: u64,
 }
 
-/// What the running write took from the node. It goes back if the write fails.
+/// The pending state that the running write took from the node. It is put back if the write fails.
 pub(super) struct WriteContent {
     unsynced: BTreeMap<u64, UnsyncedEntries>,
     compactions: BTreeMap<u64, u64>,
@@ -114,7 +114,7 @@ impl<F: FileSystem> RaftNode<F> {
         }))
     }
 
-    /// Returns the number of entries.
+    /// Adds the pending data of all groups to `batch`, and returns the number of log entries in it.
     fn fill_batch(&mut self, batch: &mut LogBatch) -> Result<usize> {
         let mut count = 0;
         // These come first: a deposed leader's `Ready` may replace them.
@@ -181,7 +181,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// From here on, a leader counts itself toward the majority for these entries.
+    /// Records that a leader's entries are on its disk. From now on, it counts itself toward their majority.
     fn record_synced(&mut self, synced: BTreeMap<u64, UnsyncedEntries>) {
         for (id, UnsyncedEntries { entries, number }) in synced {
             let Some(group) = self.groups.get_mut(&id) else { continue };

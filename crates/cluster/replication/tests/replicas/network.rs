@@ -48,7 +48,7 @@ impl World {
         }
     }
 
-    /// Returns the delay of each copy of a message, or `None` if it is lost.
+    /// Returns the delay of each delivery of a message, which may be duplicated, or `None` if it is lost.
     pub(crate) fn travels(
         &mut self,
         from: u64,
