@@ -33,41 +33,41 @@ use crate::{
     },
 };
 
-/// A change. It carries the IDs and times of the node that sends it, because decisions use no clock or random
-/// numbers.
+/// A change of the cluster metadata. It carries any IDs and times that it needs, because the leader applies it without
+/// a clock or random numbers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Change {
-    /// See [`Meta::found`].
+    /// Sets the cluster's ID: see [`Meta::found`].
     Found(Uuid),
-    /// See [`Meta::join`].
+    /// Adds a node: see [`Meta::join`].
     Join(u64, Uuid, String, Option<String>),
-    /// See [`Meta::set_member`].
+    /// Sets the state of a node: see [`Meta::set_member`].
     SetMember(u64, MemberState, Vec<u64>),
-    /// See [`Meta::place`].
+    /// Assigns a shard's replicas to other nodes: see [`Meta::place`].
     Place(ShardId, Vec<u64>, Vec<u64>),
-    /// See [`Meta::move_slots`].
+    /// Starts to move hash slots between shards: see [`Meta::move_slots`].
     MoveSlots(u32, SlotMove, Vec<u64>),
-    /// See [`Meta::slots_moved`].
+    /// Completes a move of hash slots: see [`Meta::slots_moved`].
     SlotsMoved(u32, SlotMove),
-    /// See [`Meta::cut`].
+    /// Allocates the number of a backup's cut: see [`Meta::cut`].
     Cut,
     /// See [`Meta::begin_restore`].
     BeginRestore(Uuid, BTreeMap<ShardId, Vec<u64>>),
     /// See [`Meta::end_restore`].
     EndRestore(Uuid, Vec<(Bytes, Bytes)>),
-    /// See [`Meta::register`].
+    /// Registers a namespace: see [`Meta::register`].
     Register(NamespaceId, #[serde(with = "wire::message")] Box<api::RegisterNamespaceRequest>, u64),
-    /// See [`Meta::ensure`].
+    /// Registers a namespace unless it exists: see [`Meta::ensure`].
     Ensure(NamespaceId, String),
-    /// See [`Meta::update`].
+    /// Updates a namespace: see [`Meta::update`].
     Update(#[serde(with = "wire::message")] Box<api::UpdateNamespaceRequest>),
-    /// See [`Meta::deprecate`].
+    /// Deprecates a namespace: see [`Meta::deprecate`].
     Deprecate(String),
-    /// See [`Meta::delete`].
+    /// Deletes a namespace: see [`Meta::delete`].
     Delete(NamespaceId, Time),
-    /// See [`Meta::purge`].
+    /// Removes a deleted namespace that has no executions left: see [`Meta::purge`].
     Purge(NamespaceId, Time),
-    /// See [`Meta::forget_purged`].
+    /// Drops the IDs of purged namespaces: see [`Meta::forget_purged`].
     ForgetPurged(Vec<NamespaceId>),
     /// See [`Meta::configure_queue`].
     ConfigureQueue {
@@ -95,17 +95,17 @@ pub enum Change {
     RecordBatchProgress(BatchName, Uuid, BatchProgress),
     /// See [`Meta::stop_batch`].
     StopBatch(Time, BatchName),
-    /// See [`Meta::forget_batches`].
+    /// Removes old batch operations: see [`Meta::forget_batches`].
     ForgetBatches(Time),
     /// See [`Meta::raise_protocol`].
     RaiseProtocol(u8),
-    /// See [`Meta::renew`].
+    /// Recreates a lost shard, empty: see [`Meta::renew`].
     Renew(Time, u32, ShardId, Vec<u64>, Vec<u64>),
-    /// See [`Meta::record_lost`].
+    /// Records the nodes that have been unreachable for too long: see [`Meta::record_lost`].
     RecordLost(BTreeSet<u64>),
-    /// See [`Meta::record_settled`].
+    /// Records that replicas have finished moving: see [`Meta::record_settled`].
     RecordSettled(Vec<(ShardId, Vec<u64>)>),
-    /// See [`Meta::deploy`].
+    /// Changes a worker deployment: see [`Meta::deploy`].
     Deploy(Time, DeploymentName, DeploymentOrder),
     /// See [`Meta::create_rule`].
     CreateRule(Time, Rule),
@@ -119,13 +119,13 @@ pub enum Change {
     SetLimits(NamespaceId, LimitChanges),
     /// See [`Meta::set_copysets`].
     SetCopysets(Copysets, Copysets),
-    /// See [`Meta::resize`].
+    /// Records a decision on the number of shards: see [`Meta::resize`].
     Resize(Box<Resize>),
     /// See [`Meta::set_role`].
     SetRole(Box<(ClusterRole, ClusterRole)>),
     /// See [`Meta::add_shards`].
     AddShards(BTreeMap<ShardId, Vec<u64>>),
-    /// See [`Meta::replace_rows`].
+    /// Replaces a standby's metadata with its primary's: see [`Meta::replace_rows`].
     ReplaceRows(u64, Vec<(Bytes, Bytes)>),
     /// See [`Meta::change_concurrency`].
     ChangeConcurrency(NamespaceId, Box<ConcurrencyChange>),
@@ -141,11 +141,11 @@ pub enum Change {
     CompleteRestore(NamespaceId, Uuid, Time, u64),
     /// See [`Meta::start_batch_as`].
     StartBatchAs(BatchName, BatchOrder, u64, Principal),
-    /// See [`Meta::recount_concurrency`].
+    /// Rebuilds the permit counts of concurrency limits after data loss: see [`Meta::recount_concurrency`].
     RecountConcurrency(Option<Time>),
-    /// See [`Meta::set_claim`].
+    /// Updates the cluster's ownership of backup or archive storage: see [`Meta::set_claim`].
     SetClaim(Box<(StoreName, Option<StoreClaim>, Option<StoreClaim>)>),
-    /// See [`Meta::reincarnate`].
+    /// Lets a node rejoin after it lost its log: see [`Meta::reincarnate`].
     Reincarnate(u64, Uuid, String),
     /// See [`Meta::change_subscriptions`].
     Subscriptions(SubscriptionChange),
@@ -153,17 +153,18 @@ pub enum Change {
     Erasures(NamespaceId, ErasureChange),
     /// See [`Meta::record_batch_failures`].
     RecordBatchFailures(BatchName, Uuid, Box<BatchProgress>, Vec<BatchFailure>),
-    /// See [`Meta::set_nodes`].
+    /// Sets the desired nodes of the cluster: see [`Meta::set_nodes`].
     SetNodes(BTreeSet<u64>, BTreeSet<u64>, Time),
-    /// See [`Meta::admit`].
+    /// Adds a node to the desired nodes: see [`Meta::admit`].
     Admit(u64),
-    /// See [`Meta::admit_late`].
+    /// Adds a node to the desired nodes at its own request: see [`Meta::admit_late`].
     AdmitLate(u64, Time),
 }
 
 impl Change {
-    /// True if the change needs an entry of its own: the index of a cut's entry is its number, a replacement
-    /// compares with committed rows, and a heartbeat's entry wakes nobody.
+    /// True if the change must not share a log entry with others. A cut uses its entry's index as its number. A
+    /// replacement of rows compares them with the committed ones. An entry that only records a storage heartbeat must
+    /// not wake the tasks that wait for changes.
     pub(crate) fn is_of_its_own(&self) -> bool {
         matches!(self, Change::Cut | Change::ReplaceRows(..) | Change::SetClaim(_))
     }
@@ -179,8 +180,8 @@ impl Change {
         }
     }
 
-    /// True if a cluster takes the change in every mode. It is about the cluster's own nodes, replicas and keys, or
-    /// checks the role itself.
+    /// True if the change is allowed in every cluster mode. Such a change concerns the cluster's own nodes, replicas or
+    /// API keys, or checks the cluster's role itself.
     fn is_for_any_mode(&self) -> bool {
         matches!(
             self,
@@ -209,7 +210,7 @@ impl Change {
         )
     }
 
-    /// Decides on the change. Updates the state and returns the rows to write. `backed_up` reads the committed rows
+    /// Validates the change, applies it to `meta`, and returns the rows to write. `backed_up` reads the committed rows
     /// that go into backups.
     pub(crate) fn decide(
         self,

@@ -20,9 +20,9 @@ use crate::{
     wire::MetaPeerRequest,
 };
 
-/// The meta group's ID in the log and in the store.
+/// The ID of the metadata Raft group in the log and in the database.
 pub const GROUP: u64 = 0;
-/// Most operations in one write of a checkpoint.
+/// Maximum number of operations in one database write of a checkpoint.
 const CHECKPOINT_BATCH: usize = 1_000;
 
 /// Receives the answer to a request.
@@ -35,7 +35,7 @@ pub(crate) struct MetaGroupStatus {
     pub(crate) leader: u64,
     /// The snapshot includes all committed entries up to this index.
     pub(crate) applied: u64,
-    /// The same, without the last entries if those only record heartbeats.
+    /// Like `applied`, but ignores the latest entries if they only record storage heartbeats.
     pub(crate) changed_at: u64,
     /// True if the cluster has an ID.
     pub(crate) is_founded: bool,
@@ -56,7 +56,7 @@ fn node_status(log: &Handle, peers: &Peers) -> NodeStatus {
 }
 
 impl MetaGroup {
-    /// Opens the replica and its rows. Inputs then drive the task.
+    /// Opens the replica and its rows. The task then does its work in response to inputs.
     pub(crate) fn open(
         peers: Peers,
         initial_members: &[u64],
@@ -179,7 +179,7 @@ impl MetaGroup {
     }
 }
 
-/// Requests a page of another node's rows, as of `index` or later.
+/// Requests a page of another node's metadata rows, starting at the key `from`, as of the log index `index` or later.
 pub(crate) async fn request_rows(
     peers: &Peers,
     node: u64,

@@ -50,19 +50,19 @@ const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Delay between two attempts to find a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Timeout for another node to decide on a change.
+/// Timeout for the leader's response to a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change waits for the reachable nodes to see it before it is acknowledged.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between log messages of a node that waits for the others.
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The error for an answer of the wrong kind, which is a bug.
+/// The error for a reply of the wrong variant, which is a bug.
 fn unexpected_reply(answer: &MetaReply) -> Error {
     Error::internal(format!("the metadata Raft group responded with {answer:?}"))
 }
 
-/// Reads and changes the cluster's own state. Cloning is cheap.
+/// Reads and changes the cluster metadata. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct MetaHandle {
     snapshot: Arc<ArcSwap<Snapshot>>,
@@ -70,7 +70,7 @@ pub struct MetaHandle {
     inputs: mpsc::UnboundedSender<Input<MetaReplySender>>,
     peers: Peers,
     log: Handle,
-    /// True if this node has a store for a continuous backup.
+    /// True if this node has backup storage configured for a continuous backup.
     has_store: Arc<AtomicBool>,
     confirmations: watch::Sender<claim::Confirmations>,
     /// Names of the namespaces that this node refuses to delete.
@@ -78,8 +78,9 @@ pub struct MetaHandle {
 }
 
 impl MetaHandle {
-    /// Opens this node's replica of the group on the nodes `replicas`. Waits until the cluster is founded,
-    /// which needs a majority of them the first time. The replica's task runs on the caller's runtime.
+    /// Opens this node's replica of the metadata Raft group, whose initial members are `replicas`. Waits until the
+    /// cluster has an ID, which needs a majority of them at the first start. The replica's task runs on the caller's
+    /// runtime.
     ///
     /// # Errors
     /// If the rows are damaged or the group cannot be written.
@@ -159,7 +160,8 @@ impl MetaHandle {
         }
     }
 
-    /// Waits for the next change after this call, even if the future is awaited later. A heartbeat is no change.
+    /// Waits for the next metadata change after this call, even if the future is awaited later. Storage heartbeats do
+    /// not count as changes.
     pub fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut status = self.status.clone();
         let before = status.borrow_and_update().changed_at;
@@ -171,7 +173,7 @@ impl MetaHandle {
         }
     }
 
-    /// The protocol that all nodes speak.
+    /// The protocol version that all nodes support.
     pub(crate) fn protocol(&self) -> u8 {
         self.peers.protocol()
     }
@@ -188,8 +190,8 @@ impl MetaHandle {
         self.leader() == self.peers.me()
     }
 
-    /// The voters of the group, as far as this node knows. A node gets its vote some time after
-    /// [`Snapshot::meta_members`] names it.
+    /// The voters of the metadata Raft group, as far as this node knows. A node gets its vote some time after
+    /// [`Snapshot::meta_members`] lists it as a voter.
     pub async fn votes(&self) -> Votes {
         let (tx, statuses) = oneshot::channel();
         self.log.statuses(move |statuses| drop(tx.send(statuses)));
@@ -214,7 +216,7 @@ impl MetaHandle {
         }
     }
 
-    /// The index up to which the snapshot has the committed entries.
+    /// Index of the last committed log entry that [`Self::snapshot`] includes.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.status.borrow().applied
@@ -231,11 +233,11 @@ impl MetaHandle {
         futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Registers this node with the cluster, before it opens its own replica. `founded` lists the nodes that
-    /// report a founded cluster.
+    /// Registers this node with the cluster, before it opens its own replica. `founded` lists the nodes to ask: those
+    /// that report an existing cluster.
     ///
     /// # Errors
-    /// See [`crate::Meta::join`]; `UNAVAILABLE` if none of them can decide now.
+    /// See [`crate::Meta::join`]; `UNAVAILABLE` if none of them can commit the change now.
     pub async fn join(
         peers: &Peers,
         founded: &[u64],
@@ -334,8 +336,8 @@ impl MetaHandle {
         }
     }
 
-    /// Makes the leader decide on a change. When this returns, every reachable node sees the change, except
-    /// very slow ones.
+    /// Sends a change to the leader, and waits for its commit. When this returns, every reachable node sees the change,
+    /// except very slow ones.
     pub(crate) async fn change(&self, change: Change) -> Result<()> {
         let index = self.change_here(change).await?;
         if !self.peers.is_alone() {
@@ -350,7 +352,7 @@ impl MetaHandle {
         Ok(())
     }
 
-    /// Like [`Self::change`], but waits only for this node. Returns the index of the change.
+    /// Like [`Self::change`], but waits only until this node sees the change. Returns the change's log index.
     async fn change_here(&self, change: Change) -> Result<u64> {
         let index = self.decide_through_elections(change).await?;
         let mut status = self.status.clone();
@@ -410,16 +412,17 @@ impl MetaHandle {
             .map_err(|e| Error::internal(format!("node {leader} responded with {e}")))?
     }
 
-    /// Checks whether reads have found damage in a cluster without other nodes.
+    /// Checks whether earlier reads have found damaged metadata rows. Only a cluster without other nodes reports them.
     ///
     /// # Errors
-    /// `Damaged` if the primary's backup has the damaged rows, and `Internal` if they may be this cluster's own.
+    /// `Damaged` if this is a standby that can get the rows from its primary's backup. `Internal` if the rows may exist
+    /// only in this cluster.
     pub async fn check_known_damage(&self) -> Result<()> {
         // The page after the last key costs no read.
         self.local_rows(0, Bytes::from_static(&[u8::MAX])).await.map(drop)
     }
 
-    /// A page of the rows of this node's replica, as of `index` or later.
+    /// Reads a page of this node's metadata rows, starting at the key `from`, as of the log index `index` or later.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the replica lags, or cannot read them. It then repairs damaged ones.
@@ -438,7 +441,8 @@ impl MetaHandle {
         request_rows(&self.peers, node, index, from).await
     }
 
-    /// Answers a request from another node. `check_spare` fails if a shard may still need a node's old log.
+    /// Answers a metadata request from another node. Before a node gets a new incarnation, `check_spare` is called for
+    /// it, and must fail if a shard may still need that node's old log.
     ///
     /// # Errors
     /// If the bytes do not decode.

@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use crate::{MetaHandle, Snapshot};
 
-/// The rounds of a job that works only while [`MetaHandle::leads_primary`]. It polls, because a new leader may come
-/// without a change.
+/// A timer for the rounds of a cluster-wide background job, which runs only while [`MetaHandle::leads_primary`] is
+/// true. It polls, because leadership can move without a metadata change.
 pub struct LeaderRounds {
     meta: MetaHandle,
     pauses: Backoff,
@@ -22,7 +22,7 @@ pub struct LeaderRounds {
 }
 
 impl LeaderRounds {
-    /// Rounds with this pause before each.
+    /// Creates a timer that waits for `pause` before each round.
     #[must_use]
     pub fn new(meta: &MetaHandle, pause: Duration) -> Self {
         Self {
@@ -37,25 +37,25 @@ impl LeaderRounds {
         }
     }
 
-    /// A change in the meta group ends the pause.
+    /// Makes any metadata change start the next round at once.
     #[must_use]
     pub fn on_changes(self) -> Self {
         Self { follows_changes: true, ..self }
     }
 
-    /// The pause doubles up to `max`, until a change ends one.
+    /// Doubles the pause after each round, up to `max`. A metadata change that ends a pause resets it.
     #[must_use]
     pub fn slowing_to(self, max: Duration) -> Self {
         Self { pauses: Backoff { max, ..self.pauses }, ..self }
     }
 
-    /// While `has_work` is false, there are no rounds and no timers.
+    /// Suspends the rounds, without any timer, while `has_work` is false for the current metadata.
     #[must_use]
     pub fn only_if(self, has_work: impl Fn(&Snapshot) -> bool + Send + 'static) -> Self {
         Self { has_work: Box::new(has_work), ..self }
     }
 
-    /// The leader of a standby, or of a frozen or blocked cluster, has rounds too.
+    /// Also runs rounds on the metadata leader of a standby, or of a frozen or blocked cluster.
     #[must_use]
     pub fn in_any_mode(self) -> Self {
         Self { leads: MetaHandle::leads, ..self }
@@ -66,12 +66,13 @@ impl LeaderRounds {
         self.is_due = true;
     }
 
-    /// Waits for the next round. If it is cancelled, no change is missed.
+    /// Waits for the next round. Cancel-safe: no metadata change is missed.
     pub async fn wait(&mut self) {
         while !self.tick().await {}
     }
 
-    /// Like [`Self::wait`], but returns false in place of a round if another node leads.
+    /// Like [`Self::wait`], but returns false after the pause if this node must not run the round, such as when another
+    /// node leads.
     pub async fn tick(&mut self) -> bool {
         let mut is_idle = false;
         loop {

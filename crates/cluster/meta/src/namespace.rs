@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const RETENTION_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 /// Longest name, in bytes.
 const NAME_MAX: usize = 1_000;
-/// The name of the only cluster. Clients expect it.
+/// The cluster name that namespace descriptions report. Clients expect this value.
 pub const CLUSTER: &str = "active";
 
 /// Custom search attributes and their types.
@@ -30,7 +30,8 @@ pub enum NamespaceLifecycle {
     Deprecated,
     /// Gone for callers. The server deletes its data in the background.
     Deleted,
-    /// Takes no calls, and its executions stand still. All data stays. Since [`everspan_types::wire::SOFT_DELETIONS`].
+    /// Rejects calls, and its executions are suspended. All data is kept for a restore. Since
+    /// [`everspan_types::wire::SOFT_DELETIONS`].
     SoftDeleted,
 }
 
@@ -114,7 +115,8 @@ impl Namespace {
         Retention::stored(self.retention, self.data.get(COMPLETED_KEY))
     }
 
-    /// Checks the result of a request whose data had `entry` for completed runs. Keeps only an entry that applies.
+    /// Validates the retention settings after a request. `entry` is the retention of completed runs in the request's
+    /// `data`, if it had one. Removes the stored entry if it has no effect.
     fn with_checked_retention(mut self, old: Retention, entry: Option<&String>) -> Result<Self> {
         if old.updated(Some(self.retention), entry)?.completed.is_none() {
             self.data.remove(COMPLETED_KEY);

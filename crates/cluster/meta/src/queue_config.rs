@@ -9,9 +9,9 @@ use everspan_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Most weights of a queue. As in the Temporal server.
+/// Maximum number of fairness weight overrides of a task queue. As in the Temporal server.
 const WEIGHTS_MAX: usize = 1_000;
-/// Longest reason. As in the Temporal server.
+/// Maximum length of the reason for a rate limit, in bytes. As in the Temporal server.
 const REASON_MAX: usize = 1_000;
 
 /// Identifies a task queue.
@@ -24,7 +24,7 @@ pub struct QueueName {
 }
 
 impl QueueName {
-    /// The scope of the concurrency limit on the whole queue. None unless it is a queue of activities.
+    /// The scope of the concurrency limit that covers this whole task queue. `None` unless it is an activity queue.
     pub(crate) fn concurrency_scope(&self) -> Option<ConcurrencyScope> {
         let scope = || ConcurrencyScope::Activities { task_queue: self.name.clone() };
         (self.kind == TaskQueueType::Activity as i32).then(scope)
@@ -73,9 +73,9 @@ impl RateLimit {
 /// The configuration of a task queue.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct QueueConfig {
-    /// The limit of the whole queue.
+    /// The rate limit of the whole queue.
     pub rate_limit: Option<RateLimit>,
-    /// The limit of each fairness key.
+    /// The default rate limit of each fairness key.
     pub fairness_keys_rate_limit: Option<RateLimit>,
     pub weights: BTreeMap<String, f32>,
 }
@@ -129,7 +129,7 @@ impl QueueConfig {
     }
 }
 
-/// Checks an update without the current configuration.
+/// Validates those parts of an update that do not depend on the queue's current configuration.
 pub(crate) fn check(r: &api::UpdateTaskQueueConfigRequest, id_length_max: usize) -> Result<()> {
     let limits = [
         (&r.update_queue_rate_limit, "UpdateQueueRateLimit", "rate limit"),

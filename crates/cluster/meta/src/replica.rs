@@ -1,8 +1,8 @@
-//! This node's replica of Raft group 0, as the server and the simulator run it. [`Replica::handle`] takes an
-//! input and returns side effects. It knows no threads, clocks or network.
+//! This node's replica of Raft group 0, as the server and the simulator run it. [`Replica::handle`] takes an input and
+//! returns side effects. It uses no threads, clocks or network.
 //!
-//! The leader decides on all pending changes, and writes them in one entry. Then it waits for the commit. A follower
-//! updates its state from the rows of each entry. It reloads all rows only if the entry deletes one.
+//! The leader validates and applies all pending changes, and writes them in one entry. Then it waits for the commit. A
+//! follower updates its state from the rows of each entry. It reloads all rows only if the entry deletes one.
 
 mod copy;
 mod salvage;
@@ -39,7 +39,7 @@ pub struct MetaReplicaOptions {
     pub founders: Vec<u64>,
     /// True if the cluster has only this node, now and later.
     pub is_alone: bool,
-    /// The ID that the cluster gets if this replica founds it.
+    /// The ID for the cluster, used if this replica becomes leader while the cluster has none yet.
     pub cluster_id: Uuid,
     /// True for names of system search attributes.
     pub is_system: fn(&str) -> bool,
@@ -57,7 +57,7 @@ pub struct NodeStatus {
 /// A request to a replica.
 #[derive(Clone, Debug)]
 pub enum MetaRequest {
-    /// Decide on a change. Returns [`MetaReply::Committed`].
+    /// Validate and commit a change. Returns [`MetaReply::Committed`].
     Change(Change),
     /// Read the rows for a backup. Returns [`MetaReply::Backup`].
     Backup,
@@ -85,7 +85,7 @@ pub enum Input<C> {
     LogEvents(Vec<LogEvent>),
     /// The result of a [`MetaAction::Fetch`].
     Fetched {
-        /// The number from the action.
+        /// The `number` of the [`MetaAction::Fetch`] that this result belongs to.
         number: u64,
         page: Result<Page>,
         /// All other nodes that may have a replica.
@@ -93,7 +93,7 @@ pub enum Input<C> {
     },
     /// The end of a [`MetaAction::Checkpoint`], and whether it was written.
     CheckpointDone(bool),
-    /// The message of a [`MetaAction::After`].
+    /// A timer that [`MetaAction::After`] set has fired.
     FromSelf(MetaSelfMessage),
 }
 
@@ -114,11 +114,11 @@ pub enum MetaAction<C> {
     Answer(C, Result<MetaReply>),
     /// An action for the log.
     Log(LogAction),
-    /// Talk to these nodes, but not to removed ones.
+    /// Connect to these nodes, and disconnect from those that are removed.
     Know(BTreeMap<u64, Member>),
-    /// Publish this state on the node. It includes all entries up to this index.
+    /// Make this snapshot visible to the node's readers. It includes all log entries up to this index.
     Publish(Arc<Snapshot>, u64),
-    /// Record the leader: this node, or 0 if the leader is unknown.
+    /// Publish the leader's node number; 0 if it is unknown.
     SetLeader(u64),
     /// Fetch rows from another node's replica. The result is [`Input::Fetched`].
     Fetch(Fetch),
@@ -137,19 +137,19 @@ enum Role {
     Following,
     /// Elected for this term. It leads as soon as it can read its rows.
     Elected(u64),
-    /// It decides on changes in this term.
+    /// It is the leader of this term, and accepts changes.
     Leading(u64),
 }
 
-/// Changes on their way to the log.
+/// A batch of changes that is proposed to the log and not committed yet.
 #[derive(Debug)]
 struct ProposedChanges<C> {
-    /// The state after them.
+    /// The metadata with these changes applied.
     meta: Meta,
-    /// Who waits for each, and why it was refused, if so. A refusal may depend on the changes before it. So it
-    /// waits for their commit, too.
+    /// For each change: its waiting caller, and whether it was accepted. A refusal may depend on the changes before it,
+    /// so it is also returned only after their commit.
     decided: Vec<(Option<C>, Result<()>)>,
-    /// True if they replace all damaged rows.
+    /// True if these changes replace all damaged rows.
     is_repair: bool,
 }
 
@@ -162,7 +162,7 @@ pub struct Replica<C> {
     role: Role,
     /// The leading node; 0 if unknown.
     leader: u64,
-    /// True if the rows are newer than `meta`, because they could not be read.
+    /// True if `meta` is out of date, because the rows could not be read.
     is_stale: bool,
     seq: u64,
     proposed: Option<ProposedChanges<C>>,
@@ -173,14 +173,14 @@ pub struct Replica<C> {
     last_fetch: u64,
     /// True if rows are damaged and not replaced yet.
     is_damaged: bool,
-    /// The rows include all entries up to this index, even if the log reports them again.
+    /// The log index of the last completed copy of rows. Entries up to it are skipped if the log reports them again.
     restored_at: u64,
     /// Side effects of the current input.
     actions: Vec<MetaAction<C>>,
 }
 
 impl<C> Replica<C> {
-    /// Reads the rows. Once the log has the replica, call [`Replica::begin`].
+    /// Loads the metadata from the table. After the replica is registered with the log, call [`Replica::begin`].
     ///
     /// # Errors
     /// If the rows cannot be read and no other replica has them.
@@ -223,7 +223,7 @@ impl<C> Replica<C> {
         Ok(this)
     }
 
-    /// The side effects before the first input.
+    /// Returns the side effects of [`Replica::open`]. Run them before the first input.
     pub fn begin(&mut self) -> Vec<MetaAction<C>> {
         std::mem::take(&mut self.actions)
     }
@@ -266,7 +266,7 @@ impl<C> Replica<C> {
         std::mem::take(&mut self.actions)
     }
 
-    /// The term in which this replica decides on changes, if it does.
+    /// The term in which this replica leads and accepts changes, if it does.
     #[must_use]
     pub fn term(&self) -> Option<u64> {
         match self.role {
@@ -339,7 +339,7 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// The log committed the change that this replica proposed.
+    /// Handles the commit of this replica's own proposal: publishes the new state, and answers the callers.
     fn handle_commit(&mut self, seq: u64, index: u64) {
         self.table.commit(seq, index);
         if let Some(ProposedChanges { meta, decided, is_repair }) = self.proposed.take() {
@@ -395,7 +395,7 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// The rows for a backup.
+    /// Reads the committed rows that go into a backup.
     fn backup(&mut self, at: &NodeStatus) -> Result<Vec<(Bytes, Bytes)>> {
         if self.copy.is_some() {
             return Err(Error::unavailable("this node is copying the metadata Raft group's data"));
@@ -407,8 +407,8 @@ impl<C> Replica<C> {
         Ok(rows)
     }
 
-    /// The log definitively refused the proposed change. If the log is writable, the next leader can take the
-    /// change, because this replica may be handing over.
+    /// Handles a proposal that the log has definitively refused. If the log is writable, the callers are redirected to
+    /// the next leader, because this replica may be transferring its leadership.
     fn handle_refusal(&mut self, at: &NodeStatus, reason: &str) {
         self.lose(match at.stalled {
             Some(_) => Error::unavailable(reason),
@@ -416,7 +416,7 @@ impl<C> Replica<C> {
         });
     }
 
-    /// This replica no longer leads. The caller of the proposed change gets the error.
+    /// Steps down as the leader. The callers of the proposed changes get `error`.
     fn lose(&mut self, error: Error) {
         self.role = Role::Following;
         self.table.discard_staged();
@@ -443,7 +443,8 @@ impl<C> Replica<C> {
         self.act(MetaAction::Publish(snapshot, self.table.applied()));
     }
 
-    /// Decides on waiting changes until some need the log. Those go there in one entry.
+    /// Applies waiting changes to a copy of the state, and proposes their rows as one log entry. If they change no row,
+    /// it answers them at once.
     fn next(&mut self, at: &NodeStatus) {
         while self.proposed.is_none() && !self.waiting.is_empty() {
             let (mut meta, mut rows, mut decided) =
@@ -493,7 +494,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Why this replica takes no changes now, if so.
+    /// The error for a new change, if this replica does not lead or its log cannot be written.
     fn refusal(&self, at: &NodeStatus) -> Option<Error> {
         if !matches!(self.role, Role::Leading(_)) {
             let leader = if self.leader == self.options.me { 0 } else { self.leader };
@@ -503,7 +504,7 @@ impl<C> Replica<C> {
         Some(Error::unavailable(format!("the log cannot be written: {reason}")))
     }
 
-    /// Answers changes whose entry is committed, or that needed none.
+    /// Answers the callers of changes whose entry is committed, or that needed no entry.
     fn answer_all(&mut self, decided: Vec<(Option<C>, Result<()>)>, index: u64) {
         for (caller, outcome) in decided {
             self.answer(caller, outcome.map(|()| MetaReply::Committed(index)));
@@ -539,7 +540,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// If the checkpoint failed, its rows stay in the log and go with the next one.
+    /// Handles the end of a checkpoint. If it failed, its rows stay in the log, and the next checkpoint writes them.
     fn end_checkpoint(&mut self, at: &NodeStatus, is_written: bool) -> Result<()> {
         self.is_writing = false;
         self.table.end_checkpoint(is_written);
@@ -553,7 +554,7 @@ impl<C> Replica<C> {
 
 /// Why the rows are unreadable.
 enum RowsError {
-    /// The disk fails at the moment.
+    /// An I/O error, which may be temporary.
     Now(String),
     /// A row is damaged.
     Damaged(String),

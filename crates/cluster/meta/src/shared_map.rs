@@ -1,5 +1,5 @@
-//! An ordered map whose copies share their entries. Each change of the cluster's state makes a copy for readers. The
-//! cost of that copy must not grow with the number of namespaces.
+//! An ordered map whose clones share their entries. Each metadata change clones the state for readers, and the cost of
+//! that must not grow with the number of namespaces.
 
 use std::{borrow::Borrow, fmt, ops::Deref};
 
@@ -14,7 +14,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         self.0.size()
     }
 
-    /// A value to change.
+    /// Returns a mutable reference to the value of a key.
     pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -41,7 +41,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         old
     }
 
-    /// Removes the entries that are not kept.
+    /// Keeps only the entries for which `is_kept` returns true.
     pub(crate) fn retain(&mut self, mut is_kept: impl FnMut(&K, &V) -> bool) {
         let is_gone = |(key, value): &(&K, &V)| !is_kept(key, value);
         let gone: Vec<K> = self.0.iter().filter(is_gone).map(|(key, _)| key.clone()).collect();
@@ -51,7 +51,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 }
 
-/// Reads.
+/// Provides the read-only methods of the underlying map.
 impl<K: Ord, V> Deref for SharedMap<K, V> {
     type Target = RedBlackTreeMapSync<K, V>;
 

@@ -69,15 +69,16 @@ use crate::{
 
 /// The format version of all rows.
 pub(crate) const VERSION: u8 = 1;
-/// Least time between the timestamps of two renewals of a shard.
+/// Minimum gap between the timestamps of two recreations of the same shard.
 const RENEWAL_GAP_MIN: Duration = Duration::from_secs(3_600);
 
-/// The committed state, for all readers on a node. A copy costs the same however many namespaces there are.
+/// The committed cluster metadata, shared by all readers on a node. The cost of a clone does not depend on the number
+/// of namespaces.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     /// The cluster's permanent ID.
     pub cluster_id: Uuid,
-    /// The protocol that all nodes speak, if recorded: see `everspan_peers::Peers::protocol`.
+    /// The protocol version that all nodes support, or 0 if none is recorded: see `everspan_peers::Peers::protocol`.
     pub protocol: u8,
     /// Namespaces by name.
     pub by_name: SharedMap<String, Arc<Namespace>>,
@@ -91,13 +92,13 @@ pub struct Snapshot {
     pub members: BTreeMap<u64, Member>,
     /// Nodes that have been unreachable for so long that their replicas move to other nodes.
     pub lost: BTreeSet<u64>,
-    /// The nodes that should have a shard's replicas, if that differs from the founding of the cluster.
+    /// The nodes that should have each shard's replicas. Shards that still have their initial placement are not listed.
     pub placements: BTreeMap<ShardId, ShardPlacement>,
-    /// The sets of nodes within which shards have their replicas.
+    /// The disjoint sets of nodes among which shards are placed. All replicas of a shard belong in one set.
     pub copysets: Copysets,
-    /// What the cluster remembers for splitting shards by itself, once it has measured them.
+    /// The state of automatic shard splitting. `None` until the shards are first measured.
     pub sizing: Option<Sizing>,
-    /// The slots of each shard, if they differ from the founding of the cluster.
+    /// The hash slots of each shard. `None` while they are as at the cluster's creation.
     pub slots: Option<SlotMap>,
     /// Slots that are moving to another shard.
     pub moves: Vec<SlotMove>,
@@ -116,32 +117,34 @@ pub struct Snapshot {
     pub subscriptions: SharedMap<(NamespaceId, String), Arc<Subscription>>,
     /// Limits of single namespaces.
     pub limits: SharedMap<NamespaceId, Arc<LimitOverrides>>,
-    /// The concurrency limits of namespaces that have or had some.
+    /// The concurrency limits of each namespace that has, or once had, any.
     pub concurrency: SharedMap<NamespaceId, Arc<ConcurrencyLimits>>,
-    /// Archives by their namespaces, which may be removed already.
+    /// The archive of each namespace that has one. An archive may outlive its namespace.
     pub archives: SharedMap<NamespaceId, Arc<NamespaceArchive>>,
-    /// What waits for the writers of archives. No list is empty.
+    /// For each namespace: the requests, such as erasures, that its archive's writer has yet to carry out. No list is
+    /// empty.
     pub archive_orders: SharedMap<NamespaceId, Arc<Vec<ArchiveOrder>>>,
     /// Namespaces that are or were soft-deleted.
     pub soft_deletions: SharedMap<NamespaceId, SoftDeletion>,
     /// API keys by their IDs.
     pub api_keys: SharedMap<String, Arc<ApiKey>>,
     pub deployments: SharedMap<DeploymentName, Arc<Deployment>>,
-    /// The routes of all queues that versioned workers ever polled. See [`Snapshot::route`].
+    /// The worker versions that get each task queue's tasks, for all queues that versioned workers ever polled. See
+    /// [`Snapshot::route`].
     pub(crate) routes: SharedMap<QueueName, Arc<QueueRoute>>,
     /// The number of cuts made for backups.
     pub cuts: u64,
     /// The backup that this cluster was restored from, if any.
     pub restore: Option<Restore>,
     pub role: ClusterRole,
-    /// How often the cluster has stopped or begun to have the role of a primary.
+    /// How many times the cluster's role has changed to or from primary.
     pub role_number: u64,
-    /// None until a role is stored.
+    /// The state for following a primary's backup. `None` until a role is first stored.
     pub(crate) following: Option<FollowedRows>,
     pub(crate) erasures: SharedMap<erasures::ErasurePageId, Arc<erasures::ErasurePage>>,
     pub(crate) claims: claim::StoreClaims,
     pub(crate) incarnations: incarnations::Incarnations,
-    /// None admits every node.
+    /// The nodes that `everspan cluster set-nodes` named. If `None`, any node may join.
     pub(crate) desired_nodes: Option<desired_nodes::DesiredNodes>,
 }
 
@@ -166,7 +169,7 @@ impl Snapshot {
     }
 }
 
-/// The cluster's own state, with the rules for changing it.
+/// The cluster metadata, with the methods that validate and apply changes.
 #[derive(Clone, Debug, Default)]
 pub struct Meta {
     pub(crate) snapshot: Snapshot,
@@ -179,7 +182,7 @@ pub(crate) fn namespace_row(id: NamespaceId) -> Vec<u8> {
 }
 
 impl Meta {
-    /// First and last key of the rows for [`Meta::load`].
+    /// The start and the end of the key range whose rows [`Meta::load`] reads.
     pub const ROWS: (&'static [u8], &'static [u8]) = (b"a", b"{");
 
     /// The state for readers.
@@ -212,7 +215,7 @@ impl Meta {
         batch
     }
 
-    /// Records that all nodes speak a protocol. This is final.
+    /// Records that all nodes support the protocol version `to`. This cannot be undone.
     pub fn raise_protocol(&mut self, to: u8) -> Batch {
         let mut batch = Batch::default();
         if self.snapshot.protocol < to {
@@ -225,8 +228,8 @@ impl Meta {
     /// Adds a node to the cluster, with the ID of its data directory, its address, and its zone if known.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the node was removed, or if it joined before with another directory. In that
-    /// case it needs [`Meta::reincarnate`]. `NOT_FOUND` if [`Meta::set_nodes`] left a new node out.
+    /// `FAILED_PRECONDITION` if the node was removed, or if it joined before with another directory. In that case it
+    /// must use [`Meta::reincarnate`]. `NOT_FOUND` if [`Meta::set_nodes`] left a new node out.
     pub fn join(
         &mut self,
         node: u64,
@@ -321,8 +324,8 @@ impl Meta {
         batch
     }
 
-    /// Records that the replicas of shards arrived on these nodes, so requests no longer go to the previous
-    /// nodes. Ignores shards that were placed again since.
+    /// Records that shards have finished moving their replicas to the listed nodes, so requests no longer go to the
+    /// previous nodes. Ignores shards whose placement has changed again since.
     pub fn record_settled(&mut self, shards: Vec<(ShardId, Vec<u64>)>) -> Batch {
         let mut batch = Batch::default();
         for (shard, replicas) in shards {
@@ -368,8 +371,8 @@ impl Meta {
         self.snapshot.placements.insert(shard, placed);
     }
 
-    /// Starts to move slots from one shard to another. A new shard starts on `nodes`. The cluster was founded
-    /// with `founded` shards.
+    /// Starts to move hash slots from one shard to another. If the receiving shard is new, it starts on `nodes`.
+    /// `founded` is the cluster's initial number of shards.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if one of the shards already takes part in a move, or if the slots cannot go

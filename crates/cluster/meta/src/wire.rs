@@ -6,15 +6,16 @@ use uuid::Uuid;
 
 use crate::change::Change;
 
-/// A request from one node to another.
+/// A metadata request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum MetaPeerRequest {
-    /// Decide on a change. The answer is a `Result` with its index.
+    /// Validate and commit a change. The answer is a `Result` with its log index.
     Change(Change),
     /// Wait until the node sees changes up to this index. The answer is an empty `Result`.
     AwaitIndex(u64),
     /// Read a page of the replica's rows, as of this index or later, starting at this key.
     Rows(u64, Bytes),
-    /// Decide on [`Change::Reincarnate`], for a node without a replica. The answer is a `Result` with the incarnation.
+    /// Grant a new incarnation to a node that has lost its log: see [`Change::Reincarnate`]. The answer is a `Result`
+    /// with the incarnation number.
     Reincarnate(u64, Uuid, String),
 }

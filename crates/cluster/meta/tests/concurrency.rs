@@ -25,7 +25,7 @@ const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(2));
 const NOW: Time = Time::from_millis(1_000);
 const RATE: StartRate = StartRate { starts: 100, period_ms: 60_000 };
 
-/// A state with a namespace, and its rows.
+/// Metadata with one namespace, and the rows written for it.
 #[derive(Default)]
 struct Stored {
     meta: Meta,
@@ -49,7 +49,7 @@ impl Stored {
         this
     }
 
-    /// Makes a change, and checks that the rows give the same limits as the memory has.
+    /// Makes a change, and checks that reloading the rows gives the same limits as those in memory.
     fn apply(&mut self, change: impl FnOnce(&mut Meta) -> Result<Batch>) -> Result<()> {
         let outcome = change(&mut self.meta).map(|batch| {
             for (key, value) in batch.ops {
@@ -85,7 +85,7 @@ impl Stored {
         &self.meta.snapshot().concurrency[&NAMESPACE]
     }
 
-    /// One limit of each kind, the whole ones first.
+    /// Creates one limit of each kind, starting with those that have no keys.
     fn with_all_kinds() -> Self {
         let mut this = Self::new();
         for scope in [
@@ -301,7 +301,7 @@ fn purging_a_namespace_removes_its_concurrency_limits() {
     assert_eq!(stored.meta.snapshot().known_limits(NAMESPACE), gone);
 }
 
-/// The shards of the backup may be from before they counted.
+/// The backup may have the shards' state from before they counted their running work for the limit.
 #[test]
 fn limit_activated_during_a_backup_is_recounted_after_restore() {
     let mut stored = Stored::new();

@@ -206,7 +206,7 @@ fn golden_meta_api_keys() {
     });
 }
 
-/// Copysets, and what the cluster remembers for automatic splits.
+/// Copysets, and the stored state of automatic shard splitting.
 #[test]
 fn golden_meta_placement() {
     use everspan_meta::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason};

@@ -12,7 +12,7 @@ use everspan_storage::Batch;
 use everspan_types::{NamespaceId, ShardId, SlotMap, Time};
 use uuid::Uuid;
 
-/// A state with its rows.
+/// Metadata, and the rows written for it.
 #[derive(Default)]
 struct Stored {
     meta: Meta,

@@ -1,4 +1,4 @@
-//! Changes of the archives of namespaces, and of the record of erasures.
+//! Changes of namespaces' archives, and of the cluster's record of erased runs.
 
 use everspan_types::{Error, NamespaceId, Result, wire};
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl MetaHandle {
-    /// Waits until the writer of an archive has carried out an order.
+    /// Waits until the archive's writer has carried out the [`crate::ArchiveOrder`] with this ID.
     pub async fn await_archive_order(&self, namespace: NamespaceId, id: uuid::Uuid) {
         loop {
             let changed = self.changed();
@@ -24,10 +24,10 @@ impl MetaHandle {
         }
     }
 
-    /// Changes the archive of a namespace. Requires that all nodes know the change.
+    /// Changes the archive of a namespace. Requires that all nodes support that kind of change.
     ///
     /// # Errors
-    /// See [`crate::Meta::change_archive`]; `FAILED_PRECONDITION` while a node does not know it.
+    /// See [`crate::Meta::change_archive`]; `FAILED_PRECONDITION` while a node does not support it.
     pub async fn change_archive(&self, id: NamespaceId, change: ArchiveChange) -> Result<()> {
         self.change_under(change.protocol(), Change::Archive(id, change)).await
     }
@@ -35,7 +35,7 @@ impl MetaHandle {
     /// Changes the record of a namespace's erased runs.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while a node does not know that record.
+    /// `FAILED_PRECONDITION` while a node does not support that record.
     pub async fn change_erasures(&self, id: NamespaceId, change: ErasureChange) -> Result<()> {
         self.change_under(wire::ERASURES, Change::Erasures(id, change)).await
     }
@@ -48,7 +48,8 @@ impl MetaHandle {
         self.change(change).await
     }
 
-    /// Records a root that the writer has committed. It does not wait for other nodes to see that.
+    /// Records the number of the latest root object that the archive's writer has committed. It does not wait until
+    /// other nodes see the change.
     ///
     /// # Errors
     /// `UNAVAILABLE` without a quorum, or if the archive has a new generation.
@@ -60,7 +61,7 @@ impl MetaHandle {
         self.decide(Change::Archive(archive.namespace, change)).await.map(drop)
     }
 
-    /// True if all nodes speak [`wire::ERASURES`].
+    /// True if all nodes support the erasure of runs ([`wire::ERASURES`]).
     #[must_use]
     pub fn knows_erasures(&self) -> bool {
         self.protocol() >= wire::ERASURES

@@ -11,26 +11,28 @@ use crate::{
     state::claim::{StoreClaim, StoreName},
 };
 
-/// How long a writer waits for this node's first heartbeat.
+/// How long a backup or archive writer waits for this node's first storage heartbeat.
 const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// For each store, whether it has taken a heartbeat of this process, or else why not. None if the node writes none.
+/// For each backup or archive store: `Ok` once it has accepted a heartbeat from this process, or else the reason why
+/// not. `None` if this node writes no heartbeats.
 pub(super) type Confirmations = Option<BTreeMap<StoreName, Result<(), String>>>;
 
 impl MetaHandle {
-    /// Makes the writers on this node wait for heartbeats, once all nodes know those.
+    /// Makes this node's backup and archive writers wait for a successful storage heartbeat, once all nodes support
+    /// heartbeats.
     pub fn require_heartbeats(&self) {
         self.confirmations.send_replace(Some(BTreeMap::new()));
     }
 
-    /// True if the cluster records claims and writes heartbeats.
+    /// True if the cluster records its ownership of backup and archive storage, and writes heartbeats there.
     #[must_use]
     pub fn has_heartbeats(&self) -> bool {
         self.confirmations.borrow().is_some() && self.protocol() >= wire::STORE_OWNERS
     }
 
-    /// Records the outcome of a heartbeat; None if the store is another cluster's. A failure after a success changes
-    /// nothing: writers meet it themselves.
+    /// Records the outcome of a storage heartbeat; `None` if the store belongs to another cluster. A failure after a
+    /// success is ignored, because writers will run into it themselves.
     pub fn record_heartbeat(&self, store: &StoreName, outcome: Option<Result<(), String>>) {
         self.confirmations.send_modify(|known| match (known, outcome) {
             (Some(known), None) => drop(known.remove(store)),
@@ -41,11 +43,12 @@ impl MetaHandle {
         });
     }
 
-    /// Checks that this cluster is no copy of one that writes to a store. The backup and the archives call it before
-    /// each change there.
+    /// Checks that this cluster may write to a backup or archive store, and is not a clone of the cluster that owns it.
+    /// The backup and the archives call it before each change there.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if it is blocked there, and `UNAVAILABLE` before its first heartbeat.
+    /// `FAILED_PRECONDITION` if the cluster is blocked from the store, and `UNAVAILABLE` until the store has accepted
+    /// its first heartbeat.
     pub async fn check_claim(&self, store: &StoreName) -> Result<()> {
         if !self.has_heartbeats() {
             return Ok(());
@@ -69,7 +72,7 @@ impl MetaHandle {
             .map_err(Error::Unavailable)
     }
 
-    /// Replaces the claim to a store, if it is still `before`.
+    /// Replaces the cluster's ownership claim on a backup or archive store, if the claim is still `before`.
     ///
     /// # Errors
     /// See [`crate::Meta::set_claim`].

@@ -14,7 +14,8 @@ use crate::{
 };
 
 impl MetaHandle {
-    /// True if most voters of the group take work, as this node sees them. An election does not change that.
+    /// True if a majority of the metadata Raft group's voters is reachable and accepts work, as this node sees it. It
+    /// stays true during an election.
     pub async fn reaches_majority(&self) -> bool {
         let view = self.peers.view();
         let is_there = |node: u64| node == self.peers.me() || view.has(node);
@@ -29,7 +30,7 @@ impl MetaHandle {
         *self.log.watch_broken().borrow()
     }
 
-    /// Why clients should use other nodes than this one, if so.
+    /// The reason why clients should prefer other nodes, if there is one: a replica has diverged, or this node is slow.
     #[must_use]
     pub fn impairment(&self) -> Option<&'static str> {
         if self.has_diverged() {
@@ -51,7 +52,7 @@ impl MetaHandle {
         }
     }
 
-    /// Sets the state of a node. `founding` lists the nodes that founded the cluster.
+    /// Sets the state of a node. `founding` lists the nodes with replicas of shards that have never moved.
     ///
     /// # Errors
     /// See [`crate::Meta::set_member`].
@@ -59,7 +60,8 @@ impl MetaHandle {
         self.change(Change::SetMember(node, state, founding.to_vec())).await
     }
 
-    /// Stores the desired nodes. Afterwards [`Self::votes`] has each vote that another node was about to get.
+    /// Stores the desired nodes of the cluster. When it returns, [`Self::votes`] includes every promotion to voter that
+    /// was already under way.
     ///
     /// # Errors
     /// See [`crate::Meta::set_nodes`]. `UNIMPLEMENTED` until all nodes are upgraded. `UNAVAILABLE` while voters change.
@@ -83,7 +85,7 @@ impl MetaHandle {
         }
     }
 
-    /// Lets a node join although [`Self::set_nodes`] left it out.
+    /// Lets a node join although [`Self::set_nodes`] excluded it.
     ///
     /// # Errors
     /// `UNAVAILABLE` if that needs a leader, and there is none.
@@ -102,7 +104,8 @@ impl MetaHandle {
         self.change(Change::Place(shard, before.to_vec(), replicas.to_vec())).await
     }
 
-    /// Starts to move slots from one shard to another.
+    /// Starts to move hash slots from one shard to another. `founded` is the cluster's initial number of shards, and a
+    /// new shard starts on `nodes`.
     ///
     /// # Errors
     /// See [`crate::Meta::move_slots`].
@@ -110,7 +113,7 @@ impl MetaHandle {
         self.change(Change::MoveSlots(founded, order, nodes.to_vec())).await
     }
 
-    /// Divides the nodes into other copysets.
+    /// Regroups the nodes into the copysets `after`, if the current ones are still `before`.
     ///
     /// # Errors
     /// See [`crate::Meta::set_copysets`].
@@ -118,7 +121,7 @@ impl MetaHandle {
         self.change(Change::SetCopysets(before, after)).await
     }
 
-    /// Records a decision on the number of shards, and starts its split.
+    /// Records a decision on the number of shards, and starts its shard split if it has one.
     ///
     /// # Errors
     /// See [`crate::Meta::resize`].
@@ -134,8 +137,8 @@ impl MetaHandle {
         self.change(Change::SlotsMoved(founded, order)).await
     }
 
-    /// Records a new cut, and returns the number with which to cut the shards. The snapshot then includes the
-    /// cut.
+    /// Allocates the number of a new cut, the consistent point across all shards at which a backup is taken. When it
+    /// returns, this node's snapshot includes the cut.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the cut cannot be recorded now, or does not reach this node in time.
@@ -150,7 +153,7 @@ impl MetaHandle {
         }
     }
 
-    /// The rows of the cluster's own state for a backup, as far as this node knows them.
+    /// Returns the metadata rows that go into a backup, from this node's replica.
     ///
     /// # Errors
     /// If the rows are unreadable.
@@ -189,7 +192,7 @@ impl MetaHandle {
         self.change(Change::RecordLost(nodes)).await
     }
 
-    /// Records that the replicas of shards arrived on these nodes.
+    /// Records that each of these shards has finished moving its replicas to the listed nodes.
     ///
     /// # Errors
     /// `UNAVAILABLE` without a leader.
@@ -197,7 +200,7 @@ impl MetaHandle {
         self.change(Change::RecordSettled(shards)).await
     }
 
-    /// Records that all nodes speak a protocol. This is final.
+    /// Records that all nodes support the protocol version `to`. This cannot be undone.
     ///
     /// # Errors
     /// `UNAVAILABLE` without a leader.
@@ -205,7 +208,8 @@ impl MetaHandle {
         self.change(Change::RaiseProtocol(to)).await
     }
 
-    /// Recreates a shard, empty, on other nodes than `before`. The cluster was founded with `founded` shards.
+    /// Recreates a lost shard, empty, on `nodes`. Its replicas were on the nodes `before`. `founded` is the cluster's
+    /// initial number of shards.
     ///
     /// # Errors
     /// See [`crate::Meta::renew`].

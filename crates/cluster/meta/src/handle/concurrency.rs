@@ -91,7 +91,8 @@ impl MetaHandle {
         self.change(Change::ChangeConcurrency(id, Box::new(change))).await
     }
 
-    /// See [`crate::Meta::activate_concurrency_limit`].
+    /// Records that all shards have counted their running work for a limit: see
+    /// [`crate::Meta::activate_concurrency_limit`].
     ///
     /// # Errors
     /// `UNAVAILABLE` if the meta group takes no changes now.
@@ -99,7 +100,7 @@ impl MetaHandle {
         self.change(Change::ActivateConcurrencyLimit(id, number)).await
     }
 
-    /// See [`crate::Meta::recount_concurrency`].
+    /// Rebuilds the permit counts of all limits after data loss: see [`crate::Meta::recount_concurrency`].
     ///
     /// # Errors
     /// `UNAVAILABLE` if the meta group takes no changes now; `UNIMPLEMENTED` while a node does not support limits.
@@ -108,7 +109,8 @@ impl MetaHandle {
         self.change(Change::RecountConcurrency(recovered_at)).await
     }
 
-    /// Returns the limit of a scope once it no longer counts, or after `wait`. None if there is no such limit.
+    /// Waits up to `wait` until the shards have counted their running work for the limit of a scope, and returns the
+    /// limit. `None` if there is no such limit.
     pub async fn counted_concurrency_limit(
         &self,
         id: NamespaceId,

@@ -1,4 +1,4 @@
-//! Repeats a user's change whose outcome was lost in an election, so that the command does not fail.
+//! Retries a user's change if an election leaves its outcome unknown, so that the command does not fail.
 
 use everspan_types::{Error, Result};
 use tokio::time::{Instant, sleep};
@@ -11,7 +11,7 @@ use crate::{
 
 const RETRIES_MAX: u32 = 2;
 
-/// True if a user waits for the change, and applying it again either has the same result or is refused.
+/// True if a user waits for the change and it is safe to retry: applying it again has the same result, or is refused.
 fn is_repeatable(change: &Change) -> bool {
     use Change::*;
     is_removal(change)
@@ -55,7 +55,7 @@ fn is_removal(change: &Change) -> bool {
     }
 }
 
-/// True if a repetition was refused because the state is already as the change wants it.
+/// True if a retried change was refused only because an earlier attempt had already succeeded.
 fn has_taken_effect(change: &Change, refusal: &Error, state: &Snapshot) -> bool {
     match change {
         Change::Register(id, ..) => state.by_id.contains_key(id),

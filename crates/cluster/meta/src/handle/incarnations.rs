@@ -1,4 +1,4 @@
-//! How a node without a log gets its next incarnation.
+//! Gives a node that has lost its log a new incarnation number, so that it can rejoin.
 
 use everspan_peers::{Peers, Topic};
 use everspan_types::{Error, Result, wire};
@@ -8,11 +8,11 @@ use super::{CHANGE_TIMEOUT, MetaHandle};
 use crate::{change::Change, state::members::MemberState, wire::MetaPeerRequest};
 
 impl MetaHandle {
-    /// Asks the reachable nodes for the incarnation of this node with the new directory `dir`.
+    /// Asks the reachable nodes for a new incarnation number for this node, whose new data directory has the ID `dir`.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the node was removed, or runs elsewhere. `ALREADY_EXISTS` if it may still run, or
-    /// return. Otherwise, why the cluster cannot decide now.
+    /// `FAILED_PRECONDITION` if the node was removed, or runs at another address. `ALREADY_EXISTS` if its previous
+    /// process may still run, or return. Any other error says why the cluster cannot decide now.
     pub async fn request_incarnation(peers: &Peers, dir: Uuid, address: &str) -> Result<u32> {
         let request =
             wire::to_bytes(&MetaPeerRequest::Reincarnate(peers.me(), dir, address.into()));

@@ -1,4 +1,4 @@
-//! Changes of the limits of single namespaces.
+//! Changes of per-namespace limits.
 
 use everspan_types::{Error, NamespaceId, Result, wire};
 

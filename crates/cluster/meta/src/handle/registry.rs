@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl MetaHandle {
-    /// Registers a namespace, up to `max` of them.
+    /// Registers a namespace, unless the cluster already has `max` of them.
     ///
     /// # Errors
     /// See [`crate::Meta::register`].
@@ -132,7 +132,7 @@ impl MetaHandle {
         Ok(namespace.map(|n| n.name.clone()).or(expected).unwrap_or_default())
     }
 
-    /// Removes a deleted namespace without executions.
+    /// Removes a deleted namespace once it has no executions left.
     ///
     /// # Errors
     /// See [`crate::Meta::purge`].
@@ -140,7 +140,7 @@ impl MetaHandle {
         self.change(Change::Purge(id, now)).await
     }
 
-    /// Forgets the IDs of removed namespaces.
+    /// Drops the record of these purged namespaces' IDs.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the group has no leader.
@@ -196,7 +196,7 @@ impl MetaHandle {
         self.change(Change::DeleteEndpoint(id)).await
     }
 
-    /// Applies an order to a worker deployment. Requires that all nodes speak [`wire::VERSIONS`].
+    /// Applies a change to a worker deployment. Requires that all nodes speak [`wire::VERSIONS`].
     ///
     /// # Errors
     /// See [`crate::Meta::deploy`]; `UNIMPLEMENTED` while a node does not support deployments.

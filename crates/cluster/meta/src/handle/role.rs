@@ -1,4 +1,4 @@
-//! Changes of the cluster's role, and those of a standby that follows its primary.
+//! Changes of the cluster's role, and the metadata changes by which a standby follows its primary.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -12,19 +12,21 @@ use crate::{
 };
 
 impl MetaHandle {
-    /// True if this node leads the group, and the cluster takes changes. It then runs the jobs of the whole cluster.
+    /// True if this node is the metadata leader and the cluster accepts writes. Such a node runs the cluster-wide
+    /// background jobs.
     #[must_use]
     pub fn leads_primary(&self) -> bool {
         self.leads() && self.snapshot().mode().takes_changes()
     }
 
-    /// Records that this node has a store for a continuous backup.
+    /// Records that this node has backup storage configured for a continuous backup.
     pub fn record_store(&self) {
         self.has_store.store(true, Ordering::Release);
     }
 
-    /// True if load balancers should send clients here. A new or restored cluster with a store must first own that:
-    /// it may be a former primary that has lost its disks, or a trial of a restore.
+    /// True if load balancers should send clients to this cluster. A new or restored cluster with backup storage must
+    /// first own that storage, unless an operator has forced it to serve. It could be a former primary that has lost
+    /// its disks, or a trial restore.
     #[must_use]
     pub fn invites_clients(&self) -> bool {
         let snapshot = self.snapshot();
@@ -35,7 +37,7 @@ impl MetaHandle {
         snapshot.mode().takes_changes() && (is_forced || !is_newcomer || !awaits_store)
     }
 
-    /// Checks that all nodes know roles.
+    /// Checks that all nodes support cluster roles, such as frozen and standby.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while a node does not speak [`wire::CLUSTER_ROLES`].
@@ -48,7 +50,7 @@ impl MetaHandle {
         Ok(())
     }
 
-    /// Changes the cluster's role, if it is still `before`. The shards follow later.
+    /// Changes the cluster's role, if it is still `before`. The shards freeze or thaw afterwards, in the background.
     ///
     /// # Errors
     /// See [`crate::Meta::set_role`] and [`MetaHandle::check_roles`].
@@ -57,7 +59,7 @@ impl MetaHandle {
         self.change(Change::SetRole(Box::new((before, after)))).await
     }
 
-    /// Adds shards to a standby.
+    /// Adds to a standby the shards that its primary has added, each with its initial nodes.
     ///
     /// # Errors
     /// See [`crate::Meta::add_shards`].
@@ -65,7 +67,8 @@ impl MetaHandle {
         self.change(Change::AddShards(added)).await
     }
 
-    /// Replaces a standby's rows that go into backups by those of a manifest.
+    /// Replaces a standby's backed-up metadata rows with `rows` from a backup manifest. `follower` numbers the caller,
+    /// so that an outdated one is refused.
     ///
     /// # Errors
     /// See [`crate::Meta::replace_rows`].

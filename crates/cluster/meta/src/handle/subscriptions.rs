@@ -6,7 +6,7 @@ use super::MetaHandle;
 use crate::{change::Change, state::subscriptions::SubscriptionChange};
 
 impl MetaHandle {
-    /// True if all nodes speak [`wire::NOTIFICATIONS`].
+    /// True if all nodes support notifications ([`wire::NOTIFICATIONS`]).
     #[must_use]
     pub fn knows_notifications(&self) -> bool {
         self.protocol() >= wire::NOTIFICATIONS
@@ -15,7 +15,7 @@ impl MetaHandle {
     /// Changes subscriptions.
     ///
     /// # Errors
-    /// See [`crate::Meta::change_subscriptions`]; `FAILED_PRECONDITION` while a node does not know them.
+    /// See [`crate::Meta::change_subscriptions`]; `FAILED_PRECONDITION` while a node does not support them.
     pub async fn change_subscriptions(&self, change: SubscriptionChange) -> Result<()> {
         if !self.knows_notifications() {
             return Err(Error::FailedPrecondition(format!(

@@ -31,7 +31,8 @@ impl<C> Replica<C> {
         page.map_err(|error| self.handle_read_error(at, &error))
     }
 
-    /// The error for callers that need unreadable rows. Damaged rows are copied from another replica.
+    /// Converts a read error to the error for the caller. If a row is damaged and other nodes exist, it also starts a
+    /// copy from another replica.
     pub(super) fn handle_read_error(&mut self, at: &NodeStatus, error: &StoreError) -> Error {
         if let StoreError::Corrupt(row) = error
             && at.has_others
@@ -57,7 +58,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Starts a copy because the log does not reach back to this replica's rows.
+    /// Starts to copy the rows of the node `from`, because the log no longer has the entries that this replica lacks.
     pub(super) fn begin_copy(&mut self, index: u64, term: u64, from: u64) {
         info!(index, from, "copying the metadata Raft group's data from another node");
         self.copy = Some(RowCopy::new(TableCopy::new(index, term), from));
@@ -109,7 +110,7 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// Writes the complete copy. The log continues from there only once it is on disk.
+    /// Starts a checkpoint of the completed copy. The replica resumes following the log only once the copy is on disk.
     fn write_copy(&mut self) {
         if let Some(copy) = self.copy.as_ref().filter(|copy| copy.index() > 0) {
             let from = copy.from();
@@ -119,7 +120,7 @@ impl<C> Replica<C> {
         self.act(MetaAction::After(RETRY_DELAY, MetaSelfMessage::EndCopy));
     }
 
-    /// Checks again if the copy is on disk.
+    /// Ends the copy if it is on disk by now. Otherwise it retries the checkpoint.
     pub(super) fn end_copy_later(&mut self, at: &NodeStatus) -> Result<()> {
         self.end_copy(at)?;
         if !self.copy.as_ref().is_some_and(RowCopy::is_done) {
@@ -137,7 +138,7 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// Ends the copy if it is on disk. The log continues from there.
+    /// Ends the copy if it is completely on disk, and resumes following the log from its index.
     pub(super) fn end_copy(&mut self, at: &NodeStatus) -> Result<()> {
         let table = &self.table;
         let Some(copy) = self.copy.take_if(|copy| copy.is_whole(table)) else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! Damaged rows in a standby's only replica. The primary's backup has all rows but those about this cluster itself. So
-//! the replica continues without the damaged ones, until a follower replaces them.
+//! Tolerates damaged rows in a single-node standby. The primary's backup has all rows except those about this cluster
+//! itself. So the replica continues without the damaged rows, until the standby replaces them from that backup.
 
 use bytes::Bytes;
 use everspan_storage::{Error as StoreError, Table};
@@ -8,7 +8,8 @@ use everspan_types::{Error, Result};
 use super::{Replica, RowsError, read};
 use crate::state::{Meta, backup::is_backed_up, claim::CLAIMS, role::ClusterRole};
 
-/// All rows, with None for a damaged value. None unless the cluster is a standby whose own rows are whole.
+/// Reads all rows, with `None` for each damaged value. Returns `None` unless the cluster is a standby, and the rows
+/// that no backup has are intact.
 fn rows_of_standby(table: &Table) -> Option<Vec<(Bytes, Option<Bytes>)>> {
     let (start, end) = Meta::ROWS;
     let mut own = Vec::new();
@@ -44,15 +45,16 @@ pub(super) fn read_or_salvage(table: &Table, has_others: bool) -> Result<Meta, R
     }
 }
 
-/// The rows that a follower replaces. A damaged one is empty, and so differs from any valid row.
+/// Reads the rows that a standby replaces from its primary's backup. A damaged row is returned empty, so that it
+/// differs from any valid one.
 pub(super) fn replaceable_rows(table: &Table) -> Option<Vec<(Bytes, Bytes)>> {
     let rows = rows_of_standby(table)?.into_iter().filter(|(key, _)| is_backed_up(key));
     Some(rows.map(|(key, value)| (key, value.unwrap_or_default())).collect())
 }
 
 impl<C> Replica<C> {
-    /// Fails while there is damage that a read has found: with `Damaged` if a follower can replace the rows, and
-    /// else with `Internal`.
+    /// Fails while rows that an earlier read found damaged are still damaged: with `Damaged` if a standby can replace
+    /// them from its primary's backup, and otherwise with `Internal`.
     pub(super) fn check_known_damage(&mut self) -> Result<()> {
         if !self.table.has_damage() {
             return Ok(());

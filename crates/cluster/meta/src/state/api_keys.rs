@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION, role::ClusterRole};
 
-/// Most keys of a cluster. Every node keeps all of them in memory.
+/// Maximum number of API keys in a cluster. Every node keeps all of them in memory.
 const KEYS_MAX: usize = 10_000;
 /// First byte of the rows' keys.
 pub(crate) const API_KEY: u8 = b'h';
@@ -20,9 +20,9 @@ pub(crate) const API_KEY: u8 = b'h';
 /// An API key without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKey {
-    /// Identifies the key. Also part of the key itself.
+    /// The public ID of the API key. It is also part of the complete key that clients send.
     pub id: String,
-    /// The hash of the complete key.
+    /// The hash of the complete API key, including its secret.
     pub hash: [u8; 32],
     /// The namespace where the role applies. None for all namespaces.
     pub namespace: Option<NamespaceId>,
@@ -49,13 +49,13 @@ fn row(id: &str) -> Vec<u8> {
     [&[API_KEY], id.as_bytes()].concat()
 }
 
-/// The key and the value of a key's row.
+/// Encodes an API key as a database row: the row's key and value.
 pub(super) fn encode_row(key: &ApiKey) -> (Bytes, Bytes) {
     (row(&key.id).into(), encode(VERSION, key).into())
 }
 
-/// A backup's rows without the API keys that were revoked before the `newest` rows. A key that went with its namespace
-/// stays.
+/// Removes from a backup's `rows` the API keys that the `newest` backup no longer has, because they were revoked. A key
+/// stays if it only disappeared together with its namespace.
 #[must_use]
 pub fn without_revoked_keys(mut rows: Batch, newest: &Batch) -> Batch {
     let kept: BTreeSet<&[u8]> = newest.ops.iter().map(|(key, _)| &key[..]).collect();
@@ -78,7 +78,7 @@ impl Snapshot {
         self.api_keys.get(id).filter(|key| key.hash == *hash && !key.is_expired(now))
     }
 
-    /// Updates keys after their namespaces got other IDs.
+    /// Points API keys to the new IDs of their namespaces. `replaced` maps old IDs to new ones.
     pub(crate) fn move_api_keys(
         &mut self,
         replaced: &BTreeMap<NamespaceId, NamespaceId>,
@@ -98,7 +98,7 @@ impl Meta {
         self.snapshot.api_keys.insert(key.id.clone(), Arc::new(key));
     }
 
-    /// Adds a key. At the limit, it replaces an expired one.
+    /// Adds an API key. If the cluster has the maximum number, the key that expired first makes room.
     ///
     /// # Errors
     /// `NOT_FOUND` if the namespace does not exist, `FAILED_PRECONDITION` if the limit is reached.
@@ -136,7 +136,8 @@ impl Meta {
     /// Revokes a key.
     ///
     /// # Errors
-    /// `NOT_FOUND` if it does not exist. `FAILED_PRECONDITION` if the primary's next manifest would bring it back.
+    /// `NOT_FOUND` if it does not exist. `FAILED_PRECONDITION` on a standby or during a switchover, if the key belongs
+    /// to the primary, whose next backup would bring it back.
     pub fn revoke_api_key(&mut self, id: &str) -> Result<Batch> {
         if !self.snapshot.api_keys.contains_key(id) {
             return Err(Error::not_found(format!("there is no API key {id:?}")));

@@ -10,49 +10,51 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION, archive_orders::ArchiveOrder, namespace_row};
 
-/// The byte after the key of the namespace's row. Since [`wire::ARCHIVES`].
+/// The byte appended to a namespace's row key to form the key of its archive's row. Since [`wire::ARCHIVES`].
 pub(crate) const ARCHIVE: u8 = b'a';
 /// Shortest retention of an archive. It expires by whole days.
 const RETENTION_MIN: Duration = Duration::from_secs(24 * 3_600);
 
-/// The archive of a namespace. It exists from the first time that archival is switched on, until the namespace is
-/// removed and the store has none of its objects.
+/// The archive of a namespace. This record exists from the first time that archival is enabled, until the namespace is
+/// purged and none of its objects remain in the archive storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceArchive {
     pub namespace: NamespaceId,
-    /// The API's history archival state.
+    /// True if history archival is enabled, as the API reports it.
     pub keeps_histories: bool,
-    /// The API's visibility archival state.
+    /// True if visibility archival is enabled, as the API reports it.
     pub keeps_lists: bool,
     pub history_uri: String,
     pub visibility_uri: String,
-    /// How long runs stay after their close. None is for ever.
+    /// How long runs stay in the archive after they close. `None` keeps them forever.
     pub retention: Option<Duration>,
-    /// The cluster that writes the archive. A restored copy has another ID, and leaves the archive alone. Nil
-    /// if the archive is abandoned.
+    /// The ID of the cluster that writes the archive. A cluster restored from a backup has another ID, so it does not
+    /// write there. Nil if the archive is abandoned.
     pub writer: Uuid,
-    /// The former primaries whose roots a promoted standby may continue, until it has written one.
+    /// The former primaries whose root objects a promoted standby may build on, until it has written its own.
     pub predecessors: Vec<Uuid>,
-    /// True once the store has had a root. A store without one has lost the archive then.
+    /// True once the archive's first root object was written. If the storage has no root after that, the archive is
+    /// lost.
     pub is_begun: bool,
-    /// Rises whenever the archive may lack what the shards have: when archival or history archival is switched on, at
-    /// a take-over, a move and a loss. The shards' receipts of earlier generations count as none.
+    /// Increases whenever the archive may lack runs that the shards have: when archival or history archival is enabled,
+    /// and at a takeover, a move or a loss. Shards then ignore their receipts for runs archived in earlier generations.
     pub generation: u32,
-    /// The last generation for which the runs that had closed before are marked as pending.
+    /// The last generation for which all runs that closed before it have been marked for archiving.
     pub marked: u32,
-    /// Why the writer fails; empty while it does not.
+    /// The error that stops the archive's writer; empty while it works.
     pub problem: String,
-    /// The newest root that the writer has recorded. A store whose roots are older has lost changes. After a
-    /// take-over, the roots continue above it.
+    /// Number of the newest root object that the writer has committed. If the storage has only older roots, it has lost
+    /// changes. After a takeover, root numbers continue above this one.
     pub promised_root: u64,
-    /// The last take-over, unless it succeeded.
+    /// The last takeover request, if it is pending or has failed.
     pub take_over: Option<ArchiveTakeOver>,
 }
 
-/// A take-over of an archive. The writer repeats it while the store fails. A refusal ends it.
+/// The state of a request that this cluster become an archive's writer. The writer retries while the storage fails, and
+/// stops if the takeover is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveTakeOver {
-    /// This cluster's writer has yet to try. A restored copy of the cluster does not.
+    /// The takeover is pending for the cluster with this ID. A cluster restored from its backup does not attempt it.
     Requested(Uuid),
     Failed(String),
 }
@@ -64,19 +66,19 @@ impl NamespaceArchive {
         self.keeps_histories || self.keeps_lists
     }
 
-    /// True if this cluster's writer must try a take-over.
+    /// True if a takeover of this archive is pending for the cluster `cluster_id`.
     #[must_use]
     pub fn awaits_take_over(&self, cluster_id: Uuid) -> bool {
         self.take_over == Some(ArchiveTakeOver::Requested(cluster_id))
     }
 
-    /// What the problem begins with while the writer repeats this generation's take-over.
+    /// The prefix of `problem` while the writer retries the takeover of the current generation.
     #[must_use]
     pub fn take_over_problem(&self) -> String {
         format!("the take-over failed, and the writer keeps trying (request {}): ", self.generation)
     }
 
-    /// The URIs of the histories and of the tables.
+    /// The history archival URI and the visibility archival URI.
     #[must_use]
     pub fn uris(&self) -> [&str; 2] {
         [&self.history_uri, &self.visibility_uri]
@@ -91,7 +93,8 @@ impl NamespaceArchive {
         }
     }
 
-    /// The archive after the writer has tried the take-over of a generation. A later request needs a try of its own.
+    /// Applies the outcome of the takeover that was requested in `generation`. Ignores it if the generation has
+    /// changed, because a later request needs its own attempt.
     fn after_take_over(self, generation: u32, outcome: &Result<u64, String>) -> Self {
         let Some(ArchiveTakeOver::Requested(writer)) = self.take_over else { return self };
         match outcome {
@@ -111,7 +114,7 @@ impl NamespaceArchive {
         }
     }
 
-    /// Writes the states and URIs into a namespace's configuration.
+    /// Copies the archival states and URIs into the API's namespace configuration.
     pub fn describe(&self, config: &mut NamespaceConfig) {
         let state = |is_on| if is_on { ArchivalState::Enabled } else { ArchivalState::Disabled };
         config.set_history_archival_state(state(self.keeps_histories));
@@ -121,7 +124,7 @@ impl NamespaceArchive {
     }
 }
 
-/// What a request says about archival. None and empty texts change nothing.
+/// The archival settings in a request to register or update a namespace. `None` and empty strings change nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivalRequest {
     pub keeps_histories: Option<bool>,
@@ -133,7 +136,7 @@ pub struct ArchivalRequest {
 }
 
 impl ArchivalRequest {
-    /// Reads the states and URIs of histories and of lists.
+    /// Parses the API's archival state and URI, for history and for visibility.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for an unknown state.
@@ -152,31 +155,31 @@ impl ArchivalRequest {
         })
     }
 
-    /// True if it enables one of the two states.
+    /// True if the request enables history archival or visibility archival.
     #[must_use]
     pub fn switches_on(&self) -> bool {
         self.keeps_histories == Some(true) || self.keeps_lists == Some(true)
     }
 
-    /// The URIs that it names.
+    /// The request's archival URIs that are not empty.
     pub fn uris(&self) -> impl Iterator<Item = &str> {
         [self.history_uri.as_str(), &self.visibility_uri].into_iter().filter(|uri| !uri.is_empty())
     }
 }
 
-/// Folders that have an archive, or a copy of one.
+/// The storage location of an archive, or of a copy of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveLocation {
     pub history_uri: String,
     pub visibility_uri: String,
-    /// The newest root there, or 0.
+    /// Number of the newest root object at this location; 0 if there is none.
     pub root: u64,
 }
 
 /// A change of an archive.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveChange {
-    /// Registers a namespace with an archive, up to so many namespaces.
+    /// Registers a namespace with archival settings. The number is the maximum number of namespaces.
     Register(
         #[serde(with = "wire::message")] Box<api::RegisterNamespaceRequest>,
         u64,
@@ -185,43 +188,47 @@ pub enum ArchiveChange {
     /// Updates a namespace and its archive.
     Update(#[serde(with = "wire::message")] Box<api::UpdateNamespaceRequest>, ArchivalRequest),
     SetRetention(Option<Duration>),
-    /// Asks this cluster's writer to continue the archive, even if another cluster writes it or the store has lost it.
+    /// Asks this cluster to become the archive's writer, even if another cluster writes it or the storage has lost it.
     TakeOver,
-    /// The writer has written a root.
+    /// Records that the writer has written its first root object.
     Begun,
-    /// The runs that had closed before this generation are marked.
+    /// Records that all runs which closed before this generation have been marked for archiving.
     Marked(u32),
     SetProblem(String),
-    /// The namespace is removed, and the writer is done with its archive.
+    /// Drops the archive's record, after its namespace is purged and the writer has finished with it.
     Forget,
-    /// The archive of a deleted namespace has only its roots left. A store without them has lost nothing.
+    /// Records that only root objects remain of a deleted namespace's archive. Their absence then no longer counts as a
+    /// loss.
     Emptied,
-    /// Leaves the archive of a deleted namespace in its store, or what is left of it.
+    /// Stops writing or deleting the archive of a deleted namespace. Its remaining objects stay in the storage.
     Abandon,
-    /// The writer has committed the root with this number.
+    /// Records that the writer has committed the root object with this number.
     Committed(u64),
-    /// The writer has tried the take-over of a generation: its first root, or why it failed.
+    /// Records the outcome of the takeover requested in this generation: the number of its first root object, or why it
+    /// failed.
     TakeOverEnded(u32, Result<u64, String>),
-    /// Like `Committed`, unless this generation is over: the root may then be in a store that the archive has left.
+    /// Like `Committed`, with the generation first. Fails if that generation is over, because the archive may have
+    /// moved away from the storage that has the root.
     CommittedIn(u32, u64),
-    /// Sets the problem of a store that has lost runs. Retention then keeps those that the shards still have.
+    /// Records that the storage has lost runs, with this error text. Retention then keeps the runs that the shards
+    /// still have.
     Lost(String),
     Order(ArchiveOrder),
     OrderDone(Uuid),
-    /// Continues in a copy, unless that lacks a promised root.
+    /// Moves the archive to a copy at this location. Fails if the copy lacks the newest committed root object.
     Move(ArchiveLocation),
-    /// Requests a take-over of the archive in these folders.
+    /// Attaches the existing archive at a location to the namespace, and requests its takeover.
     Attach {
         place: ArchiveLocation,
-        /// The retention of a namespace that had no archive.
+        /// The archive's retention, used only if the namespace had no archive before.
         retention: Option<Duration>,
-        /// Deleted namespaces that had these folders. They abandon them.
+        /// Deleted namespaces whose archives were at this location. Those archives are abandoned.
         former: Vec<NamespaceId>,
     },
 }
 
 impl ArchiveChange {
-    /// The first protocol that has the change.
+    /// The first protocol version that supports this change.
     pub(crate) fn protocol(&self) -> u8 {
         match self {
             Self::CommittedIn(..)
@@ -242,13 +249,14 @@ fn row(namespace: NamespaceId) -> Vec<u8> {
 }
 
 impl Snapshot {
-    /// True if a namespace is deleted for good, so that its archive must go.
+    /// True if a namespace is permanently deleted, so that its archive must be deleted too.
     #[must_use]
     pub fn is_archive_removed(&self, id: NamespaceId) -> bool {
         !self.mode_of(id).rules().exists
     }
 
-    /// The archive after a request. None if there is still none.
+    /// Returns a namespace's archive with the request's settings applied. `None` if it has no archive and the request
+    /// enables none.
     fn archive_after(
         &self,
         namespace: NamespaceId,
@@ -308,8 +316,9 @@ impl Meta {
     /// Changes the archive of a namespace.
     ///
     /// # Errors
-    /// Those of [`Meta::register`] and [`Meta::update`]. `INVALID_ARGUMENT` for another URI, or a retention below one
-    /// day. `FAILED_PRECONDITION` if the namespace has no archive, or must be deleted and is not.
+    /// Those of [`Meta::register`] and [`Meta::update`]. `INVALID_ARGUMENT` if a URI differs from the existing one, or
+    /// for a retention below one day. `FAILED_PRECONDITION` if the namespace has no archive, or if the change is only
+    /// for deleted namespaces.
     pub fn change_archive(&mut self, id: NamespaceId, change: &ArchiveChange) -> Result<Batch> {
         let known = |meta: &Meta| {
             let none = || Error::FailedPrecondition("the namespace has no archive".into());
@@ -452,7 +461,8 @@ impl Meta {
         Ok(archive.map(|archive| NamespaceArchive { take_over, ..archive.at(location) }))
     }
 
-    /// Makes a standby that becomes the primary the writer of the archives that its primary wrote.
+    /// Makes this cluster the writer of all archives that `primary` wrote. A standby calls it when it becomes the
+    /// primary.
     pub(crate) fn inherit_archives(&mut self, primary: Uuid, batch: &mut Batch) {
         let writer = self.snapshot.cluster_id;
         for archive in self.snapshot.archives.clone().values().filter(|a| a.writer == primary) {

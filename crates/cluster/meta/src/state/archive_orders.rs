@@ -9,9 +9,10 @@ use uuid::Uuid;
 
 use super::{Meta, VERSION, namespace_row};
 
-/// The byte after the key of the namespace's row. Since [`everspan_types::wire::ERASURES`].
+/// The byte appended to a namespace's row key to form the key of its archive orders. Since
+/// [`everspan_types::wire::ERASURES`].
 pub(crate) const ARCHIVE_ORDERS: u8 = b'o';
-/// Most orders that wait in one namespace.
+/// Maximum number of pending archive orders of one namespace.
 const ORDERS_MAX: usize = 4;
 
 /// A request to the writer of an archive. It may be carried out twice.
@@ -19,7 +20,7 @@ const ORDERS_MAX: usize = 4;
 pub struct ArchiveOrder {
     pub id: Uuid,
     pub kind: ArchiveOrderKind,
-    /// Each run with its workflow ID.
+    /// The workflow ID and run ID of each affected run.
     pub runs: Vec<(String, RunId)>,
 }
 
@@ -28,7 +29,8 @@ pub struct ArchiveOrder {
 pub enum ArchiveOrderKind {
     Erase,
     Undelete,
-    /// Has no runs. Drops the damaged parts of a day, counted from 1970, if that loses at most so many rows and histories.
+    /// Drops the damaged parts of one day of the archive, if that loses at most `losses_max` rows and histories. `day`
+    /// counts from 1970. Such an order lists no runs.
     GiveUp {
         day: i32,
         losses_max: u64,
@@ -40,7 +42,8 @@ impl Meta {
         self.snapshot.archive_orders.insert(id, Arc::new(orders));
     }
 
-    /// Edits the orders of a namespace. It refuses too many.
+    /// Edits the pending archive orders of a namespace. Fails with `UNAVAILABLE` if more than [`ORDERS_MAX`] would be
+    /// pending.
     pub(super) fn edit_archive_orders(
         &mut self,
         id: NamespaceId,

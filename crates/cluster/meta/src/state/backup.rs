@@ -24,13 +24,13 @@ const OWN: &[u8] = b"acdfgjmpekrsw";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     pub backup: Uuid,
-    /// True if all shards have their rows.
+    /// True once the data of all shards is restored.
     pub is_done: bool,
 }
 
-/// The meta group's rows for a backup. `older` is from before the shards were cut, `newer` from after it. The
-/// progress of batch operations comes from `older`. The backup lacks their later work, so they repeat it
-/// after a restore.
+/// Combines two reads of the metadata into the rows for a backup. `older` was read before the shards were cut, and
+/// `newer` afterwards. The progress of batch operations comes from `older`: the backup lacks their later work, so they
+/// repeat it after a restore.
 #[must_use]
 pub fn rows_as_of_a_cut(
     older: Vec<(Bytes, Bytes)>,
@@ -49,7 +49,7 @@ pub fn rows_as_of_a_cut(
     rows.into_iter().collect()
 }
 
-/// The job's name in the key of a row that says how far a batch operation is.
+/// Extracts the batch operation's name from the key of one of its progress rows. `None` for other rows.
 fn job_of_progress(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[PROGRESS])
         .or_else(|| key.strip_prefix(super::batch_failures::FAILURES))
@@ -61,7 +61,7 @@ pub(crate) fn is_backed_up(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| !OWN.contains(kind)) && key != super::claim::CLAIMS
 }
 
-/// The state that a backup's rows describe.
+/// Loads the metadata from a backup's rows. Fails if any of them is a row that backups exclude.
 pub(super) fn load_backed_up(rows: &[(Bytes, Bytes)]) -> Result<Meta> {
     let bad = |what: String| Error::invalid(format!("records of a backup: {what}"));
     if !rows.iter().all(|(key, _)| is_backed_up(key)) {
@@ -71,7 +71,8 @@ pub(super) fn load_backed_up(rows: &[(Bytes, Bytes)]) -> Result<Meta> {
 }
 
 impl Snapshot {
-    /// True if a backup's rows have one of this cluster's namespaces. One cluster then descends from the other.
+    /// True if a backup's rows contain one of this cluster's namespace IDs. That shows that one cluster descends from
+    /// the other.
     #[must_use]
     pub fn shares_a_namespace(&self, rows: &Batch) -> bool {
         let keys: std::collections::BTreeSet<&[u8]> =
@@ -79,7 +80,7 @@ impl Snapshot {
         self.by_id.keys().any(|id| keys.contains(&namespace_row(*id)[..]))
     }
 
-    /// Takes from `own` what stays out of backups.
+    /// Replaces the fields that backups exclude, such as the cluster's ID and its nodes, with those of `own`.
     pub(super) fn with_own_rows_of(self, own: Snapshot) -> Snapshot {
         Snapshot {
             protocol: own.protocol,
@@ -106,7 +107,7 @@ impl Snapshot {
 }
 
 impl Meta {
-    /// Adds those of these shards that are new.
+    /// Records added shards with their initial nodes. Skips shards that are already recorded.
     pub(super) fn put_added(&mut self, added: BTreeMap<ShardId, Vec<u64>>, batch: &mut Batch) {
         for (shard, nodes) in added {
             if let Entry::Vacant(new) = self.snapshot.added.entry(shard) {
@@ -116,7 +117,8 @@ impl Meta {
         }
     }
 
-    /// Records a new cut. The index of its entry is the number with which to cut the shards.
+    /// Records a new cut, the consistent point across all shards at which a backup is taken. The log index of this
+    /// change is the cut's number.
     pub fn cut(&mut self) -> Batch {
         self.snapshot.cuts += 1;
         let mut batch = Batch::default();
@@ -130,8 +132,8 @@ impl Meta {
         batch.put(&b"r"[..], encode(VERSION, &restore));
     }
 
-    /// Starts to restore the shards from a backup. `added` lists the shards that the other cluster added after
-    /// its founding, and the nodes where they start here.
+    /// Starts to restore the shards from a backup. `added` lists the shards that the backed-up cluster added after its
+    /// creation, and the nodes where they start here.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if this cluster was changed before, or is restored from another backup.
@@ -172,8 +174,8 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Ends a restore, after the shards have their rows. `rows` are the meta group's rows of the backup, in
-    /// order. They replace rows with the same names here.
+    /// Ends a restore, after the shards have their data. `rows` are the backup's metadata rows, in key order. They
+    /// replace this cluster's namespaces and other records with the same names.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if no restore was started, `INVALID_ARGUMENT` if the rows are invalid.

@@ -22,11 +22,11 @@ use uuid::Uuid;
 use super::{Meta, VERSION};
 use crate::shared_map::SharedMap;
 
-/// Most jobs in all namespaces, including ended ones.
+/// Maximum number of batch jobs in all namespaces together, including ended ones.
 const JOBS_MAX: usize = 10_000;
 /// Most ended jobs kept in a namespace. The oldest are removed first.
 const ENDED_MAX: usize = 100;
-/// Most bytes of orders kept for the ended jobs of a namespace.
+/// Maximum bytes of start requests kept for the ended batch jobs of a namespace.
 const ENDED_BYTES_MAX: usize = 8 << 20;
 
 /// Identifies a job.
@@ -60,7 +60,7 @@ pub enum BatchState {
     Failed,
 }
 
-/// Where the job finds its next executions.
+/// Where a batch job continues its search for executions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BatchCursor {
     /// The search has not started.
@@ -96,18 +96,18 @@ pub struct BatchFailure {
 /// The progress of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchProgress {
-    /// Counts the updates. A node with an older count stops running the job.
+    /// Number of progress updates so far. A node whose update has an older number must stop running the job.
     pub version: u64,
     pub state: BatchState,
     /// When the job ended.
     pub close_time: Option<Time>,
-    /// All executions: an estimate at first, the exact number at the end.
+    /// Number of executions that the job applies to: an estimate at first, and exact at the end.
     pub total: u64,
     /// Executions that succeeded.
     pub done: u64,
     /// Executions that failed permanently.
     pub failed: u64,
-    /// Executions in flight, or next in line.
+    /// Executions that are being processed, or are next.
     pub pending: Vec<BatchTarget>,
     /// Where to find further executions.
     pub next: BatchCursor,
@@ -120,9 +120,9 @@ pub struct BatchJob {
     pub progress: Arc<BatchProgress>,
     /// The authenticated caller that started the job. It has a row of its own.
     pub creator: Option<Arc<Principal>>,
-    /// Its first failures.
+    /// The first executions for which the job failed, with the reasons.
     pub failures: Arc<[BatchFailure]>,
-    /// See [`Self::seen_workflows`]. By the number of their row.
+    /// Fingerprints of the workflows that the job has found, by page number. See [`Self::seen_workflows`].
     pub(super) seen: SharedMap<u32, Vec<u64>>,
 }
 
@@ -143,10 +143,10 @@ impl BatchJob {
     }
 }
 
-/// First byte of the keys of orders, and of progress.
+/// First byte of the row keys of batch jobs' start requests, and of their progress.
 pub(crate) const ORDER: u8 = b'o';
 pub(crate) const PROGRESS: u8 = b't';
-/// First bytes of the keys of creators. Since [`wire::PRINCIPALS`].
+/// Prefix of the keys of the rows that name batch jobs' creators. Since [`wire::PRINCIPALS`].
 pub(crate) const CREATOR: &[u8] = b"zb";
 
 fn creator_row(name: &BatchName) -> Vec<u8> {
@@ -158,14 +158,14 @@ fn row(kind: u8, name: &BatchName) -> Vec<u8> {
 }
 
 impl Meta {
-    /// Loads the row of an order.
+    /// Loads the row with a batch job's start request.
     pub(crate) fn load_batch_order(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
         let (name, order): (BatchName, BatchOrder) = decode(VERSION, value)?;
         self.snapshot.batches.insert(name, BatchJob::new(order));
         Ok(())
     }
 
-    /// Loads the row of a job's progress. The row of its order comes first.
+    /// Loads the row with a job's progress. The row with its start request must be loaded first.
     pub(crate) fn load_batch_progress(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
         let (name, progress): (BatchName, BatchProgress) = decode(VERSION, value)?;
         if let Some(job) = self.snapshot.batches.get_mut(&name) {
@@ -174,7 +174,7 @@ impl Meta {
         Ok(())
     }
 
-    /// Loads the row of a job's creator. The row of its order comes first.
+    /// Loads the row with a job's creator. The row with its start request must be loaded first.
     pub(crate) fn load_batch_creator(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
         let (name, creator): (BatchName, Principal) = decode(VERSION, value)?;
         self.set_batch_creator(&name, creator);

@@ -1,4 +1,4 @@
-//! Why a batch job failed for its first executions. Since [`everspan_types::wire::REQUEST_INDEX`].
+//! Stores the first failures of each batch job, with their reasons. Since [`everspan_types::wire::REQUEST_INDEX`].
 
 use everspan_storage::Batch;
 use everspan_types::{EnvelopeError, Result, decode, encode};
@@ -17,7 +17,7 @@ fn row(name: &BatchName) -> Vec<u8> {
 }
 
 impl Meta {
-    /// Loads a row. That of the job's order comes first.
+    /// Loads the row with a job's failures. The row with its start request must be loaded first.
     pub(super) fn load_batch_failures(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
         let (name, failures): (BatchName, Vec<BatchFailure>) = decode(VERSION, value)?;
         if let Some(job) = self.snapshot.batches.get_mut(&name) {

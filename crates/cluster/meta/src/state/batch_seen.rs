@@ -1,5 +1,6 @@
-//! The workflows that a running batch job has found, so that the next leader does not count them again. Each page of
-//! its list gives a row, in the same change as the job's progress. Since [`everspan_types::wire::REQUEST_INDEX`].
+//! Stores the workflows that a running batch job has found, so that the next leader does not count them again. Each
+//! page of the job's search results is stored as one row, in the same change as the job's progress. Since
+//! [`everspan_types::wire::REQUEST_INDEX`].
 
 use everspan_proto::workflowservice::start_batch_operation_request::Operation;
 use everspan_storage::Batch;
@@ -13,21 +14,22 @@ use super::{
 
 /// First bytes of the keys. The page's number and the job's name follow.
 pub(super) const SEEN: &[u8] = b"zw";
-/// Most rows of a job, at up to 100 workflows and 1 kB each.
+/// Maximum number of stored pages per job. Each has up to 100 workflows, and takes up to 1 kB.
 const PAGES_MAX: usize = 1_000;
 
 fn row(name: &BatchName, page: u32) -> Vec<u8> {
     [SEEN, &page.to_be_bytes(), name.namespace.0.as_bytes(), name.job_id.as_bytes()].concat()
 }
 
-/// The job's name in a key. None for other rows.
+/// Extracts the job's name from the key of one of these rows. `None` for other rows.
 pub(super) fn job_in(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(SEEN)?.get(size_of::<u32>()..)
 }
 
 impl BatchOrder {
-    /// True if the operation is for a workflow, whichever run it is in. A job that began before protocol 14 must keep
-    /// its request IDs to its end. Only later jobs have IDs of version 7.
+    /// True if the operation applies to a workflow ID, whichever of its runs is current. It is false for a job that
+    /// began before protocol 14, which must keep its request IDs until it ends. Only later jobs have a UUID of version
+    /// 7.
     #[must_use]
     pub fn follows_chains(&self) -> bool {
         self.id.get_version_num() == 7
@@ -42,7 +44,8 @@ impl BatchOrder {
             )
     }
 
-    /// A short name for a workflow ID within this job. Stored: never changes.
+    /// A 64-bit hash of the target's workflow ID, specific to this job. It is stored, so the algorithm must never
+    /// change.
     #[must_use]
     pub fn fingerprint(&self, target: &BatchTarget) -> u64 {
         let (high, low) = Uuid::new_v5(&self.id, target.workflow_id.as_bytes()).as_u64_pair();
@@ -51,13 +54,13 @@ impl BatchOrder {
 }
 
 impl BatchJob {
-    /// How many more pages of its list it may remember.
+    /// How many more pages of search results the job may store.
     #[must_use]
     pub fn seen_pages_left(&self) -> usize {
         PAGES_MAX.saturating_sub(self.seen.len())
     }
 
-    /// The fingerprints of the workflows that it has found.
+    /// The fingerprints of the workflows that the job has found so far, including the pending ones.
     pub fn seen_workflows(&self) -> impl Iterator<Item = u64> {
         let pending = self.progress.pending.iter().map(|target| self.order.fingerprint(target));
         self.seen.values().flatten().copied().chain(pending)
@@ -65,7 +68,7 @@ impl BatchJob {
 }
 
 impl Meta {
-    /// Loads a row. That of the job's order comes first.
+    /// Loads one stored page of a job's found workflows. The row with its start request must be loaded first.
     pub(super) fn load_batch_seen(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
         let (name, page, seen): (BatchName, u32, Vec<u64>) = decode(VERSION, value)?;
         if let Some(job) = self.snapshot.batches.get_mut(&name) {
@@ -74,7 +77,7 @@ impl Meta {
         Ok(())
     }
 
-    /// Records those of `pending` that the job's stored progress lacks.
+    /// Stores a new page with those workflows in `pending` that are not in the job's stored progress yet.
     pub(super) fn add_batch_seen(
         &mut self,
         name: &BatchName,

@@ -1,5 +1,6 @@
-//! The cluster's ownership claims on its backup and archive storage. A heartbeat is announced here before a store gets
-//! it, so a copy of the data directories finds heartbeats that it never announced.
+//! The cluster's ownership claims on its backup and archive storage. Each heartbeat is recorded here before it is
+//! written to the storage. So a clone of the data directories finds heartbeats there that it never recorded, and
+//! detects the original.
 
 use std::collections::BTreeMap;
 
@@ -13,66 +14,69 @@ use super::{Meta, Snapshot, VERSION, role::ClusterRole};
 /// The key of the row. Since `wire::STORE_OWNERS`.
 pub(crate) const CLAIMS: &[u8] = b"zo";
 
-/// One of the stores in the settings.
+/// Identifies a configured storage location: that of the backup, or one of archives.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StoreName {
     Backup,
-    /// The store of archives with this URL.
+    /// The archive storage at this URL.
     Archives(String),
 }
 
-/// Identifies a heartbeat.
+/// Identifies a heartbeat that the cluster writes to backup or archive storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeatId {
     pub number: u64,
     pub token: Uuid,
 }
 
-/// Why a cluster must not act as the owner of a store.
+/// Why a cluster must not act as the owner of a backup or archive store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlockCause {
-    /// A standby may have taken over. This ends when the store shows that none has.
+    /// A standby may have taken over. The block ends when the backup storage shows that none has.
     Unconfirmed,
-    /// A cluster with the same ID has gone on from the same data.
+    /// Another cluster with the same ID has continued from a copy of the same data.
     Copy,
-    /// A cluster with another ID does this one's work.
+    /// A cluster with another ID owns the store, and does this cluster's work.
     OtherOwner,
-    /// This cluster is empty, and the store has the backup of another. A restore ends this.
+    /// This cluster is empty, and the store has another cluster's backup. A restore ends the block.
     Unused,
-    /// After `everspan recover`, the store and its standbys may have more than this cluster.
+    /// After `everspan recover`, the backup and its standbys may have newer data than this cluster.
     Recovered,
 }
 
-/// Keeps a cluster from writing a store. That of the backup's store also stops all changes.
+/// Prevents a cluster from writing to a backup or archive store. A block on the backup store also makes the cluster
+/// reject all writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreBlock {
     pub cause: BlockCause,
-    /// For operators, with what to do.
+    /// An explanation for operators, including what to do.
     pub reason: String,
 }
 
-/// What the cluster knows of its place in one store.
+/// The state of the cluster's ownership of one backup or archive store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreClaim {
     pub url: String,
-    /// The store's server; empty for a cloud's own, and for a directory.
+    /// The storage server's endpoint. Empty for a cloud provider's default endpoint, and for a directory.
     pub endpoint: String,
-    /// The last heartbeat that the store has taken, and the next. None before the first.
+    /// The last heartbeat that the store has accepted, and the next one to write. `None` before the first.
     pub beats: Option<(BeatId, BeatId)>,
-    /// True once the store has had this cluster's backup. If it is empty then, it may not be mounted.
+    /// True once the store has held this cluster's backup. If the store is empty after that, it may just not be
+    /// mounted.
     pub has_backup: bool,
     pub has_standby: bool,
-    /// True from an operator's order to serve without the store, until the backup works.
+    /// True if an operator has forced the cluster to serve without the store. It lasts until the backup works again.
     pub is_forced: bool,
-    /// When the cluster stops taking changes, unless the store confirms it again.
+    /// When the cluster stops accepting writes, unless it confirms its ownership of the store again before then.
     pub lease_end: Option<Time>,
     pub block: Option<StoreBlock>,
-    /// The time in the manifest of a standby's latest take-over. A copy of the standby announces another.
+    /// The timestamp in the manifest of a standby's latest takeover. A clone of the standby would record a different
+    /// one.
     pub take_over_at: Option<Time>,
 }
 
 impl StoreClaim {
-    /// True from a recovery until an operator chooses this cluster.
+    /// True if `everspan recover` has blocked the cluster, and no operator has chosen it as the primary yet.
     #[must_use]
     pub fn is_recovered(&self) -> bool {
         self.block.as_ref().is_some_and(|block| block.cause == BlockCause::Recovered)
@@ -87,16 +91,16 @@ impl StoreClaim {
     }
 }
 
-/// The stored row.
+/// The cluster's claims on all stores, as they are stored in one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoreClaims {
     by_store: BTreeMap<StoreName, StoreClaim>,
-    /// How often a block of the backup's store has begun or ended.
+    /// How many times a block on the backup store has begun or ended.
     pub(super) block_changes: u64,
 }
 
 impl StoreClaims {
-    /// True if the two differ, and only by a heartbeat and its lease.
+    /// True if these claims differ from `earlier`, but only in their heartbeats and the ends of their leases.
     pub(crate) fn is_a_beat_after(&self, earlier: &Self) -> bool {
         let without_beats = |all: &Self| {
             let mut all = all.clone();
@@ -110,24 +114,24 @@ impl StoreClaims {
 }
 
 impl Snapshot {
-    /// The claim to a store.
+    /// The cluster's ownership claim on a backup or archive store.
     #[must_use]
     pub fn claim(&self, store: &StoreName) -> Option<&StoreClaim> {
         self.claims.by_store.get(store)
     }
 
-    /// See [`StoreClaim::take_over_at`].
+    /// The timestamp of this cluster's latest takeover as a standby: see [`StoreClaim::take_over_at`].
     #[must_use]
     pub fn take_over_at(&self) -> Option<Time> {
         self.claim(&StoreName::Backup)?.take_over_at
     }
 
-    /// All claims.
+    /// The cluster's ownership claims on all backup and archive stores.
     pub fn claims(&self) -> impl Iterator<Item = (&StoreName, &StoreClaim)> {
         self.claims.by_store.iter()
     }
 
-    /// The block of the backup's store.
+    /// The block on the backup store, if there is one. It makes the cluster reject writes.
     #[must_use]
     pub fn block(&self) -> Option<&StoreBlock> {
         self.claim(&StoreName::Backup)?.block.as_ref()
@@ -135,11 +139,11 @@ impl Snapshot {
 }
 
 impl Meta {
-    /// Replaces the claim to a store. The call is idempotent.
+    /// Replaces the cluster's ownership claim on a backup or archive store. The call is idempotent.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the claim differs from `before`, or if it would block a cluster that is no primary.
-    /// Also if it announces a take-over while another may be on its way.
+    /// Also if it records a new takeover while an earlier one may already have been written.
     pub fn set_claim(
         &mut self,
         store: StoreName,
@@ -187,7 +191,7 @@ impl Meta {
         batch.put(CLAIMS, encode(VERSION, &self.snapshot.claims));
     }
 
-    /// Adapts the claim to the backup's store after a change of the role, or a restore.
+    /// Updates the claim on the backup store after a role change or a restore.
     pub(super) fn adapt_claim(&mut self, batch: &mut Batch) {
         let Some(known) = self.snapshot.claim(&StoreName::Backup) else { return };
         let mut claim = known.clone();

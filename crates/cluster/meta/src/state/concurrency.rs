@@ -24,13 +24,14 @@ use crate::{namespace::Namespace, queue_config::QueueName};
 
 /// Most concurrency limits of a namespace. Each new task is compared with all of them.
 pub const CONCURRENCY_LIMITS_MAX: usize = 100;
-/// Most overrides of a namespace's concurrency limits together. Every node has them in memory.
+/// Maximum number of per-key overrides in all concurrency limits of a namespace. Every node keeps them in memory.
 pub const CONCURRENCY_OVERRIDES_MAX: usize = 2_000;
-/// Most permits of a gate: the API's field has 31 bits.
+/// Maximum number of permits of a limit or a key, because the API's field has 31 bits.
 const PERMITS_MAX: u32 = i32::MAX.unsigned_abs();
 /// Longest reason, identity, and name of a task queue or a type, in bytes.
 const TEXT_MAX: usize = 1_000;
-/// More numbers than a namespace can have used in the changes that a recovery of the meta group loses.
+/// An upper bound on how many limit numbers a namespace can have allocated in changes that a recovery of the metadata
+/// Raft group loses.
 const LOST_NUMBERS_MAX: u64 = 1_000;
 /// Start of the keys of rows with a namespace's counters.
 pub(crate) const COUNTERS: &[u8] = b"zc";
@@ -41,14 +42,14 @@ const RATE_VERSION: u8 = 2;
 /// Version of the row of a limit that has several rates, or rates for single keys.
 const SEVERAL_RATES_VERSION: u8 = 3;
 
-/// What a user does to the concurrency limit of a scope. Repeating it changes no limit.
+/// A user's operation on the concurrency limit of a scope. It is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConcurrencyAction {
     /// Creates or changes the limit. Absent fields keep their values.
     Set {
-        /// The permits of each gate without an override. A new limit by key that lacks them is unlimited.
+        /// The number of permits, for each key without an override. If absent, a new per-key limit is unlimited.
         places: Option<PermitCount>,
-        /// Keys with their new permits. None removes the override.
+        /// Per-key overrides of the number of permits. `None` removes the key's override.
         overrides: Vec<(String, Option<PermitCount>)>,
     },
     /// Removes the limit, if there is one.
@@ -69,16 +70,16 @@ pub enum ConcurrencyAction {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitSettings {
     pub places: Option<PermitCount>,
-    /// Keys with their new permits. None removes the override.
+    /// Per-key overrides of the number of permits. `None` removes the key's override.
     pub overrides: Vec<(String, Option<PermitCount>)>,
     /// Replaces all rates.
     pub rates: Option<StartRates>,
-    /// Keys with their new rates. None removes the override.
+    /// Per-key overrides of the rates. `None` removes the key's override.
     pub rate_overrides: Vec<(String, Option<StartRates>)>,
     pub keeps_newest: Option<bool>,
 }
 
-/// The oldest action that has all of the settings.
+/// Chooses the action of the oldest protocol that can express all of the settings.
 impl From<LimitSettings> for ConcurrencyAction {
     fn from(new: LimitSettings) -> Self {
         if !new.rate_overrides.is_empty() || new.rates.as_ref().is_some_and(|all| all.len() > 1) {
@@ -90,7 +91,7 @@ impl From<LimitSettings> for ConcurrencyAction {
 }
 
 impl ConcurrencyAction {
-    /// None for a removal.
+    /// The settings that this action changes. `None` for [`Self::Remove`].
     #[must_use]
     pub fn into_settings(self) -> Option<LimitSettings> {
         let unchanged = LimitSettings::default();
@@ -107,13 +108,13 @@ impl ConcurrencyAction {
         }
     }
 
-    /// Sets the permits of each gate without an override.
+    /// An action that sets only the number of permits, for each key without an override.
     #[must_use]
     pub fn set(permits: PermitCount) -> Self {
         Self::Set { places: Some(permits), overrides: Vec::new() }
     }
 
-    /// Sets the given fields, with the oldest action that has them all.
+    /// An action that sets the given fields, in the form of the oldest protocol that can express them.
     #[must_use]
     pub fn of(
         places: Option<PermitCount>,
@@ -146,7 +147,7 @@ impl ConcurrencyChange {
     }
 }
 
-/// The change of a concurrency limit that an update of a task queue's configuration has, if any.
+/// Extracts the change of the concurrency limit from an update of a task queue's configuration, if it has one.
 pub(super) fn change_of_queue(
     snapshot: &Snapshot,
     time: Time,
@@ -212,8 +213,8 @@ fn decode_limit(value: &[u8]) -> Result<(NamespaceId, ConcurrencyLimit), Envelop
     Ok((namespace, ConcurrencyLimit { rates, rate_overrides, keeps_newest, ..limit }))
 }
 
-/// Sets the limits among a backup's `rows` to count again, unless they were active in `older`, which is from before
-/// the shards were cut. The shards in the backup may not have counted for them.
+/// Sets the limits in a backup's `rows` back to the counting state, unless they were already active in `older`, the
+/// rows from before the shards were cut. The backed-up shards may not have counted their running work for those limits.
 pub(super) fn recount_newer(older: &[(Bytes, Bytes)], rows: &mut BTreeMap<Bytes, Bytes>) {
     let read = |value: &[u8]| decode_limit(value).ok();
     let older: BTreeMap<&Bytes, &Bytes> =
@@ -230,7 +231,7 @@ pub(super) fn recount_newer(older: &[(Bytes, Bytes)], rows: &mut BTreeMap<Bytes,
 }
 
 impl Snapshot {
-    /// What this state says of a namespace's concurrency limits.
+    /// The concurrency limits of a namespace, or whether it has none or is unknown in this snapshot.
     #[must_use]
     pub fn known_limits(&self, namespace: NamespaceId) -> KnownLimits {
         if let Some(limits) = self.concurrency.get(&namespace) {
@@ -283,7 +284,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Refuses to remove a search attribute whose values are the keys of a limit.
+    /// Fails if a concurrency limit uses this search attribute as its key, so that the attribute must not be removed.
     pub(crate) fn check_unused_by_limits(&self, namespace: NamespaceId, name: &str) -> Result<()> {
         let mut limits = self.concurrency_limits_of(namespace);
         match limits.find(|limit| limit.scope.attribute() == Some(name)) {
@@ -320,7 +321,7 @@ impl Meta {
         Ok(())
     }
 
-    /// Stores or removes the limit with this number, as the namespace's next revision.
+    /// Stores the limit with this number, or removes it if `limit` is `None`. Increments the namespace's revision.
     fn put_concurrency_limit(
         &mut self,
         namespace: NamespaceId,
@@ -345,7 +346,8 @@ impl Meta {
         batch
     }
 
-    /// Creates, changes or removes a concurrency limit. A new one begins to count.
+    /// Creates, changes or removes a concurrency limit. A new limit starts in the counting state, in which shards count
+    /// the work that is already running.
     ///
     /// # Errors
     /// `NOT_FOUND` for the namespace, `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` over [`CONCURRENCY_LIMITS_MAX`]
@@ -438,8 +440,8 @@ impl Meta {
         Ok(ConcurrencyLimit::new(last + 1, scope.clone(), PermitCount::Unlimited))
     }
 
-    /// Records that all shards have counted for a limit, so its gates may grant permits. Does nothing if the limit is
-    /// active or gone.
+    /// Records that all shards have counted their running work for a limit, so it may grant permits. Does nothing if
+    /// the limit is already active, or was removed.
     pub fn activate_concurrency_limit(&mut self, namespace: NamespaceId, number: u64) -> Batch {
         let limit =
             self.snapshot.concurrency.get(&namespace).and_then(|all| all.limits.get(&number));
@@ -450,9 +452,9 @@ impl Meta {
         self.put_concurrency_limit(namespace, number, Some(active))
     }
 
-    /// Gives each limit a new number after shards have lost changes. So all runs claim or request their permits again,
-    /// at new gates. `recovered_at` is set if the meta group has lost changes too: shards may then know later numbers
-    /// and revisions, in any namespace.
+    /// Gives each limit a new number after shards have lost changes, so that all runs claim or request their permits
+    /// again, at new gates. `recovered_at` is set if the metadata Raft group has lost changes too: shards may then know
+    /// higher limit numbers and revisions, in any namespace.
     pub fn recount_concurrency(&mut self, recovered_at: Option<Time>) -> Batch {
         let mut batch = Batch::default();
         let namespaces: Vec<NamespaceId> = match recovered_at {
@@ -493,7 +495,7 @@ impl Meta {
     }
 }
 
-/// Refuses the overrides that no value of an Int attribute can match.
+/// Refuses overrides whose keys are not integers, if the limit is keyed by a search attribute of type Int.
 fn check_int_keys<T>(
     namespace: &Namespace,
     scope: &ConcurrencyScope,

@@ -1,4 +1,4 @@
-//! The sets of nodes within which shards have their replicas.
+//! Copysets: the disjoint sets of nodes among which shards are placed. All replicas of a shard belong in one set.
 
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, encode};
@@ -8,11 +8,11 @@ use super::{Meta, Snapshot, VERSION, members::MemberState};
 /// The key of the row. Since `wire::SHARD_SIZES`.
 pub(crate) const COPYSETS: u8 = b'f';
 
-/// Sets of nodes without a common node. Empty if all nodes form one set.
+/// Disjoint sets of nodes. All replicas of a shard belong in one set. Empty if all nodes form one set.
 pub type Copysets = Vec<Vec<u64>>;
 
 impl Snapshot {
-    /// The position of a node's copyset. `None` for a node that is drained or lost.
+    /// The index of a node's copyset. `None` for a node that is drained or lost.
     #[must_use]
     pub fn copyset_of(&self, node: u64) -> Option<usize> {
         if !self.copysets.is_empty() {
@@ -24,7 +24,7 @@ impl Snapshot {
 }
 
 impl Meta {
-    /// Divides the nodes into other copysets.
+    /// Regroups the nodes into the copysets `after`.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the current ones differ from `before`.

@@ -84,9 +84,9 @@ pub struct DeploymentHead {
 pub struct Drainage {
     /// True if the last check found none.
     pub is_drained: bool,
-    /// When that last changed.
+    /// When `is_drained` last changed.
     pub changed: Time,
-    /// When the last check was.
+    /// When the version was last checked for open pinned runs.
     pub checked: Time,
 }
 
@@ -111,7 +111,7 @@ pub struct DeploymentVersion {
     pub current_since: Option<Time>,
     /// Since when the version is ramping, if it is.
     pub ramping_since: Option<Time>,
-    /// Set once the version is no longer current or ramping.
+    /// Whether the version still has open pinned runs. Set once it is no longer current or ramping.
     pub drainage: Option<Drainage>,
     #[serde(with = "wire::message")]
     pub metadata: VersionMetadata,

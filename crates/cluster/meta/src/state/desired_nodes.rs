@@ -1,6 +1,6 @@
-//! The nodes that `everspan cluster set-nodes` named. Its caller may stop all others, so the cluster must not come to
-//! need one of them. Members outside the set are draining or removed. A new node that still asks to join a minute
-//! later was not stopped, and enters the set.
+//! The desired nodes, as `everspan cluster set-nodes` named them. The command's caller may stop all other nodes, so the
+//! cluster must not start to depend on one of those. Members outside the set are draining or removed. If a new node
+//! still asks to join a minute later, it was evidently not stopped, and is added to the set.
 //!
 //! A member outside the set votes only while the set has fewer than three members and the cluster has three or more.
 //! `add-node` and `drain --undo` add their node to the set.
@@ -20,7 +20,7 @@ use super::{
 pub(crate) const DESIRED_NODES: &[u8] = b"gw";
 /// Most nodes that one call may name.
 const NODES_MAX: usize = 10_000;
-/// Time that the caller has to stop the nodes that have yet to join.
+/// How long new nodes outside the set cannot join. The caller of `set-nodes` has this time to stop them.
 const EXCLUSION_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,12 +44,12 @@ impl Snapshot {
 }
 
 impl Meta {
-    /// Drains all but the `desired` nodes, and admits no others. The caller has checked that the cluster can spare the
-    /// others among the `known` ones. It always writes a row.
+    /// Drains all but the `desired` nodes, and lets no others join. `known` lists the nodes that existed when the
+    /// caller checked that the cluster can do without the others. The call always writes a row.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if a further node has joined, a desired one was removed, or no member would stay.
-    /// `INVALID_ARGUMENT` for too many nodes.
+    /// `FAILED_PRECONDITION` if a node that is in neither set has joined, a desired one was removed, or no member would
+    /// stay. `INVALID_ARGUMENT` for too many nodes.
     pub fn set_nodes(
         &mut self,
         desired: BTreeSet<u64>,
@@ -97,7 +97,7 @@ impl Meta {
         }
     }
 
-    /// Adds a node to the desired ones, if there is such a set.
+    /// Adds a node to the desired nodes. Does nothing if [`Meta::set_nodes`] was never called.
     pub fn admit(&mut self, node: u64) -> Batch {
         let mut batch = Batch::default();
         if let Some(desired) = &mut self.snapshot.desired_nodes

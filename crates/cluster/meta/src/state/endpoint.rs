@@ -32,8 +32,8 @@ pub struct EndpointSpec {
     pub name: String,
     #[serde(with = "wire::optional")]
     pub description: Option<Payload>,
-    /// The namespace of the workers. Workers in [`OWN_NAMESPACE`] belong to the server, and call a target
-    /// outside the cluster.
+    /// The namespace of the workers that handle the endpoint. For a target outside the cluster it is [`OWN_NAMESPACE`],
+    /// whose built-in workers forward the calls.
     pub namespace: NamespaceId,
     /// The task queue of the workers. For a target outside the cluster, its URL.
     pub queue: String,

@@ -1,8 +1,8 @@
 //! The cluster's record of erased runs. It has only their run IDs, and outlives their namespaces, which a backup can
 //! bring back.
 //!
-//! Beyond 100,000 IDs, the namespace with the most forgets its oldest. If the archive is unreachable during a restore,
-//! runs whose erasure only it records continue until the promotion.
+//! Beyond 100,000 IDs, the oldest IDs of the namespace with the most are dropped. Their erasure is then recorded only
+//! in the archive. If the archive is unreachable during a restore, such runs continue until the cluster is promoted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,38 +18,41 @@ use super::{Meta, Snapshot, VERSION};
 
 /// The start of the rows' keys. Since [`everspan_types::wire::ERASURES`].
 pub(crate) const ERASURES: &[u8] = b"ze";
-/// A namespace's last page takes more runs until it has so many.
+/// Number of run IDs from which a namespace's last page is full, so that further erasures start a new page.
 const PAGE_RUNS: usize = 1_000;
-/// Most runs in the record. A continuous backup uploads all of it with each change in the meta group.
+/// Maximum number of run IDs in the record. A continuous backup uploads the whole record with each metadata change.
 const RUNS_MAX: usize = 100_000;
-/// A restore searches for no more runs once it has so many. They all go into one change of the meta group.
+/// Number of erased runs at which a restore stops searching for more, because they all go into one metadata change.
 const RESTORED_RUNS_MAX: usize = 1_000_000;
 
-/// A namespace, and how many of its runs were recorded before the page. So a forgotten page leaves a gap.
+/// Identifies a page of erased runs by its namespace, and by the number of that namespace's runs recorded before it. A
+/// dropped page thus leaves a gap in the numbers.
 pub(crate) type ErasurePageId = (NamespaceId, u64);
 
-/// A change of the record of one namespace.
+/// A change of one namespace's record of erased runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErasureChange {
     Add(Vec<RunId>),
-    /// This cluster's shards have none of the inherited runs any more.
+    /// Records that this cluster has repeated the inherited erasures: its shards no longer have those runs.
     Repeated,
-    /// Another cluster has erased these runs, and a restore may have brought them back. The record keeps all of them
-    /// until [`Self::Repeated`], and then those for which it has room. The archive still has the others.
+    /// Adds runs that another cluster has erased, and that a restore may have brought back. The record keeps all of
+    /// them until [`Self::Repeated`], and afterwards only those that fit. The archive still records the erasure of the
+    /// others.
     Inherit(Vec<RunId>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ErasurePage {
     id: ErasurePageId,
-    /// The cluster that has deleted the runs. Any other has the page from a backup, and perhaps the runs too.
+    /// The ID of the cluster that has deleted the runs. Any other cluster got this page from a backup, and may have got
+    /// the runs too.
     deleted_by: Uuid,
-    /// Sorted.
+    /// The IDs of the erased runs, sorted.
     runs: Vec<RunId>,
 }
 
 impl ErasurePage {
-    /// The number of the next page.
+    /// The number of the next page, which is the count of runs recorded up to the end of this one.
     fn end(&self) -> u64 {
         self.id.1.saturating_add(self.runs.len() as u64)
     }
@@ -59,14 +62,14 @@ fn row((namespace, number): ErasurePageId) -> Vec<u8> {
     [ERASURES, &namespace.0.as_bytes()[..], &number.to_be_bytes()[..]].concat()
 }
 
-/// The union of a cluster's records at several times.
+/// Merges a cluster's records of erased runs from several points in time, so that a restore can repeat later erasures.
 #[derive(Debug, Default)]
 pub struct LaterErasures {
     pages: BTreeMap<ErasurePageId, ErasurePage>,
 }
 
 impl LaterErasures {
-    /// Adds a record. The order does not matter.
+    /// Adds the erased runs of a snapshot. The order of calls does not matter.
     pub fn add(&mut self, known: &Snapshot) {
         for page in known.erasures.values() {
             let all = self.pages.entry(page.id).or_insert_with(|| ErasurePage::clone(page));
@@ -78,13 +81,13 @@ impl LaterErasures {
         }
     }
 
-    /// True if a restore can carry another record.
+    /// True if the merged record is below the size limit for a restore, so that more may be added.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.pages.values().map(|page| page.runs.len()).sum::<usize>() < RESTORED_RUNS_MAX
     }
 
-    /// The meta group's rows with these erasures, in order.
+    /// Returns the metadata `rows` with these erasures added, sorted by key.
     #[must_use]
     pub fn added_to(&self, mut rows: Batch) -> Batch {
         for page in self.pages.values() {
@@ -111,7 +114,8 @@ impl Snapshot {
         self.erasure_pages(namespace).last().map_or(0, ErasurePage::end)
     }
 
-    /// The record has all of the [`Self::erasures_recorded`] after the first so many.
+    /// The number of a namespace's [`Self::erasures_recorded`] up to the last dropped one. The record still has all
+    /// later ones.
     #[must_use]
     pub fn erasures_forgotten(&self, namespace: NamespaceId) -> u64 {
         let (mut forgotten, mut end) = (0, 0);
@@ -130,7 +134,8 @@ impl Snapshot {
         self.erasure_pages(namespace).any(|page| page.runs.binary_search(&run).is_ok())
     }
 
-    /// True if a page is from an archive, and its runs await their deletion. It does not count towards [`RUNS_MAX`].
+    /// True if a page was inherited from an archive, and this cluster has yet to delete its runs. Such a page does not
+    /// count towards [`RUNS_MAX`].
     fn is_borrowed(&self, page: &ErasurePage) -> bool {
         page.deleted_by.is_nil() && !self.cluster_id.is_nil() && self.by_id.contains_key(&page.id.0)
     }
@@ -159,7 +164,7 @@ impl Meta {
         self.snapshot.erasures.insert(page.id, Arc::new(page));
     }
 
-    /// Changes the record of a namespace. The call is idempotent.
+    /// Changes a namespace's record of erased runs. The call is idempotent.
     pub fn change_erasures(&mut self, namespace: NamespaceId, change: ErasureChange) -> Batch {
         let (known, deleted_by) = (&self.snapshot, self.snapshot.cluster_id);
         let pages = known.erasure_pages(namespace);
@@ -221,8 +226,8 @@ impl Meta {
         batch
     }
 
-    /// If the record is too large, the oldest page of the namespace with the most runs. Pages whose runs await
-    /// their deletion stay.
+    /// The page to drop if the record is too large: the oldest of the namespace with the most runs. Pages whose runs
+    /// this cluster has yet to delete are never chosen.
     fn surplus_erasures(&self) -> Option<ErasurePageId> {
         let known = &self.snapshot;
         let settled = || {

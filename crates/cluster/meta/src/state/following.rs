@@ -1,4 +1,4 @@
-//! Replaces the rows that go into backups by those of another cluster, each time a standby applies a restore point.
+//! Replaces a standby's backed-up metadata rows with those of its primary, each time it applies a restore point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,8 @@ use everspan_types::{Error, Result, ShardId, SlotMap};
 
 use super::{Meta, api_keys, backup::load_backed_up, role::ClusterRole};
 
-/// Adapts the meta rows of a cluster that was founded with `founded` shards to one that was founded with another
-/// number. They then name the slots of each shard, in a map that is newer than any founding one.
+/// Adapts the metadata rows of a cluster that was created with `founded` shards for a cluster that was created with a
+/// different number. The result has an explicit slot map, whose version is higher than that of any initial map.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if the rows are invalid.
@@ -24,11 +24,12 @@ pub fn with_explicit_slots(rows: Vec<(Bytes, Bytes)>, founded: u32) -> Result<Ve
 }
 
 impl Meta {
-    /// Replaces `own`, the present rows that go into backups, by `rows`. Only the API keys that were issued here stay.
+    /// Replaces `own`, this standby's current backed-up rows, with its primary's `rows`. Only the API keys that were
+    /// issued on this cluster stay. `follower` numbers the caller, so that an outdated one is refused.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the cluster is no standby, or has a later follower. `INVALID_ARGUMENT` if the rows are
-    /// invalid.
+    /// `FAILED_PRECONDITION` if the cluster is not a standby, or a higher `follower` has already replaced rows.
+    /// `INVALID_ARGUMENT` if the rows are invalid.
     pub fn replace_rows(
         &mut self,
         follower: u64,

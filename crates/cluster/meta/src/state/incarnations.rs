@@ -1,5 +1,5 @@
-//! The nodes that lost their logs and returned. Only the metadata Raft group counts incarnations, so none is used
-//! twice.
+//! Counts how often each node has rejoined after losing its log. Only the metadata Raft group assigns these incarnation
+//! numbers, so none is used twice.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,15 @@ use super::{Meta, Snapshot, VERSION};
 /// The key of the row. Since `wire::INCARNATIONS`.
 pub(crate) const INCARNATIONS: &[u8] = b"gi";
 
-/// A shard that began after the founding, with the time of its renewal if it has one.
+/// A shard that was added or recreated after the cluster's creation, with the time of its recreation if any.
 type LaterShard = (ShardId, Option<Time>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Incarnations {
-    /// By node, if not 0.
+    /// The incarnation number of each node. Nodes that never lost their log have 0, and are not listed.
     current: BTreeMap<u64, u32>,
-    /// The first voters of the shards that began before the last return of a node. Later ones have the current IDs.
+    /// The initial voters' replica IDs of shards that were created before a node last rejoined. Newer shards use the
+    /// current IDs.
     first_voters: BTreeMap<LaterShard, Vec<u64>>,
 }
 
@@ -31,13 +32,13 @@ impl Snapshot {
         self.incarnations.current.get(&node).copied().unwrap_or(0)
     }
 
-    /// The replica IDs of the nodes that have returned.
+    /// The current replica IDs of the nodes that have rejoined after losing their logs.
     #[must_use]
     pub fn returned_ids(&self) -> Vec<u64> {
         self.incarnations.current.iter().map(|(node, count)| replica_id(*node, *count)).collect()
     }
 
-    /// The replica IDs with which the added and the renewed shards began. They never change.
+    /// The initial voters' replica IDs of each added or recreated shard. They never change.
     #[must_use]
     pub fn first_voters(&self) -> BTreeMap<ShardId, Vec<u64>> {
         self.later_shards().map(|((shard, _), voters)| (shard, voters)).collect()
@@ -55,10 +56,11 @@ impl Snapshot {
 }
 
 impl Meta {
-    /// Gives a node its next incarnation, for a data directory that has never had a log. Idempotent.
+    /// Gives a node that has lost its log its next incarnation number. `dir` is the ID of its new, empty data
+    /// directory. The call is idempotent.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the node was removed. `UNAVAILABLE` until all nodes know incarnations.
+    /// `FAILED_PRECONDITION` if the node was removed. `UNAVAILABLE` until all nodes support incarnations.
     pub fn reincarnate(&mut self, node: u64, dir: Uuid, address: &str) -> Result<Batch> {
         let mut next = self.clone();
         let is_repeated = next.snapshot.nodes.remove(&node) == Some(dir);

@@ -15,7 +15,7 @@ pub(crate) const LIMITS: u8 = b'i';
 /// A namespace's own limits; 0 means unlimited.
 pub type LimitOverrides = BTreeMap<LimitKind, u64>;
 
-/// New limits. `None` returns to the limit in the configuration.
+/// Changes of a namespace's limits. `None` resets a limit to the configured default.
 pub type LimitChanges = Vec<(LimitKind, Option<u64>)>;
 
 fn row(namespace: NamespaceId) -> Vec<u8> {

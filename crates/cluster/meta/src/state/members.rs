@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Snapshot;
 
-/// Most voters in the meta group. The other nodes only follow it.
+/// Maximum number of voters in the metadata Raft group. The other nodes are learners.
 const VOTERS_MAX: usize = 5;
 
 /// The state of a node.
@@ -40,17 +40,16 @@ pub(crate) fn removed_node_error(node: u64) -> Error {
 }
 
 impl Snapshot {
-    /// The state of each node. Includes initial members that have not joined yet.
+    /// The state of each node. Includes initial members that have not joined yet, as `Up`.
     #[must_use]
     pub fn states(&self, initial_members: &[u64]) -> BTreeMap<u64, MemberState> {
         let initial_members = initial_members.iter().map(|node| (*node, MemberState::Up));
         initial_members.chain(self.members.iter().map(|(node, m)| (*node, m.state))).collect()
     }
 
-    /// The voters of the meta group, and the nodes that only follow it. Of three or more nodes, an odd number
-    /// votes, five at most, because an even number tolerates no more failures. Voters are spread over as many
-    /// zones as possible. A node that is draining or lost votes only if fewer than three others are
-    /// available.
+    /// Chooses the voters and the learners of the metadata Raft group. With three or more nodes, the number of voters
+    /// is odd and at most five, because an even number tolerates no more failures. Voters are spread over as many zones
+    /// as possible. A node that is draining or lost votes only if fewer than three others are available.
     #[must_use]
     pub fn meta_members(&self, initial_members: &[u64]) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let states = self.states(initial_members);

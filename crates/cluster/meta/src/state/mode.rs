@@ -5,11 +5,12 @@ use everspan_types::{Error, Time};
 
 use super::{Snapshot, claim::StoreName, role::ClusterRole};
 
-/// What the cluster does now. It follows from its role, its restore, and its claim to the backup's store.
+/// The cluster's current operating mode. It follows from its role, an unfinished restore, and its ownership of the
+/// backup storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterMode {
     Primary,
-    /// Its role is that of a primary, but another cluster may be doing the same work.
+    /// The cluster has the primary role, but rejects writes because another cluster may also be the primary.
     Blocked,
     Restoring,
     Frozen,
@@ -18,24 +19,25 @@ pub enum ClusterMode {
     Fenced,
 }
 
-/// What happens to a call that would change something.
+/// How a cluster mode treats a call that would write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeRule {
     Serve,
-    /// It fails with an error that clients retry.
+    /// The call fails with an error that clients retry.
     Retry,
-    /// The same, once the mode has ended. SDKs would use up their retries while no cluster is the primary.
+    /// The call waits until the mode ends, and then fails with an error that clients retry. Otherwise SDKs would use up
+    /// their retries while no cluster is the primary.
     RetryLater,
-    /// It fails for good, unless it stops a batch operation or pauses a schedule. Polls wait.
+    /// The call fails permanently, unless it stops a batch operation or pauses a schedule. Polls wait.
     OnlyStops,
 }
 
-/// What a mode permits. Every mode answers the reads for which it has the rows.
+/// What a cluster mode permits. Reads are allowed in every mode, as far as the cluster has the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ModeRules {
-    /// For the admin service, probes and metrics.
+    /// The mode's name in the admin service, health probes and metrics.
     pub name: &'static str,
-    /// With [`ChangeRule::Serve`], timers, retention, jobs and archives run too.
+    /// How writes are treated. Timers, retention, jobs and archiving run only with [`ChangeRule::Serve`].
     pub changes: ChangeRule,
     /// True if nodes close their clients' connections, so that those find the primary.
     pub sheds_clients: bool,
@@ -53,7 +55,7 @@ impl ClusterMode {
         Self::Fenced,
     ];
 
-    /// The mode's row of the table.
+    /// What this mode permits.
     #[must_use]
     pub const fn rules(self) -> ModeRules {
         let (name, changes, sheds_clients) = match self {
@@ -74,7 +76,7 @@ impl ClusterMode {
         self.rules().name
     }
 
-    /// True if the cluster takes changes from clients, and makes its own.
+    /// True if the cluster accepts writes from clients, and runs its own background changes.
     #[must_use]
     pub fn takes_changes(self) -> bool {
         self.rules().changes == ChangeRule::Serve
@@ -82,7 +84,7 @@ impl ClusterMode {
 }
 
 impl Snapshot {
-    /// The mode that the meta group has committed.
+    /// The cluster's mode according to the committed metadata, without checking whether a lease has expired.
     #[must_use]
     pub fn mode(&self) -> ClusterMode {
         match self.role {
@@ -92,7 +94,8 @@ impl Snapshot {
         }
     }
 
-    /// The mode by a node's clock. A lease ends even if the meta group cannot record that.
+    /// The cluster's mode at the time `now`. A primary whose lease has expired is blocked, even if the metadata Raft
+    /// group cannot record that.
     #[must_use]
     pub fn mode_at(&self, now: impl FnOnce() -> Time) -> ClusterMode {
         let lease_end = self.claim(&StoreName::Backup).and_then(|claim| claim.lease_end);
@@ -104,7 +107,7 @@ impl Snapshot {
         }
     }
 
-    /// Why the cluster takes no changes in a mode, in words.
+    /// A message that explains why the cluster rejects writes in `mode`.
     #[must_use]
     pub fn reason(&self, mode: ClusterMode) -> Option<String> {
         match mode {
@@ -121,7 +124,7 @@ impl Snapshot {
         }
     }
 
-    /// The error for a change in a mode.
+    /// The error for a write in `mode`; `None` if writes are allowed.
     #[must_use]
     pub fn refusal_in(&self, mode: ClusterMode) -> Option<Error> {
         match mode.rules().changes {
@@ -131,19 +134,20 @@ impl Snapshot {
         }
     }
 
-    /// The error for a change in the committed mode.
+    /// The error for a write in the cluster's committed mode; `None` if writes are allowed.
     #[must_use]
     pub fn refusal(&self) -> Option<Error> {
         self.refusal_in(self.mode())
     }
 
-    /// True if the shards must be frozen. A restore does not count: a shard stands still by itself while it fills.
+    /// True if the shards must be frozen, because the cluster is blocked or not the primary. A restore does not count:
+    /// a shard makes no progress anyway while its data is restored.
     #[must_use]
     pub fn freezes_shards(&self) -> bool {
         !self.role.is_primary() || self.block().is_some()
     }
 
-    /// Rises whenever [`Self::freezes_shards`] changes.
+    /// A counter that increases whenever [`Self::freezes_shards`] changes.
     #[must_use]
     pub fn freeze_number(&self) -> u64 {
         self.role_number + self.claims.block_changes
@@ -151,7 +155,7 @@ impl Snapshot {
 }
 
 impl ClusterRole {
-    /// The mode of a cluster that is neither blocked nor being restored.
+    /// The mode of a cluster with this role that is neither blocked nor being restored.
     pub(super) fn mode(&self) -> ClusterMode {
         match self {
             Self::Primary { .. } => ClusterMode::Primary,
@@ -162,7 +166,7 @@ impl ClusterRole {
         }
     }
 
-    /// The name for messages.
+    /// The role's name, for messages.
     #[must_use]
     pub fn name(&self) -> &'static str {
         self.mode().name()

@@ -5,31 +5,32 @@ use everspan_types::NamespaceId;
 use super::Snapshot;
 use crate::namespace::NamespaceLifecycle;
 
-/// What a namespace does now. It follows from its state and from the record of its soft deletion.
+/// A namespace's current operating mode. It follows from its lifecycle state and its soft-deletion record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamespaceMode {
     Active,
     Deprecated,
     SoftDeleted,
-    /// Deleted for good, or unknown.
+    /// Permanently deleted, or unknown.
     Deleted,
-    /// Deleted for good while it was soft-deleted. Its runs must not resume before their rows are gone.
+    /// Permanently deleted while it was soft-deleted. Its runs must not resume before their data is removed.
     DeletedWhileSuspended,
 }
 
-/// What a mode permits. For calls, see [`crate::Namespace::check`].
+/// What a namespace mode permits. For API calls, see [`crate::Namespace::check`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamespaceRules {
-    /// True if it is listed, and can have keys, limits, rules, endpoints and an archive. Otherwise its data is removed.
+    /// True if the namespace is listed, and can have API keys, limits, rules, endpoints and an archive. Otherwise its
+    /// data is removed.
     pub exists: bool,
-    /// True if its timers, tasks and jobs run.
+    /// True if the namespace's timers, tasks and jobs run.
     pub advances: bool,
-    /// True if shards delete its closed runs after their retention.
+    /// True if shards delete the namespace's closed runs after their retention.
     pub expires_runs: bool,
 }
 
 impl NamespaceMode {
-    /// The mode's row of the table.
+    /// What this mode permits.
     #[must_use]
     pub const fn rules(self) -> NamespaceRules {
         let (exists, advances, expires_runs) = match self {

@@ -39,7 +39,7 @@ impl Meta {
     /// Changes the configuration of a task queue.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` over the limit on their number.
+    /// `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` if too many task queues have a configuration.
     pub fn configure_queue(
         &mut self,
         now: Time,

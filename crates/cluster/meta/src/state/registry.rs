@@ -13,9 +13,9 @@ const ATTRIBUTE_NAME_MAX: usize = 1_000;
 const ATTRIBUTES_MAX: usize = 100;
 /// Prefix of names that are reserved for the server.
 const RESERVED: &str = "Temporal";
-/// Fewest characters of its ID in the new name of a deleted namespace. As in the Temporal server.
+/// Minimum number of characters of its ID that a deleted namespace's new name ends with. As in the Temporal server.
 const SUFFIX: usize = 5;
-/// Most removed namespaces remembered. The oldest are forgotten first.
+/// Maximum number of purged namespace IDs that are remembered. The oldest are dropped first.
 const PURGED_MAX: usize = 10_000;
 
 impl Snapshot {
@@ -32,7 +32,7 @@ impl Snapshot {
 }
 
 impl Meta {
-    /// Registers a namespace, up to `max` of them.
+    /// Registers a namespace, unless the cluster already has `max` of them.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `ALREADY_EXISTS`, or `FAILED_PRECONDITION` over the limit.
@@ -76,7 +76,7 @@ impl Meta {
         self.register(id, &request, usize::MAX)
     }
 
-    /// A namespace that may be changed.
+    /// Returns a copy of a namespace to change. Fails if it is deleted or soft-deleted.
     fn live(&self, name: &str) -> Result<Namespace> {
         let namespace = self.snapshot.namespace(name)?;
         namespace.check(false)?;
@@ -132,10 +132,10 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Removes a deleted namespace without executions. Only its ID is remembered.
+    /// Removes a deleted namespace once it has no executions left. Only its ID is remembered.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if it is not deleted, or must stay longer.
+    /// `FAILED_PRECONDITION` if it is not deleted, or its `kept_until` has not passed.
     pub fn purge(&mut self, id: NamespaceId, now: Time) -> Result<Batch> {
         let Some(namespace) = self.snapshot.by_id.get(&id).cloned() else {
             return Ok(Batch::default());
@@ -178,7 +178,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Forgets the IDs of removed namespaces.
+    /// Drops the record of these purged namespaces' IDs.
     pub fn forget_purged(&mut self, ids: &[NamespaceId]) -> Batch {
         let mut batch = Batch::default();
         self.forget(ids, &mut batch);

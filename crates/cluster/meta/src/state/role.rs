@@ -12,14 +12,14 @@ use super::{Meta, Snapshot, VERSION};
 /// The key of the row. Since `wire::CLUSTER_ROLES`.
 pub(crate) const ROLE: u8 = b'j';
 
-/// A writer's position in a timeline.
+/// Identifies a backup timeline, and the epoch in which one primary writes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineEpoch {
     pub timeline: Uuid,
     pub epoch: u64,
 }
 
-/// Another cluster of the same timeline. The default is one that is not known yet.
+/// Another cluster that shares this one's backup timeline. The default value stands for one that is not known yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherCluster {
     pub cluster_id: Uuid,
@@ -41,89 +41,92 @@ impl fmt::Display for OtherCluster {
     }
 }
 
-/// What the cluster is for. Only a primary takes changes; the shards of all others are frozen.
+/// The cluster's role in disaster recovery. Only a primary accepts writes; in all other roles the shards are frozen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterRole {
     Primary {
-        /// The timeline of its continuous backup.
+        /// The timeline and epoch of its continuous backup, if it writes one.
         writes: Option<TimelineEpoch>,
     },
-    /// It was restored, and waits for `everspan cluster thaw`.
+    /// The cluster was restored from a backup, and is read-only until `everspan cluster thaw`.
     Frozen,
-    /// It was the primary, and offers its timeline to a standby.
+    /// A switchover is under way: the cluster was the primary, and offers that role to a standby.
     HandingOver {
         writes: TimelineEpoch,
         to: OtherCluster,
-        /// When it withdraws the offer.
+        /// When the cluster withdraws the offer.
         until: Time,
-        /// The number of the manifest with the offer; 0 until it is chosen. It changes only once a manifest has it.
+        /// The number of the backup manifest that carries the offer; 0 until one is chosen. It changes only after a
+        /// manifest with that number exists.
         offer: u64,
     },
     Standby {
-        /// None before the first restore point.
+        /// The backup timeline that the standby follows. `None` before its first restore point.
         timeline: Option<Uuid>,
-        /// The last manifest that all shards have; 0 before the first restore point.
+        /// The number of the last manifest that all shards have applied; 0 before the first restore point.
         applied: u64,
-        /// The time of that manifest.
+        /// The time of the applied manifest's restore point.
         taken_at: Time,
         primary: OtherCluster,
         progress: StandbyProgress,
     },
-    /// It was the primary until another cluster took its timeline over. This is final.
+    /// The cluster was the primary until another one took over its backup timeline. It rejects writes permanently.
     Fenced {
         writes: TimelineEpoch,
         by: OtherCluster,
-        /// The last of its manifests that the other cluster has; 0 if that is not known.
+        /// The number of this cluster's last manifest that the new primary has; 0 if unknown.
         last_own: u64,
     },
 }
 
-/// What a standby is doing.
+/// A standby's progress in applying its primary's backup, and in its promotion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyProgress {
     /// The number of shards in the applied manifest.
     pub shards: u32,
-    /// The latest follower that has begun to apply a manifest.
+    /// The number of the latest follower, the task that applies the primary's backup, that has begun to apply a
+    /// manifest.
     pub follower: u64,
-    /// While this is set, the shards may be at different restore points.
+    /// The manifest that is being applied. While this is set, the shards may be at different restore points.
     pub applying: Option<Applying>,
     pub promotion: Option<Promotion>,
-    /// Why it cannot apply the newest restore point; empty if it can.
+    /// Why the standby cannot apply the newest restore point; empty if it can.
     pub problem: String,
 }
 
-/// The manifest to which a standby brings its shards.
+/// The backup manifest that a standby is applying to its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applying {
     pub manifest: u64,
-    /// True if all shards begin again with their bases.
+    /// True if all shards are reloaded from their snapshots, instead of applying only new log segments.
     pub is_refill: bool,
 }
 
-/// A standby's way to becoming the primary.
+/// The state of a standby's promotion to primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
-    /// When it gives up, unless it has a claim.
+    /// When the promotion is abandoned, unless `claim` is set by then.
     pub until: Time,
-    /// Whether it may go on from an earlier restore point if it cannot apply the newest.
+    /// True if the standby may take over from an earlier restore point when it cannot apply the newest.
     pub accepts_loss: bool,
-    /// How many claims it has lost to another writer.
+    /// How many times another writer has taken the manifest number that the standby claimed.
     pub chases: u32,
-    /// While this is set, no row changes. It ends only once a manifest has its number.
+    /// The manifest that the standby is writing to take over. While this is set, no row changes. It is cleared only
+    /// once a manifest with that number exists.
     pub claim: Option<TakeOverClaim>,
-    /// The newest epoch when it began. It gives up if another cluster begins a later one.
+    /// The newest epoch when the promotion began. The promotion is abandoned if another cluster begins a later one.
     pub epoch: u64,
 }
 
 impl Promotion {
-    /// True if the primary's offer has caused it, and no operator's command.
+    /// True if the primary's switchover offer started this promotion, and not an operator's command.
     #[must_use]
     pub fn is_offered(&self) -> bool {
         self.until == Time::ZERO
     }
 }
 
-/// The manifest by which a standby takes over.
+/// The number and epoch of the backup manifest that a standby writes to take over as the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeOverClaim {
     pub number: u64,
@@ -143,14 +146,14 @@ impl ClusterRole {
         matches!(self, Self::Primary { .. })
     }
 
-    /// True if a standby may have written its take-over.
+    /// True for a standby that may already have written the manifest by which it takes over.
     #[must_use]
     pub fn is_taking_over(&self) -> bool {
         matches!(self, Self::Standby { progress, .. }
             if progress.promotion.is_some_and(|promotion| promotion.claim.is_some()))
     }
 
-    /// The epoch that the cluster writes.
+    /// The backup timeline and epoch that the cluster writes, if any.
     #[must_use]
     pub fn writes(&self) -> Option<TimelineEpoch> {
         match self {
@@ -160,7 +163,7 @@ impl ClusterRole {
         }
     }
 
-    /// Why the cluster takes no changes, in words. None for a primary.
+    /// A message that explains why the cluster rejects writes. `None` for a primary.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
         Some(match self {
@@ -183,17 +186,17 @@ impl ClusterRole {
     }
 }
 
-/// What the row has beside the role and its number.
+/// The state for following a primary's metadata. It is stored in the same row as the role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FollowedRows {
-    /// The latest follower that has replaced rows.
+    /// The number of the latest follower, the task that applies the primary's backup, that has replaced rows.
     pub(crate) follower: u64,
-    /// IDs of the API keys that no manifest has had.
+    /// IDs of the API keys that were issued on this cluster and are in no backup manifest.
     pub(crate) own_keys: BTreeSet<String>,
 }
 
 impl Snapshot {
-    /// False until the first change of the role.
+    /// True once the cluster's role has been stored. A new cluster is a primary by default, without a stored role.
     #[must_use]
     pub fn has_stored_role(&self) -> bool {
         self.following.is_some()
@@ -209,7 +212,7 @@ impl Meta {
         (snapshot.role, snapshot.role_number, snapshot.following) = (role, number, Some(following));
     }
 
-    /// Writes the row, after a change of the role or by `change`.
+    /// Applies `change` to the [`FollowedRows`], and writes them together with the current role.
     pub(crate) fn put_role(&mut self, batch: &mut Batch, change: impl FnOnce(&mut FollowedRows)) {
         let Snapshot { role, role_number, following, .. } = &mut self.snapshot;
         let following = following.get_or_insert_default();
@@ -217,8 +220,8 @@ impl Meta {
         batch.put(vec![ROLE], encode(VERSION, &(role, role_number, following)));
     }
 
-    /// The role once a shard is recreated empty, if that changes it. A standby then has no restore point, and fills
-    /// again.
+    /// Returns the cluster's new role after a shard is recreated empty, or `None` if it stays. A standby loses its
+    /// restore point, and reloads all shards. Fails during a switchover or a promotion.
     pub(crate) fn role_after_renewal(&self) -> Result<Option<ClusterRole>> {
         let changes_role = || {
             let what = "the cluster is changing its role, and the next primary would lack the shard's records";
@@ -240,7 +243,7 @@ impl Meta {
         }
     }
 
-    /// Changes the role. A repetition changes nothing.
+    /// Changes the cluster's role. The call is idempotent.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the role differs from `before`, or if a frozen restore is unfinished.

@@ -26,8 +26,8 @@ impl Meta {
         Ok(meta)
     }
 
-    /// Follows a committed change that another node decided on. Returns false if the state has to be read from all rows
-    /// instead.
+    /// Applies the rows of a committed change that another node proposed. Returns false if the state must be reloaded
+    /// from all rows instead.
     pub(crate) fn follow(&mut self, batch: &Batch) -> bool {
         for (key, value) in &batch.ops {
             // Few changes delete rows.
@@ -44,7 +44,7 @@ impl Meta {
         true
     }
 
-    /// Reads a row, which replaces an earlier one with its key.
+    /// Decodes one row into the state, replacing the earlier value of its key.
     fn load_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), EnvelopeError> {
         let bad = || EnvelopeError::Body("unexpected key".into());
         match key.split_first() {

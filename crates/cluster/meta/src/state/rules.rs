@@ -82,7 +82,7 @@ impl Meta {
         self.snapshot.rules.insert(name, Arc::new(rule));
     }
 
-    /// Adds a rule. At the limit, it replaces an expired one.
+    /// Adds a workflow rule. If the namespace has the maximum number, the rule that expired first makes room.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the ID is taken or the limit is reached, `NOT_FOUND` if the namespace is gone.

@@ -1,4 +1,4 @@
-//! The stored state for automatic shard splits. The placement driver decides.
+//! The stored state for automatic shard splits. The placement driver makes the decisions.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -11,15 +11,15 @@ use super::{Meta, VERSION};
 /// The key of the row. Since `wire::SHARD_SIZES`.
 pub(crate) const SIZING: u8 = b's';
 
-/// What the cluster remembers for splitting shards by itself.
+/// The stored state of automatic shard splitting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sizing {
-    /// The operator's last choice, by `shards.count` or by a merge.
+    /// The number of shards that an operator last chose, by setting `shards.count` or by a merge.
     pub chosen: Option<ChosenCount>,
-    /// Shards that do not split again before they have doubled.
+    /// Shards that are not split again for their size until they have doubled in size.
     pub holds: BTreeMap<ShardId, SizeHold>,
     pub last: Option<AutomaticSplit>,
-    /// True from the start of the `last` split until the driver has measured its halves.
+    /// True from the start of the `last` split until the placement driver has measured the two resulting shards.
     pub is_unmeasured: bool,
     /// True from the end of a merge until the driver has recorded it in `chosen` and `holds`.
     pub is_merged: bool,
@@ -32,7 +32,7 @@ pub struct ChosenCount {
     pub cores: u32,
 }
 
-/// The size of a shard that should stay whole.
+/// The size that a shard had when it was exempted from automatic splits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SizeHold {
     pub bytes: u64,
@@ -52,7 +52,7 @@ pub struct AutomaticSplit {
 /// Why the cluster splits a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SplitReason {
-    /// The cluster has too few shards for its cores.
+    /// The cluster has too few shards for its CPU cores.
     Cores { cores: u32, shards: u32, wanted: u32 },
     /// The shard has too many bytes of history.
     Size { bytes: u64, bytes_max: u64 },
@@ -78,12 +78,12 @@ impl fmt::Display for AutomaticSplit {
     }
 }
 
-/// A decision on the number of shards, with the state on which it is based.
+/// A decision on the number of shards, with the state on which it is based, so that an outdated decision is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resize {
-    /// The number of shards that the cluster was founded with.
+    /// The cluster's initial number of shards.
     pub founded: u32,
-    /// The version of the slot map.
+    /// The version of the slot map when the decision was made.
     pub slots_version: u64,
     pub before: Option<Sizing>,
     pub after: Sizing,
@@ -95,8 +95,8 @@ impl Meta {
     /// Records a decision on the number of shards, and starts its split.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if slots move or have moved since the decision, or a restore has begun. So two automatic
-    /// splits never overlap, and none follows a merge that the driver has not seen.
+    /// `FAILED_PRECONDITION` if hash slots are moving or have moved since the decision, or a restore has begun. So two
+    /// automatic splits never overlap, and none follows a merge that the driver has not seen.
     pub fn resize(&mut self, resize: Resize) -> Result<Batch> {
         let Resize { founded, slots_version, before, after, split } = resize;
         let is_current = self.snapshot.sizing == before
@@ -114,7 +114,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Records that a shard has given all its slots away.
+    /// Records that a shard was merged into another, so that the placement driver takes that into account.
     pub(super) fn record_merge(&mut self, batch: &mut Batch) {
         if let Some(sizing) = self.snapshot.sizing.clone() {
             self.put_sizing(Sizing { is_merged: true, ..sizing }, batch);

@@ -12,13 +12,13 @@ use crate::namespace::{Namespace, NamespaceLifecycle};
 
 /// First bytes of the rows' keys.
 pub(crate) const SOFT_DELETION: &[u8] = b"zs";
-/// Longest time after a restore in which nothing expires.
+/// Maximum time after a namespace's restore during which none of its runs expire.
 const GRACE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The record of a namespace that is or was soft-deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SoftDeletion {
-    /// True from the soft deletion to the restore. A final deletion does not end it.
+    /// True from the soft deletion until a restore. It stays true if the namespace is deleted permanently.
     pub is_suspended: bool,
     /// The most recent restore.
     pub restore: Option<NamespaceRestore>,
@@ -29,9 +29,9 @@ pub struct SoftDeletion {
 pub struct NamespaceRestore {
     pub id: Uuid,
     pub start_time: Time,
-    /// None while it runs.
+    /// When the restore ended. `None` while it runs.
     pub close_time: Option<Time>,
-    /// The executions that all shards have reported. None while it runs, and if it failed.
+    /// The total number of executions that the shards reported. `None` while the restore runs, and if it failed.
     pub executions: Option<u64>,
 }
 
@@ -40,8 +40,8 @@ fn row(namespace: NamespaceId) -> Vec<u8> {
 }
 
 impl Snapshot {
-    /// True for a day after a restore, or for the namespace's retention if that is shorter. Nothing expires then, so that
-    /// its owner can read what became due meanwhile, or extend the retention.
+    /// True for a day after a namespace's restore, or for its retention if that is shorter. No runs expire in that
+    /// time, so that the owner can read those whose retention ended meanwhile, or extend the retention.
     #[must_use]
     pub fn is_just_restored(&self, id: NamespaceId, now: Time) -> bool {
         let restore = self.soft_deletions.get(&id).and_then(|known| known.restore);
@@ -134,7 +134,7 @@ impl Meta {
         batch
     }
 
-    /// Removes the record of a namespace.
+    /// Removes the soft-deletion record of a namespace.
     pub(crate) fn forget_soft_deletion(&mut self, namespace: NamespaceId, batch: &mut Batch) {
         if self.snapshot.soft_deletions.remove(&namespace).is_some() {
             batch.delete(row(namespace));

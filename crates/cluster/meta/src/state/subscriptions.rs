@@ -18,7 +18,7 @@ const SUBSCRIPTIONS_MAX: usize = 10;
 pub enum SubscriptionChange {
     Add(Box<Subscription>),
     Remove(NamespaceId, String),
-    /// Makes a restored cluster send for those of its backup.
+    /// Makes a restored cluster send the notifications of the subscriptions that came with its backup.
     TakeOver,
 }
 
@@ -42,7 +42,7 @@ impl Snapshot {
         found.ok_or_else(|| Error::not_found(format!("there is no subscription {name}")))
     }
 
-    /// True if it came with a restore, so the original cluster may still send for it.
+    /// True if a subscription came from a restored backup, so the original cluster may still send its notifications.
     #[must_use]
     pub fn is_restored_copy(&self, subscription: &Subscription) -> bool {
         // After a switch-over and back, the rows are no longer those of the restore.

@@ -17,11 +17,11 @@ use super::{
 };
 use crate::state::{Meta, Snapshot};
 
-/// Options that several orders share.
+/// Options that several kinds of [`DeploymentOrder`] share.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
     pub identity: String,
-    /// The conflict token that the caller saw. The order applies only if it still matches. Empty for no check.
+    /// The conflict token that the caller saw. The change applies only if it still matches. Empty for no check.
     pub token: Vec<u8>,
     /// True if a missing deployment or version should be created.
     pub allow_no_pollers: bool,
@@ -72,7 +72,7 @@ fn precondition_error<T>(message: impl Into<String>) -> Result<T> {
     Err(Error::FailedPrecondition(message.into()))
 }
 
-/// A deployment while an order changes it.
+/// A working copy of a deployment, to which one change is applied.
 struct DeploymentEdit<'a> {
     name: &'a DeploymentName,
     now: Time,
@@ -80,11 +80,11 @@ struct DeploymentEdit<'a> {
 }
 
 impl Meta {
-    /// Applies an order to a deployment. Writes nothing if nothing changes.
+    /// Applies a change to a worker deployment. Writes nothing if it has no effect.
     ///
     /// # Errors
-    /// `NOT_FOUND` if something does not exist, `ALREADY_EXISTS` if it does, `FAILED_PRECONDITION` if the
-    /// current state forbids the order, `RESOURCE_EXHAUSTED` over a limit.
+    /// `NOT_FOUND` if something does not exist, `ALREADY_EXISTS` if it does, `FAILED_PRECONDITION` if the current state
+    /// forbids the change, `RESOURCE_EXHAUSTED` over a limit.
     pub fn deploy(
         &mut self,
         now: Time,
@@ -150,7 +150,7 @@ impl Meta {
 }
 
 impl Snapshot {
-    /// Checks if an order would succeed now.
+    /// Checks whether a change of a deployment would succeed now, without applying it.
     ///
     /// # Errors
     /// See [`Meta::deploy`].
@@ -301,7 +301,7 @@ impl DeploymentEdit<'_> {
         head.token = self.now.as_nanos().max(head.token + 1);
     }
 
-    /// Finds the version that should get tasks. Creates it if the caller allows that.
+    /// Checks that the version with this build ID exists. Creates it if `settings.allow_no_pollers` is set.
     fn ensure_version(&mut self, build_id: Option<&String>, settings: &Settings) -> Result<()> {
         match build_id {
             Some(build_id) if settings.allow_no_pollers => self.add_version(build_id).map(drop),
@@ -380,7 +380,7 @@ impl DeploymentEdit<'_> {
         Ok(())
     }
 
-    /// Updates a version after its routing changed.
+    /// Updates a version's timestamps and drainage state after the deployment's routing changed.
     fn follow(&mut self, build_id: Option<String>) {
         let Some(build_id) = build_id else { return };
         let (now, routing) = (self.now, self.deployment.head.routing.clone());

@@ -12,9 +12,10 @@ use crate::{
     state::{Meta, Snapshot},
 };
 
-/// Several deployments may have workers that poll a queue. The one whose current version polls the queue gets
-/// the tasks. If there are several, the last one that changed wins. The same applies separately to ramping
-/// versions. If the current version does not poll the queue, unversioned workers get the tasks.
+/// Computes which worker versions get a task queue's tasks. Several deployments may have workers that poll the queue.
+/// The one whose current version polls it gets the tasks. If there are several, the one that changed last wins. The
+/// same applies separately to ramping versions. If no current version polls the queue, unversioned workers get the
+/// tasks.
 pub(super) fn route<'a>(
     deployments: impl Iterator<Item = (&'a str, &'a Deployment)>,
     queue: &(String, i32),
@@ -58,8 +59,8 @@ pub(super) fn route<'a>(
 }
 
 impl Snapshot {
-    /// The versions that get a queue's tasks. The queue is given by its plain name. None if no versioned worker
-    /// ever polled it.
+    /// The worker versions that get a task queue's tasks. The queue's name must not include a version. `None` if no
+    /// versioned worker ever polled it.
     #[must_use]
     pub fn route(&self, queue: &QueueKey) -> Option<&Arc<QueueRoute>> {
         if self.routes.is_empty() {
