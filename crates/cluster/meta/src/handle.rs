@@ -310,7 +310,7 @@ impl MetaHandle {
         self.change(Change::Join(me, dir, address.to_owned(), zone)).await
     }
 
-    /// Retries a call until the meta group replies, and logs the reason for the wait. A starting node uses
+    /// Retries a call until the metadata Raft group replies, and logs the reason for the wait. A starting node uses
     /// it, because it cannot continue without the reply. A node without a cluster does not wait.
     ///
     /// # Errors

@@ -153,7 +153,7 @@ struct ProposedChanges<C> {
     is_repair: bool,
 }
 
-/// This node's replica of the meta group.
+/// This node's replica of the metadata Raft group.
 #[derive(Debug)]
 pub struct Replica<C> {
     options: MetaReplicaOptions,

@@ -140,7 +140,7 @@ fn concurrency_limits_are_renumbered_and_recounted_after_data_loss() {
         (ConcurrencyState::Counting, PermitCount::AtMost(9))
     );
 
-    // Shards may know limits that the meta group has lost.
+    // Shards may know limits that the metadata Raft group has lost.
     let mut stored = Stored::new();
     stored.apply(|meta| Ok(meta.recount_concurrency(None))).unwrap();
     assert_eq!(stored.meta.snapshot().known_limits(NAMESPACE), KnownLimits::None);

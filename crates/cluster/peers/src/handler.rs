@@ -228,7 +228,7 @@ impl peers_server::Peers for Handler {
     }
 
     async fn ask(&self, request: Request<Envelope>) -> Result<Response<Envelope>, Status> {
-        // A new node asks the meta group to join. All other requests come on a stream.
+        // A new node asks the metadata Raft group to join. All other requests come on a stream.
         self.admit(&request, Peers::check_stranger).await?;
         let Envelope { topic, body } = request.into_inner();
         let Some(Topic::Meta) = Topic::of(topic) else {

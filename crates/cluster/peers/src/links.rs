@@ -158,7 +158,7 @@ struct CallHeader {
 struct Link {
     address: String,
     tasks: [AbortHandle; 5],
-    /// For the meta group. Heartbeats have a connection of their own.
+    /// For the metadata Raft group. Heartbeats have a connection of their own.
     meta: GrpcConnection,
     /// Sends requests for shards and brokers.
     sender: RequestSender,
@@ -383,7 +383,7 @@ impl Peers {
     }
 
     /// Connects to a node that claims to be in this cluster and knows the cluster's ID, while this node does
-    /// not know that ID yet. This node is joining, and the meta group's leader may not be an initial member.
+    /// not know that ID yet. This node is joining, and the metadata Raft group's leader may not be an initial member.
     pub(crate) fn meet(&self, hello: &Hello) {
         let is_one = !hello.founded.is_empty() && !hello.address.is_empty();
         if is_one

@@ -23,7 +23,7 @@ pub enum Topic {
     Shards,
     /// The task-queue brokers.
     Brokers,
-    /// The meta group.
+    /// The metadata Raft group.
     Meta,
     /// The part that serves clients.
     Frontend,

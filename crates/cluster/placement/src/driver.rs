@@ -45,7 +45,7 @@ pub struct Placement {
     pub splits: SplitPolicy,
 }
 
-/// Updates a node's routes from the meta group's placement.
+/// Updates a node's routes from the metadata Raft group's placement.
 pub fn update_routes(routes: &Routes, snapshot: &Snapshot) {
     routes.record_first_voters(snapshot.first_voters());
     routes.set_added(snapshot.added.clone());
@@ -118,7 +118,7 @@ impl Placement {
         Backoff { first: ROUND_INTERVAL_MIN, max }.nth(quiet_rounds.saturating_sub(QUIET_ROUNDS))
     }
 
-    /// Applies the meta group's current placement to this node. True if nothing is left to do.
+    /// Applies the metadata Raft group's current placement to this node. True if nothing is left to do.
     pub async fn follow(&self) -> bool {
         let snapshot = self.meta.snapshot().clone();
         update_routes(&self.routes, &snapshot);
@@ -140,7 +140,7 @@ impl Placement {
     }
 
     /// Runs one round of placement from this node, and returns the number of actions. Any node may do this: the
-    /// meta group refuses changes that are based on an outdated placement.
+    /// metadata Raft group refuses changes that are based on an outdated placement.
     pub async fn rebalance(&self) -> usize {
         self.drive(&mut DriverMemory::default()).await.actions
     }
@@ -195,7 +195,7 @@ impl Placement {
         driven
     }
 
-    /// Records an update in the meta group. If that fails, the next round finds it again.
+    /// Records an update in the metadata Raft group. If that fails, the next round finds it again.
     pub(crate) async fn record(&self, update: MetaUpdate) {
         match update {
             MetaUpdate::SlotsMoved(order) => {

@@ -78,7 +78,7 @@ impl Placement {
     /// Removes a node from the cluster permanently.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while a shard or the meta group needs the node, `UNAVAILABLE` if a shard has no
+    /// `FAILED_PRECONDITION` while a shard or the metadata Raft group needs the node, `UNAVAILABLE` if a shard has no
     /// leader.
     pub async fn remove(&self, node: u64) -> Result<()> {
         // A shard may be without a leader for a moment.
@@ -95,7 +95,7 @@ impl Placement {
                 }
             }
         }
-        // The meta group needs a majority without this node, because nobody talks to a removed node. A node
+        // The metadata Raft group needs a majority without this node, because nobody talks to a removed node. A node
         // that was just drained may keep its vote for a moment.
         let until = Instant::now() + LEADER_WAIT_MAX;
         let is_left = |other| other != node && self.peers.view().has(other);
@@ -176,7 +176,7 @@ impl Placement {
     /// `FAILED_PRECONDITION` if a node may still have its data, or none can take it; `UNAVAILABLE` if it takes
     /// too long.
     pub async fn renew(&self, shard: ShardId, lost: BTreeSet<u64>) -> Result<()> {
-        // Read this first: if another operator is faster, the meta group refuses this change.
+        // Read this first: if another operator is faster, the metadata Raft group refuses this change.
         let before = self.routes.wanted(shard);
         if self.peers.protocol() < RENEWALS {
             let what = "some nodes run a release without this command";

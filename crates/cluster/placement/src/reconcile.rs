@@ -30,7 +30,7 @@ pub(crate) type Statuses = BTreeMap<u64, Vec<ReplicaStatus>>;
 #[derive(Debug)]
 pub(crate) struct ClusterView<'a> {
     pub(crate) statuses: &'a Statuses,
-    /// The state of the meta group.
+    /// The state of the metadata Raft group.
     pub(crate) snapshot: &'a Snapshot,
     /// The reachable nodes.
     pub(crate) view: &'a View,
@@ -47,7 +47,7 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) replace_after: Duration,
 }
 
-/// A fact for the meta group to record.
+/// A fact for the metadata Raft group to record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MetaUpdate {
     /// The slots arrived at their new shard.
@@ -74,7 +74,7 @@ pub(crate) struct Decision {
     pub(crate) is_settled: bool,
 }
 
-/// What the driver remembers while its node leads the meta group.
+/// What the driver remembers while its node leads the metadata Raft group.
 #[derive(Debug, Default)]
 pub(crate) struct DriverMemory {
     /// Since when each unreachable node has been away.
@@ -154,7 +154,7 @@ impl DriverMemory {
         self.away.retain(|node, _| !view.has(*node));
         let facts = |(node, state)| {
             let is_reachable = view.has(node);
-            // The previous leader of the meta group may have recorded the loss.
+            // The previous leader of the metadata Raft group may have recorded the loss.
             let mut is_away = || {
                 let since = *self.away.entry(node).or_insert(now);
                 let is_long = now.saturating_duration_since(since) >= cluster.replace_after;
@@ -350,7 +350,7 @@ mod tests {
         assert_eq!(scene.decide(&mut memory, at(600)).updates, [MetaUpdate::Lost([3].into())]);
         scene.snapshot.lost = [3].into();
         assert_eq!(scene.decide(&mut memory, at(601)).updates, []);
-        // The next leader of the meta group relies on what this one recorded.
+        // The next leader of the metadata Raft group relies on what this one recorded.
         assert_eq!(scene.decide(&mut DriverMemory::default(), at(602)).updates, []);
         let back = Scene { snapshot: scene.snapshot, ..Scene::new(&[1, 2, 3]) };
         assert_eq!(back.decide(&mut memory, at(603)).updates, [MetaUpdate::Lost(BTreeSet::new())]);

@@ -32,7 +32,7 @@ pub(crate) struct RestartReport {
     pub(crate) assigned: BTreeMap<ShardId, usize>,
 }
 
-/// The meta group, as a stopping node sees it.
+/// The metadata Raft group, as a stopping node sees it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MetaReport {
     pub(crate) voters: BTreeSet<u64>,
@@ -43,7 +43,7 @@ pub(crate) struct MetaReport {
 /// What a node waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RestartBlockers {
-    /// The shards that hold it up; 0 is the meta group.
+    /// The shards that hold it up; 0 is the metadata Raft group.
     pub(crate) shards: BTreeSet<ShardId>,
     /// The nodes that are absent or behind.
     pub(crate) nodes: BTreeSet<u64>,

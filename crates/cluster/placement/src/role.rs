@@ -18,7 +18,7 @@ use crate::{
 
 /// Most shards that get an order at a time.
 const ORDERS_MAX: usize = 256;
-/// Delay before unfinished work is tried again, and between two checks of who leads the meta group.
+/// Delay before unfinished work is tried again, and between two checks of who leads the metadata Raft group.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The order that makes shards match the cluster's role.
@@ -44,7 +44,7 @@ impl Placement {
         results.into_iter().collect()
     }
 
-    /// Keeps the shards as the role says, while this node leads the meta group. Never returns.
+    /// Keeps the shards as the role says, while this node leads the metadata Raft group. Never returns.
     pub async fn keep_role(self) {
         let mut settled = None;
         loop {

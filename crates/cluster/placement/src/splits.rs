@@ -47,7 +47,8 @@ impl Placement {
         if !self.splits.is_on {
             return;
         }
-        // Read before the sizes, so that the meta group refuses a decision on sizes from before a move of slots.
+        // Read before the sizes, so that the metadata Raft group refuses a decision on sizes from before a move of
+        // slots.
         let (snapshot, view) = (self.meta.snapshot().clone(), self.peers.view());
         let sizes = self.shards.sizes(view.nodes()).await;
         let view = self.sizing_view(&snapshot, &sizes, is_settled);

@@ -64,7 +64,7 @@ impl Placement {
     }
 
     /// Waits until this node's replicas have caught up, and the other nodes reach it. That requires a quorum of
-    /// the meta group.
+    /// the metadata Raft group.
     pub async fn await_caught_up(&self) {
         if self.peers.is_alone() {
             return;

@@ -176,7 +176,7 @@ impl MetaHandle {
         self.change(Change::BeginRestore(backup, added)).await
     }
 
-    /// Ends a restore, after the shards have their rows. `rows` are the meta group's rows of the backup.
+    /// Ends a restore, after the shards have their rows. `rows` are the metadata Raft group's rows of the backup.
     ///
     /// # Errors
     /// See [`crate::Meta::end_restore`].

@@ -95,7 +95,7 @@ impl MetaHandle {
     /// [`crate::Meta::activate_concurrency_limit`].
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the meta group takes no changes now.
+    /// `UNAVAILABLE` if the metadata Raft group takes no changes now.
     pub async fn activate_concurrency_limit(&self, id: NamespaceId, number: u64) -> Result<()> {
         self.change(Change::ActivateConcurrencyLimit(id, number)).await
     }
@@ -103,7 +103,8 @@ impl MetaHandle {
     /// Rebuilds the permit counts of all limits after data loss: see [`crate::Meta::recount_concurrency`].
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the meta group takes no changes now; `UNIMPLEMENTED` while a node does not support limits.
+    /// `UNAVAILABLE` if the metadata Raft group takes no changes now; `UNIMPLEMENTED` while a node does not support
+    /// limits.
     pub async fn recount_concurrency(&self, recovered_at: Option<Time>) -> Result<()> {
         self.check_concurrency_limits()?;
         self.change(Change::RecountConcurrency(recovered_at)).await

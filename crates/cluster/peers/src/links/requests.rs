@@ -97,7 +97,7 @@ impl Peers {
         Ok(sender)
     }
 
-    /// Sends a request to the meta group on a node, which may not know this one.
+    /// Sends a request to the metadata Raft group on a node, which may not know this one.
     async fn request_unary(&self, to: u64, body: Bytes) -> Result<Bytes, PeerRequestError> {
         let mut meta_client = self.link(to, |link| link.meta.client())?;
         let envelope = Envelope { topic: Topic::Meta.number(), body };

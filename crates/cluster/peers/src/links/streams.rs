@@ -38,8 +38,8 @@ use crate::{
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Batches of log messages are joined up to this size in bytes, because joining copies them.
 const TOGETHER: usize = 64 << 10;
-/// A connection closes after one or two such periods without use. The meta group's leader polls the shards more
-/// often.
+/// A connection closes after one or two such periods without use. The metadata Raft group's leader polls the shards
+/// more often.
 const UNUSED_MAX: Duration = Duration::from_secs(6);
 const TOO_LONG: &str = "connecting took too long";
 

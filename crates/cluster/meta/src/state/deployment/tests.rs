@@ -11,7 +11,7 @@ fn name(name: &str) -> DeploymentName {
     DeploymentName { namespace: NAMESPACE, name: name.into() }
 }
 
-/// A meta group, its rows, and a clock that advances with each order.
+/// A metadata Raft group, its rows, and a clock that advances with each order.
 struct DeploymentHarness {
     meta: Meta,
     rows: BTreeMap<bytes::Bytes, bytes::Bytes>,
