@@ -21,7 +21,7 @@ use crate::{
     visit::Visit,
 };
 
-/// What a page may load, and from where. `connect` is the codec's address, if there is one.
+/// Builds the Content-Security-Policy header. `connect` is the codec server's origin, or empty without one.
 fn policy(connect: &str) -> String {
     let space = if connect.is_empty() { "" } else { " " };
     format!(
@@ -71,17 +71,17 @@ fn html_response(visit: &Visit, screen: &Screen, document: Markup) -> HttpRespon
     with_cookies(answer, SessionCookie::Form.set(Some(&visit.form_token.cookie), visit.is_secure))
 }
 
-/// A page within the frame.
+/// Responds with a page inside the layout with the sidebar.
 pub(crate) fn page(visit: &Visit, frame: &Frame, screen: &Screen) -> HttpResponse {
     html_response(visit, screen, frame::document(visit, frame, screen))
 }
 
-/// A page without the frame, for readers who may not see it.
+/// Responds with a page without the sidebar, for users who may not see it.
 pub(crate) fn plain(visit: &Visit, screen: &Screen) -> HttpResponse {
     html_response(visit, screen, frame::plain_document(visit, screen))
 }
 
-/// Says within the frame why the reader does not get what they wanted.
+/// Responds with an error page inside the layout with the sidebar.
 pub(crate) async fn problem(
     visit: &Visit,
     namespace: &str,
@@ -91,10 +91,10 @@ pub(crate) async fn problem(
     page(visit, &frame, &problem.into().screen())
 }
 
-/// Where a page that is sent in pieces grows.
+/// Marks where [`streamed_page`] inserts its pieces.
 pub(crate) const GROWS_HERE: PreEscaped<&str> = PreEscaped("<!--here-->");
 
-/// A page that grows at [`GROWS_HERE`], piece by piece, until there are no more.
+/// Responds with a page whose `pieces` are streamed in at [`GROWS_HERE`] as they become ready.
 pub(crate) fn streamed_page(
     visit: &Visit,
     frame: &Frame,
@@ -114,17 +114,18 @@ pub(crate) fn streamed_page(
         .streaming(Box::pin(body))
 }
 
-/// Leads to another page of this server, which the browser gets with GET.
+/// Redirects to another page of this server with 303, so that the browser uses GET.
 pub(crate) fn redirect(to: &str) -> HttpResponse {
     HttpResponse::SeeOther().insert_header((header::LOCATION, to)).finish()
 }
 
-/// Leads to another page of this server with the same method and body.
+/// Redirects to another page of this server with 307, so that the browser repeats the method and body.
 pub(crate) fn same_request(to: &str) -> HttpResponse {
     HttpResponse::TemporaryRedirect().insert_header((header::LOCATION, to)).finish()
 }
 
-/// The only event of a stream that the reader may not have. The page stays, and says why it is old.
+/// Responds to a signed-out user's request for live updates with one final event. The open page stays, and says why it
+/// no longer updates.
 pub(crate) fn stream_is_over() -> HttpResponse {
     const EVENT: &str = "event: over\ndata: \"You are signed out: reload the page\"\n\n";
     HttpResponse::Ok()
@@ -133,13 +134,13 @@ pub(crate) fn stream_is_over() -> HttpResponse {
         .body(EVENT)
 }
 
-/// Loads the same page again, from a page of this server.
+/// Makes the browser load the requested URL again, through the intermediate page of [`lead`].
 pub(crate) fn again(visit: &Visit) -> HttpResponse {
     lead(visit, &visit.address)
 }
 
-/// Leads to an address by a page of this server. Browsers then send this server its cookies, whatever site the reader
-/// comes from. After a form, they would refuse a redirect to another site.
+/// Redirects through an intermediate HTML page. Browsers then send this server its cookies, whichever site the user
+/// came from. It also works after a form, where browsers would block an HTTP redirect to another site.
 pub(crate) fn lead(visit: &Visit, to: &str) -> HttpResponse {
     let document = html! {
         (DOCTYPE)
@@ -158,7 +159,7 @@ pub(crate) fn lead(visit: &Visit, to: &str) -> HttpResponse {
         .body(document.into_string())
 }
 
-/// A file for the reader to keep, or a text to read as a whole. It runs nothing, whatever is in it.
+/// Responds with a text, as a download if it has a `name`. The response is sandboxed, so no script in it can run.
 pub(crate) fn file(visit: &Visit, kind: &str, name: Option<&str>, text: String) -> HttpResponse {
     let mut answer = response_builder(visit, StatusCode::OK);
     answer.insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"));
@@ -168,14 +169,14 @@ pub(crate) fn file(visit: &Visit, kind: &str, name: Option<&str>, text: String) 
     answer.content_type(kind).body(encoded::fallback(&text))
 }
 
-/// Makes browsers save an answer under a name.
+/// The header that makes browsers save the response as a file with this name.
 fn attachment_header(name: &str) -> (header::HeaderName, String) {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '_' };
     let name: String = name.chars().map(plain).collect();
     (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))
 }
 
-/// The beginning of a large file for the reader to keep.
+/// Starts the response for a large download. The caller adds the body.
 pub(crate) fn download(visit: &Visit, name: &str) -> HttpResponseBuilder {
     let mut answer = response_builder(visit, StatusCode::OK);
     answer.content_type("application/octet-stream").insert_header(attachment_header(name));

@@ -1,4 +1,4 @@
-//! The style sheet and the script, within the binary.
+//! The style sheet and the script, embedded in the binary.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -10,7 +10,7 @@ use actix_web::{HttpResponse, http::header, web};
 use crate::paths::{Address, ROOT};
 
 const SHEET: &str = include_str!("../assets/everspan.css");
-/// Each file uses only those before it.
+/// The script files, concatenated. Each may use only those before it.
 const SCRIPT: &str = concat!(
     include_str!("../assets/payloads.js"),
     include_str!("../assets/codec.js"),
@@ -19,27 +19,27 @@ const SCRIPT: &str = concat!(
     include_str!("../assets/everspan.js"),
 );
 const ICON: &str = include_str!("../assets/icon.svg");
-/// The icons, which each page has within itself.
+/// The SVG icons, inlined into every page.
 pub(crate) const ICONS: &str = include_str!("../assets/icons.svg");
 
-/// Changes with the files, so that browsers can keep them for ever.
+/// A hash of the style sheet and the script. It is part of their URLs, so browsers can cache them indefinitely.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     (SHEET, SCRIPT).hash(&mut hasher);
     format!("{:x}", hasher.finish())
 });
 
-/// Address of the style sheet.
+/// URL of the style sheet.
 pub(crate) fn sheet() -> String {
     Address::server("everspan.css").with("v", &VERSION).get()
 }
 
-/// Address of the script.
+/// URL of the script.
 pub(crate) fn script() -> String {
     Address::server("everspan.js").with("v", &VERSION).get()
 }
 
-/// Address of the icon in the browser's tab.
+/// URL of the icon in the browser's tab.
 pub(crate) fn icon() -> String {
     Address::server("icon.svg").with("v", &VERSION).get()
 }

@@ -10,9 +10,9 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// Time limit for a call.
+/// Timeout of a request for the backup's status.
 const CALL_MAX: Duration = Duration::from_secs(15);
-/// Age after which a status is not shown, even while no newer one is there.
+/// Age after which a cached status is not shown, even if there is no newer one.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -28,13 +28,13 @@ impl CachedStatus {
     }
 }
 
-/// The last status.
+/// The most recently fetched status of the continuous backup.
 #[derive(Debug, Default)]
 pub(crate) struct BackupCache(watch::Sender<CachedStatus>);
 
 impl BackupCache {
-    /// Returns a status of at most this age. If a new one takes longer than `wait`, an older one will do. The caller
-    /// checks the reader's role.
+    /// Returns the cached status if it is younger than `age`, and otherwise fetches a new one. If that takes longer
+    /// than `wait`, returns an older one. The caller must check the user's role.
     pub(crate) async fn get(
         &self,
         mut admin: everspan_admin_api::AdminClient<LocalChannel>,

@@ -11,7 +11,7 @@ use everspan_admin_api::{Cluster, Node, Shard};
 pub(crate) use reason::{ClusterHeadline, NextStep, headline, is_full, reasons, urgent};
 pub(crate) use replica::{Presence, presence, state};
 
-/// The nodes that nobody has removed.
+/// The nodes that have not been removed from the cluster.
 pub(crate) fn members(cluster: &Cluster) -> impl Iterator<Item = &Node> {
     cluster.nodes.iter().filter(|node| node.state != "removed")
 }
@@ -21,14 +21,14 @@ pub(crate) fn needs(shard: &Shard, node: u64) -> bool {
     shard.wanted.contains(&node) || shard.voters.contains(&node)
 }
 
-/// True if enough nodes answer to change anything.
+/// True if a majority of the metadata group's voters responds, so that the cluster can be changed.
 pub(crate) fn has_majority(cluster: &Cluster) -> bool {
     let voters = || members(cluster).filter(|node| node.is_meta_voter);
     let most_answer = voters().filter(|node| node.is_there).count() * 2 > voters().count();
     cluster.is_single_node || (most_answer && !cluster.lacks_next_meta_voters())
 }
 
-/// Shards for a view with room for `max`: those that move or wait first, and then the busiest. In order of their numbers.
+/// Picks at most `max` shards to display, sorted by ID. Leaderless and moving shards are preferred, then the busiest.
 pub(crate) fn notable(cluster: &Cluster, max: usize) -> Vec<&Shard> {
     let mut shards: Vec<&Shard> = cluster.shards.iter().collect();
     if shards.len() > max {

@@ -8,11 +8,11 @@ use std::{
 
 use crate::listing::ExecutionKind;
 
-/// How long a count is fresh at least.
+/// Minimum time for which a count is cached.
 const CACHE_TTL_MIN: Duration = Duration::from_secs(2);
-/// How long it is fresh for each moment that it took, so that counting takes at most so little of the time.
+/// A count is cached for this many times as long as it took, which bounds the share of time spent counting.
 const CACHE_TTL_FACTOR: u32 = 30;
-/// After this time, a count that has not come is taken for lost.
+/// Time after which an unfinished count is considered lost, and may be started again.
 const COUNTING_MAX: Duration = Duration::from_secs(120);
 /// Most counts in memory.
 const KEPT_MAX: usize = 500;
@@ -20,7 +20,7 @@ const KEPT_MAX: usize = 500;
 /// Numbers of executions by their status.
 pub(crate) type StatusCounts = BTreeMap<String, u64>;
 
-/// What was counted: namespace, kind and filter.
+/// The cache key of a count: namespace, kind of execution and filter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CountQuery {
     pub(crate) namespace: String,
@@ -30,13 +30,13 @@ pub(crate) struct CountQuery {
 
 #[derive(Debug)]
 struct KnownCount {
-    /// None until the first count has come.
+    /// `None` until the first count has succeeded.
     counts: Option<Arc<StatusCounts>>,
     /// When the next count may begin.
     until: Instant,
 }
 
-/// Counts that pages asked for. Readers share them, so callers must check the reader's role.
+/// The cache of execution counts. All users share it, so callers must check the user's role.
 #[derive(Debug, Default)]
 pub(crate) struct CountCache(Mutex<HashMap<CountQuery, KnownCount>>);
 
@@ -49,7 +49,8 @@ impl CountCache {
         self.all().get(query)?.counts.clone()
     }
 
-    /// True if the caller is to count: no count is fresh, and none is on its way.
+    /// Returns true if the caller should run the count, because none is fresh or in progress. It must then call
+    /// [`Self::end`].
     pub(crate) fn begin(&self, query: &CountQuery, now: Instant) -> bool {
         let mut all = self.all();
         if !all.contains_key(query) && all.len() >= KEPT_MAX {
@@ -65,7 +66,8 @@ impl CountCache {
         is_due
     }
 
-    /// A count has come, or has failed. Either way, the next one waits.
+    /// Records the result of a count. After a failure (`None`) the old numbers stay. Either way, the next count is
+    /// delayed.
     pub(crate) fn end(
         &self,
         query: &CountQuery,

@@ -23,14 +23,14 @@ use crate::{
     visit::Visit,
 };
 
-/// A form that a page of this server sent.
+/// A submitted form that has passed the CSRF check, with the context of its request.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) visit: Visit,
     pub(crate) sent: FormFields,
 }
 
-/// A [`Visit`] or a [`Change`] that strangers may make too. Forged forms are still refused.
+/// A [`Visit`] or a [`Change`] that needs no authentication. Forged forms are still refused.
 #[derive(Debug)]
 pub(crate) struct Public<T>(pub(crate) T);
 
@@ -50,7 +50,7 @@ async fn identify(request: &HttpRequest) -> Result<Visit, Error> {
     visit.ok_or_else(|| reject(HttpResponse::InternalServerError().finish()))
 }
 
-/// Sends strangers to the sign-in page.
+/// Identifies the user, and redirects to the sign-in page if they are not authenticated.
 async fn authenticate(request: &HttpRequest) -> Result<Visit, Error> {
     let visit = identify(request).await?;
     let is_refused = visit.refusal().is_some();
@@ -64,7 +64,7 @@ async fn authenticate(request: &HttpRequest) -> Result<Visit, Error> {
     if is_refused { Err(reject(provider::turn_away(&visit, request))) } else { Ok(visit) }
 }
 
-/// Refuses forms of other sites.
+/// Refuses a form that fails the CSRF check.
 fn verify_form(request: &HttpRequest, visit: Visit, sent: FormFields) -> Result<Change, Error> {
     forgery::check(request, sent.get(TOKEN)).map_err(|reason| {
         let problem = Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
@@ -144,7 +144,7 @@ impl<const N: usize> FromRequest for Segments<N> {
     }
 }
 
-/// The execution that the first three variable segments of the path name.
+/// Reads the namespace, the execution's ID and the run ID from the first three variable segments of the path.
 impl FromRequest for RunName {
     type Error = Infallible;
     type Future = Ready<Result<Self, Infallible>>;

@@ -12,10 +12,10 @@ use crate::{
     visit::Visit,
 };
 
-/// Most marks in a row.
+/// Most fault markers in one row of the timeline.
 const MARKS_MAX: usize = 200;
 
-/// The faults of a namespace, and of one of its workflows. `None` if the server injects none, or the reader may not see
+/// The faults of a namespace, and of one of its workflows. `None` if the server injects none, or the user may not see
 /// them.
 async fn list(visit: &Visit, namespace: &str, workflow_id: &str) -> Option<InjectedFaults> {
     if !visit.site.options.has_faults {
@@ -26,7 +26,7 @@ async fn list(visit: &Visit, namespace: &str, workflow_id: &str) -> Option<Injec
     visit.admin().list_faults(request).await.ok().map(tonic::Response::into_inner)
 }
 
-/// The banner of a namespace's pages. It is empty while no fault can fire there.
+/// The banner that says that fault injection is on in a namespace. Empty if it is off.
 pub(crate) async fn banner(visit: &Visit, namespace: &str) -> Markup {
     let faults = list(visit, namespace, "").await.filter(|faults| faults.is_on);
     html! {
@@ -55,7 +55,7 @@ pub(crate) async fn banner(visit: &Visit, namespace: &str) -> Markup {
 /// The faults that fired during a run.
 #[derive(Debug, Default)]
 pub(crate) struct RunFaults {
-    /// By the name of the fault.
+    /// The faults that fired, by fault name.
     rows: BTreeMap<String, Vec<WorkflowFault>>,
     /// True if the server has dropped faults that may be of this run.
     is_cut: bool,
@@ -83,7 +83,7 @@ impl RunFaults {
         self.rows.is_empty()
     }
 
-    /// A row of the timeline for each fault. `position` gives the position of a time, as a part of the whole.
+    /// Draws a timeline row for each kind of fault. `position` maps a time to a fraction of the timeline's width.
     pub(crate) fn draw(&self, position: impl Fn(Time) -> f64) -> Markup {
         html! {
             @for (name, fired) in &self.rows {
@@ -103,7 +103,7 @@ impl RunFaults {
         }
     }
 
-    /// Says which faults the rows lack.
+    /// Draws a note if the rows omit some faults.
     pub(crate) fn omissions(&self) -> Markup {
         html! {
             @if self.rows.values().any(|fired| fired.len() > MARKS_MAX) {

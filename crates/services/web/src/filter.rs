@@ -11,15 +11,15 @@ use crate::{
     pieces::time,
 };
 
-/// Words and signs by which a filter differs from the name that a reader looks for.
+/// Operators that mark a search text as a filter rather than a name.
 const SIGNS: [char; 3] = ['=', '<', '>'];
 const WORDS: [&str; 5] = [" IN ", " IS ", " BETWEEN ", " STARTS_WITH ", " NOT "];
-/// Most beginnings of IDs, and most types, in the filter for a part of a name.
+/// Most ID prefixes, and most types, in the filter for a partial name.
 pub(crate) const NAMES_MAX: usize = 30;
 /// The hint in a search box. Its example works for every kind of execution, without custom search attributes.
 pub(crate) const PLACEHOLDER: &str = "ID, type, or filter: ExecutionStatus = 'Failed'";
 
-/// Executions of some statuses.
+/// A tab of the execution list, which selects a group of statuses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum StateChoice {
     #[default]
@@ -30,7 +30,7 @@ pub(crate) enum StateChoice {
     Ended,
 }
 
-/// A choice with its name in addresses, its label, and its statuses.
+/// Each [`StateChoice`] with its name in URLs, its label, and its statuses.
 pub(crate) const STATES: [(StateChoice, &str, &str, &[&str]); 5] = [
     (StateChoice::All, "", "All", &[]),
     (StateChoice::Running, "running", "Running", &["Running", "Paused"]),
@@ -40,12 +40,12 @@ pub(crate) const STATES: [(StateChoice, &str, &str, &[&str]); 5] = [
 ];
 
 impl StateChoice {
-    /// The choice with this name in addresses.
+    /// The choice with this name in URLs.
     pub(crate) fn read(name: &str) -> Self {
         STATES.iter().find(|state| state.1 == name).map_or(Self::All, |state| state.0)
     }
 
-    /// Number of executions that have one of its statuses.
+    /// Sums the counts of the statuses that this choice selects.
     pub(crate) fn count(self, counts: &StatusCounts) -> u64 {
         match self.statuses() {
             [] => counts.values().sum(),
@@ -58,7 +58,7 @@ impl StateChoice {
     }
 }
 
-/// When executions started. The text is that of the address.
+/// The choices of the start time filter: name in URLs, label, and maximum age.
 pub(crate) const STARTED: [(&str, &str, Option<Duration>); 4] = [
     ("", "Any time", None),
     ("hour", "Last hour", Some(Duration::from_secs(3_600))),
@@ -66,13 +66,13 @@ pub(crate) const STARTED: [(&str, &str, Option<Duration>); 4] = [
     ("week", "Last 7 days", Some(Duration::from_secs(604_800))),
 ];
 
-/// What a reader looks for.
+/// A user's search in a list of executions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Search {
-    /// What they typed: a filter, or a name.
+    /// The text in the search box: a filter, or a name.
     pub(crate) text: String,
     pub(crate) state: StateChoice,
-    /// One of [`STARTED`], or a time for all since then.
+    /// A name from [`STARTED`], or the earliest start time to include.
     pub(crate) started: String,
     pub(crate) hides_children: bool,
 }
@@ -86,17 +86,18 @@ fn is_filter(text: &str) -> bool {
 }
 
 impl Search {
-    /// True if nothing is left out.
+    /// True if the search has no conditions, and so matches every execution.
     pub(crate) fn is_all(&self) -> bool {
         *self == Self::default()
     }
 
-    /// True if the reader typed a name, or a part of one.
+    /// True if the user typed a name, or a part of one.
     pub(crate) fn is_name(&self) -> bool {
         !self.text.trim().is_empty() && !is_filter(self.text.trim())
     }
 
-    /// The filter for exactly what was typed. For a name it reads an index, never all executions.
+    /// Builds the filter for an exact match of the search text. For a name it reads an index, and never scans all
+    /// executions.
     pub(crate) fn exact(&self, kind: ExecutionKind) -> String {
         let text = self.text.trim();
         if !self.is_name() {
@@ -109,10 +110,11 @@ impl Search {
         format!("{id} = {value} OR {name} = {value}{run}")
     }
 
-    /// Filters for IDs that contain the name, and then for such types, and whether some were left out.
+    /// Builds filters for a partial name: one for IDs that contain it, then one for types. Also returns whether some
+    /// matches were left out.
     ///
-    /// No index has the middle of an ID. So `recent` executions show how such IDs begin: for "wait", "order-wait-1"
-    /// gives "order-wait". The index then finds all that begin so, however old.
+    /// No index supports substring search. So the prefixes are taken from `recent` executions: for "wait",
+    /// "order-wait-1" gives "order-wait". The index then finds all IDs with that prefix, however old.
     pub(crate) fn partial(&self, kind: ExecutionKind, recent: &[Listed]) -> (Vec<String>, bool) {
         let (text, (id, name)) = (self.text.trim(), kind.fields());
         let needle = text.to_ascii_lowercase();
@@ -140,7 +142,7 @@ impl Search {
         (filters, is_cut || types.len() > NAMES_MAX)
     }
 
-    /// The whole filter. `typed` is that of [`Self::exact`], or one of [`Self::partial`].
+    /// Adds the search's other conditions to `typed`, which comes from [`Self::exact`] or [`Self::partial`].
     pub(crate) fn whole(&self, typed: &str, now: Time) -> String {
         let statuses: Vec<String> = self.state.statuses().iter().map(|s| quoted(s)).collect();
         let state =
@@ -148,12 +150,12 @@ impl Search {
         join_conditions(typed, state.into_iter().chain(self.scope(now)))
     }
 
-    /// The filter of the counts by status, which leaves the status out.
+    /// Like [`Self::whole`], but without the status condition. The counts by status use it.
     pub(crate) fn of_all_states(&self, typed: &str, now: Time) -> String {
         join_conditions(typed, self.scope(now))
     }
 
-    /// The conditions that apply to all statuses.
+    /// The conditions on the start time and on child workflows.
     fn scope(&self, now: Time) -> Vec<String> {
         let top_level = self.hides_children.then(|| "ParentWorkflowId IS NULL".to_owned());
         self.since(now).into_iter().chain(top_level).collect()

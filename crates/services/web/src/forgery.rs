@@ -8,8 +8,8 @@ use url::Url;
 
 use crate::session::SessionCookie;
 
-/// Whether a page of this server sent the request, by what the browser says: the headers `sec-fetch-site` and
-/// `origin`. Browsers leave the former out without TLS, except on the machine itself.
+/// True unless the headers `sec-fetch-site` and `origin` show that another site sent the request. Browsers omit the
+/// former without TLS, except on localhost.
 fn is_from_here(site: Option<&str>, origin: Option<&str>, host: &str) -> bool {
     match (site, origin) {
         (Some(site), _) => site == "same-origin",
@@ -22,10 +22,10 @@ fn is_from_here(site: Option<&str>, origin: Option<&str>, host: &str) -> bool {
     }
 }
 
-/// Refuses a form that this server's page did not send.
+/// Checks a submitted form's origin and CSRF token.
 ///
 /// # Errors
-/// The reason, for the reader.
+/// A message for the user, if another site sent the form or the token does not match.
 pub(crate) fn check(request: &HttpRequest, token: &str) -> Result<(), &'static str> {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     let connection = request.connection_info();

@@ -16,12 +16,12 @@ use crate::{pieces::form::FormFields, site::Site, visit::Visit};
 
 /// Most fields of a form. A field of two bytes takes some 60 in memory.
 const FIELDS_MAX: usize = 4_096;
-/// Limits of a stranger's form. Every HTTP request counts with so many bytes.
+/// Size limit of an unauthenticated form. Every HTTP request already counts as this many bytes of memory.
 const PUBLIC_BYTES_MAX: usize = 32 << 10;
 const PUBLIC_FIELDS_MAX: usize = 64;
 const PUBLIC_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The form of a known reader. It counts in the node's budget until the request ends.
+/// Reads an authenticated user's form. It counts against the node's memory budget until the request ends.
 pub(crate) async fn read(
     visit: &Visit,
     request: &HttpRequest,
@@ -34,7 +34,7 @@ pub(crate) async fn read(
     parse(request, body, FIELDS_MAX).await
 }
 
-/// A form that anybody may send.
+/// Reads a form that needs no authentication, within small limits.
 pub(crate) async fn read_public(request: &HttpRequest, body: Payload) -> Result<FormFields, Error> {
     let body = timeout(PUBLIC_TIME_MAX, body.to_bytes_limited(PUBLIC_BYTES_MAX)).await;
     let body = body.map_err(|_| ErrorRequestTimeout("The form took too long to arrive."))?;
@@ -42,7 +42,7 @@ pub(crate) async fn read_public(request: &HttpRequest, body: Payload) -> Result<
     parse(request, body, PUBLIC_FIELDS_MAX).await
 }
 
-/// Drops the form of a refused reader as it arrives. A browser takes no response before it has sent everything.
+/// Reads and discards the body of a refused form, because browsers read no response before they have sent everything.
 pub(crate) async fn discard(request: &HttpRequest, mut body: Payload) {
     let mut left = request.app_data::<Data<Site>>().map(|site| site.options.form_bytes_max);
     let all = async {

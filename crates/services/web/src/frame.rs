@@ -23,16 +23,16 @@ use crate::{
     visit::Visit,
 };
 
-/// Most namespaces in the list to choose from.
+/// Most namespaces in the sidebar's selector.
 const NAMESPACES_MAX: i32 = 200;
-/// How long a page waits for a part of its frame.
+/// How long a render waits for each piece of data in the sidebar.
 const PART_WAIT: Duration = Duration::from_millis(300);
-/// Age of the backup's status that will do for the side bar, and how long a page waits for a newer one.
+/// Maximum age of the backup status in the sidebar. A render waits [`BACKUP_WAIT`] for a newer one.
 const BACKUP_AGE: Duration = Duration::from_secs(15);
 const BACKUP_WAIT: Duration = Duration::from_millis(100);
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// A sidebar entry in the side bar. To add one, add a line to [`SIDEBAR`].
+/// An entry of the sidebar. To add one, add a line to [`SIDEBAR`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SidebarEntry {
     None,
@@ -52,7 +52,7 @@ pub(crate) enum SidebarEntry {
 }
 
 impl SidebarEntry {
-    /// True if the reader's role allows the sidebar entry.
+    /// True if the user's role allows them to see this entry.
     fn is_open_to(self, visit: &Visit) -> bool {
         match self {
             Self::Cluster => visit.may(Needs::Read, None),
@@ -62,8 +62,8 @@ impl SidebarEntry {
     }
 }
 
-/// A sidebar entry with its icon, its name, and the segment of its address after the namespace. Those without an icon are under
-/// "More" on a telephone.
+/// Each sidebar entry with its icon, its label, and its path segment after the namespace. On phones, entries without an
+/// icon are under "More".
 const SIDEBAR: &[(SidebarEntry, &str, &str, &str)] = &[
     (SidebarEntry::Executions, "list", "Executions", "workflows"),
     (SidebarEntry::Schedules, "clock", "Schedules", "schedules"),
@@ -80,12 +80,12 @@ const SIDEBAR: &[(SidebarEntry, &str, &str, &str)] = &[
     (SidebarEntry::Keys, "", "API keys", "keys"),
 ];
 
-/// Parts of a page that may change while it is open: the ID of their element, and their HTML.
+/// The parts of a page that live updates can replace: each element's ID and HTML.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Parts(pub(crate) Vec<(String, Markup)>);
 
 impl Parts {
-    /// Notes a part, and gives it back for the page. Its element has this ID.
+    /// Registers `html` for live updates, and returns it for use in the page. Its element must have this ID.
     pub(crate) fn keep(&mut self, id: impl Into<String>, html: Markup) -> Markup {
         let id = id.into();
         debug_assert!(html.0.contains(&format!("id=\"{id}\"")), "{id} is not in {}", html.0);
@@ -94,16 +94,16 @@ impl Parts {
     }
 }
 
-/// What a page shows within the frame.
+/// The content of one page, without the surrounding layout.
 #[derive(Debug)]
 pub(crate) struct Screen {
     pub(crate) title: String,
     pub(crate) entry: SidebarEntry,
     pub(crate) main: Markup,
     pub(crate) parts: Parts,
-    /// Its form. If that changes, the browser loads the page again.
+    /// Names the page's layout variant, such as "empty". If a live update changes it, the browser reloads the page.
     pub(crate) form: &'static str,
-    /// True if the page follows changes.
+    /// True if the page gets live updates.
     pub(crate) is_live: bool,
     pub(crate) status: StatusCode,
     /// Time after which the browser loads the page again.
@@ -124,23 +124,23 @@ impl Screen {
         }
     }
 
-    /// The page follows changes of these parts.
+    /// Enables live updates for these parts of the page.
     pub(crate) fn live(self, parts: Parts) -> Self {
         Self { parts, is_live: true, ..self }
     }
 }
 
-/// What the frame shows.
+/// The data for the layout around a page: the sidebar and the banners.
 #[derive(Debug)]
 pub(crate) struct Frame {
-    /// The namespace of the page, or the first one.
+    /// The page's namespace, or the user's initial namespace if the page has none.
     namespace: String,
     namespaces: Vec<String>,
-    /// Missing if the reader may not see it.
+    /// Missing if the user may not see it.
     cluster: Option<Cluster>,
     backup: Option<BackupStatus>,
     stuck: u64,
-    /// Number of queues whose tasks no worker takes.
+    /// Number of task queues with waiting tasks that no worker polls.
     unpolled: u64,
     /// The banner of injected faults.
     faults: Markup,
@@ -148,7 +148,7 @@ pub(crate) struct Frame {
     blocked: u64,
 }
 
-/// The namespaces that a reader may see.
+/// The namespaces that a user may see.
 pub(crate) async fn namespaces(visit: &Visit) -> Vec<String> {
     let request = api::ListNamespacesRequest { page_size: NAMESPACES_MAX, ..Default::default() };
     let answer = visit.call(&request).await.unwrap_or_default();
@@ -158,14 +158,14 @@ pub(crate) async fn namespaces(visit: &Visit) -> Vec<String> {
     names
 }
 
-/// The namespace that a reader sees first.
+/// Picks the initial namespace: "default" if it is listed or the list is empty, and otherwise the first.
 pub(crate) fn first(namespaces: &[String]) -> String {
     const DEFAULT: &str = "default";
     let found = namespaces.iter().find(|name| *name == DEFAULT).or(namespaces.first());
     found.map_or(DEFAULT, String::as_str).to_owned()
 }
 
-/// The cluster, if the reader may see it.
+/// The cluster, if the user may see it.
 pub(crate) async fn cluster(visit: &Visit) -> Option<Cluster> {
     if !visit.may(Needs::Read, None) {
         return None;
@@ -174,7 +174,7 @@ pub(crate) async fn cluster(visit: &Visit) -> Option<Cluster> {
     visit.admin().get_cluster(request).await.ok().map(tonic::Response::into_inner)
 }
 
-/// How the server is, in a few words.
+/// The sidebar's connection status, such as "2 of 3 nodes connected".
 fn health(cluster: &Cluster) -> (Mark, String) {
     let all = members(cluster).count();
     match members(cluster).filter(|node| node.is_there).count() {
@@ -187,19 +187,19 @@ fn health(cluster: &Cluster) -> (Mark, String) {
 /// ID of the element of [`health_link`].
 pub(crate) const HEALTH: &str = "nodes-answer";
 
-/// How many nodes answer, as a link to the cluster's page.
+/// Draws the number of connected nodes as a link to the cluster page.
 pub(crate) fn health_link(namespace: &str, cluster: &Cluster) -> Markup {
     let (mark, text) = health(cluster);
     html! { a id=(HEALTH) href=(Address::within(namespace, &["cluster"]).get()) { (mark.silent()) (text) } }
 }
 
-/// Waits for a part of the frame, but not for long: without most nodes, answers may take seconds.
+/// Awaits sidebar data for at most [`PART_WAIT`], then returns the default. Without a majority, calls may take seconds.
 async fn soon<T: Default>(part: impl Future<Output = T>) -> T {
     tokio::time::timeout(PART_WAIT, part).await.unwrap_or_default()
 }
 
 impl Frame {
-    /// Asks for what the frame shows. `namespace` is that of the page, if it has one.
+    /// Fetches the data for the layout. `namespace` is that of the page, if it has one.
     pub(crate) async fn read(visit: &Visit, namespace: Option<&str>) -> Self {
         let backup = visit.backup(BACKUP_AGE, BACKUP_WAIT);
         let (mut namespaces, cluster, backup) =
@@ -225,7 +225,7 @@ impl Frame {
         }
     }
 
-    /// Number of things at a sidebar entry that wait for somebody.
+    /// The number of problems to show as a badge on a sidebar entry.
     fn waits(&self, entry: SidebarEntry) -> u64 {
         match entry {
             SidebarEntry::Executions => self.stuck,
@@ -268,7 +268,7 @@ impl Frame {
         }
     }
 
-    /// The foot of the side bar.
+    /// Draws the sidebar's footer: cluster status, version and sign-out.
     pub(crate) fn foot(&self, visit: &Visit) -> Markup {
         html! {
             div.health #health {
@@ -324,7 +324,7 @@ fn head(title: &str) -> Markup {
     }
 }
 
-/// A whole page.
+/// Renders the complete HTML document, with the sidebar.
 pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup {
     let live = screen.is_live.then(|| visit.now.as_nanos() / 1_000_000);
     let codec = visit.site.options.codec.as_ref();
@@ -355,7 +355,7 @@ pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup 
     }
 }
 
-/// A page without sidebar entry.
+/// Renders the complete HTML document, without the sidebar.
 pub(crate) fn plain_document(_: &Visit, screen: &Screen) -> Markup {
     html! {
         (DOCTYPE)

@@ -14,27 +14,27 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// Most bytes of cookies in a redirect to the next step. The rest of 4 kB is for its other headers.
+/// Most bytes of cookies in one intermediate redirect. The rest of the 4 kB is for its other headers.
 const STEP_BYTES_MAX: usize = 3_500;
-/// Most bytes of cookies and of the address in the last answer, which may have all headers of a page.
+/// Most bytes of cookies and redirect URL in the final response, which may also have all headers of a page.
 const LAST_BYTES_MAX: usize = 3_000;
-/// What a header adds to its value.
+/// Bytes that a `Set-Cookie` header takes in addition to its value.
 const HEADER_BYTES: usize = "set-cookie: \r\n".len();
-/// How long a browser may take for all steps.
+/// How long a browser may take to fetch all its cookies.
 pub(crate) const HANDOVER_TTL: Duration = Duration::from_secs(60);
-/// Most handovers under way. One more replaces the oldest.
+/// Most cookie handovers in progress. A further one evicts the oldest.
 const HANDOVERS_MAX: usize = 1_000;
 
-/// What follows once the browser has all cookies. Nodes send it to each other.
+/// Where the browser goes once it has all cookies. Sent between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HandoverTarget {
-    /// The request to this address that needed a renewal, with its method and body.
+    /// Repeats the request to this URL that needed a token renewal, with its method and body.
     Repeat(String),
-    /// A page, after a sign-in with the provider.
+    /// Opens this page, after a sign-in with the identity provider.
     Page(String),
-    /// A page, after a form.
+    /// Redirects to this page, after the sign-in form.
     Redirect(String),
-    /// The sign-in page, which says why the reader may do nothing.
+    /// Shows the sign-in page, with the reason why the user has no access.
     NotAllowed { to: String, reason: String },
 }
 
@@ -47,12 +47,12 @@ impl HandoverTarget {
     }
 }
 
-/// One answer of a handover. Nodes send it to each other.
+/// One response of a cookie handover. Sent between nodes.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandoverStep {
     /// Values of `Set-Cookie`.
     pub(crate) cookies: Vec<String>,
-    /// The last step has it.
+    /// Where the browser goes afterwards. Set only in the last step.
     pub(crate) destination: Option<HandoverTarget>,
 }
 
@@ -60,8 +60,8 @@ fn bytes(cookies: &[String]) -> usize {
     cookies.iter().map(|cookie| HEADER_BYTES + cookie.len()).sum()
 }
 
-/// Divides cookies among answers, in order. Each of `values` has the cookies of one value, which stay together if they
-/// can.
+/// Splits cookies across responses, in order. Each entry of `values` holds the cookies of one token, which stay in one
+/// response if they fit.
 pub(crate) fn steps(values: Vec<Vec<String>>, destination: HandoverTarget) -> Vec<HandoverStep> {
     let groups = values.into_iter().flat_map(|value| match bytes(&value) <= STEP_BYTES_MAX {
         true => vec![value],
@@ -98,7 +98,7 @@ impl fmt::Debug for Handovers {
 }
 
 impl Handovers {
-    /// Keeps steps, and returns the secret with which a browser gets them.
+    /// Stores the steps of a handover, and returns the secret with which a browser fetches them.
     pub(crate) fn keep(&self, now: Instant, steps: Vec<HandoverStep>) -> Uuid {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|one| now < one.since + HANDOVER_TTL);
@@ -110,7 +110,7 @@ impl Handovers {
         secret
     }
 
-    /// One step. The last one ends its handover.
+    /// Returns step `number` of the handover with this secret. Fetching the last step removes the handover.
     pub(crate) fn step(&self, now: Instant, secret: Uuid, number: u8) -> Option<HandoverStep> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at =

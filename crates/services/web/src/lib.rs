@@ -70,7 +70,7 @@ pub use nodes::PageNodes;
 use site::Site;
 pub use site::{CodecOptions, PageOptions};
 
-/// The page's routes on the HTTP port.
+/// Builds the web UI's routes for the HTTP port.
 #[must_use]
 pub fn routes(options: PageOptions) -> HttpRoutes {
     paths::set_prefix(options.public_url.as_ref().map_or("", Url::path));

@@ -15,7 +15,7 @@ use everspan_types::Time;
 
 use crate::{paths::Address, pieces::time};
 
-/// A kind of executions that has lists.
+/// A kind of execution that the web UI can list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ExecutionKind {
     Workflow,
@@ -23,7 +23,7 @@ pub(crate) enum ExecutionKind {
     Operation,
 }
 
-/// All kinds, in the order in which readers choose.
+/// All kinds of executions, in the order of the selector.
 pub(crate) const KINDS: [ExecutionKind; 3] =
     [ExecutionKind::Workflow, ExecutionKind::Activity, ExecutionKind::Operation];
 
@@ -37,7 +37,7 @@ pub(crate) struct Listed {
     pub(crate) status: Status,
     pub(crate) started: Time,
     pub(crate) took: Option<Duration>,
-    /// Only workflows have it.
+    /// The API's full record. Set only for workflows.
     pub(crate) info: Option<WorkflowExecutionInfo>,
 }
 
@@ -45,11 +45,11 @@ pub(crate) struct Listed {
 #[derive(Debug, Default)]
 pub(crate) struct ListedPage {
     pub(crate) rows: Vec<Listed>,
-    /// Where the next page begins; empty at the end.
+    /// The token of the next page; empty on the last page.
     pub(crate) next: String,
 }
 
-/// The status of an activity without a workflow, in the words of workflows.
+/// Maps a standalone activity's status to the equivalent workflow status.
 pub(crate) fn activity_status(status: ActivityStatus) -> Status {
     match status {
         ActivityStatus::Unspecified => Status::Unspecified,
@@ -63,7 +63,7 @@ pub(crate) fn activity_status(status: ActivityStatus) -> Status {
     }
 }
 
-/// The same of a Nexus operation.
+/// Maps a standalone Nexus operation's status to the equivalent workflow status.
 pub(crate) fn operation_status(status: OperationStatus) -> Status {
     match status {
         OperationStatus::Unspecified => Status::Unspecified,
@@ -128,7 +128,7 @@ pub(crate) fn took(
 }
 
 impl ExecutionKind {
-    /// The segment of addresses.
+    /// The URL path segment, such as "workflows".
     pub(crate) fn segment(self) -> &'static str {
         match self {
             Self::Workflow => "workflows",
@@ -137,7 +137,7 @@ impl ExecutionKind {
         }
     }
 
-    /// What people call many of them.
+    /// The plural display name, such as "Workflows".
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Workflow => "Workflows",
@@ -146,7 +146,7 @@ impl ExecutionKind {
         }
     }
 
-    /// What people call one of them.
+    /// The singular display name, such as "workflow".
     pub(crate) fn one(self) -> &'static str {
         match self {
             Self::Workflow => "workflow",
@@ -155,7 +155,7 @@ impl ExecutionKind {
         }
     }
 
-    /// The fields of filters that have the ID and the type.
+    /// The names of the filter fields for this kind's ID and type.
     pub(crate) fn fields(self) -> (&'static str, &'static str) {
         match self {
             Self::Workflow => ("WorkflowId", "WorkflowType"),
@@ -164,7 +164,7 @@ impl ExecutionKind {
         }
     }
 
-    /// The address of an execution.
+    /// The URL of an execution.
     pub(crate) fn address(self, namespace: &str, id: &str, run: &str) -> String {
         Address::within(namespace, &[self.segment(), id, run]).get()
     }

@@ -16,18 +16,18 @@ use crate::{
     visit::Visit,
 };
 
-/// Interval between two renders, unless a page says otherwise.
+/// Default interval between two renders of a live page.
 pub(crate) const RENDER_INTERVAL: Duration = Duration::from_secs(2);
-/// Longest silence. A browser that is gone shows only when something is sent to it.
+/// Longest time without an event before a keep-alive is sent. A closed browser is noticed only when sending to it.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Interval at which a stream counts the nodes that answer, for the side bar.
+/// Interval at which a live page refreshes the sidebar's count of connected nodes.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
-/// How long it waits for that count.
+/// Timeout for fetching the count of connected nodes.
 const HEALTH_WAIT: Duration = Duration::from_secs(1);
-/// Tells the browser to ask for the stream again, because the reader's key or token counts no more.
+/// The event that tells the browser to reconnect, because the user's key or token is no longer valid.
 const RECONNECT_EVENT: &str = "event: again\ndata: \"\"\n\n";
 
-/// A page that can be rendered repeatedly, to follow changes.
+/// A page that can be rendered repeatedly, for live updates.
 pub(crate) trait View {
     /// The namespace that the page is about.
     fn namespace(&self) -> Option<&str>;
@@ -41,7 +41,7 @@ pub(crate) trait View {
     }
 }
 
-/// Answers with a page, or with the stream of its changes.
+/// Responds with the page, or with its stream of live updates if the request asks for that.
 pub(crate) async fn show(visit: Visit, mut view: impl View + 'static) -> HttpResponse {
     if visit.live.is_some() {
         return follow(visit, view);
@@ -53,7 +53,7 @@ pub(crate) async fn show(visit: Visit, mut view: impl View + 'static) -> HttpRes
     answer::page(&visit, &frame, &screen)
 }
 
-/// What a browser has of a page: its form, and a hash of each part.
+/// What was last sent to a browser: the page's layout variant, and a hash of each part.
 #[derive(Debug, Default)]
 struct SentParts(Option<&'static str>, HashMap<String, u64>);
 
@@ -65,7 +65,7 @@ fn hash(text: &str) -> u64 {
 }
 
 impl SentParts {
-    /// An event with the parts that differ; `None` if there are none.
+    /// Builds an event with the parts that changed since the last call; `None` if nothing changed.
     fn news(&mut self, screen: &Screen) -> Option<String> {
         let is_other = self.0.replace(screen.form) != Some(screen.form);
         let is_new = |(id, html): &&(String, maud::Markup)| {
@@ -90,7 +90,7 @@ struct Following<V> {
 }
 
 impl<V: View> Following<V> {
-    /// Waits for the next event. `None` if the server stops, or the reader may see no more.
+    /// Waits for the next event. `None` if the server stops, or the user has lost access.
     async fn next(&mut self) -> Option<String> {
         if self.is_over {
             return None;
@@ -102,7 +102,7 @@ impl<V: View> Following<V> {
         }
     }
 
-    /// Adds the side bar's count of nodes when it is due, unless the page has its own.
+    /// Adds the sidebar's count of connected nodes to the update when it is due, unless the page provides it itself.
     async fn add_health(&mut self, visit: &Visit, screen: &mut Screen) {
         if Instant::now() < self.health_due
             || screen.parts.0.iter().any(|(id, _)| id == frame::HEALTH)

@@ -15,7 +15,7 @@ use crate::handover::{HandoverStep, Handovers};
 /// Longest wait for another node. It may have to ask the identity provider twice, for 10 s each.
 const ANSWER_MAX: Duration = Duration::from_secs(25);
 
-/// Used since protocol 9: see [`wire::SIGN_INS`].
+/// A request from another node's web UI. Used since protocol 9: see [`wire::SIGN_INS`].
 #[derive(Serialize, Deserialize)]
 enum WebPeerRequest {
     /// Renews a refresh token. The answer is a `Result<ProviderTokens, SignInError>`.
@@ -24,7 +24,7 @@ enum WebPeerRequest {
     Step(Uuid, u8),
 }
 
-/// The sign-ins of this node, and the way to those of the others. Cloning is cheap.
+/// This node's sign-in state, and access to that of the other nodes. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct PageNodes {
     peers: Peers,
@@ -33,7 +33,7 @@ pub struct PageNodes {
 }
 
 impl PageNodes {
-    /// `provider` is that of [`crate::PageOptions`].
+    /// Creates the sign-in state. `provider` must be the same as in [`crate::PageOptions`].
     #[must_use]
     pub fn new(peers: Peers, provider: Option<IdentityProvider>) -> Self {
         Self { peers, provider, handovers: Arc::default() }
@@ -55,7 +55,7 @@ impl PageNodes {
         })
     }
 
-    /// False while a node of an earlier release may get the browser's next request.
+    /// True if all nodes support shared sign-in state. Until then, an older node may get the browser's next request.
     pub(crate) fn are_current(&self) -> bool {
         self.peers.may_send(wire::SIGN_INS)
     }
@@ -87,7 +87,7 @@ impl PageNodes {
         (self.peers.me(), self.handovers.keep(Instant::now(), steps))
     }
 
-    /// A step of a handover, from the node that keeps it.
+    /// Fetches a step of a cookie handover from the node that stores it.
     pub(crate) async fn step(&self, node: u64, secret: Uuid, number: u8) -> Option<HandoverStep> {
         if node == self.peers.me() {
             return self.handovers.step(Instant::now(), secret, number);

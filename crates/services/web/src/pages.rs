@@ -56,7 +56,7 @@ use actix_web::web;
 
 use crate::{answer, assets, extract::Public, paths::ROOT, problem, visit::Visit};
 
-/// Adds all pages to the HTTP port. Earlier ones come first where two would match.
+/// Registers the routes of all pages. Where two match, the earlier one wins.
 pub(crate) fn mount(config: &mut web::ServiceConfig) {
     assets::mount(config);
     home::mount(config);

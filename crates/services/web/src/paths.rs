@@ -2,45 +2,45 @@
 //!
 //! Routes begin with [`ROOT`]. Links and cookies begin with a proxy's path prefix, too; see [`with_prefix`].
 //!
-//! An address with one segment after [`ROOT`] is about the whole server, such as `/ui/sign-in`. Those with more
+//! A URL with one segment after [`ROOT`] is about the whole server, such as `/ui/sign-in`. Those with more
 //! begin with a namespace. So no name of a namespace can hide a page.
 
 use std::sync::OnceLock;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Path of the page on the HTTP port.
+/// Root path of the web UI on the HTTP port.
 pub(crate) const ROOT: &str = "/ui";
 /// Path of the sign-in page.
 pub(crate) const SIGN_IN: &str = "/ui/sign-in";
-/// Leads to the identity provider.
+/// The route that redirects to the identity provider.
 pub(crate) const SIGN_IN_START: &str = "/ui/sign-in-start";
-/// Where the provider sends readers back.
+/// The route to which the identity provider redirects users back.
 pub(crate) const SIGN_IN_CALLBACK: &str = "/ui/sign-in-callback";
-/// Gives a reader a new token.
+/// The route that renews a user's token.
 pub(crate) const SIGN_IN_RENEW: &str = "/ui/sign-in-renew";
-/// Gives a browser the next cookies of its session.
+/// The route that sends a browser the next cookies of its session.
 pub(crate) const SIGN_IN_COOKIES: &str = "/ui/sign-in-cookies";
-/// Signs a reader out.
+/// The route that signs a user out.
 pub(crate) const SIGN_OUT: &str = "/ui/sign-out";
 
-/// What a proxy puts before all paths, such as "/temporal". The whole process has one.
+/// The path prefix of a reverse proxy, such as "/temporal". It is the same for the whole process.
 static PREFIX: OnceLock<String> = OnceLock::new();
 
-/// Sets what a proxy puts before all paths, before the first page is made.
+/// Sets the reverse proxy's path prefix. Call it before the first page is rendered.
 pub(crate) fn set_prefix(path: &str) {
     // Each HTTP port of the process has the same.
     let _ = PREFIX.set(path.trim_end_matches('/').to_owned());
 }
 
-/// A path of this server, as browsers see it.
+/// Prepends the reverse proxy's path prefix, which gives the path as browsers see it.
 pub(crate) fn with_prefix(path: &str) -> String {
     format!("{}{path}", PREFIX.get().map_or("", String::as_str))
 }
 
 /// Everything except the characters that URLs never encode.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// Put before IDs that browsers would take for a relative path, and before IDs that begin with it.
+/// The escape character put before IDs that browsers would treat as a relative path, and before IDs that begin with it.
 const SIGN: char = '~';
 
 /// Encodes a text for a part of a URL.
@@ -56,17 +56,17 @@ fn segment(id: &str) -> String {
     }
 }
 
-/// The ID in a decoded path segment.
+/// Removes the escape character from a percent-decoded path segment, which gives the original ID.
 pub(crate) fn id_in(segment: &str) -> &str {
     segment.strip_prefix(SIGN).unwrap_or(segment)
 }
 
-/// An address, with the parameters of its query string.
+/// A builder for a URL of the web UI: a path and a query string.
 #[derive(Clone, Debug)]
 pub(crate) struct Address(String);
 
 impl Address {
-    /// An address about a namespace. `parts` are the segments after it.
+    /// The URL of a page in a namespace. `parts` are the path segments after the namespace.
     pub(crate) fn within(namespace: &str, parts: &[&str]) -> Self {
         let mut path = with_prefix(&format!("{ROOT}/{}", segment(namespace)));
         for part in parts {
@@ -76,12 +76,12 @@ impl Address {
         Self(path)
     }
 
-    /// An address about the whole server.
+    /// The URL of a page or asset that belongs to no namespace.
     pub(crate) fn server(page: &str) -> Self {
         Self::at(&format!("{ROOT}/{page}"))
     }
 
-    /// The address of a route.
+    /// The URL of a route.
     pub(crate) fn at(path: &str) -> Self {
         Self(with_prefix(path))
     }
@@ -103,20 +103,20 @@ impl Address {
     }
 }
 
-/// The address of a workflow's run, or of one of its pages.
+/// The URL of a workflow's run, or of one of its pages.
 pub(crate) fn run(namespace: &str, id: &str, run: &str, page: &str) -> String {
     let parts = ["workflows", id, run, page];
     let known = parts.iter().take_while(|part| !part.is_empty()).count().max(2);
     Address::within(namespace, &parts[..known]).get()
 }
 
-/// The address of a workflow type's page.
+/// The URL of a workflow type's page.
 pub(crate) fn workflow_type(namespace: &str, name: &str) -> Address {
     Address::within(namespace, &["types", name])
 }
 
-/// A place to return to after the sign-in: a path of this page, or its first page. Anything else could lead to
-/// another server.
+/// Validates the URL to return to after a sign-in. Anything but a path of the web UI becomes the root path, since it
+/// could lead to another server.
 pub(crate) fn own(text: &str) -> String {
     let is_own = text.strip_prefix(&with_prefix(ROOT)).is_some_and(|rest| rest.starts_with('/'));
     let is_plain = text.bytes().all(|b| b.is_ascii_graphic() && b != b'\\');

@@ -12,18 +12,18 @@ use crate::{
     pieces::{mark::Mark, text},
 };
 
-/// Interval at which a page tries again while the server cannot answer.
+/// Interval at which an error page reloads while the error is transient.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A reason not to show a page.
+/// An error that is shown instead of a page.
 #[derive(Debug)]
 pub(crate) struct Problem {
     pub(crate) status: StatusCode,
     pub(crate) title: String,
     pub(crate) text: String,
-    /// The API's own words, for those who search for them.
+    /// The API's original error message, so that users can search for it.
     server_message: Option<String>,
-    /// True if the page will work later without anybody's help.
+    /// True if the error is transient, so that the page reloads automatically.
     pub(crate) passes: bool,
     /// True if other credentials would help.
     is_refusal: bool,
@@ -39,7 +39,7 @@ impl Problem {
         Self { status, title, text, server_message: None, passes: false, is_refusal: false }
     }
 
-    /// The page for it.
+    /// Builds the error page.
     pub(crate) fn screen(&self) -> Screen {
         let main = html! { div.first { (self.draw()) } };
         let refresh = self.passes.then_some(RELOAD_INTERVAL);
@@ -72,7 +72,7 @@ impl Problem {
     }
 }
 
-/// The page for an address that has none.
+/// The 404 page.
 pub(crate) fn no_page() -> Screen {
     let title = "There is no such page";
     let main = html! {
@@ -84,7 +84,7 @@ pub(crate) fn no_page() -> Screen {
     Screen { status: StatusCode::NOT_FOUND, ..Screen::new(title, SidebarEntry::None, main) }
 }
 
-/// The words of an error, without those that each refusal has.
+/// An error's message, without the prefix "Request unauthorized: ".
 pub(crate) fn words(status: &Status) -> &str {
     let text = status.message();
     text.strip_prefix("Request unauthorized: ").unwrap_or(text)

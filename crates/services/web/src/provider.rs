@@ -14,8 +14,8 @@ use crate::{
     visit::Visit,
 };
 
-/// The answer for a reader whom the server refuses. If there is a provider, the way leads by [`SIGN_IN_RENEW`], which
-/// may have a new token.
+/// Redirects an unauthenticated user to the sign-in page. With an identity provider, it first goes to
+/// [`SIGN_IN_RENEW`], which may renew the token.
 pub(crate) fn turn_away(visit: &Visit, request: &HttpRequest) -> HttpResponse {
     let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
     if visit.site.options.provider.is_none() {
@@ -24,13 +24,13 @@ pub(crate) fn turn_away(visit: &Visit, request: &HttpRequest) -> HttpResponse {
     answer::same_request(&Address::at(SIGN_IN_RENEW).with("to", &with_prefix(target)).get())
 }
 
-/// True if a page asks for its changes.
+/// True if the request asks for a stream of live updates.
 pub(crate) fn is_stream(request: &HttpRequest) -> bool {
     let accepted = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
     accepted.is_some_and(|kinds| kinds.contains("text/event-stream"))
 }
 
-/// Leads to the sign-in page, and from there to what the reader asked for.
+/// Redirects to the sign-in page, which afterwards returns to the requested page.
 pub(crate) fn sign_in_again(request: &HttpRequest, target: &str) -> HttpResponse {
     if is_stream(request) {
         return answer::stream_is_over();
@@ -54,7 +54,7 @@ fn path_of(url: &str) -> String {
     format!("{}{query}", url.path())
 }
 
-/// The address of a page for other sites, such as the provider.
+/// The absolute URL of a page, for use by other sites such as the identity provider.
 pub(crate) fn outer(visit: &Visit, request: &HttpRequest, page: &str) -> String {
     let origin = match &visit.site.options.public_url {
         Some(url) => url.origin().ascii_serialization(),
@@ -66,13 +66,13 @@ pub(crate) fn outer(visit: &Visit, request: &HttpRequest, page: &str) -> String 
     format!("{origin}{}", with_prefix(page))
 }
 
-/// Chooses the token with which the reader calls RPCs from now on. The server judges it as it does those of workers and
-/// commands, so that the reader has the same rights everywhere.
+/// Chooses the token with which the user calls RPCs from now on. The server validates it like the tokens of workers and
+/// CLI commands, so the user has the same rights everywhere.
 ///
 /// Most providers put permissions into the ID token. Keycloak and Auth0 put them into the access token.
 ///
 /// # Errors
-/// Why neither is of use, for the reader.
+/// A message for the user that says why neither token can be used.
 pub(crate) async fn choose<'t>(
     visit: &Visit,
     tokens: &'t ProviderTokens,

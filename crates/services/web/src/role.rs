@@ -10,7 +10,8 @@ use crate::{
 /// ID of the banner's element.
 pub(crate) const BANNER: &str = "role";
 
-/// The banner. It is empty on a primary. It says only what each refused call says, so all readers get it.
+/// Draws the banner with the cluster's role; empty on a primary. All users see it, since every refused call reveals the
+/// same.
 pub(crate) fn banner(visit: &Visit) -> Markup {
     html! {
         div id=(BANNER) {

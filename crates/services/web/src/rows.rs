@@ -9,8 +9,8 @@ use crate::{frame::Parts, paths::url_encode};
 pub(crate) struct RowOrder(Option<Vec<String>>);
 
 impl RowOrder {
-    /// Takes the present rows, in the order of a new page. Known rows keep their positions, and new ones come last. Returns
-    /// the rows, and whether they are others than before.
+    /// Sorts the current rows so that those seen before keep their order, and new ones come last. Also returns whether
+    /// any row was added or removed.
     pub(crate) fn keep<T>(&mut self, mut rows: Vec<T>, key: impl Fn(&T) -> &str) -> (Vec<T>, bool) {
         let known = self.0.take().unwrap_or_default();
         let position = |row: &T| known.iter().position(|known| known == key(row));
@@ -22,13 +22,13 @@ impl RowOrder {
     }
 }
 
-/// The ID of a row's element. `key` may be any text of a user's.
+/// The ID of a row's element. `key` may be arbitrary user input.
 pub(crate) fn row_id(kind: &str, key: &str) -> String {
     format!("{kind}-{}", url_encode(key))
 }
 
-/// A table that follows changes. Each row changes in its position. The table as a whole is sent only if `is_other`: it has
-/// other rows than before. A row comes with the ID of its element.
+/// Draws a table whose rows get live updates individually. Each row comes with its element's ID. The whole table is
+/// resent only if `is_other`, which means that rows were added or removed.
 pub(crate) fn table(
     parts: &mut Parts,
     id: &str,

@@ -1,4 +1,4 @@
-//! Schedules as people read and write them. All of it is pure.
+//! Formats and parses parts of schedules. Nothing here does I/O.
 
 pub(crate) mod day;
 pub(crate) mod overlap;

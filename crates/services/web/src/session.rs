@@ -16,31 +16,31 @@ use crate::{
     },
 };
 
-/// Usual length of a long value's cookies. One of them fits into a step of a handover.
+/// Usual size of each cookie when a long value is split. One such cookie fits into one response of a handover.
 pub(crate) const PART_BYTES: usize = 3_000;
 /// Longest value of one cookie. Browsers drop cookies of over 4,096 bytes.
 const PART_BYTES_MAX: usize = 3_800;
-/// Most bytes of tokens that a sign-out sends. nginx refuses a request with 8 kB of cookies.
+/// Most bytes of tokens that a sign-out request carries. nginx refuses a request with 8 kB of cookies.
 const SIGN_OUT_BYTES_MAX: usize = 7_500;
-/// Stands for an ID token that is the reader's key, too.
+/// The placeholder stored for an ID token that is also the user's key.
 const SAME_AS_KEY: &str = "key";
-/// Stands for an ID token that was too long to keep.
+/// The placeholder stored for an ID token that was too long to keep.
 const LEFT_OUT: &str = "none";
-/// Most cookies for one value.
+/// Most cookies that one value is split into.
 const PARTS_MAX: usize = 4;
 /// How long a sign-in with the provider may take, in seconds.
 const SIGN_IN_MAX: u32 = 3_600;
 
-/// A value that a browser keeps until it closes.
+/// A session cookie, which the browser keeps until it closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionCookie {
-    /// The API key or token with which the reader calls RPCs.
+    /// The API key or token with which the user calls RPCs.
     Key,
-    /// The refresh token, which gives a new key.
+    /// The refresh token, with which the key is renewed.
     Renewal,
-    /// The ID token, with which the provider knows who signs out.
+    /// The ID token, which identifies the user to the provider at sign-out.
     Identity,
-    /// What forms must match.
+    /// The CSRF token that forms must match.
     Form,
 }
 
@@ -54,7 +54,7 @@ impl SessionCookie {
         }
     }
 
-    /// The path to which browsers send it, and what is below.
+    /// The cookie's `Path` attribute.
     const fn path(self) -> &'static str {
         match self {
             Self::Key | Self::Form => ROOT,
@@ -63,12 +63,12 @@ impl SessionCookie {
         }
     }
 
-    /// The value in a request.
+    /// Reads this cookie's value from a request.
     pub(crate) fn of(self, request: &HttpRequest) -> Option<String> {
         request_cookie(request, self.name())
     }
 
-    /// Keeps a value, or forgets the former one.
+    /// Builds the `Set-Cookie` values that store `value`, or that delete the cookie for `None`.
     pub(crate) fn set(self, value: Option<&str>, is_secure: bool) -> Vec<String> {
         let value = url_encode(value.unwrap_or_default());
         let mut parts = value.as_bytes().chunks(value.len().div_ceil(PARTS_MAX).max(PART_BYTES));
@@ -83,7 +83,7 @@ impl SessionCookie {
         (0..count).map(header).collect()
     }
 
-    /// True if browsers can keep a value.
+    /// True if a value is short enough to be stored in cookies.
     pub(crate) fn fits(value: &str) -> bool {
         url_encode(value).len() <= PART_BYTES_MAX * PARTS_MAX
     }
@@ -104,7 +104,7 @@ fn request_cookie(request: &HttpRequest, name: &str) -> Option<String> {
     find(&headers, name)
 }
 
-/// Finds a value in the cookies of a request. Long ones are in several.
+/// Finds a value in a request's cookie headers, and joins it if it was split across several cookies.
 fn find(headers: &[&str], name: &str) -> Option<String> {
     let part = |n| {
         let name = part_name(name, n);
@@ -117,13 +117,13 @@ fn find(headers: &[&str], name: &str) -> Option<String> {
     Some(decoded.into_owned()).filter(|value| !value.is_empty())
 }
 
-/// Name of the cookie of a sign-in that has begun. Each tab may have its own.
+/// Name of the cookie for a sign-in in progress. Each tab may have its own.
 fn pending_sign_in_name(state: &str) -> String {
     format!("everspan-begun-{}", state.get(..8).unwrap_or_default())
 }
 
-/// Keeps what a sign-in needs when the provider sends the browser back, or forgets it. Browsers send only cookies with
-/// `SameSite=Lax` when another site leads here.
+/// Builds the cookie that stores a sign-in's state until the provider redirects back, or deletes it for `None`. It has
+/// `SameSite=Lax`, because browsers send no strict cookies after a redirect from another site.
 pub(crate) fn set_pending_sign_in(state: &str, text: Option<&str>, is_secure: bool) -> String {
     let age = if text.is_some() { SIGN_IN_MAX } else { 0 };
     let value = url_encode(text.unwrap_or_default());
@@ -131,7 +131,7 @@ pub(crate) fn set_pending_sign_in(state: &str, text: Option<&str>, is_secure: bo
     cookie(&pending_sign_in_name(state), &value, SIGN_IN_CALLBACK, &more, is_secure)
 }
 
-/// What the browser kept of the sign-in with this state.
+/// Reads the cookie of the sign-in in progress with this `state`.
 pub(crate) fn pending_sign_in(request: &HttpRequest, state: &str) -> Option<String> {
     request_cookie(request, &pending_sign_in_name(state))
 }
@@ -140,7 +140,8 @@ fn handover_name(id: u32) -> String {
     format!("everspan-handover-{id}")
 }
 
-/// Keeps the secret of a handover, or forgets it. The provider's redirect may have led here, hence `SameSite=Lax`.
+/// Builds the cookie that stores a handover's secret, or deletes it for `None`. It has `SameSite=Lax`, because the
+/// handover may follow the provider's redirect.
 pub(crate) fn set_handover(id: u32, secret: Option<Uuid>, is_secure: bool) -> String {
     let age = if secret.is_some() { handover::HANDOVER_TTL.as_secs() } else { 0 };
     let value = secret.map(|secret| secret.simple().to_string()).unwrap_or_default();
@@ -153,7 +154,8 @@ pub(crate) fn handover(request: &HttpRequest, id: u32) -> Option<Uuid> {
     request_cookie(request, &handover_name(id))?.parse().ok()
 }
 
-/// For a reader who signed in with the provider: the ID token, if the browser could keep it.
+/// Reads the user's ID token. `None` unless they signed in with the provider; `Some(None)` if the token was too long to
+/// keep.
 pub(crate) fn identity(request: &HttpRequest) -> Option<Option<String>> {
     let kept = SessionCookie::Identity.of(request)?;
     Some(match kept.as_str() {
@@ -168,7 +170,7 @@ pub(crate) fn is_secure(request: &HttpRequest) -> bool {
     request.app_config().secure() || request.connection_info().scheme() == "https"
 }
 
-/// What a browser keeps of a reader. Each sign-in replaces all of it.
+/// The tokens that a browser stores for a user. Each sign-in replaces all of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReaderSession<'s> {
     pub(crate) key: Option<&'s str>,
@@ -177,8 +179,8 @@ pub(crate) struct ReaderSession<'s> {
 }
 
 impl ReaderSession<'_> {
-    /// The refresh token comes last. Until a browser has all of the new key, its other tabs then ask for the same
-    /// renewal, and get the same cookies.
+    /// The cookies in the order in which they are set. The refresh token comes last, so that until a browser has the
+    /// whole new key, its other tabs request the same renewal and get the same cookies.
     fn values(&self) -> [(SessionCookie, Option<&str>); 3] {
         let Self { key, renewal, identity } = *self;
         [
@@ -189,7 +191,8 @@ impl ReaderSession<'_> {
         .map(|(kept, value)| (kept, value.filter(|value| SessionCookie::fits(value))))
     }
 
-    /// Without the ID token, if a proxy would refuse the sign-out for it. [`identity`] reads what stands for it.
+    /// Replaces the ID token with a placeholder if it would make the sign-out request too large for a proxy.
+    /// [`identity`] reads the placeholder.
     pub(crate) fn without_oversized_identity(self) -> Self {
         let identity = self.identity.map(|identity| match self.key.unwrap_or_default() {
             key if key.len() + identity.len() <= SIGN_OUT_BYTES_MAX => identity,
@@ -199,12 +202,13 @@ impl ReaderSession<'_> {
         Self { identity, ..self }
     }
 
-    /// The cookies of each value that sign the reader in, or out if nothing is there.
+    /// The `Set-Cookie` values, grouped by token, that start this session. Missing tokens are deleted, so an empty
+    /// session signs the user out.
     pub(crate) fn begin(&self, is_secure: bool) -> Vec<Vec<String>> {
         self.values().iter().map(|(kept, value)| kept.set(*value, is_secure)).collect()
     }
 
-    /// Like [`Self::begin`], but keeps the values that are not there.
+    /// Like [`Self::begin`], but leaves the cookies of missing tokens unchanged.
     pub(crate) fn renew(&self, is_secure: bool) -> Vec<Vec<String>> {
         let values = self.values().into_iter().filter(|(_, value)| value.is_some());
         values.map(|(kept, value)| kept.set(value, is_secure)).collect()

@@ -13,38 +13,38 @@ use crate::{
     submissions::Submissions,
 };
 
-/// Most streams at a time. Later pages stay as they were loaded.
+/// Most concurrent streams of live updates. Further pages get no updates.
 const STREAMS_MAX: usize = 500;
 
-/// What the page needs to know of its server.
+/// The web UI's configuration.
 #[derive(Clone, Debug)]
 pub struct PageOptions {
     /// Name of the cluster; may be empty.
     pub cluster_name: String,
     pub codec: Option<CodecOptions>,
-    /// Where browsers reach the HTTP port, if requests do not say it.
+    /// The URL at which browsers reach the HTTP port, for when it cannot be derived from requests.
     pub public_url: Option<Url>,
-    /// Where readers can sign in without a key.
+    /// The identity provider with which users can sign in without a key.
     pub provider: Option<IdentityProvider>,
-    /// The pages of the other nodes.
+    /// The sign-in state that is shared with the other nodes.
     pub nodes: PageNodes,
-    /// Largest form that the page accepts, in bytes.
+    /// Largest form that the web UI accepts, in bytes.
     pub form_bytes_max: usize,
     /// True if the server may inject faults for workers. Otherwise pages do not request them.
     pub has_faults: bool,
 }
 
-/// A codec server. Readers' browsers call it for payloads that the server cannot read.
+/// A codec server. Users' browsers call it for payloads that the server cannot read.
 #[derive(Clone, Debug)]
 pub struct CodecOptions {
     pub url: Url,
-    /// True if browsers send it the reader's token or API key.
+    /// True if browsers send it the user's token or API key.
     pub passes_token: bool,
     /// True if browsers send it their cookies for its address.
     pub includes_credentials: bool,
 }
 
-/// What all visits share.
+/// The state that all web UI requests share.
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) options: PageOptions,
@@ -68,15 +68,15 @@ impl Site {
     }
 }
 
-/// Counts the open streams.
+/// Counts the open streams of live updates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamCount(Arc<AtomicUsize>);
 
-/// A permit among the streams, free when dropped.
+/// A permit for one stream of live updates, released when dropped.
 pub(crate) struct StreamPermit(StreamCount);
 
 impl StreamCount {
-    /// `None` if too many streams are open.
+    /// Takes a permit for a stream; `None` if too many are open.
     pub(crate) fn take(&self) -> Option<StreamPermit> {
         let permit = StreamPermit(self.clone());
         (self.0.fetch_add(1, Ordering::Relaxed) < STREAMS_MAX).then_some(permit)

@@ -12,18 +12,18 @@ use crate::{
     pieces::{line::Sentence, mark::Mark, text, time},
 };
 
-/// Most causes with a line of their own.
+/// Most causes that are listed individually.
 const LINES_MAX: usize = 100;
-/// Lines in view at first. The others are folded, so that the search stays on the first screen.
+/// Number of causes shown at first. The others are collapsed, so that the search stays on the first screen.
 const LINES_OPEN: usize = 3;
 
-/// The cause of a group in a sentence.
+/// Describes why a group of executions is stuck or delayed.
 pub(crate) fn line(group: &StuckGroup, now: Time) -> Sentence {
     let (before, after) = group.words(now);
     Sentence::new(before).strong(&group.subject).plain(after)
 }
 
-/// The same with a link to the queue, if it is about one.
+/// Like [`line()`], but with a link to the task queue if the cause is a lack of workers.
 pub(crate) fn line_with_link(namespace: &str, group: &StuckGroup, now: Time) -> Sentence {
     if !matches!(group.cause, StuckCause::NoWorker | StuckCause::WorkersBusy) {
         return line(group, now);
@@ -33,7 +33,7 @@ pub(crate) fn line_with_link(namespace: &str, group: &StuckGroup, now: Time) -> 
     Sentence::new(before).link(&group.subject, to).plain(after)
 }
 
-/// What to do about workers that are missing, gone or busy.
+/// Suggests a fix for a group's cause, such as starting a worker.
 pub(crate) fn hint(group: &StuckGroup) -> Sentence {
     Sentence::new(match group.cause {
         StuckCause::WorkerGone => {
@@ -58,7 +58,7 @@ fn about(count: u64, is_estimate: bool) -> String {
     format!("{}{}", if is_estimate { "about " } else { "" }, text::number(count))
 }
 
-/// A line of a list of reasons that leads somewhere as a whole.
+/// Draws one entry of the list of causes, with its count, age and link.
 fn item(mark: Mark, line: &Sentence, figures: (&str, Time, Time), to: (&str, &str)) -> Markup {
     let ((count, since, now), (address, label)) = (figures, to);
     html! {
@@ -92,7 +92,7 @@ fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
     item(mark, &line_with_link(namespace, group, now), (&count, group.since, now), (&to, &label))
 }
 
-/// The warning about a schedule, as a line of a list of reasons. It leads to its workflow.
+/// Draws the list entry for a blocked schedule. It links to the workflow that blocks it.
 pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Time) -> Markup {
     let BlockedSchedule { schedule_id, workflow_id, .. } = blocked;
     let schedule = Address::within(namespace, &["schedules", schedule_id]).get();
@@ -103,7 +103,7 @@ pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Tim
     item(Mark::Stuck, &line, (&text::number(blocked.skipped), blocked.since, now), (&to, &label))
 }
 
-/// A list of reasons, of which only the first are in view.
+/// Draws a list of causes, with all but the first few collapsed.
 pub(crate) fn collapsible_list(items: &[Markup]) -> Markup {
     // The fold takes a line, too.
     let open = if items.len() > LINES_OPEN + 1 { LINES_OPEN } else { items.len() };
@@ -119,7 +119,7 @@ pub(crate) fn collapsible_list(items: &[Markup]) -> Markup {
     }
 }
 
-/// The stuck executions by cause, then the schedules that they block, then the executions that only wait.
+/// Draws the stuck executions by cause, then the schedules that they block, then the executions that are only delayed.
 pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Markup {
     let StuckListing { groups, total, is_estimate, delays, schedules, warnings, is_cut, .. } =
         stuck;
@@ -183,7 +183,7 @@ pub(crate) fn tab(namespace: &str, stuck: &StuckListing) -> Markup {
     }
 }
 
-/// Where else the executions of a cause may be, for a list of workflows in which its filter finds none.
+/// Draws links to the standalone activities and Nexus operations with a cause, for when its filter finds no workflow.
 pub(crate) fn other_kinds(namespace: &str, filter: &str) -> Markup {
     let of = |segment| Address::within(namespace, &[segment]).with("query", filter).get();
     html! {

@@ -10,7 +10,7 @@ use uuid::Uuid;
 /// Most forms that a node remembers.
 const KEPT_MAX: usize = 4_096;
 
-/// Request IDs, the oldest first.
+/// The request IDs of recent form submissions, the oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Submissions(Mutex<VecDeque<Uuid>>);
 

@@ -17,7 +17,7 @@ use maud::{Markup, html};
 
 use crate::{pieces::text, run::trouble::Trouble};
 
-/// Most steps that are drawn one by one. Beyond that, those of one name become one.
+/// Most steps that get a row each. Beyond that, steps with the same name share a row.
 const ROWS_MAX: usize = 40;
 
 /// What a timeline is drawn from.
@@ -28,7 +28,7 @@ pub(crate) struct Timeline<'t> {
     /// When the run closed; `None` if it is open.
     pub(crate) closed: Option<Time>,
     pub(crate) now: Time,
-    /// Whether idle time is folded.
+    /// Whether idle time is collapsed.
     pub(crate) folds: bool,
     pub(crate) faults: &'t crate::faults::RunFaults,
     /// The first event of the step whose panel is open.

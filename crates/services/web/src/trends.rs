@@ -8,19 +8,19 @@ const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
 /// Statuses that count as failures, as in the lists' tab "Failed".
 pub(crate) const FAILED: [&str; 2] = ["Failed", "TimedOut"];
-/// Statuses whose durations count.
+/// The statuses of runs whose durations are included in the statistics.
 pub(crate) const COMPLETED: [&str; 2] = ["Completed", "ContinuedAsNew"];
 /// Most types of activities that a ranking compares.
 const ACTIVITY_TYPES_MAX: usize = 1_000;
 
-/// A range of time that readers can choose.
+/// A range of time that users can choose.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TrendRange {
-    /// Its name in addresses.
+    /// Its name in URLs.
     pub(crate) name: &'static str,
     pub(crate) label: &'static str,
     step_seconds: u64,
-    /// Even, so that the axis has a label in its middle.
+    /// Number of intervals. It is even, so that the axis has a label in its middle.
     steps: usize,
 }
 
@@ -38,7 +38,7 @@ impl TrendRange {
         RANGES.into_iter().find(|range| range.name == name).unwrap_or(RANGES[1])
     }
 
-    /// Its intervals. They begin at round times, and the last one has `now`.
+    /// Splits the range into intervals that begin at round times. The last one contains `now`.
     pub(crate) fn intervals(self, now: Time) -> Intervals {
         let step = self.step_seconds * 1_000_000_000;
         let first = (now.as_nanos() / step + 1).saturating_sub(self.steps as u64);
@@ -61,7 +61,7 @@ impl Intervals {
         self.from + self.step * number as u32
     }
 
-    /// The times of some intervals.
+    /// The time range that the intervals with these indexes cover.
     pub(crate) fn times(&self, numbers: Range<usize>) -> Range<Time> {
         self.start(numbers.start)..self.start(numbers.end)
     }
@@ -111,9 +111,9 @@ pub(crate) struct Trend {
     pub(crate) runs: Vec<IntervalRuns>,
     /// Number of runs that were read.
     pub(crate) read: usize,
-    /// The first intervals, which lack closed runs. They lack starts, too.
+    /// Number of leading intervals for which not all closed runs were read. Their starts are incomplete too.
     pub(crate) lacks_closes: usize,
-    /// The first intervals, which lack starts.
+    /// Number of leading intervals for which not all started runs were read.
     pub(crate) lacks_starts: usize,
 }
 
@@ -123,7 +123,8 @@ impl Trend {
         Self { intervals, runs, read: 0, lacks_closes: 0, lacks_starts: 0 }
     }
 
-    /// A run that closed before its first task was due has no duration.
+    /// Counts a run. `close` is its close time and its duration in seconds, which is `None` if it closed before its
+    /// first task was due.
     pub(crate) fn add(&mut self, status: &str, start: Time, close: Option<(Time, Option<f64>)>) {
         self.read += 1;
         if let Some(number) = self.intervals.number_of(start) {
@@ -143,20 +144,20 @@ impl Trend {
     }
 }
 
-/// The attempts of an activity that failed or timed out.
+/// The number of an activity's attempts that failed or timed out.
 pub(crate) fn failed_attempts(status: &str, attempts: Option<i64>) -> usize {
     let retried = usize::try_from(attempts.unwrap_or(0).saturating_sub(1)).unwrap_or(0);
     retried + usize::from(FAILED.contains(&status))
 }
 
-/// The activities of one type.
+/// The statistics of the activities of one type.
 #[derive(Debug, Default)]
 pub(crate) struct ActivityFigures {
     pub(crate) count: usize,
-    /// Those that failed for good.
+    /// Number of activities that failed permanently.
     pub(crate) failed: usize,
     pub(crate) failed_attempts: usize,
-    /// The first message of a failure that was read, which is a recent one.
+    /// A recent failure message: the first one that was read.
     pub(crate) message: String,
     /// Durations of those that completed, in seconds.
     pub(crate) seconds: Vec<f64>,
@@ -166,7 +167,7 @@ pub(crate) struct ActivityFigures {
 #[derive(Debug, Default)]
 pub(crate) struct ActivityRanking {
     pub(crate) types: BTreeMap<String, ActivityFigures>,
-    /// True if only those of the latest runs were read.
+    /// True if the ranking is incomplete: only the latest runs were read, or there were too many activity types.
     pub(crate) is_sample: bool,
 }
 

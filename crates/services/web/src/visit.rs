@@ -40,17 +40,19 @@ use crate::{
     site::Site,
 };
 
-/// A namespace limits its calls, and allows few lists a second. A page that comes too early tries again this often, at this distance.
+/// Most attempts of a call that a namespace's rate limit refuses; it allows few lists per second. The attempts are
+/// [`LIMITED_PAUSE`] apart.
 const LIMITED_TRIES: usize = 8;
 const LIMITED_PAUSE: Duration = Duration::from_millis(100);
-/// How long a stream of changes waits for the details of a row. The reader has the page by then.
+/// How long a live update waits for the details of a row. It can wait longer than a first render, since the user
+/// already has the page.
 const DETAILS_WAIT: Duration = Duration::from_secs(2);
-/// The query parameter by which a page asks for its changes. Its value is the page's time, in milliseconds.
+/// The query parameter with which a page requests live updates. Its value is the page's render time, in milliseconds.
 const LIVE: &str = "live";
 
 type SharedVerdicts = Shared<BoxFuture<'static, Arc<LimitVerdicts>>>;
 
-/// A request of a reader. Cloning is cheap.
+/// The context of one web UI request. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct Visit {
     backend: Arc<dyn PageBackend>,
@@ -59,23 +61,23 @@ pub(crate) struct Visit {
     credentials: ReaderCredentials,
     /// Time of the request.
     pub(crate) now: Time,
-    /// What forms of this page contain.
+    /// The CSRF token and form ID for this page's forms.
     pub(crate) form_token: FormToken,
     request_id: Uuid,
-    /// True if the browser does not have the cookie for forms yet.
+    /// True if the browser does not have the CSRF cookie yet.
     pub(crate) is_new: bool,
     pub(crate) is_secure: bool,
     /// Path and query string, without the parameter [`LIVE`].
     pub(crate) address: String,
     /// Host by which the browser reaches the server, without the port.
     pub(crate) host: String,
-    /// For a stream of changes: the time of the page that wants them.
+    /// For a request for live updates: the time at which the page was rendered.
     pub(crate) live: Option<Time>,
-    /// By namespace.
+    /// The verdicts on concurrency limits that this request has asked for, by namespace.
     limit_verdicts: Arc<Mutex<HashMap<String, SharedVerdicts>>>,
 }
 
-/// True if the server refused a call for its rate, so that it had no effect.
+/// True if a rate limit refused the call, which therefore had no effect.
 fn is_rate_limit(class: RpcClass, status: &Status) -> bool {
     status.code() == Code::ResourceExhausted
         && (class == RpcClass::List || status.message().contains(RATE_LIMIT))
@@ -85,7 +87,7 @@ fn data<T: ?Sized + 'static>(request: &HttpRequest) -> Option<web::Data<T>> {
     request.app_data::<web::Data<T>>().cloned()
 }
 
-/// The query string without [`LIVE`], and its value.
+/// Splits off the parameter [`LIVE`]: returns the rest of the query string, and that parameter's value.
 fn without_live(query: &str) -> (String, Option<Time>) {
     let (live, rest): (Vec<&str>, Vec<&str>) =
         query.split('&').partition(|pair| pair.split('=').next() == Some(LIVE));
@@ -101,7 +103,8 @@ fn host_name(host: &str) -> &str {
 }
 
 impl Visit {
-    /// The stuck executions of a namespace. Only those of a primary are expected to go on.
+    /// Fetches the stuck executions of a namespace. Empty unless the cluster is a primary, since only there should they
+    /// progress.
     pub(crate) async fn stuck(&self, namespace: &str) -> StuckListing {
         if self.role().is_some() {
             return StuckListing::default();
@@ -109,7 +112,7 @@ impl Visit {
         self.backend.stuck(&self.sender, namespace).await
     }
 
-    /// Checks the queues of concurrency limits. All rows of a list share one round of requests.
+    /// Fetches the verdicts on a namespace's concurrency limits. All rows of a list share one round of requests.
     pub(crate) async fn limit_verdicts(&self, namespace: &str) -> Arc<LimitVerdicts> {
         if self.role().is_some() {
             return Arc::default();
@@ -128,7 +131,7 @@ impl Visit {
         verdicts.await
     }
 
-    /// Why one execution does not go on: `run` has its ID and its run ID.
+    /// Fetches the verdicts on why one execution is not progressing. `run` is its ID and its run ID.
     pub(crate) async fn run_verdicts(
         &self,
         namespace: &str,
@@ -168,9 +171,10 @@ impl Visit {
         self.backend.batch_failures(&self.sender, namespace, job_id)
     }
 
-    /// Identifies the sender of a request, who may be a stranger. `None` if the HTTP port lacks the page's data.
+    /// Identifies the sender of a request, who may be unauthenticated. `None` if the HTTP port lacks the web UI's
+    /// application data.
     ///
-    /// Handlers take an extractor of [`crate::extract`] instead, which also refuses strangers.
+    /// Handlers take an extractor of [`crate::extract`] instead, which also refuses unauthenticated users.
     pub(crate) async fn identify(request: &HttpRequest) -> Option<Self> {
         let backend = data::<dyn PageBackend>(request)?.into_inner();
         let credentials = ReaderCredentials::of(request, SessionCookie::Key.of(request).as_deref());
@@ -196,7 +200,7 @@ impl Visit {
         })
     }
 
-    /// The visit that sent this form.
+    /// Derives the request ID from the submitted form, so that a duplicate submission gets the same one.
     pub(crate) fn with_form(self, sent: &FormFields) -> Self {
         Self { request_id: sent.request_id(&self.address).unwrap_or(self.request_id), ..self }
     }
@@ -206,37 +210,40 @@ impl Visit {
         self.request_id.to_string()
     }
 
-    /// The same visit, for showing a form again whose change may have happened. Sending it once more repeats nothing.
+    /// A copy for redisplaying a form whose change may already have been applied. It keeps the form's ID, so submitting
+    /// it again is deduplicated.
     pub(crate) fn for_resubmission(&self, sent: &FormFields) -> Self {
         Self { form_token: self.form_token.for_resubmission(sent), ..self.clone() }
     }
 
-    /// Guards a change whose RPC has no request ID.
+    /// Rejects a duplicate submission, for changes whose RPC has no request ID.
     ///
     /// # Errors
-    /// If this node got the form before.
+    /// If this node has received the same form before.
     pub(crate) fn check_first_submission(&self) -> Result<(), Status> {
         const REPEATED: &str = "This form arrived twice, and the duplicate was ignored. Check the result before you submit it again.";
         let is_first = self.site.submissions.insert(self.request_id);
         if is_first { Ok(()) } else { Err(Status::failed_precondition(REPEATED)) }
     }
 
-    /// HTML as the reader's browser gets it.
+    /// Renders markup to the HTML for the browser, with embedded payloads resolved.
     pub(crate) fn html(&self, markup: Markup) -> String {
         encoded::resolve(markup.into_string(), self.site.options.codec.is_some())
     }
 
-    /// The reader's token or API key, as the value of a header.
+    /// The user's token or API key, as the value of a header.
     pub(crate) fn authorization(&self) -> Option<&str> {
         std::str::from_utf8(self.credentials.authorization.as_ref()?).ok()
     }
 
-    /// Until when this visit waits for details that a stream of changes can bring later. A page waits for `wait`.
+    /// The deadline for fetching details that a live update could also deliver later: `wait` from now for a first
+    /// render, and [`DETAILS_WAIT`] for a live update.
     pub(crate) fn details_until(&self, wait: Duration) -> tokio::time::Instant {
         tokio::time::Instant::now() + if self.live.is_some() { DETAILS_WAIT } else { wait }
     }
 
-    /// The same visit at a later time, for streams. `None` if the server refuses the reader by then.
+    /// Authenticates the user again and refreshes the time, for the next live update. `None` if the server now refuses
+    /// them.
     pub(crate) async fn later(&self) -> Option<Self> {
         let sender = self.backend.authenticate(&self.credentials).await;
         let is_welcome = sender.refusal().is_none();
@@ -253,13 +260,13 @@ impl Visit {
         self.backend.authenticate(&ReaderCredentials::of_token(token)).await.refusal()
     }
 
-    /// Why a token would not let anybody do anything here; `None` if it would.
+    /// Why a token grants no access at all; `None` if it grants some.
     pub(crate) async fn why_useless(&self, token: &str) -> Option<String> {
         let sender = self.backend.authenticate(&ReaderCredentials::of_token(token)).await;
         sender.refusal().or_else(|| sender.why_none().map(str::to_owned))
     }
 
-    /// Checks the ID token of somebody who signs in just now.
+    /// Validates the ID token of a user who is signing in.
     ///
     /// # Errors
     /// Why it is not accepted.
@@ -275,10 +282,10 @@ impl Visit {
         })
     }
 
-    /// Calls an RPC on the reader's behalf.
+    /// Calls an RPC on the user's behalf, and retries it briefly if it is rate-limited.
     ///
     /// # Errors
-    /// What the reader's client would get.
+    /// The same errors that the user's own client would get.
     pub(crate) async fn call<R: Request>(&self, request: &R) -> Result<R::Response, Status> {
         for _ in 1..LIMITED_TRIES {
             match self.backend.call(request, &self.sender).await {
@@ -291,7 +298,8 @@ impl Visit {
         self.backend.call(request, &self.sender).await
     }
 
-    /// Clients retry the refusal of a standby, since their address may lead to the primary soon. A page's does not.
+    /// Makes a refusal caused by the cluster's role non-retryable. Clients retry a standby's refusal, since their
+    /// address may soon lead to the primary, but the web UI's address will not.
     fn final_if_by_role(&self, status: Status) -> Status {
         let is_by_role = self.role().is_some_and(|role| role.has_caused(&status));
         if is_by_role { Status::failed_precondition(status.message()) } else { status }
@@ -306,7 +314,7 @@ impl Visit {
         self.backend.read_body(request, body, self.site.options.form_bytes_max).await
     }
 
-    /// What is in memory of a run's history.
+    /// The cached part of a run's history.
     pub(crate) fn history(&self, run: &RunName) -> SharedHistory {
         self.site.histories.of(&(self.backend.namespace_id(&run.namespace), run.clone()))
     }
@@ -316,8 +324,8 @@ impl Visit {
         self.backend.role()
     }
 
-    /// The status of the continuous backup, as [`crate::backup_cache::BackupCache::get`] has it. `None` also if the
-    /// reader may not see the cluster.
+    /// The status of the continuous backup, from [`crate::backup_cache::BackupCache::get`]. Also `None` if the user may
+    /// not see the cluster.
     pub(crate) async fn backup(&self, age: Duration, wait: Duration) -> Option<BackupStatus> {
         if !self.may(Needs::Read, None) {
             return None;
@@ -325,7 +333,7 @@ impl Visit {
         self.site.backup.get(self.admin(), age, wait).await
     }
 
-    /// The admin service, on the reader's behalf.
+    /// The admin service, on the user's behalf.
     pub(crate) fn admin(&self) -> everspan_admin_api::AdminClient<LocalChannel> {
         everspan_admin_api::AdminClient::new(LocalChannel::new(
             self.backend.clone(),
@@ -333,40 +341,40 @@ impl Visit {
         ))
     }
 
-    /// True if the reader has a role, in one namespace or in all.
+    /// True if the user has a role, in one namespace or in all.
     pub(crate) fn may(&self, needs: Needs, namespace: Option<&str>) -> bool {
         self.sender.may(needs, namespace)
     }
 
-    /// Checks that the reader has a role, in one namespace or in all.
+    /// Checks that the user has a role, in one namespace or in all.
     ///
     /// # Errors
-    /// What the reader's client would get.
+    /// What the user's client would get.
     pub(crate) fn check(&self, needs: Needs, namespace: Option<&str>) -> Result<(), Status> {
         self.sender.check(needs, namespace)
     }
 
-    /// True if the reader may change executions of a namespace.
+    /// True if the user may change executions of a namespace.
     pub(crate) fn may_write(&self, namespace: &str) -> bool {
         self.may(Needs::Write, Some(namespace))
     }
 
-    /// The reader's name, if the server authenticates callers.
+    /// The user's name, if the server authenticates callers.
     pub(crate) fn reader(&self) -> Option<&str> {
         self.sender.name()
     }
 
-    /// The name under which the reader's changes are recorded.
+    /// The name under which the user's changes are recorded.
     pub(crate) fn identity(&self) -> String {
         self.reader().map_or_else(|| "page".into(), |name| format!("{name} (page)"))
     }
 
-    /// Why the server does not accept the reader, if it does not.
+    /// Why the user's authentication failed; `None` if it succeeded.
     pub(crate) fn refusal(&self) -> Option<String> {
         self.sender.refusal()
     }
 
-    /// Address of the gRPC port as the reader's programs reach it.
+    /// The address of the gRPC port, as the user's programs would reach it.
     pub(crate) fn grpc_address(&self) -> String {
         let port = self.backend.grpc_address().map_or(7233, |address| address.port());
         format!("{}:{port}", self.host)

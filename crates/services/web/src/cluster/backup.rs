@@ -6,15 +6,15 @@ use everspan_admin_api::{BackupStatus, StandbyStatus};
 
 use crate::pieces::{line::Sentence, mark::Mark, time};
 
-/// Lag from which a standby needs somebody, in seconds.
+/// Lag above which a standby is reported as a problem, in seconds.
 const LAG_SECONDS_MAX: u64 = 60;
-/// A standby reports each minute. After this many seconds without a report, it needs somebody.
+/// Seconds without a report after which a standby is reported as a problem. A standby reports each minute.
 const SILENT_SECONDS_MAX: u64 = 150;
 
-/// How the backup or a standby is.
+/// The status of the backup or of a standby, with advice for the operator.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct BackupFinding {
-    /// `None` if all is well.
+    /// The status icon; `None` if all is well.
     pub(crate) mark: Option<Mark>,
     pub(crate) line: Sentence,
     /// What an operator does next; may be empty. Commands are in backticks.
@@ -29,7 +29,7 @@ fn seconds(seconds: u64) -> String {
     time::about(Duration::from_secs(seconds))
 }
 
-/// How the backup is.
+/// Describes the status of the continuous backup.
 pub(crate) fn of_backup(status: &BackupStatus) -> BackupFinding {
     let backup = |rest: &str| Sentence::default().strong("The backup").plain(rest);
     let cluster = |rest: &str| Sentence::default().strong("This cluster").plain(rest);
@@ -104,7 +104,7 @@ pub(crate) fn of_backup(status: &BackupStatus) -> BackupFinding {
     }
 }
 
-/// How a standby is.
+/// Describes the replication status of a standby.
 pub(crate) fn of_standby(standby: &StandbyStatus) -> BackupFinding {
     let name = match standby.is_this_cluster {
         true => Sentence::default().strong("This standby"),

@@ -7,18 +7,18 @@ use everspan_admin_api::{Cluster, DrillAction, DrillProgress, KnownDrill};
 use super::replica::node_names;
 use crate::pieces::{line::Sentence, text, time};
 
-/// The drill that is on.
+/// The drill in progress, if any.
 pub(crate) fn current(cluster: &Cluster) -> Option<&KnownDrill> {
     cluster.drill.as_ref().filter(|drill| drill.progress.as_ref().is_none_or(|p| !p.is_over))
 }
 
-/// True if a node is meant to be silent now, or is on its way back.
+/// True if the drill in progress explains why a node does not respond, including while the node recovers.
 pub(super) fn silences(cluster: &Cluster, node: u64) -> bool {
     current(cluster)
         .is_some_and(|drill| drill.action() != DrillAction::StepBack && drill.nodes.contains(&node))
 }
 
-/// What the drill that is on does.
+/// Describes what a drill in progress does, and its effect on requests so far.
 pub(super) fn line(drill: &KnownDrill) -> Sentence {
     let (before, after) = match drill.action() {
         _ if drill.seconds_left == 0 => ("A drill is ending, and is waiting for ", ""),
@@ -42,7 +42,8 @@ pub(super) fn line(drill: &KnownDrill) -> Sentence {
         .plain(calls.unwrap_or_default())
 }
 
-/// How the last drill ended, and whether all went well. `None` unless the answering node has just watched over one.
+/// Describes how the last drill ended, and returns whether it succeeded. `None` unless the responding node supervised
+/// one recently.
 pub(crate) fn outcome(cluster: &Cluster) -> Option<(String, bool)> {
     let last = cluster.drill.as_ref()?.progress.as_ref().filter(|progress| progress.is_over)?;
     let how = match last.ended_because.as_str() {

@@ -15,12 +15,12 @@ use crate::pieces::{
     text, time,
 };
 
-/// Used part of a disk from which on somebody should know, in percent.
+/// Disk usage, in percent, from which a node is reported as filling up.
 const DISK_USED_MAX: u64 = 90;
-/// Most shards that have a line of their own for the same reason.
+/// Most shards that are listed individually for the same problem. More are summarized in one line.
 const LINES_MAX: usize = 3;
 
-/// Where a reader can do something about a reason.
+/// The action or section that the web UI links to beside a [`ClusterReason`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextStep {
     /// Replace this node.
@@ -35,14 +35,14 @@ pub(crate) enum NextStep {
     Backup,
 }
 
-/// Something that waits or moves.
+/// A cluster problem or a change in progress, shown as one line of the cluster page.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ClusterReason {
     pub(crate) mark: Mark,
     pub(crate) line: Sentence,
-    /// How much; may be empty.
+    /// A percentage, such as disk usage or progress; may be empty.
     pub(crate) much: String,
-    /// Since when, or how much is left; may be empty.
+    /// How long it has lasted, or how much remains; may be empty.
     pub(crate) time: String,
     pub(crate) next: Option<NextStep>,
 }
@@ -57,16 +57,16 @@ impl ClusterReason {
     }
 }
 
-/// What stands above the reasons.
+/// The summary sentence above the list of cluster problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterHeadline {
-    /// Empty if nothing is well.
+    /// The good news, such as "Every shard has a leader". Empty if a shard has no leader.
     pub(crate) calm: String,
-    /// What waits for somebody; may be empty.
+    /// The problems that need an operator; may be empty.
     pub(crate) waits: String,
 }
 
-/// All reasons, the worst first.
+/// Lists the cluster's problems and changes in progress, the most severe first.
 pub(crate) fn reasons(cluster: &Cluster, backup: Option<&BackupStatus>) -> Vec<ClusterReason> {
     let find = [
         drills,
@@ -99,12 +99,12 @@ fn backups(status: &BackupStatus) -> impl Iterator<Item = ClusterReason> {
     })
 }
 
-/// The number of reasons that wait for somebody.
+/// The number of problems that need an operator.
 pub(crate) fn urgent(cluster: &Cluster, backup: Option<&BackupStatus>) -> usize {
     reasons(cluster, backup).iter().filter(|reason| reason.mark == Mark::Stuck).count()
 }
 
-/// The line above the reasons; `None` if there are none.
+/// Summarizes the cluster's problems and changes in progress; `None` if there are none.
 pub(crate) fn headline(
     cluster: &Cluster,
     backup: Option<&BackupStatus>,
@@ -172,7 +172,7 @@ pub(crate) fn headline(
     })
 }
 
-/// Clauses of a sentence: "a, b, and c". `goes_on` if others stand before them.
+/// Joins clauses as "a, b, and c". `goes_on` is true if they continue a sentence, so that even one clause gets "and".
 fn join_clauses(clauses: &[String], goes_on: bool) -> String {
     match clauses {
         [first @ .., last] if goes_on || !first.is_empty() => {
@@ -183,12 +183,12 @@ fn join_clauses(clauses: &[String], goes_on: bool) -> String {
     }
 }
 
-/// Shards whose executions nobody serves. A new shard has none until slots arrive.
+/// Shards that own slots but have no leader. A new shard has no executions until it gets slots, so it does not count.
 fn leaderless(cluster: &Cluster) -> impl Iterator<Item = &Shard> {
     cluster.shards.iter().filter(|shard| shard.leader == 0 && shard.slots > 0)
 }
 
-/// Nodes that do not answer, and should.
+/// Nodes that do not respond, unless a drill explains that.
 fn silent(cluster: &Cluster) -> impl Iterator<Item = &Node> {
     members(cluster).filter(|node| !node.is_there && !drill::silences(cluster, node.id))
 }
@@ -203,7 +203,7 @@ fn drills(cluster: &Cluster) -> Vec<ClusterReason> {
     vec![ClusterReason { time, ..reason.next(NextStep::EndDrill) }]
 }
 
-/// True if the node's disk fills up.
+/// True if the node's disk usage has reached [`DISK_USED_MAX`].
 pub(crate) fn is_full(node: &Node) -> bool {
     node.disk_used_percent().is_some_and(|used| used >= DISK_USED_MAX)
 }
@@ -275,7 +275,7 @@ fn full_disks(cluster: &Cluster) -> Vec<ClusterReason> {
     members(cluster).filter(|node| is_full(node)).map(line).collect()
 }
 
-/// The findings of the health verdict that have no line with a link of their own.
+/// The health check's findings that no more specific line already reports.
 fn other_findings(cluster: &Cluster) -> Vec<ClusterReason> {
     let has_line = |found: &&HealthFinding| match found.cause.as_str() {
         "node_down" | "draining" | "role" | "replica_lags" => true,
@@ -381,7 +381,7 @@ fn namespace_deletions(cluster: &Cluster) -> Vec<ClusterReason> {
     lines.collect()
 }
 
-/// Shards whose replicas are on their way, although all nodes answer.
+/// Reports shards whose replicas are being copied or changed while all their nodes respond.
 fn copied_shards(cluster: &Cluster) -> Vec<ClusterReason> {
     let is_copied = |shard: &&Shard| {
         let (copying, silent) = incomplete(cluster, shard);

@@ -5,20 +5,20 @@ use everspan_admin_api::{Cluster, Node, Shard};
 use super::members;
 use crate::pieces::{line::Sentence, mark::Tone, text};
 
-/// What a node has of a shard.
+/// A node's role for one shard, as shown in a cell of the cluster map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
     Nothing,
     Leads,
     Replica,
-    /// The replica is not complete.
+    /// The node is still copying its replica.
     Copies,
-    /// It should have a replica, and does not answer.
+    /// The node should have a replica, but does not respond.
     Silent,
 }
 
 impl Presence {
-    /// Words between the node and the shard.
+    /// The verb phrase in a sentence such as "Node 1 leads shard 2".
     pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Nothing => "has no replica of",
@@ -29,7 +29,7 @@ impl Presence {
         }
     }
 
-    /// The class of its cell.
+    /// The CSS class of its cell in the cluster map.
     pub(crate) fn class(self) -> &'static str {
         match self {
             Self::Nothing => "none",
@@ -41,7 +41,7 @@ impl Presence {
     }
 }
 
-/// What a node has of a shard, as the shard's leader tells.
+/// Determines a node's role for a shard from the report of the shard's leader.
 pub(crate) fn presence(node: &Node, shard: &Shard) -> Presence {
     let id = &node.id;
     let is_desired = shard.wanted.contains(id);
@@ -69,7 +69,7 @@ pub(super) fn node_names(nodes: &[u64]) -> String {
     }
 }
 
-/// The nodes that should have a complete replica of a shard, and have none. Those that answer come first.
+/// The nodes that lack a complete replica of a shard: those still copying it, and those that do not respond.
 pub(super) fn incomplete(cluster: &Cluster, shard: &Shard) -> (Vec<u64>, Vec<u64>) {
     let of = |expected: Presence| {
         members(cluster).filter(|node| presence(node, shard) == expected).map(|n| n.id).collect()
@@ -77,7 +77,7 @@ pub(super) fn incomplete(cluster: &Cluster, shard: &Shard) -> (Vec<u64>, Vec<u64
     (of(Presence::Copies), of(Presence::Silent))
 }
 
-/// What a shard does, or what it waits for.
+/// Describes a shard's status, such as "Stable" or "Moving slots to shard 2".
 pub(crate) fn state(cluster: &Cluster, shard: &Shard) -> (Tone, Sentence) {
     let (copying, silent) = incomplete(cluster, shard);
     if shard.leader == 0 && shard.slots == 0 {

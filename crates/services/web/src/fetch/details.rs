@@ -9,17 +9,18 @@ use everspan_types::Time;
 use super::handlers::{self, CodeMetadata};
 use crate::{run::RunName, visit::Visit};
 
-/// How long a render waits for the query that it began. The stream of changes brings what comes later.
+/// How long a render waits for the query that it started. A later result arrives as a live update.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Timeout of a query. It outlasts that of a sticky queue whose worker is gone.
+/// Timeout of a query. It is longer than the timeout of a sticky queue whose worker is gone.
 const QUERY_MAX: Duration = Duration::from_secs(15);
-/// Least time between two queries of one page, and the same after one that failed.
+/// Minimum interval between two queries from one page. After a failed query, [`QUERY_RETRY_DELAY`] applies.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const QUERY_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The first event that can complete a workflow task. Before it, no code has run.
+/// The lowest event ID that can complete a workflow task. Before it, no workflow code has run.
 const FIRST_COMPLETION: i64 = 4;
 
-/// The details that a page has read. Code sets them in workflow tasks, so they are read again after new events.
+/// A page's copy of a workflow's current details. Workflow tasks change them, so they are queried again after new
+/// events.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentDetails {
     pub(crate) metadata: CodeMetadata,
@@ -35,7 +36,7 @@ impl CurrentDetails {
         self.query.is_some()
     }
 
-    /// Queries the workflow if it may have new details, and takes a reply that has come.
+    /// Queries the workflow if its details may have changed, and stores the reply if one has arrived.
     pub(crate) async fn refresh(
         &mut self,
         visit: &Visit,

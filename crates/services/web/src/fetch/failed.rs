@@ -18,7 +18,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Runs that are read or reset at a time.
+/// Number of runs that are read or reset concurrently.
 pub(crate) const AT_ONCE: usize = 8;
 
 /// Failed runs with one cause, the latest first. Each is the latest run of its workflow.
@@ -29,7 +29,7 @@ pub(crate) struct FailureGroup {
     pub(crate) runs: Vec<RunName>,
 }
 
-/// The failed runs of a filter, as far as they were read.
+/// An incremental scan that groups a filter's failed runs by cause.
 #[derive(Debug, Default)]
 pub(crate) struct FailureScan {
     listed: Vec<Listed>,
@@ -37,15 +37,15 @@ pub(crate) struct FailureScan {
     pub(crate) read: usize,
     /// True if the filter has more failed runs than were listed.
     pub(crate) is_cut: bool,
-    /// The largest first.
+    /// The groups found so far, the largest first.
     pub(crate) groups: Vec<FailureGroup>,
     /// Runs whose workflow has a later run: a retry, or another start.
     pub(crate) superseded: usize,
-    /// Runs that could not be read, and the last error.
+    /// The number of runs that could not be read, and the last error.
     pub(crate) unread: Option<(usize, Status)>,
 }
 
-/// A run's cause. `None` if its workflow has a later run, or if it was deleted.
+/// Finds why a run failed. `None` if its workflow has a later run, or if it was deleted.
 async fn cause(
     visit: &Visit,
     run: &RunName,
@@ -84,7 +84,7 @@ impl FailureScan {
         self.read == self.listed.len()
     }
 
-    /// Reads more runs, until all are read or the time is over.
+    /// Reads and groups more runs, until all are read or the deadline `until` passes.
     pub(crate) async fn read_until(&mut self, visit: &Visit, namespace: &str, until: Instant) {
         let read = |row: &Listed| {
             let run = RunName {

@@ -16,9 +16,9 @@ use crate::{
     visit::Visit,
 };
 
-/// The query by which SDKs tell what a workflow answers to.
+/// The built-in query with which SDKs report a workflow's handlers and current details.
 use everspan_history::METADATA_QUERY as METADATA;
-/// How long a form waits for these names. They are only suggestions.
+/// How long a form waits for the handler names. They are only suggestions, so the wait is short.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The lists of handlers in a `WorkflowMetadata`.
@@ -41,7 +41,7 @@ impl CodeMetadata {
         all.filter_map(|one| Some(one["name"].as_str()?.to_owned())).collect()
     }
 
-    /// The application's own handlers in a list, as the options of a `datalist`.
+    /// Renders the handlers in `list` as the options of a `datalist`, without the SDK's built-in ones.
     pub(crate) fn options(&self, list: &str) -> Markup {
         html! {
             @for name in self.names(list) { @if !name.starts_with("__") { option value=(name) {} } }
@@ -49,7 +49,7 @@ impl CodeMetadata {
         }
     }
 
-    /// The name of an update if the workflow handles it, and otherwise nothing.
+    /// Returns `name` if the workflow has an update handler with that name, and otherwise an empty string.
     pub(crate) fn handler(&self, name: &str) -> String {
         let found = self.names(UPDATES).into_iter().find(|known| known == name);
         payload::decoded_or(&self.0, PayloadFormat::Handler(name), found.unwrap_or_default())
@@ -65,7 +65,7 @@ impl CodeMetadata {
     }
 }
 
-/// Asks a workflow.
+/// Sends a query to a workflow.
 pub(crate) async fn query(
     visit: &Visit,
     run: &RunName,
@@ -96,7 +96,7 @@ pub(super) async fn metadata(visit: &Visit, run: &RunName, wait: Duration) -> Op
     Some(CodeMetadata(result.payloads.into_iter().next().filter(is_readable).unwrap_or_default()))
 }
 
-/// What a workflow answers to, if a worker tells it soon.
+/// Fetches a workflow's handlers. Empty unless a worker replies within [`METADATA_TIMEOUT`].
 pub(crate) async fn handlers(visit: &Visit, run: &RunName) -> CodeMetadata {
     metadata(visit, run, METADATA_TIMEOUT).await.unwrap_or_default()
 }

@@ -17,9 +17,9 @@ use crate::{
     visit::Visit,
 };
 
-/// How long a page waits for a count. The stream of changes brings what comes later.
+/// How long a render waits for a count. A later result arrives as a live update.
 const COUNT_WAIT: Duration = Duration::from_millis(40);
-/// Largest page that the API gives.
+/// Largest page size that the list RPCs return.
 const PAGE_MAX: usize = 1_000;
 
 fn into_page<L: Into<Listed>>(found: Vec<L>, next: &Bytes) -> ListedPage {
@@ -121,7 +121,7 @@ pub(crate) async fn count(
     })
 }
 
-/// Numbers of executions by status. An older count comes at once while a newer one is on its way; `None` if there is
+/// Returns cached execution counts by status, and refreshes them in the background if they are old. `None` if there are
 /// none yet.
 pub(crate) async fn cached_counts(visit: &Visit, query: CountQuery) -> Option<Arc<StatusCounts>> {
     // A count that is refused would also delay the next one of those who may read the namespace.

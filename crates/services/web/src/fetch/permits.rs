@@ -19,21 +19,21 @@ use crate::{
     visit::Visit,
 };
 
-/// Most gates that the page of one execution asks.
+/// Most gates that are queried for the page of one execution.
 const GATES_MAX: usize = 10;
-/// How long a render waits for a gate.
+/// How long a render waits for a gate's description.
 const GATE_WAIT: Duration = Duration::from_secs(1);
 
-/// How much a page shows of an execution's waits.
+/// How much detail to fetch about an execution's waits for permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitDetail {
-    /// The holders of the first gate.
+    /// For a list row: only the permit holders of the first gate.
     Row,
-    /// Those of each gate, and the position in queue.
+    /// For the execution's page: the permit holders of each gate, and the position in its queue.
     Page,
 }
 
-/// Adds what the gate knows, if it answers in time.
+/// Adds the gate's description, with its permit holders, to `wait` if it arrives in time.
 async fn complete(visit: &Visit, wait: &mut PermitWait, position_of: &str) {
     let request = DescribeConcurrencyLimitRequest {
         namespace: wait.namespace.clone(),
@@ -51,7 +51,8 @@ async fn complete(visit: &Visit, wait: &mut PermitWait, position_of: &str) {
     }
 }
 
-/// The verdicts on the stalled or deadlocked lines of these waits. It marks the other waits if the check fails or is late.
+/// Returns the verdicts on the stalled or deadlocked queues that `waits` are in. If the check fails or times out, sets
+/// `lacks_verdict` on the other waits.
 async fn stuck_queue_verdicts(visit: &Visit, waits: &mut [PermitWait]) -> Vec<StuckGroup> {
     let Some(first) = waits.first() else { return Vec::new() };
     let verdicts = tokio::time::timeout(GATE_WAIT, visit.limit_verdicts(&first.namespace)).await;
@@ -65,7 +66,7 @@ async fn stuck_queue_verdicts(visit: &Visit, waits: &mut [PermitWait]) -> Vec<St
     groups.iter().filter(|group| waits.iter().any(|wait| wait.is_in(group))).cloned().collect()
 }
 
-/// The waits of a workflow and its activities, after the verdicts on their queues.
+/// Lists the permits that a workflow and its activities wait for, preceded by any verdicts on their queues.
 pub(crate) async fn troubles(
     visit: &Visit,
     run: &RunName,
@@ -94,7 +95,7 @@ pub(crate) async fn troubles(
     groups.chain(waits.into_iter().map(trouble)).collect()
 }
 
-/// The state of an activity without a workflow: `state`, unless it waits for a permit.
+/// Returns the state of a standalone activity that waits for a permit, or else `state` unchanged.
 pub(crate) async fn of_activity(
     visit: &Visit,
     run: &RunName,

@@ -1,4 +1,4 @@
-//! Reads histories, and caches their timeline steps.
+//! Reads histories, and caches the steps built from them.
 //!
 //! A history may have 50,000 events, and the web UI renders an open run each second. So the steps of the runs that
 //! people look at stay in memory, and only new events are read. Users still need the permission to see the run: each
@@ -17,9 +17,9 @@ use crate::{
     visit::Visit,
 };
 
-/// Events of one request.
+/// Page size of history requests, in events.
 const PAGE: i32 = 500;
-/// How long an answer waits for the steps. The stream of changes brings what comes later.
+/// How long a render waits for the history to be read. The remaining steps arrive as live updates.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(60);
 const SHRINK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -54,16 +54,16 @@ pub(crate) async fn first(visit: &Visit, run: &RunName) -> Result<Option<History
     Ok(first_with_source(visit, run).await?.0)
 }
 
-/// Where a run's history is.
+/// Where a run's history is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HistorySource {
     Shard,
     Archive,
-    /// The run is archived without it.
+    /// The run is archived without its history.
     Missing,
 }
 
-/// The first event, and where it came from.
+/// Reads a run's first event, and reports where the history is stored.
 pub(crate) async fn first_with_source(
     visit: &Visit,
     run: &RunName,
@@ -80,7 +80,7 @@ pub(crate) async fn first_with_source(
     }
 }
 
-/// Waits for an event after the `known` ones. `token` is kept for the next wait.
+/// Waits until the run has more than `known` events. Pass the same `token` to the next call, which resumes there.
 pub(crate) async fn news(
     visit: &Visit,
     run: &RunName,
@@ -102,7 +102,7 @@ pub(crate) async fn news(
     Ok(())
 }
 
-/// Keeps the cache within its share for as long as readers add to it.
+/// Starts a background task that evicts histories until the cache is within its memory budget.
 fn shrink_cache(visit: &Visit) {
     let site = visit.site.clone();
     crate::background::spawn(async move {
@@ -113,7 +113,7 @@ fn shrink_cache(visit: &Visit) {
     });
 }
 
-/// Folds events until the steps have all `length` events.
+/// Reads the history into `shared` until its steps cover the first `length` events.
 async fn read_on(
     visit: &Visit,
     run: &RunName,
@@ -153,8 +153,8 @@ async fn read_on(
     Ok(())
 }
 
-/// The steps of a run with `length` events. If there are too many events to read them in time, the rest follows in the
-/// background.
+/// Returns the cached steps of a run with `length` events. They may be incomplete: what cannot be read in time is read
+/// in the background.
 pub(crate) async fn steps(visit: &Visit, run: &RunName, length: i64) -> SharedHistory {
     let shared = visit.history(run);
     if shared.get().steps.next > length {
@@ -182,7 +182,7 @@ pub(crate) async fn all_steps(
     Ok(shared)
 }
 
-/// The steps and the last event of a run. They stay out of the cache, which has the runs that people look at.
+/// Reads a run's steps and last event without caching them. The cache is reserved for runs that users are viewing.
 pub(crate) async fn uncached_steps(
     visit: &Visit,
     run: &RunName,

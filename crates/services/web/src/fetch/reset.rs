@@ -1,4 +1,4 @@
-//! Reads what a reset's preview needs beside the history, and resets runs.
+//! Resets runs, and fetches what a reset's preview needs in addition to the history.
 
 use std::collections::HashMap;
 
@@ -39,7 +39,8 @@ pub(crate) fn run_id(info: &WorkflowExecutionInfo) -> &str {
     info.execution.as_ref().map_or("", |execution| &execution.run_id)
 }
 
-/// Whether these children run now, by the events that began them. It leaves out those that the reader may not see.
+/// Returns whether each child workflow is still open, keyed by the ID of the event that initiated it. Omits children
+/// that the user may not see.
 pub(crate) async fn running_children(
     visit: &Visit,
     children: Vec<(i64, String, String)>,
@@ -56,9 +57,9 @@ pub(crate) async fn running_children(
     Ok(future::try_join_all(children.into_iter().map(runs)).await?.into_iter().flatten().collect())
 }
 
-/// Resets a run to an event, and returns the new run's ID. `latest` is the workflow's latest run as the reader saw
-/// it. The request ID follows from these, so the call is idempotent across readers. The shard refuses it if
-/// another run has begun since.
+/// Resets a run to an event, and returns the new run's ID. `latest` is the workflow's latest run as the user saw it.
+/// The request ID is derived from the run, the event and `latest`, so the call is idempotent across users. The shard
+/// refuses it if another run has started since.
 pub(crate) async fn reset(
     visit: &Visit,
     run: &RunName,

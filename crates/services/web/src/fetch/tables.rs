@@ -1,4 +1,4 @@
-//! Reads rows of live and archived runs, within a bound.
+//! Reads table rows of live and archived runs, within a time limit and a row limit.
 
 use std::{ops::Range, time::Duration};
 
@@ -11,16 +11,16 @@ use crate::{pieces::time, trends::Intervals, visit::Visit};
 
 /// Time after which a scan requests no further page.
 const SCAN_TIME: Duration = Duration::from_secs(4);
-/// How much longer it waits for its last page.
+/// How long after [`SCAN_TIME`] a scan still waits for the page that it has requested.
 const LAST_PAGE_WAIT: Duration = Duration::from_secs(6);
-/// After intervals with fewer rows, a scan requests several times as many intervals at once.
+/// After a read that returned fewer rows than this, a scan requests [`GROWTH`] times as many intervals at once.
 const FEW_ROWS: usize = 4_000;
 const GROWTH: usize = 4;
 
-/// Takes a row: the requested columns, and its number in them.
+/// A callback for each row. It gets the requested columns and the row's index in them.
 pub(crate) type RowReader<'r, const N: usize> = &'r mut dyn FnMut(&[TableColumn; N], usize);
 
-/// The time in a row.
+/// Reads a timestamp from one row of a column.
 pub(crate) fn time_in(column: &TableColumn, row: usize) -> Option<Time> {
     Some(Time::from_nanos(u64::try_from(column.integer(row)?).ok()?.checked_mul(1_000)?))
 }
@@ -31,7 +31,7 @@ pub(crate) fn within(field: &str, times: &Range<Time>) -> String {
     format!("{field} >= {from} AND {field} < {until}")
 }
 
-/// Which runs a page is about.
+/// Selects the runs of one workflow type in a namespace.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TypeRuns<'t> {
     pub(crate) visit: &'t Visit,
@@ -40,15 +40,15 @@ pub(crate) struct TypeRuns<'t> {
     pub(crate) skips_archive: bool,
 }
 
-/// Where a namespace keeps its runs.
+/// Whether a namespace has an archive, and which of its runs are no longer stored.
 #[derive(Debug, Default)]
 pub(crate) struct RunSources {
     pub(crate) has_archive: bool,
-    /// Which runs it no longer has, in words. May be empty.
+    /// A sentence that says which runs are no longer stored. May be empty.
     pub(crate) missing_runs: String,
 }
 
-/// Reads of one table that share a bound. Each run comes once.
+/// A series of reads of one table that share a time limit and a row limit. No run is returned twice.
 #[derive(Debug)]
 pub(crate) struct TableScan<'t, const N: usize> {
     runs: TypeRuns<'t>,
@@ -81,7 +81,7 @@ impl<'t, const N: usize> TableScan<'t, N> {
         }
     }
 
-    /// Reads the rows of the runs that match. Returns false if the bound ended that early.
+    /// Passes the rows that match `filter` to `add`. Returns false if the scan's time or row limit cut the read short.
     pub(crate) async fn read(
         &mut self,
         filter: &str,
@@ -117,7 +117,7 @@ impl<'t, const N: usize> TableScan<'t, N> {
         Ok(false)
     }
 
-    /// Like [`Self::read`], for open runs. They have a bound of their own, and leave the scan's time to closed runs.
+    /// Like [`Self::read`], for open runs. They have their own limits, so the scan keeps its full time for closed runs.
     pub(crate) async fn read_open(
         &mut self,
         (filter, rows_max): (&str, usize),
@@ -130,8 +130,8 @@ impl<'t, const N: usize> TableScan<'t, N> {
         Ok(is_whole)
     }
 
-    /// Reads the runs that closed in these intervals, the latest first. Returns the number of earlier intervals that
-    /// the bound left incomplete.
+    /// Reads the runs that closed in these intervals, the latest first. Returns how many of the earliest intervals are
+    /// incomplete because the scan reached a limit.
     pub(crate) async fn read_closed(
         &mut self,
         intervals: &Intervals,

@@ -26,12 +26,12 @@ use crate::{
     visit::Visit,
 };
 
-/// Events in which a row looks for a timer.
+/// Number of latest events that a list row searches for a pending timer.
 const RECENT: i32 = 50;
-/// Events in which the reason of an end is.
+/// Number of latest events that are searched for the reason why a run closed.
 const LAST: i32 = 10;
 
-/// The server's verdicts on a workflow. A closed one needs no request.
+/// Fetches the server's verdicts on why a workflow is not progressing. Empty for a closed one, without a request.
 pub(crate) async fn verdicts(
     visit: &Visit,
     run: &RunName,
@@ -43,7 +43,7 @@ pub(crate) async fn verdicts(
     visit.run_verdicts(&run.namespace, RpcSubject::Workflow, (&run.id, &run.run)).await
 }
 
-/// The state of an execution without a workflow, with the server's verdict on it.
+/// Returns the state of a standalone execution according to the server's verdict, or `state` if there is none.
 pub(crate) async fn state_with_verdict(
     visit: &Visit,
     subject: RpcSubject,
@@ -62,7 +62,7 @@ pub(crate) async fn state_with_verdict(
     }
 }
 
-/// The last failure of the workflow's code, in events of which the latest is first.
+/// Finds the most recent workflow task failure in `events`, which are sorted newest first.
 pub(crate) fn code_failure(events: &[HistoryEvent]) -> Option<&Failure> {
     events.iter().find_map(|event| match &event.attributes {
         Some(Attributes::WorkflowTaskFailedEventAttributes(a)) => a.failure.as_ref(),
@@ -82,7 +82,7 @@ pub(crate) async fn describe(
     visit.call(&request).await
 }
 
-/// State of a listed execution.
+/// Fetches the current state of one execution in a list, and returns it with the updated list entry.
 pub(crate) async fn row(
     visit: &Visit,
     kind: ExecutionKind,
@@ -181,7 +181,7 @@ async fn operation(
     Ok((Listed { status, took, ..listed.clone() }, state))
 }
 
-/// Describes an activity without a workflow.
+/// Describes a standalone activity.
 pub(crate) async fn describe_activity(
     visit: &Visit,
     run: RunName,
@@ -200,7 +200,7 @@ pub(crate) async fn describe_activity(
     visit.call(&request).await
 }
 
-/// Describes a Nexus operation without a workflow.
+/// Describes a standalone Nexus operation.
 pub(crate) async fn describe_operation(
     visit: &Visit,
     run: RunName,

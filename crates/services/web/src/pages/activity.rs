@@ -27,7 +27,7 @@ use crate::{
     visit::Visit,
 };
 
-/// The buttons by the last segment of their address.
+/// The actions on a standalone activity, each the last path segment of its route.
 const BUTTONS: [&str; 3] = ["pause", "unpause", "try"];
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -69,7 +69,7 @@ async fn is_worker_gone(visit: &Visit, run: &RunName) -> bool {
     verdicts.await.iter().any(|verdict| verdict.group.cause == StuckCause::WorkerGone)
 }
 
-/// `lost_start` is the start of an attempt whose worker is gone.
+/// Draws a standalone activity's page. `lost_start` is the start time of an attempt whose worker is gone.
 fn draw(
     visit: &Visit,
     run: &RunName,

@@ -22,7 +22,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Rows of a page.
+/// Number of rows on one page.
 const ROWS: i32 = 30;
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -30,7 +30,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{ROOT}/{{namespace}}/archived"), web::get().to(show));
 }
 
-/// The address of the list, with what the reader looks for.
+/// The URL of the archived workflow list, with a search text.
 pub(super) fn address(namespace: &str, query: &str) -> Address {
     Address::within(namespace, &["archived"]).with("query", query)
 }
@@ -43,7 +43,7 @@ pub(super) async fn has_archive(visit: &Visit, namespace: &str) -> bool {
     config.is_some_and(|config| !config.visibility_archival_uri.is_empty())
 }
 
-/// The parameters of the address.
+/// The query parameters of the archived workflow list.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ArchiveParameters {
@@ -51,7 +51,7 @@ struct ArchiveParameters {
     state: String,
     /// The day on which the runs closed, in UTC.
     day: String,
-    /// Where the page begins.
+    /// The page token; empty for the first page.
     after: String,
 }
 
@@ -109,7 +109,8 @@ impl View for ArchivedList {
 }
 
 impl ArchivedList {
-    /// A page, and the filter for what was typed. A name is tried as a workflow ID first, because the index finds that.
+    /// Fetches a page of results, and returns it with the filter used. A name is first tried as a workflow ID, which is
+    /// indexed.
     async fn find(&self, visit: &Visit) -> Result<(ListedPage, String), Status> {
         let search = Search {
             text: self.params.query.trim().to_owned(),

@@ -15,14 +15,14 @@ use crate::{
 
 const PREFIX: &str = "attribute-";
 
-/// The types by name. Empty if they cannot be read.
+/// Fetches the types of a namespace's custom search attributes, by name. Empty if the request fails.
 pub(super) async fn custom(visit: &Visit, namespace: &str) -> BTreeMap<String, Kind> {
     let found = visit.call(&ListSearchAttributesRequest { namespace: namespace.to_owned() }).await;
     let all = found.map(|found| found.custom_attributes).unwrap_or_default();
     all.into_iter().map(|(name, kind)| (name, Kind::try_from(kind).unwrap_or_default())).collect()
 }
 
-/// The texts that a form sent, by the names of their attributes.
+/// The non-empty search attribute values in a submitted form, by attribute name.
 pub(super) fn submitted_values(sent: &FormFields) -> BTreeMap<String, String> {
     let fields = sent.0.iter().filter(|(_, text)| !text.trim().is_empty());
     fields
@@ -70,10 +70,10 @@ fn value(kind: Kind, text: &str) -> Option<Value> {
     })
 }
 
-/// The payloads of the typed values.
+/// Converts the entered search attribute values to payloads.
 ///
 /// # Errors
-/// If a value does not fit its attribute.
+/// If an attribute is unknown, or a value does not match its type.
 pub(super) fn payloads(
     known: &BTreeMap<String, Kind>,
     typed: &BTreeMap<String, String>,

@@ -32,7 +32,7 @@ const COLLECTION: Collection = Collection {
     title: "Search attributes",
     sidebar_entry: SidebarEntry::Attributes,
 };
-/// The types with the words that commands know, and what each is for.
+/// Each search attribute type with its name, as in CLI commands, and its label in the form.
 const KINDS: [(Kind, &str, &str); 7] = [
     (Kind::Keyword, "Keyword", "Keyword: an ID or a name, matched exactly"),
     (Kind::KeywordList, "KeywordList", "KeywordList: a list of keywords"),

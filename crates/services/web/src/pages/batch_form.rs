@@ -42,7 +42,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
-/// A change of many executions.
+/// An operation that a batch job applies to many executions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bulk {
     Signal,
@@ -78,7 +78,7 @@ impl Bulk {
         }
     }
 
-    /// True if it changes closed executions, too. The server leaves them out of other jobs.
+    /// True if the operation also applies to closed executions. For all others, the server skips those.
     fn changes_closed(self) -> bool {
         self == Self::Reset
     }
@@ -117,12 +117,12 @@ impl Bulk {
     }
 }
 
-/// The address of the form that retries a filter's running workflows immediately.
+/// The URL of the form that retries a filter's running workflows immediately.
 pub(super) fn retry_address(namespace: &str, filter: &str) -> String {
     Bulk::Retry.address(namespace, ExecutionKind::Workflow, filter)
 }
 
-/// The menu above a filter's matches.
+/// Draws the "Change all" menu of batch operations above a filtered list.
 pub(super) fn menu(
     namespace: &str,
     kind: ExecutionKind,
@@ -276,10 +276,10 @@ async fn confirmation_page(
     answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Executions))
 }
 
-/// The operation of the request.
+/// Builds the batch operation from the submitted form.
 ///
 /// # Errors
-/// If the signal's input is no JSON.
+/// If the signal's input is not valid JSON.
 fn operation(
     (bulk, kind): (Bulk, ExecutionKind),
     sent: &FormFields,

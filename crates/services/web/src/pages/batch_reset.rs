@@ -24,9 +24,9 @@ use crate::{
 
 /// Most runs that the preview reads.
 const RUNS_MAX: i32 = 500;
-/// How long it reads their histories.
+/// Time limit for reading the histories of the previewed runs.
 const READ_MAX: Duration = Duration::from_secs(10);
-/// Most warnings that it shows: the most frequent ones.
+/// Most warnings that the preview shows. It keeps the most frequent ones.
 const WARNINGS_MAX: usize = 20;
 
 /// Previews the reset of a run to its last workflow task. `None` if a later run has replaced it.
@@ -52,7 +52,7 @@ async fn of_run(visit: &Visit, run: &RunName) -> Result<Option<ResetPreview>, St
     Ok(Some(ResetPreview { effects: base.effects_by_type(point, failed), warnings }))
 }
 
-/// The effects and warnings for the `count` runs that a job with this filter resets.
+/// Draws the effects and warnings of a batch reset of the `count` runs that match `filter`.
 pub(super) async fn preview(visit: &Visit, namespace: &str, filter: &str, count: u64) -> Markup {
     if visit.check(Needs::Write, Some(namespace)).is_err() {
         return html! {};

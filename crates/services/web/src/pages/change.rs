@@ -22,9 +22,9 @@ use crate::{
     visit::Visit,
 };
 
-/// Most attempts that one form ends. The button stays for the others.
+/// Most lost attempts that one click retries. The button stays for the remaining ones.
 const ATTEMPTS_MAX: usize = 200;
-/// The buttons by the last segment of their address.
+/// The actions on a workflow, each the last path segment of its route.
 const BUTTONS: [&str; 6] =
     ["pause", "unpause", "pause-activity", "unpause-activity", "try-activity", "retry-now"];
 
@@ -52,7 +52,8 @@ async fn press(run: RunName, Change { visit, sent }: Change, button: &str) -> Ht
     }
 }
 
-/// The button that ends these attempts of a lost worker: the IDs of their activities, and their starts.
+/// Draws the "Retry now" button, which fails the attempts of a lost worker. Each attempt is an activity ID and a start
+/// time.
 pub(super) fn retry_now<'a>(
     visit: &Visit,
     to: &str,
@@ -67,7 +68,8 @@ pub(super) fn retry_now<'a>(
     form::button("Retry now", to, &visit.form_token, &[("attempts", &attempts)])
 }
 
-/// Handles the field of [`retry_now`]. `workflow_id` is empty for an activity without a workflow.
+/// Fails the attempts that the form of [`retry_now`] lists, so that they are retried. `workflow_id` is empty for a
+/// standalone activity.
 pub(super) async fn retry_lost_attempts(
     visit: &Visit,
     run: &RunName,

@@ -1,4 +1,4 @@
-//! The cluster: its map, and what an operator can do to it.
+//! The cluster pages: the map of nodes and shards, and the operator's actions.
 
 mod add_node;
 mod backup;
@@ -12,7 +12,7 @@ mod order;
 
 use actix_web::web;
 
-/// Segment of the addresses after the namespace.
+/// The path segment of the cluster pages, after the namespace.
 const SEGMENT: &str = "cluster";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {

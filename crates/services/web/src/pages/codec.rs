@@ -15,7 +15,8 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{ROOT}/codec-token"), web::post().to(token));
 }
 
-/// It takes a form, so that only the server's own pages get an answer.
+/// Returns the user's token for the codec server. It requires a form with a CSRF token, so only the web UI's own pages
+/// get it.
 async fn token(Change { visit, .. }: Change) -> HttpResponse {
     if !visit.site.options.codec.as_ref().is_some_and(|codec| codec.passes_token) {
         return HttpResponse::NotFound().finish();

@@ -22,7 +22,7 @@ use crate::{
 
 /// The list that a form belongs to.
 pub(super) struct Collection {
-    /// Segment of its address after the namespace.
+    /// The list's path segment after the namespace.
     pub(super) segment: &'static str,
     pub(super) title: &'static str,
     pub(super) sidebar_entry: SidebarEntry,
@@ -43,27 +43,27 @@ pub(super) struct FormRequest {
 pub(super) struct FormContent {
     pub(super) title: String,
     pub(super) text: Markup,
-    /// Address that the form is sent to.
+    /// URL that the form is sent to.
     pub(super) to: String,
     pub(super) fields: Markup,
     pub(super) button: &'static str,
     pub(super) weight: Weight,
 }
 
-/// What follows a submission.
+/// The response to a submitted form.
 pub(super) enum FormOutcome {
-    /// The list.
+    /// Redirects to the list.
     Done,
-    /// A page of the form's own.
+    /// Sends a response that the form has built itself.
     Page(HttpResponse),
-    /// The form again, with errors at its fields.
+    /// Shows the form again, with errors beside its fields.
     Invalid(FieldErrors),
-    /// The form again, with the reason above its fields.
+    /// Shows the form again, with the reason above its fields.
     Refused(String),
 }
 
 impl FormOutcome {
-    /// For the RPC that creates or changes an entry.
+    /// Converts the result of an RPC that creates or changes an entry.
     pub(super) fn of_save<T>(result: Result<T, Status>) -> Self {
         match result {
             Ok(_) => Self::Done,
@@ -71,7 +71,7 @@ impl FormOutcome {
         }
     }
 
-    /// For the RPC that deletes an entry.
+    /// Converts the result of an RPC that deletes an entry.
     pub(super) fn of_delete<T>(result: Result<T, Status>) -> Self {
         match result {
             Ok(_) => Self::Done,

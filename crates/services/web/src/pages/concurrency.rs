@@ -69,20 +69,20 @@ pub(super) async fn of_queue(
     Ok(all(visit, namespace, true).await?.into_iter().filter(is_own).collect())
 }
 
-/// The number in a path's segment.
+/// Parses a limit's number from a path segment.
 fn number_in(segment: &str) -> Result<u64, Status> {
     let number = segment.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| Status::not_found("there is no such concurrency limit"))
 }
 
-/// What "Admitted" counts.
+/// The tooltip of the "Admitted" column.
 const ADMITTED: &str = "Running, or waiting for a worker or another limit";
 
 fn amount(permits: Option<u32>) -> String {
     permits.map_or_else(|| "unlimited".to_owned(), text::number)
 }
 
-/// "At most 3 for each key, with 2 overrides".
+/// Describes a limit in a sentence, such as "At most 3 per key, with 2 overrides".
 pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
     let is_by_key = limit.scope.as_ref().is_some_and(ConcurrencyScope::is_by_key);
     let each = if is_by_key { " for each key" } else { "" };
@@ -112,7 +112,8 @@ fn mark(holder_count: u64) -> Mark {
     if holder_count > 0 { Mark::Works } else { Mark::Waits }
 }
 
-/// The cells with the numbers of holders and waiters. Narrow screens have no heads, so there the cells say the words.
+/// Draws the cells with the admitted and queued counts. Each has its own label, because narrow screens hide the table
+/// header.
 fn counts(counts: Option<(u64, u64)>) -> Markup {
     let (holders, waiters) = match counts {
         Some((holders, waiters)) => (text::number(holders), text::number(waiters)),

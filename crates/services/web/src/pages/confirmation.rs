@@ -13,27 +13,27 @@ use crate::{
     visit::Visit,
 };
 
-/// What the main button does.
+/// The style of a form's submit button.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Weight {
     Usual,
-    /// It cannot be undone.
+    /// For an action that cannot be undone.
     Danger,
 }
 
-/// A confirmation.
+/// A page with a form that the user confirms or fills in to make a change.
 pub(super) struct ConfirmationForm<'q> {
-    /// Where the reader comes from.
+    /// The breadcrumb links above the form.
     pub(super) back: Markup,
     pub(super) title: &'q str,
-    /// How much changes, what is kept, and what happens again.
+    /// Explains the effects: how much changes, what is kept, and what runs again.
     pub(super) text: Markup,
-    /// Why the last try was refused.
+    /// Why the previous submission was refused; empty if there was none.
     pub(super) refused: &'q str,
-    /// Address that the form is sent to.
+    /// URL that the form is sent to.
     pub(super) to: &'q str,
     pub(super) fields: Markup,
-    /// Label and address of the way out.
+    /// Label and URL of the cancel link.
     pub(super) leave: (&'q str, &'q str),
     pub(super) button: &'q str,
     pub(super) weight: Weight,
@@ -69,7 +69,7 @@ impl ConfirmationForm<'_> {
 }
 
 impl ConfirmationForm<'_> {
-    /// Asks the confirmation within the frame.
+    /// Responds with the form inside the layout with the sidebar.
     pub(super) async fn answer(
         &self,
         visit: &Visit,
@@ -81,7 +81,7 @@ impl ConfirmationForm<'_> {
     }
 }
 
-/// The way back to an execution.
+/// Draws the breadcrumb links back to an execution.
 pub(super) fn back(kind: ExecutionKind, run: &RunName) -> Markup {
     let list = Address::within(&run.namespace, &[kind.segment()]).get();
     let execution = kind.address(&run.namespace, &run.id, &run.run);

@@ -20,11 +20,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(SIGN_IN_COOKIES, web::to(next));
 }
 
-/// Where a browser is in a handover. Proxies log addresses, so the secret is in a cookie.
+/// The query parameters that track a browser's progress in a cookie handover. Proxies log URLs, so the secret is in a
+/// cookie instead.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct HandoverPosition {
-    /// Names that cookie. Each tab may have its own.
+    /// Identifies the cookie with the secret. Each tab may have its own.
     id: u32,
     node: u64,
     step: u8,
@@ -40,7 +41,8 @@ impl HandoverPosition {
     }
 }
 
-/// Renews the reader's session for [`HandoverTarget::Repeat`], and otherwise replaces it.
+/// Starts sending the session cookies to the browser. For [`HandoverTarget::Repeat`] they renew the user's session;
+/// otherwise they replace it.
 pub(super) fn hand_over(
     visit: &Visit,
     session: ReaderSession<'_>,
@@ -62,7 +64,7 @@ pub(super) fn hand_over(
     let answer = if is_renewal {
         answer::same_request(&to)
     } else {
-        // If the handover breaks off, the former reader's refresh token must not renew this session.
+        // If the handover breaks off, the former user's refresh token must not renew this session.
         cookies.extend(SessionCookie::Renewal.set(None, is_secure).into_iter().take(1));
         answer::redirect(&to)
     };
@@ -94,7 +96,7 @@ async fn next(
     answer::with_cookies(answer, cookies)
 }
 
-/// The answer at the end of a handover.
+/// Builds the final response of a cookie handover, which takes the browser to its destination.
 pub(super) fn arrive(visit: &Visit, destination: HandoverTarget) -> HttpResponse {
     match destination {
         HandoverTarget::Repeat(to) => answer::same_request(&to),

@@ -23,9 +23,9 @@ use crate::{
     visit::Visit,
 };
 
-/// Versions of which the page tells the queues.
+/// Most versions for which the page lists task queues.
 const DESCRIBED_MAX: usize = 20;
-/// Queues that a version names.
+/// Most task queues that are listed for one version.
 const QUEUES_MAX: usize = 5;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -58,7 +58,7 @@ fn build_id(version: &WorkerDeploymentVersionSummary) -> &str {
     version.deployment_version.as_ref().map_or("", |version| &version.build_id)
 }
 
-/// What a version gets, and since when.
+/// Describes a version's status, such as current or ramping, and since when it has had it.
 fn state(version: &WorkerDeploymentVersionSummary, ramp: f32, now: Time) -> (Mark, Sentence) {
     let since = |line: &str, at: Option<&prost_types::Timestamp>| match time::read(at) {
         Some(at) => Sentence::new(line).plain(", since ").timestamp(at, now),

@@ -24,10 +24,10 @@ use crate::{
     visit::Visit,
 };
 
-/// Name of the hidden field with the state of the deployment that the reader saw.
+/// Name of the hidden field with the deployment's conflict token, as of when the form was shown.
 const SEEN: &str = "seen";
 
-/// An order with a confirmation before it.
+/// An operation on a deployment that needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RoutingOrder {
     SetCurrent,
@@ -84,12 +84,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{root}/stop-ramp"), web::post().to(stop_ramp));
 }
 
-/// An order for a deployment, with what was typed.
+/// The confirmation form of a deployment operation, with its submitted fields.
 struct RoutingConfirmation {
     order: RoutingOrder,
     namespace: String,
     name: String,
-    /// Build ID of the version. Empty stands for workers without one.
+    /// Build ID of the version. Empty means unversioned workers.
     version: String,
     sent: FormFields,
 }
@@ -114,7 +114,7 @@ async fn stop_ramp(
     }
 }
 
-/// The share in the form.
+/// Parses a ramp percentage between 0 and 100.
 fn percentage(text: &str) -> Result<f32, String> {
     let text = text.trim().trim_end_matches('%').trim_end();
     let number = text.parse::<f32>().ok().filter(|part| (0.0..=100.0).contains(part));
@@ -137,7 +137,7 @@ impl RoutingConfirmation {
             Ok(described) => described,
             Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
         };
-        // A second try counts for the state that the reader sees now.
+        // A second try counts for the state that the user sees now.
         let seen = BASE64_URL_SAFE_NO_PAD.encode(&described.conflict_token);
         let version = self.version.as_str();
         let routing = described.worker_deployment_info.and_then(|info| info.routing_config);

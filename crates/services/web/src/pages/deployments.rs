@@ -23,7 +23,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Rows of a page.
+/// Number of rows on one page.
 const ROWS: i32 = 50;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -39,7 +39,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct DeploymentListParameters {
-    /// Where the page begins.
+    /// The page token; empty for the first page.
     after: String,
 }
 
@@ -49,13 +49,13 @@ struct DeploymentList {
     order: RowOrder,
 }
 
-/// A share of the work: "10 %".
+/// Formats a percentage, such as "10 %".
 pub(super) fn share(percentage: f32) -> String {
     let text = format!("{percentage:.1}");
     format!("{} %", text.strip_suffix(".0").unwrap_or(&text))
 }
 
-/// Where new work goes, in one sentence.
+/// Describes in one sentence which versions get new work.
 pub(super) fn routing(config: &RoutingConfig) -> (Mark, Tone, String) {
     let current = config.current_deployment_version.as_ref().map(|version| &version.build_id);
     let ramping = config.ramping_deployment_version.as_ref().map(|version| &version.build_id);

@@ -59,7 +59,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     }
 }
 
-/// The buttons of a pending activity. Only one that a worker has started can fail.
+/// Draws the buttons that complete or fail a pending activity. It can be failed only if a worker has started it.
 pub(super) fn buttons(run: &RunName, activity_id: &str, is_started: bool) -> Markup {
     html! {
         p.acts {

@@ -53,7 +53,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     }
 }
 
-/// What an ending does to this kind.
+/// Explains what cancellation or termination does to this kind of execution.
 fn effect((kind, ending): (ExecutionKind, Ending)) -> Markup {
     let text = match (kind, ending) {
         (ExecutionKind::Workflow, Ending::Cancel) => {

@@ -36,7 +36,7 @@ const COLLECTION: Collection =
     Collection { segment: LIST, title: "Nexus endpoints", sidebar_entry: SidebarEntry::Endpoints };
 /// Most endpoints of the list.
 const ROWS: i32 = 1_000;
-/// Segment of a new endpoint, in place of an ID.
+/// The path segment that stands in for the ID when an endpoint is created.
 const NEW: &str = "new";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -58,7 +58,7 @@ fn target(endpoint: &Endpoint) -> Option<&Variant> {
     endpoint.spec.as_ref()?.target.as_ref()?.variant.as_ref()
 }
 
-/// Where calls to an endpoint go.
+/// Describes an endpoint's target: a task queue or an external URL.
 fn line(endpoint: &Endpoint) -> Sentence {
     match target(endpoint) {
         Some(Variant::Worker(worker)) => Sentence::new("Workers of queue ")
@@ -137,10 +137,10 @@ impl EndpointList {
     }
 }
 
-/// What a reader says of an endpoint.
+/// The values of the endpoint form.
 #[derive(Debug, Default)]
 struct EndpointWords {
-    /// Version that the reader has seen; 0 for a new one.
+    /// Version that the user has seen; 0 for a new one.
     version: i64,
     name: String,
     is_external: bool,
@@ -288,7 +288,7 @@ impl EntryForm for SaveEndpoint {
         }
         let mut spec = words.spec();
         if id != NEW {
-            // A description that the server cannot read stays as it was, unless the reader writes another one.
+            // A description that the server cannot read stays as it was, unless the user writes another one.
             let described = endpoint(visit, id).await?.spec.and_then(|spec| spec.description);
             if described.as_ref().map(payload::plain).unwrap_or_default() == words.description {
                 spec.description = described;

@@ -43,13 +43,13 @@ use crate::{
     visit::Visit,
 };
 
-/// Interval between two renders of an open run, beside those at new events: tries of activities make no events.
+/// Interval between two renders of an open run without new events. Activity attempts change the page but add no events.
 const RENDER_INTERVAL: Duration = Duration::from_secs(1);
-/// The same of a run that closed: its times become older.
+/// Interval between two renders of a closed run, which only refresh its relative times.
 const CLOSED_RENDER_INTERVAL: Duration = Duration::from_secs(60);
 /// Least time between two renders, so that a busy run is not drawn for each event.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
-/// Most children that are asked whether they are stuck.
+/// Most child workflows that are checked for being stuck.
 const CHILDREN_MAX: usize = 10;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -66,7 +66,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 struct Execution {
-    /// Without a run ID, the latest run.
+    /// The run to show. An empty run ID means the latest run.
     run: RunName,
     params: history::HistoryParameters,
     seen: Option<Seen>,
@@ -75,7 +75,7 @@ struct Execution {
     is_loading: bool,
 }
 
-/// What a stream remembers from its latest render.
+/// What a live page remembers from its previous render.
 struct Seen {
     run: RunName,
     is_open: bool,
@@ -85,11 +85,11 @@ struct Seen {
     source: reader::HistorySource,
     table: EventTable,
     selected: Option<SelectedStep>,
-    /// Where the wait for new events goes on.
+    /// The page token at which the wait for new events resumes.
     token: Bytes,
 }
 
-/// What the page shows.
+/// The data from which a workflow's page is drawn.
 struct Shown<'s> {
     run: &'s RunName,
     described: &'s DescribeWorkflowExecutionResponse,
@@ -204,7 +204,7 @@ impl View for Execution {
     }
 }
 
-/// Children that are stuck, and why.
+/// Returns a [`Trouble`] for each of these child workflows that is stuck.
 async fn stuck_children(visit: &Visit, children: Vec<RunName>) -> Vec<Trouble> {
     let find_trouble = |run: RunName| async move {
         let described = watch::describe(visit, &run).await.ok()?;
@@ -364,7 +364,7 @@ impl Shown<'_> {
         }
     }
 
-    /// Says so if the run comes from the archive.
+    /// Draws a notice if the run was read from the archive.
     fn archive_notice(&self, source: reader::HistorySource) -> Markup {
         let consequence = match source {
             reader::HistorySource::Shard => return html! {},
@@ -381,7 +381,7 @@ impl Shown<'_> {
         }
     }
 
-    /// " in 3.6 s", for what completed.
+    /// The run's duration as a suffix, such as " in 3.6 s". Empty if it has not closed.
     fn took(&self) -> String {
         // A reset gives a run a new start, but keeps its execution time.
         let begun = time::read(self.info.start_time.as_ref())
@@ -412,7 +412,7 @@ impl Shown<'_> {
         }
     }
 
-    /// What keeps the run from going on.
+    /// Draws the list of problems that block or delay the run.
     fn work(&self, visit: &Visit, may_write: bool) -> Markup {
         let stuck = self.troubles.iter().filter(|trouble| trouble.is_stuck);
         let (count, since) = (stuck.clone().count(), stuck.map(|trouble| trouble.since).min());

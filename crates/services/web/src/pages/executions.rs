@@ -28,17 +28,17 @@ use crate::{
     visit::Visit,
 };
 
-/// Rows of a page.
+/// Number of rows on one page.
 const ROWS: i32 = 30;
-/// More rows that a stream follows: some may have come since the page was made.
+/// Extra rows that live updates fetch, because new executions may have appeared since the page was loaded.
 const ROWS_MORE: i32 = 10;
-/// How long a page waits for what its executions do. The stream of changes brings what comes later.
+/// How long a render waits for the states of the listed executions. Later results arrive as live updates.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(70);
-/// A view that every reader has. Their own ones are in their browser.
+/// The name of the built-in saved view. Users' own views are stored in their browsers.
 const FAILED: &str = "Failed in the last 24 hours";
-/// Latest executions in which a search looks for a part of a name.
+/// Number of latest executions that are scanned to find a partial name.
 const SEARCHED: usize = 2_000;
-/// Most earlier pages that an address remembers.
+/// Most tokens of earlier pages that a URL keeps for paging back.
 const BACK_MAX: usize = 20;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -51,7 +51,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     }
 }
 
-/// The parameters of the address.
+/// The query parameters of the execution list.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ListParameters {
@@ -60,20 +60,20 @@ struct ListParameters {
     started: String,
     /// "hidden" to leave out child workflows.
     children: String,
-    /// The name of an order: see [`sort`].
+    /// The name of a sort order: see [`sort`].
     sort: String,
     /// Search attributes to show: see [`columns`].
     columns: String,
-    /// Another kind, chosen in the filter's form.
+    /// The kind of execution chosen in the search form. If it differs from the path's, the request is redirected.
     kind: String,
-    /// What the filter is called.
+    /// A heading for the filtered list.
     title: String,
-    /// Where the page begins, and where the earlier ones did.
+    /// The token of this page. `back` holds the tokens of the earlier pages.
     after: String,
     back: String,
     /// Number of executions before this page.
     skipped: u32,
-    /// Language of the first steps.
+    /// The SDK language of the quickstart that an empty namespace shows.
     sdk: String,
 }
 
@@ -113,14 +113,14 @@ struct KnownRow {
     state: RunState,
 }
 
-/// What the first render found.
+/// The search results, fetched at the first render and kept for live updates.
 #[derive(Debug)]
 struct Found {
     rows: Vec<KnownRow>,
     next: String,
-    /// The filter for what was typed, which may have been a name.
+    /// The filter that was built from the search text.
     typed: String,
-    /// What the search for a part of a name left out; may be empty.
+    /// A note on what a partial name search left out; may be empty.
     cut: String,
     /// Number of executions at the latest check for newer ones.
     total: u64,
@@ -150,7 +150,7 @@ impl View for Executions {
             Some(found) => found,
             None => match self.find(visit).await {
                 Ok(found) => found,
-                // A filter that the server does not understand is the reader's to mend.
+                // A filter that the server does not understand is the user's to mend.
                 Err(status)
                     if status.code() == Code::InvalidArgument && !self.search.text.is_empty() =>
                 {
@@ -238,7 +238,7 @@ impl Executions {
         Ok(Found { rows, next: page.next, typed, cut, total: 0, newer: 0, has_archive, attributes })
     }
 
-    /// The rows with what their executions do now.
+    /// Returns the rows with the current state of their executions.
     async fn refresh_rows(&self, visit: &Visit, rows: &[KnownRow]) -> Vec<KnownRow> {
         let until = visit.details_until(RENDER_WAIT_MAX);
         let refresh = |row: &KnownRow| {
@@ -259,7 +259,7 @@ impl Executions {
         future::join_all(rows.iter().map(refresh)).await
     }
 
-    /// Counts executions that came since the page was made. They do not push others away.
+    /// Counts the executions that started after the page was loaded. They are announced, and do not displace its rows.
     async fn find_newer(&self, visit: &Visit, found: &mut Found, counts: Option<&StatusCounts>) {
         let Some(since) = visit.live.filter(|_| self.params.after.is_empty()) else { return };
         let total = counts.map_or(0, |counts| counts.values().sum());
@@ -275,7 +275,7 @@ impl Executions {
         Address::within(&self.namespace, &[self.kind.segment()])
     }
 
-    /// The address with what the reader looks for, but another state.
+    /// The URL of the same search with another state tab.
     fn with_state(&self, state: &str) -> String {
         self.first_page(state, self.order())
     }
@@ -284,12 +284,12 @@ impl Executions {
         sort::read(&self.params.sort)
     }
 
-    /// The address of the same search with this state and order.
+    /// The URL of the same search with this state and order.
     fn first_page(&self, state: &str, order: ListOrder) -> String {
         self.search_address(state, order).with("columns", &self.params.columns).get()
     }
 
-    /// The same without the columns.
+    /// Like [`Self::first_page`], but without the chosen columns.
     fn search_address(&self, state: &str, order: ListOrder) -> Address {
         let address =
             self.address().with("query", &self.search.text).with("sort", sort::name(order));

@@ -13,19 +13,19 @@ use crate::{
     visit::Visit,
 };
 
-/// Latest failed runs whose causes stand above their list.
+/// Number of latest failed runs that are grouped by cause above the list of failed runs.
 const SUMMARY_RUNS: usize = 200;
-/// Causes that stand there. The page of retries has more.
+/// Most causes shown above the list of failed runs. The retry page shows more.
 const SUMMARY_CAUSES: usize = 3;
-/// How long the list waits for the causes. The stream of changes brings what comes later.
+/// How long a render waits for the causes. Later results arrive as live updates.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(300);
 
-/// Address of the causes of a filter's failed runs.
+/// The URL of the page that groups a filter's failed runs by cause.
 pub(super) fn address(namespace: &str, filter: &str) -> Address {
     Address::within(namespace, &["retry"]).with("query", filter)
 }
 
-/// The causes above a list of failed runs.
+/// The summary of failure causes above a list of failed runs.
 #[derive(Debug, Default)]
 pub(super) struct FailureSummary {
     namespace: String,
@@ -34,7 +34,8 @@ pub(super) struct FailureSummary {
 }
 
 impl FailureSummary {
-    /// Reads the causes, or more of them. Like the rows, they are those of the page's time.
+    /// Starts or continues the scan for causes. Like the list's rows, it covers only the runs found when the page was
+    /// loaded.
     pub(super) async fn refresh(&mut self, visit: &Visit, namespace: &str, filter: &str) {
         let until: Instant = visit.details_until(RENDER_WAIT_MAX);
         if self.scan.is_none() {
@@ -64,7 +65,7 @@ impl FailureSummary {
     }
 }
 
-/// The largest causes, and what they leave out.
+/// Draws the `count` most frequent causes, with a note on what is left out.
 pub(super) fn causes(
     visit: &Visit,
     (namespace, filter): (&str, &str),
@@ -101,7 +102,7 @@ pub(super) fn causes(
     }
 }
 
-/// The failed runs that a scan's groups lack, in sentences.
+/// Returns sentences that say which failed runs a scan's groups omit.
 pub(super) fn gaps(scan: &FailureScan) -> Vec<String> {
     let mut gaps = Vec::new();
     if scan.superseded > 0 {

@@ -9,23 +9,23 @@ use crate::{
     visit::Visit,
 };
 
-/// The bridge above the title.
+/// The SVG path of the bridge drawing above the title.
 const BRIDGE: &str = "M0 84.5h640M20 84Q320 -68 620 84M50 84V69.6M80 84V56.6M110 84V45.2M140 84V35.4M170 84V27.0\
 M200 84V20.2M230 84V14.8M260 84V11.0M290 84V8.8M320 84V8.0M350 84V8.8M380 84V11.0M410 84V14.8M440 84V20.2\
 M470 84V27.0M500 84V35.4M530 84V45.2M560 84V56.6M590 84V69.6";
-/// Stands for the server's address in the programs.
+/// The placeholder for the server's address in the example programs.
 const ADDRESS: &str = "127.0.0.1:7233";
-/// Stands for the namespace in [`Sdk::named`].
+/// The placeholder for the namespace in [`Sdk::named`].
 const NAMESPACE: &str = "NAMESPACE";
 
-/// A language with its SDK.
+/// The quickstart for one SDK language.
 struct Sdk {
-    /// Its name in addresses.
+    /// Its name in URLs.
     key: &'static str,
     name: &'static str,
     /// Title and text of each step. The title of a file ends with its name.
     steps: &'static [(&'static str, &'static str)],
-    /// What changes in the files if the namespace is not the default one.
+    /// Text replacements that make the programs use a namespace other than the default.
     named: &'static [(&'static str, &'static str)],
 }
 
@@ -116,7 +116,7 @@ const SDKS: [Sdk; 6] = [
 ];
 
 impl Sdk {
-    /// A step's text for this server and namespace.
+    /// Fills the server's address and the namespace into a step's text.
     fn text(&self, step: &str, address: &str, namespace: &str) -> String {
         let text = step.trim_end().replace(ADDRESS, address);
         if namespace == "default" {
@@ -129,7 +129,7 @@ impl Sdk {
     }
 }
 
-/// The same steps for readers whose queues lack workers.
+/// The "Start a worker" page, which shows the quickstart to users whose queues lack workers.
 pub(super) fn worker(visit: &Visit, namespace: &str, sdk: &str) -> Screen {
     let queues = Address::within(namespace, &["queues"]).get();
     let main = html! {
@@ -146,14 +146,14 @@ pub(super) fn worker(visit: &Visit, namespace: &str, sdk: &str) -> Screen {
     Screen::new("Start a worker", SidebarEntry::Queues, main)
 }
 
-/// The page. `sdk` is the key of the language that the reader chose.
+/// The quickstart page of a namespace without workflows. `sdk` is the key of the chosen language.
 pub(super) fn screen(visit: &Visit, namespace: &str, sdk: &str) -> Screen {
     let main = draw(&visit.grpc_address(), namespace, sdk);
     let screen = Screen::new("Executions", SidebarEntry::Executions, main).live(Parts::default());
     Screen { form: "first", ..screen }
 }
 
-/// The steps in the reader's language. `page` is the segment of the page that has them.
+/// Draws the quickstart's steps in the chosen language. `page` is the path segment that the language tabs link to.
 fn steps(address: &str, namespace: &str, page: &str, sdk: &str) -> Markup {
     let sdk = SDKS.iter().find(|known| known.key == sdk).unwrap_or(&SDKS[0]);
     html! {
@@ -213,7 +213,7 @@ mod tests {
         }
     }
 
-    /// How often a program has to name its namespace.
+    /// How many times an SDK's example must mention its namespace.
     fn namespace_mentions(sdk: &Sdk) -> usize {
         if sdk.key == "typescript" { 2 } else { 1 }
     }

@@ -24,11 +24,11 @@ use crate::{
     visit::Visit,
 };
 
-/// Events of a page.
+/// Number of events on one page of the history.
 const ROWS: i64 = 100;
-/// The same if the page folds the events of a stream.
+/// Number of events on one page if workflow stream events are collapsed.
 const FOLDED_ROWS: i64 = 500;
-/// Events that stay above the one that a link leads to.
+/// Number of newer events shown above the event that a link points to.
 const ABOVE: i64 = 20;
 /// Most of an event's data that the page shows, in bytes.
 const DATA_MAX: usize = 16 << 10;
@@ -40,15 +40,15 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .route(&format!("{run}/data/{{event}}"), web::get().to(data));
 }
 
-/// The parameters of an execution's address.
+/// The query parameters of a workflow's page.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 pub(super) struct HistoryParameters {
-    /// The latest event of the page.
+    /// The ID of the newest event on the history page.
     latest: String,
-    /// The event that is shown in full.
+    /// The ID of the event that is expanded.
     event: String,
-    /// "shown", if the timeline does not fold idle time.
+    /// "shown" if the timeline should not collapse idle time.
     idle: String,
     /// The first event of the step that is open in the timeline.
     step: String,
@@ -63,7 +63,7 @@ impl HistoryParameters {
         self.step.trim().parse().ok()
     }
 
-    /// Address of this page with another step open, or with none.
+    /// URL of this page with another step open, or with none.
     pub(super) fn step_address(&self, run: &RunName, step: Option<i64>) -> String {
         let address = Address::within(&run.namespace, &["workflows", &run.id, &run.run]);
         let address = address.with("idle", &self.idle).with("latest", &self.latest);
@@ -77,7 +77,7 @@ impl HistoryParameters {
         self.event.trim().parse().ok().filter(|event| *event > 0)
     }
 
-    /// The latest event of the page, of `length` in all.
+    /// The ID of the newest event to show, in a history of `length` events.
     fn top(&self, length: i64) -> i64 {
         let latest = self.latest.trim().parse().ok();
         let around = self.event().map(|event| {
@@ -88,13 +88,13 @@ impl HistoryParameters {
     }
 }
 
-/// Address of an execution's page that shows an event in full.
+/// URL of an execution's page that shows an event in full.
 pub(super) fn event_address(run: &RunName, event: i64) -> String {
     let address = Address::within(&run.namespace, &["workflows", &run.id, &run.run]);
     format!("{}#e{event}", address.with("event", &event.to_string()).get())
 }
 
-/// Address of an event's data as text.
+/// URL of an event's data as text.
 pub(super) fn data_address(run: &RunName, event: i64) -> String {
     format!("{}/data/{event}", paths::run(&run.namespace, &run.id, &run.run, ""))
 }
@@ -103,7 +103,7 @@ pub(super) fn data_address(run: &RunName, event: i64) -> String {
 #[derive(Debug, Default)]
 pub(super) struct EventTable {
     events: Vec<HistoryEvent>,
-    /// Number of all events.
+    /// Total number of events in the history.
     length: i64,
     /// The latest events of the run, the latest first.
     pub(super) latest: Vec<HistoryEvent>,
@@ -140,7 +140,7 @@ impl EventTable {
         Ok(Self { events, length, latest })
     }
 
-    /// The table.
+    /// Draws the table of events.
     pub(super) fn draw(
         &self,
         params: &HistoryParameters,
@@ -179,7 +179,7 @@ fn is_foldable(event: &HistoryEvent, steps: &RunSteps) -> bool {
     is_minor(event) || stream::has_event(event, steps)
 }
 
-/// True if there are events of a stream, and the reader has opened none that a fold would hide.
+/// True if workflow stream events should be collapsed: there are some, and that would not hide the expanded event.
 fn folds_stream(events: &[HistoryEvent], params: &HistoryParameters, steps: &RunSteps) -> bool {
     let opened = events.iter().find(|event| Some(event.event_id) == params.event());
     events.iter().any(|event| stream::has_event(event, steps))
@@ -195,7 +195,7 @@ fn number_and_time(event: &HistoryEvent, start: Option<Time>) -> Markup {
     }
 }
 
-/// One row for consecutive events of a stream and of its tasks. It leads to the latest of the stream.
+/// Draws one row for consecutive stream events and their workflow tasks. It links to the latest stream event.
 fn folded_row(count: usize, latest: &HistoryEvent, run: &RunName, start: Option<Time>) -> Markup {
     html! {
         tr {
@@ -253,7 +253,7 @@ fn row(
     }
 }
 
-/// The part of an execution's page with its events.
+/// Draws the history section of a workflow's page.
 pub(super) fn section(
     params: &HistoryParameters,
     table: &EventTable,
@@ -307,7 +307,7 @@ pub(super) fn section(
     }
 }
 
-/// An event's data, however long.
+/// Responds with an event's complete data as plain text.
 async fn data(Segments([namespace, id, run, event]): Segments<4>, visit: Visit) -> HttpResponse {
     let run = RunName { namespace, id, run };
     let event: i64 = event.parse().unwrap_or(0);

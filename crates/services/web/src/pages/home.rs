@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    // Browsers send the reader's cookies only to paths below `ROOT`, so nobody is known at the first address.
+    // Browsers send the user's cookies only to paths below `ROOT`, so nobody is known at the first address.
     let lead = || async { answer::redirect(&paths::with_prefix(&format!("{ROOT}/"))) };
     let first = web::get().guard(WantsHtml).to(lead);
     config
@@ -19,7 +19,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .route(&format!("{ROOT}/namespace"), web::get().to(choose));
 }
 
-/// Browsers ask for HTML. Programs get the answer of the JSON API.
+/// A route guard that matches browsers, which accept HTML. Other clients get the JSON API's response.
 struct WantsHtml;
 
 impl Guard for WantsHtml {

@@ -36,9 +36,9 @@ use crate::{
 const LIST: &str = "keys";
 const COLLECTION: Collection =
     Collection { segment: LIST, title: "API keys", sidebar_entry: SidebarEntry::Keys };
-/// Time before the end of a key in which somebody should replace it.
+/// How long before its expiry a key is flagged for replacement.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
-/// How long a key is valid unless the reader says otherwise.
+/// The default validity of a new key.
 const VALID: &str = "90 d";
 const ROLES: [(&str, &str); 4] = [
     ("worker", "worker: polls for tasks and completes them"),
@@ -63,7 +63,7 @@ pub(super) fn read_time(text: &str) -> Option<Time> {
     Some(Time::from_millis(u64::try_from(at.as_millisecond()).ok()?))
 }
 
-/// What a key allows, and where.
+/// Describes a key's role and namespace, such as "worker in all namespaces".
 fn allows(key: &ApiKey) -> String {
     match key.namespace.as_str() {
         "" => format!("{} in all namespaces", key.role),
@@ -71,7 +71,7 @@ fn allows(key: &ApiKey) -> String {
     }
 }
 
-/// True if a key still works, but not for long.
+/// True if a key is still valid, but expires within [`EXPIRY_WARNING_PERIOD`].
 fn ends_soon(key: &ApiKey, now: Time) -> bool {
     !key.is_expired
         && read_time(&key.expires).is_some_and(|ends| ends.since(now) < EXPIRY_WARNING_PERIOD)
@@ -230,7 +230,7 @@ impl EntryForm for CreateKey {
     }
 }
 
-/// The only page that shows a key.
+/// Draws the page with a new key's secret, which is shown only this once.
 fn secret(created: &CreatedApiKey, list: &str) -> Markup {
     let info = created.info.clone().unwrap_or_default();
     html! {

@@ -12,7 +12,7 @@ use everspan_types::rpc::Needs;
 
 use crate::{paths::Address, visit::Visit};
 
-/// Segments of the addresses of the list, and of a namespace's settings.
+/// The path segment of the namespace list. [`SETTINGS`] is that of a namespace's settings.
 const LIST: &str = "namespaces";
 const SETTINGS: &str = "settings";
 
@@ -24,13 +24,13 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     settings::mount(config);
 }
 
-/// Address of a namespace's settings, or of one of their pages.
+/// URL of a namespace's settings, or of one of their pages.
 fn settings_of(namespace: &str, page: &str) -> String {
     let parts: &[&str] = if page.is_empty() { &[SETTINGS] } else { &[SETTINGS, page] };
     Address::within(namespace, parts).get()
 }
 
-/// Limits and use of one namespace, or of all if the name is empty. Empty if the reader may not see them.
+/// Fetches the limits and usage of one namespace, or of all if the name is empty. Empty if the user may not see them.
 async fn limits_of(visit: &Visit, namespace: &str) -> Vec<NamespaceLimits> {
     if !visit.may(Needs::Read, None) {
         return Vec::new();

@@ -20,7 +20,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Longest address to return to, encoded. The cookie with it must not be too long.
+/// Longest return URL after encoding, in bytes. It is stored in a cookie, whose size is limited.
 const RETURN_BYTES_MAX: usize = 2_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -34,11 +34,11 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ReturnAddress {
-    /// Where the reader wants to go.
+    /// The URL to open after the sign-in.
     to: String,
 }
 
-/// A refusal, as a part of the sign-in page.
+/// Responds with the sign-in page and the reason why the sign-in failed.
 fn sign_in_error_page(visit: &Visit, to: &str, error: &SignInError) -> HttpResponse {
     let status = match error {
         SignInError::Unavailable(_) | SignInError::Busy => StatusCode::SERVICE_UNAVAILABLE,
@@ -81,7 +81,7 @@ async fn finish(
     let Some(identities) = &visit.site.options.provider else {
         return answer::redirect(&paths::with_prefix(SIGN_IN));
     };
-    // Without its cookie, another site may have sent the reader here. So nothing of the answer is shown.
+    // Without its cookie, another site may have sent the user here. So nothing of the answer is shown.
     let begun = session::pending_sign_in(&request, &answer.state);
     let Some(begun) = begun.and_then(|cookie| SignIn::of_cookie(&cookie, &answer.state)) else {
         let error = SignInError::Over(
@@ -98,7 +98,7 @@ async fn finish(
     answer::with_cookies(response, ended)
 }
 
-/// Signs a reader in whom the provider sent back.
+/// Completes the sign-in of a user whom the identity provider has redirected back.
 async fn enter(
     visit: &Visit,
     identities: &IdentityProvider,
@@ -120,7 +120,7 @@ async fn enter(
                 ReaderSession { key: Some(key), renewal: tokens.refresh.as_deref(), identity };
             (session, HandoverTarget::Page(paths::own(begun.to())))
         }
-        // With the ID token, the reader can sign out there, and choose another account.
+        // With the ID token, the user can sign out there, and choose another account.
         Err(reason) => {
             let session = ReaderSession { identity, ..ReaderSession::default() };
             (session, HandoverTarget::NotAllowed { to: begun.to().to_owned(), reason })

@@ -16,7 +16,7 @@ use crate::{
 /// Most running activities that a page shows.
 const RUNNING_MAX: usize = 5;
 
-/// The summary and the details that an execution started with, and its `current` details.
+/// Draws the summary and details that an execution started with, and its `current` details.
 pub(super) fn texts(metadata: Option<&UserMetadata>, current: &str) -> Markup {
     let summary = payload::prose(metadata.and_then(|m| m.summary.as_ref()));
     let details = payload::prose(metadata.and_then(|m| m.details.as_ref()));
@@ -31,7 +31,7 @@ pub(super) fn texts(metadata: Option<&UserMetadata>, current: &str) -> Markup {
     }
 }
 
-/// A workflow's texts, and the run that a reset made of it.
+/// Draws a workflow's summary and details, and a link to the new run if it was reset.
 pub(super) fn about(
     run: &RunName,
     described: &DescribeWorkflowExecutionResponse,

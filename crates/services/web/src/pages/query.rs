@@ -24,9 +24,9 @@ use crate::{
     visit::Visit,
 };
 
-/// The query by which SDKs tell where the code stands.
+/// The built-in query with which SDKs report a workflow's stack trace.
 const STACK_TRACE: &str = "__stack_trace";
-/// How long the page waits for a worker.
+/// How long the page waits for a worker to answer the query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -42,7 +42,7 @@ async fn page(
     screen(run, FormFields(params.into_inner()), visit).await
 }
 
-/// The browser posts a form whose input is too long for an address.
+/// Handles the query form as a POST, which the browser uses if the input is too long for a URL.
 async fn post_query(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     screen(run, sent, visit).await
 }

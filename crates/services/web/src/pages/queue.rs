@@ -37,14 +37,15 @@ use crate::{
     visit::Visit,
 };
 
-/// Waiting executions in view.
+/// Most waiting executions that the page lists.
 const WAITING: i32 = 10;
-/// How often these are listed again. A namespace allows few lists a second.
+/// Interval at which the waiting executions are listed again. A namespace allows few list requests per second.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the page waits for that list. A search for one kind may read all open executions if another kind waits.
+/// Timeout for listing the waiting executions. A search for one kind may read all open executions if another kind
+/// waits.
 const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
-/// The kinds of tasks, as the API calls them.
+/// Each kind of task with its task queue type in the API.
 pub(super) const KIND_TYPES: [(TaskKind, TaskQueueType); 3] = [
     (TaskKind::Workflow, TaskQueueType::Workflow),
     (TaskKind::Activity, TaskQueueType::Activity),
@@ -64,11 +65,11 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct QueueParameters {
-    /// "all", or empty for the first few.
+    /// "all" to list all workers, or empty for the first few.
     workers: String,
 }
 
-/// Describes the tasks of one kind, with their limits.
+/// Describes a task queue for one kind of task, with its statistics and limits.
 pub(super) async fn describe(
     visit: &Visit,
     namespace: &str,
@@ -86,7 +87,7 @@ pub(super) async fn describe(
     visit.call(&request).await
 }
 
-/// Executions that wait in the queue, at the latest render.
+/// The cached list of executions that wait in the queue.
 struct WaitingList {
     kind: ExecutionKind,
     filter: String,
@@ -101,7 +102,7 @@ struct QueuePage {
     waiting: Option<WaitingList>,
 }
 
-/// What the API tells of the queue's tasks of one kind.
+/// The queue's description and figures for one kind of task.
 struct KindOfTasks {
     kind: TaskKind,
     figures: ListedQueue,
@@ -155,7 +156,7 @@ impl View for QueuePage {
     }
 }
 
-/// The figures of one kind of tasks. Whether no worker takes them is what the whole queue knows.
+/// Computes a queue's figures for one kind of task. Verdicts, such as a lack of workers, are taken from `whole`.
 fn of_kind(
     kind: TaskKind,
     described: &api::DescribeTaskQueueResponse,
@@ -183,7 +184,7 @@ fn of_kind(
 }
 
 impl QueuePage {
-    /// Lists what waits in the queue: workflows, or else executions without one.
+    /// Refreshes the list of waiting executions: workflows, or if there are none, standalone executions.
     async fn find_waiting(&mut self, visit: &Visit, has_tasks: bool) {
         if !has_tasks {
             self.waiting = None;
@@ -356,13 +357,13 @@ impl QueuePage {
     }
 }
 
-/// "activities" as the beginning of a line.
+/// Capitalizes the first letter of a task kind's name.
 pub(super) fn capital(name: &str) -> String {
     let (first, rest) = name.split_at(1);
     first.to_uppercase() + rest
 }
 
-/// The figures of each kind that has any.
+/// Draws the table of figures for each kind of task that is in use.
 fn tasks(kinds: &[KindOfTasks], now: Time) -> Markup {
     let is_used = |kind: &&KindOfTasks| {
         let figures = &kind.figures;
@@ -393,7 +394,7 @@ fn tasks(kinds: &[KindOfTasks], now: Time) -> Markup {
     }
 }
 
-/// The limits of one kind of tasks, each on a line.
+/// Describes the rate limits and fairness weights of one kind of task, one entry each.
 fn limits_of(described: &api::DescribeTaskQueueResponse, now: Time) -> Vec<Markup> {
     let none = TaskQueueConfig::default();
     let config = described.config.as_ref().unwrap_or(&none);

@@ -37,7 +37,7 @@ struct LimitParameters {
     kind: String,
 }
 
-/// Activities, unless the address names another kind.
+/// Parses the kind of task in the URL. The default is activity tasks.
 fn kind_in(name: &str) -> (TaskKind, TaskQueueType) {
     match name {
         "workflow" => KIND_TYPES[0],
@@ -46,14 +46,14 @@ fn kind_in(name: &str) -> (TaskKind, TaskQueueType) {
     }
 }
 
-/// The limits as a reader types them.
+/// The values of the queue limits form.
 #[derive(Debug, Default, PartialEq)]
 struct TypedLimits {
-    /// Tasks a second of the whole queue; empty for no limit.
+    /// Tasks per second for the whole queue; empty for no limit.
     rate: String,
-    /// The same of each fairness key.
+    /// Tasks per second for each fairness key; empty for no limit.
     key_rate: String,
-    /// Lines such as `gold = 5`.
+    /// The fairness weights, as lines such as `gold = 5`.
     weights: String,
     reason: String,
 }
@@ -83,7 +83,7 @@ impl TypedLimits {
         }
     }
 
-    /// What changes compared with the present configuration.
+    /// Builds the request that changes the `present` configuration to the form's values.
     fn changes(
         &self,
         present: &TaskQueueConfig,

@@ -14,7 +14,7 @@ use crate::{
     pieces::{mark::Mark, text, time},
 };
 
-/// Workers in view at first, and most in all.
+/// Number of workers shown at first, and the most that are fetched.
 pub(super) const WORKERS: (usize, i32) = (10, 1_000);
 
 /// A worker of the queue.
@@ -23,7 +23,7 @@ pub(super) struct WorkerRow {
     identity: String,
     version: String,
     sdk: String,
-    /// Tasks at work, and how many fit in.
+    /// The worker's used task slots, and its total.
     slots: Option<(i32, i32)>,
     seen: Time,
 }
@@ -32,11 +32,11 @@ pub(super) struct WorkerRow {
 pub(super) struct WorkerSection<'a> {
     pub(super) namespace: &'a str,
     pub(super) queue: &'a str,
-    /// False if only the first few are in view.
+    /// False if only the first few workers are shown.
     pub(super) shows_all: bool,
 }
 
-/// The name of an SDK as people write it.
+/// Formats an SDK's name and version, such as "TypeScript 1.14.0".
 fn sdk(name: &str, version: &str) -> String {
     let name = match name.strip_prefix("temporal-").unwrap_or(name) {
         "go" => "Go",
@@ -100,7 +100,7 @@ pub(super) fn workers_of<'p>(
 }
 
 impl WorkerSection<'_> {
-    /// The section with these workers.
+    /// Draws the section that lists the workers.
     pub(super) fn draw(
         &self,
         workers: &[WorkerRow],
@@ -158,7 +158,7 @@ impl WorkerSection<'_> {
         }
     }
 
-    /// Which versions of the workers get new work.
+    /// Describes which deployment versions get the queue's new work.
     fn routing(&self, versions: &TaskQueueVersioningInfo) -> Markup {
         let config = RoutingConfig {
             current_deployment_version: versions.current_deployment_version.clone(),
@@ -178,7 +178,7 @@ impl WorkerSection<'_> {
     }
 }
 
-/// A worker's version, and what becomes of it.
+/// Draws a worker's build ID, with a note if its version is ramping or not current.
 fn version(build_id: &str, known: Option<&TaskQueueVersioningInfo>) -> Markup {
     let ramps = known.and_then(|known| known.ramping_deployment_version.as_ref());
     let current = known.and_then(|known| known.current_deployment_version.as_ref());

@@ -26,11 +26,11 @@ use crate::{
     visit::Visit,
 };
 
-/// Rows of a page.
+/// Number of rows on one page.
 const ROWS: usize = 100;
-/// Age of the oldest task from which a queue is behind.
+/// Age of its oldest task from which a queue counts as behind.
 const BACKLOG_AGE_THRESHOLD: Duration = Duration::from_secs(10);
-/// Least difference between tasks that come and go, a second, that means something.
+/// Smallest difference between tasks added and taken per second that counts as falling behind or catching up.
 const LAG_MIN: f64 = 0.1;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -51,7 +51,7 @@ struct WorkerParameters {
     sdk: String,
 }
 
-/// How to start a worker.
+/// Responds with the "Start a worker" page.
 async fn worker(
     Segments([namespace]): Segments<1>,
     params: web::Query<WorkerParameters>,
@@ -61,17 +61,17 @@ async fn worker(
     answer::page(&visit, &frame, &first::worker(&visit, &namespace, &params.sdk))
 }
 
-/// What a queue needs, the most urgent first.
+/// What a task queue lacks. The variants are sorted most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum QueueNeed {
     /// No worker takes some of its tasks.
     Worker,
-    /// Its workers are too few.
+    /// Its workers do not keep up with its tasks.
     MoreWorkers,
     Nothing,
 }
 
-/// How a queue does, in one sentence.
+/// A task queue's status, as an icon and one sentence.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct QueueState {
     pub(super) need: QueueNeed,
@@ -80,7 +80,7 @@ pub(super) struct QueueState {
     pub(super) line: String,
 }
 
-/// Tasks a second: "212.4".
+/// Formats a rate of tasks per second, such as "212.4".
 pub(super) fn rate(per_second: f64) -> String {
     match per_second {
         1_000.0.. => text::number(per_second.round() as u64),
@@ -88,7 +88,7 @@ pub(super) fn rate(per_second: f64) -> String {
     }
 }
 
-/// The same without a needless fraction: "6 tasks a second".
+/// Formats a rate with its unit and without ".0", such as "6 tasks per second".
 pub(super) fn pace(per_second: f64) -> String {
     let number = rate(per_second);
     match number.strip_suffix(".0").unwrap_or(&number) {
@@ -102,7 +102,7 @@ pub(super) fn verdict(queue: &ListedQueue, cause: StuckCause) -> Option<&StuckGr
     queue.verdicts.iter().map(|(_, verdict)| verdict).find(|verdict| verdict.cause == cause)
 }
 
-/// The sentence of a verdict, beside the name of its queue.
+/// Words a verdict without the queue's name, for display beside that name.
 fn about_it(verdict: &StuckGroup, now: Time) -> String {
     let (before, after) = verdict.words(now);
     match before.strip_suffix(" of queue ") {
@@ -111,7 +111,7 @@ fn about_it(verdict: &StuckGroup, now: Time) -> String {
     }
 }
 
-/// How a queue does.
+/// Derives a queue's status from its figures and verdicts.
 pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     let is = |need, mark, tone, line: String| QueueState { need, mark, tone, line };
     if let Some(verdict) = verdict(queue, StuckCause::NoWorker) {
@@ -149,7 +149,7 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     }
 }
 
-/// The heads of the columns with a queue's figures.
+/// Draws the table headers for a queue's figures.
 pub(super) fn figure_heads() -> Markup {
     html! {
         th { "State" }
@@ -186,11 +186,11 @@ impl QueueState {
     }
 }
 
-/// The parameters of the address.
+/// The query parameters of the task queue list.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct QueueListParameters {
-    /// Part of the names.
+    /// A substring to search for in queue names.
     query: String,
     /// Number of queues before this page.
     skipped: u32,
@@ -316,7 +316,7 @@ impl QueueList {
     }
 }
 
-/// How many queues need workers. Nothing if none does.
+/// Draws the headline with the number of queues that need workers, and notes on missing data.
 fn why(queues: &[(QueueState, ListedQueue)], silent_shards: usize, is_cut: bool) -> Markup {
     let count = |need| queues.iter().filter(|(state, _)| state.need == need).count();
     let (bare, behind) = (count(QueueNeed::Worker), count(QueueNeed::MoreWorkers));

@@ -15,7 +15,7 @@ use crate::{
     visit::Visit,
 };
 
-/// The steps for one run. A single waiting activity needs none, since it has its own button.
+/// Draws the suggested fixes for one run. A single activity that awaits a retry gets none, since it has its own button.
 pub(super) fn for_run(
     visit: &Visit,
     run: &RunName,
@@ -49,7 +49,7 @@ pub(super) fn for_run(
     steps(&RemedyCommands::for_workflow(&run.namespace, &run.id), code_fails, &action)
 }
 
-/// The steps above a list of workflows, if its filter selects failing code or failing activities.
+/// Draws the suggested fixes above a workflow list, if its filter selects failing workflow code or failing activities.
 pub(super) fn for_filter(visit: &Visit, namespace: &str, filter: &str) -> Markup {
     let selects = |value: &str| filter.contains(&format!("EverspanReportedProblems = '{value}"));
     let code_fails = selects("category=WorkflowCodeFailed");

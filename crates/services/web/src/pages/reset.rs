@@ -36,9 +36,9 @@ use crate::{
     visit::Visit,
 };
 
-/// Most steps to choose from: the latest. The number of an event reaches the others.
+/// Most steps offered as reset points, the latest first. Earlier ones can be chosen by event ID.
 const STEPS_MAX: usize = 200;
-/// Longest name among them, in characters.
+/// Longest step name in the list of reset points, in characters.
 const NAME_MAX: usize = 80;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -60,7 +60,7 @@ pub(super) fn offers_retry(
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ResetParameters {
-    /// The event that is to happen again. Without it, the failed step, or where the code ran last.
+    /// The ID of the event to repeat. The default is the failed step, or else the last workflow task.
     event: String,
 }
 
@@ -136,7 +136,7 @@ async fn screen(
     Ok(form.screen(visit, refused))
 }
 
-/// The planner's warnings, with names and links.
+/// Converts reset warnings to sentences with names and links.
 pub(super) fn sentences(run: &RunName, warnings: Vec<ResetWarning>) -> Vec<Sentence> {
     let sentence = |warning: ResetWarning| {
         let line = Sentence::new(warning.before);
@@ -193,13 +193,13 @@ pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
     }
 }
 
-/// The confirmation before a reset.
+/// The confirmation form of a reset.
 struct ResetForm<'f> {
     run: &'f RunName,
     base: ResetBase<'f>,
-    /// Only a failed run has one.
+    /// The plan for a retry from the point of failure. Only a failed run has one.
     plan: Option<RetryPlan<'f>>,
-    /// What the reader chose.
+    /// The event that the user chose to repeat, if any.
     event: Option<i64>,
     point: i64,
     /// ID of the workflow's latest run.
@@ -209,7 +209,7 @@ struct ResetForm<'f> {
     preview: ResetPreview,
 }
 
-/// A step among the choices: "ship (activity, failed)".
+/// Labels a step in the list of reset points, such as "ship (activity, failed, event 5)".
 fn choice(step: &RunStep) -> String {
     let end = match step.end() {
         StepEnd::Failed => ", failed",
@@ -244,7 +244,7 @@ impl ResetForm<'_> {
         }
     }
 
-    /// What the reader should know about the failed step, if the retry goes back to it.
+    /// What the user should know about the failed step, if the retry goes back to it.
     fn remark(&self) -> Option<Sentence> {
         match self.plan.filter(|_| self.event.is_none())?.failed {
             FailedStep::Certain(_) => None,
@@ -269,7 +269,8 @@ impl ResetForm<'_> {
         }
     }
 
-    /// The steps by name, the latest first. The field belongs to a form of its own, which only shows.
+    /// Draws the selector of reset points, the latest first. It belongs to a separate form, which only reloads the
+    /// preview.
     fn choices(&self) -> Markup {
         let steps = self.base.steps;
         let choosable = resettable_steps(steps);
@@ -375,7 +376,8 @@ async fn is_reset_of(
     }))
 }
 
-/// Resets the run, and returns the new one. `None` if another run has begun since the reader `saw` the latest.
+/// Resets the run, and returns the new run's ID. `None` if the workflow has a newer run than `saw`, the latest that the
+/// user saw.
 async fn reset_unless_changed(
     visit: &Visit,
     run: &RunName,
@@ -391,7 +393,8 @@ async fn reset_unless_changed(
     Ok(is_reset_of(visit, run, point, &latest).await?.then(|| run_id(&latest).to_owned()))
 }
 
-/// True if steps of other names have completed since the reader saw a preview that repeats `seen` names.
+/// True if the reset would now repeat completed steps of more distinct names than `seen`, the number in the user's
+/// preview.
 async fn repeats_more(
     visit: &Visit,
     run: &RunName,

@@ -46,15 +46,15 @@ use crate::{
     visit::Visit,
 };
 
-/// Latest failed runs that this page sorts by their causes.
+/// Most failed runs that this page groups by cause. It reads the latest ones.
 const SCANNED_MAX: usize = 10_000;
 /// Most causes on the page.
 const CAUSES_MAX: usize = 100;
-/// Most runs of one retry.
+/// Most runs that one submission retries.
 const RUNS_MAX: usize = 500;
-/// Most characters of a run's warnings that the result repeats.
+/// Most characters of a run's warnings that are repeated on the result page.
 const WARNINGS_MAX: usize = 300;
-/// How long the page reads causes, and how long it then reads histories.
+/// Time limit for reading the causes, and again for reading the histories.
 const READ_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -73,13 +73,13 @@ struct RetryParameters {
 /// A run in the form: its workflow ID, its run ID, the event to reset to, and its warnings.
 type RetryTarget = (String, String, i64, String);
 
-/// A run with what its retry would do.
+/// The reset point of one failed run, and a preview of its retry.
 struct PlannedRetry {
     point: i64,
     preview: ResetPreview,
-    /// True if no step failed, but the workflow's code.
+    /// True if the workflow's own code failed, rather than a step.
     is_code: bool,
-    /// True if the failed step runs again as the old code began it.
+    /// True if the failed step runs again with its original input and options.
     keeps_input: bool,
     restarted_children: Vec<String>,
 }
@@ -165,7 +165,7 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
     }))
 }
 
-/// The effects of several resets together.
+/// Adds up the effects of several resets.
 pub(super) fn total_effects<'p>(
     previews: impl Iterator<Item = &'p ResetPreview>,
 ) -> BTreeMap<ResetEffect, StepCounts> {
@@ -177,7 +177,7 @@ pub(super) fn total_effects<'p>(
     all.into_iter().map(|(effect, steps)| (effect, counted(steps.into_iter()))).collect()
 }
 
-/// A hidden field with a value as JSON, which keeps any ID as it is.
+/// Draws a hidden field with a JSON value. JSON keeps any ID intact on its way through the browser.
 fn hidden_json_field(name: &str, value: &serde_json::Value) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
@@ -286,11 +286,11 @@ async fn confirmation_page(
     confirmation.screen(visit, SidebarEntry::Executions)
 }
 
-/// What became of one run.
+/// The result of retrying one run.
 enum RetryOutcome {
     /// The ID of the new run.
     Retried(String),
-    /// Why it stays as it was.
+    /// The run was not retried, for this reason.
     Skipped(String),
     /// The call failed, and may or may not have taken effect.
     Unknown(String),
@@ -331,7 +331,7 @@ fn outcome_of(status: &Status) -> RetryOutcome {
     }
 }
 
-/// The runs in a field of the form.
+/// Parses the JSON list of runs in a hidden form field.
 fn runs_in_field<T: serde::de::DeserializeOwned>(
     sent: &FormFields,
     name: &str,

@@ -30,9 +30,9 @@ use crate::{
     visit::Visit,
 };
 
-/// Most running workflows that are asked what they do.
+/// Most running workflows whose current state is fetched.
 const RUNNING_MAX: usize = 10;
-/// How long a page waits for that. The stream of changes brings what comes later.
+/// How long a render waits for the states of running workflows. Later results arrive as live updates.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(70);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -52,7 +52,7 @@ pub(super) async fn describe(
     visit.call(&api::DescribeScheduleRequest { namespace, schedule_id }).await
 }
 
-/// What a schedule starts.
+/// The workflow that a schedule starts.
 pub(super) fn action(schedule: &Schedule) -> Option<&NewWorkflowExecutionInfo> {
     let Action::StartWorkflow(action) = schedule.action.as_ref()?.action.as_ref()?;
     Some(action)
@@ -63,14 +63,14 @@ struct SchedulePage {
     id: String,
 }
 
-/// What the page shows.
+/// The data from which a schedule's page is drawn.
 struct ShownSchedule<'s> {
     schedule: &'s Schedule,
     info: &'s ScheduleInfo,
     is_paused: bool,
-    /// Runs that are at work, with what they do.
+    /// The schedule's running workflows, with their states.
     running: Vec<(Listed, RunState)>,
-    /// Times of the next 24 hours.
+    /// The schedule's start times in the next 24 hours.
     day: Vec<Time>,
     /// Set if it skips starts behind a stuck workflow.
     blocked: Option<BlockedSchedule>,
@@ -187,7 +187,7 @@ impl SchedulePage {
         Some((run.workflow_id.clone(), to))
     }
 
-    /// That it skips starts behind a stuck workflow, or that its last runs failed.
+    /// Draws a warning if the schedule skips starts because of a stuck workflow, or if its last runs failed.
     fn why(&self, shown: &ShownSchedule<'_>, now: Time) -> Markup {
         let latest = shown.info.recent_actions.iter().rev();
         let failed: Vec<_> = latest.take_while(|action| has_failed(action)).collect();
@@ -309,7 +309,7 @@ impl SchedulePage {
     }
 }
 
-/// What it starts, how it does that, and what became of it.
+/// Draws a schedule's input, workflow settings, policies and counters.
 fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Markup {
     let ShownSchedule { schedule, info, .. } = shown;
     let none = NewWorkflowExecutionInfo::default();

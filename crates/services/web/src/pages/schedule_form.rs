@@ -32,7 +32,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Name of the hidden field with the version of the schedule that the reader saw.
+/// Name of the hidden field with the schedule's conflict token, as of when the form was shown.
 const SEEN: &str = "seen";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -47,7 +47,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         );
 }
 
-/// A schedule as a reader types it.
+/// The values of the schedule form.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct TypedSchedule {
     id: String,
@@ -55,7 +55,7 @@ struct TypedSchedule {
     queue: String,
     workflow_id: String,
     input: String,
-    /// Its times, one rule a line.
+    /// When it starts workflows, one cron or interval rule per line.
     rules: String,
     zone: String,
     overlap: String,
@@ -79,7 +79,7 @@ fn to_proto(duration: Duration) -> prost_types::Duration {
 }
 
 impl TypedSchedule {
-    /// What the form has for a schedule.
+    /// Fills the form from an existing schedule.
     fn of(id: &str, schedule: &Schedule) -> Self {
         let action = action(schedule).cloned().unwrap_or_default();
         let spec = schedule.spec.clone().unwrap_or_default();
@@ -132,7 +132,8 @@ impl TypedSchedule {
         }
     }
 
-    /// The schedule with what the reader changed. All else stays, also what the form does not show.
+    /// Returns the `present` schedule with the user's edits applied. Everything else is kept, including settings that
+    /// the form does not show.
     fn apply_to(
         &self,
         present: &Schedule,
@@ -200,7 +201,8 @@ impl TypedSchedule {
     }
 }
 
-/// Why the server refused a schedule, beside the field that it is about. Otherwise above the form.
+/// Assigns the server's error to the form field that it concerns. If none matches, returns it as the message above the
+/// form.
 fn refusal(status: &Status) -> (FieldErrors, String) {
     const ABOUT: [(&str, &str); 10] = [
         ("time zone", "zone"),
@@ -231,15 +233,15 @@ fn refusal(status: &Status) -> (FieldErrors, String) {
     }
 }
 
-/// A form with what was typed.
+/// The schedule form, with its values and errors.
 struct ScheduleForm<'f> {
     namespace: &'f str,
     typed: &'f TypedSchedule,
     errors: &'f FieldErrors,
     refused: &'f str,
-    /// The version of the schedule that it is about. None for a new one.
+    /// The conflict token of the schedule being edited. `None` for a new schedule.
     seen: Option<String>,
-    /// False if a program set times that have no lines.
+    /// False if the schedule's times were set through the API in a way that text rules cannot express.
     has_rules: bool,
 }
 

@@ -28,10 +28,10 @@ use crate::{
     visit::Visit,
 };
 
-/// Most times that the server counts.
+/// Most matching times that the server returns for one range.
 const TIMES_MAX: usize = 1_000;
 
-/// An order with a confirmation before it.
+/// An operation on a schedule that needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScheduleOrder {
     Trigger,
@@ -72,7 +72,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{root}/unpause"), web::post().to(unpause));
 }
 
-/// An order for a schedule, with what was typed.
+/// The confirmation form of a schedule operation, with its submitted fields.
 struct ScheduleConfirmation {
     order: ScheduleOrder,
     namespace: String,
@@ -80,14 +80,14 @@ struct ScheduleConfirmation {
     sent: FormFields,
 }
 
-/// Past times that a reader wants to make up for.
+/// The time range of a backfill.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct TimeRange {
     from: Time,
     until: Time,
 }
 
-/// The range in the form.
+/// Parses the backfill range from the form.
 fn range(sent: &FormFields) -> Result<TimeRange, FieldErrors> {
     const MISSING: &str = "Choose a time";
     let mut errors = FieldErrors::default();
@@ -133,7 +133,7 @@ async fn send(
     visit.call(&request).await.map(drop)
 }
 
-/// A choice of what to do while another run works. `usual` is what the schedule does.
+/// Draws the selector of the overlap policy. `usual` is the schedule's own policy.
 fn overlap_choice(usual: Overlap, chosen: &str) -> Markup {
     let usual = format!("The schedule's policy: {}", overlap::label(usual).to_lowercase());
     let mut options = vec![("", usual.as_str())];
@@ -146,7 +146,7 @@ impl ScheduleConfirmation {
         Address::within(&self.namespace, &["schedules", &self.id])
     }
 
-    /// The confirmation. `count` is the number of runs that the reader has seen, and agrees to.
+    /// Shows the confirmation page. For a backfill, `count` is the number of runs that the user is asked to confirm.
     async fn confirmation_page(
         &self,
         visit: &Visit,
@@ -241,7 +241,7 @@ impl ScheduleConfirmation {
         }
     }
 
-    /// Does it, and leads to the schedule.
+    /// Executes the operation and redirects, or shows the form again if it fails or needs confirmation.
     async fn follow(&self, visit: &Visit) -> HttpResponse {
         let (sent, none) = (&self.sent, FieldErrors::default());
         let overlap_policy = overlap::read(sent.get("overlap")) as i32;

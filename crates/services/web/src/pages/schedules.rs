@@ -34,15 +34,15 @@ use crate::{
     visit::Visit,
 };
 
-/// Rows of a page.
+/// Number of rows on one page.
 const ROWS: i32 = 30;
-/// Interval between two renders. Each is a list, of which a namespace allows few a second.
+/// Interval between two renders. Each makes a list request, and a namespace allows few of those per second.
 const RENDER_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a page waits for the day ahead. The stream of changes brings what comes later.
+/// How long a render waits for the schedules' times in the next 24 hours. Later results arrive as live updates.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(60);
-/// Future times in the server's list. A schedule with as many may have more on the same day.
+/// Number of future times in a schedule's list entry. A schedule with this many may have more on the same day.
 const LISTED: usize = 5;
-/// Most times in the server's answer for a day.
+/// Most matching times that the server returns for one day.
 const TIMES_MAX: usize = 1_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -56,26 +56,26 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{ROOT}/{{namespace}}/schedules"), web::get().to(list));
 }
 
-/// The parameters of the address.
+/// The query parameters of the schedule list.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ScheduleListParameters {
-    /// An ID, or its beginning.
+    /// A schedule ID, or a prefix of one.
     query: String,
     /// "active", "paused", or empty for all.
     state: String,
-    /// Where the page begins.
+    /// The page token; empty for the first page.
     after: String,
 }
 
-/// A choice with its name in addresses, its label, and its filter.
+/// Each tab with its name in URLs, its label, and its filter.
 const STATES: [(&str, &str, &str); 3] = [
     ("", "All", ""),
     ("active", "Active", "TemporalSchedulePaused = false"),
     ("paused", "Paused", "TemporalSchedulePaused = true"),
 ];
 
-/// The times of a schedule's next day, and the next of them when they were asked for.
+/// A schedule's start times in the next 24 hours, and when they were fetched.
 #[derive(Clone, Debug)]
 struct KnownDay {
     times: Vec<Time>,
@@ -87,16 +87,16 @@ struct ScheduleList {
     params: ScheduleListParameters,
     order: RowOrder,
     days: HashMap<String, KnownDay>,
-    /// The schedules that skip starts behind a workflow.
+    /// The schedules that skip starts because a workflow of theirs is still running.
     blocked: Vec<BlockedSchedule>,
 }
 
-/// How a schedule's run went.
+/// The status icon of a run that a schedule started.
 pub(super) fn mark(action: &ScheduleActionResult) -> Mark {
     bare(action.start_workflow_status()).mark
 }
 
-/// True if a run of this status did not do what it should.
+/// True if the run that a schedule started failed or timed out.
 pub(super) fn has_failed(action: &ScheduleActionResult) -> bool {
     matches!(action.start_workflow_status(), Status::Failed | Status::TimedOut)
 }
@@ -106,7 +106,7 @@ pub(super) fn ahead(times: &[prost_types::Timestamp], now: Time) -> Vec<Time> {
     times.iter().map(Time::from_proto).filter(|at| *at > now).collect()
 }
 
-/// Asks for the times of a schedule's next day. Empty if there is no answer.
+/// Fetches a schedule's start times in the next 24 hours. Empty if the request fails.
 pub(super) async fn next_day(visit: &Visit, namespace: &str, id: &str) -> Vec<Time> {
     let request = api::ListScheduleMatchingTimesRequest {
         namespace: namespace.to_owned(),
@@ -118,7 +118,7 @@ pub(super) async fn next_day(visit: &Visit, namespace: &str, id: &str) -> Vec<Ti
     ahead(&found.start_time, visit.now)
 }
 
-/// The drawing of a day. It goes on to its end if the server did not tell all times.
+/// Draws a schedule's next 24 hours. If the server cut the list of times short, the rest of the day is filled in.
 pub(super) fn draw_day(times: &[Time], now: Time) -> Markup {
     day::draw(times, times.len() >= TIMES_MAX, now)
 }
@@ -157,7 +157,8 @@ impl View for ScheduleList {
 }
 
 impl ScheduleList {
-    /// Filters for what the reader wants. If the first finds nothing, the next may.
+    /// Builds the filters for the user's search: exact ID, then ID prefix. The second is for when the first finds
+    /// nothing.
     fn filters(&self) -> Vec<String> {
         let state = STATES.iter().find(|state| state.0 == self.params.state).map_or("", |s| s.2);
         let text = self.params.query.trim();

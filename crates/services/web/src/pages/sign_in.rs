@@ -24,9 +24,9 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct SignInParameters {
-    /// Where the reader wanted to go.
+    /// The URL to open after the sign-in.
     to: String,
-    /// Not empty if the browser had a key.
+    /// Not empty if the browser already had a key, so that the page says why it was refused.
     tried: String,
 }
 

@@ -10,13 +10,13 @@ use crate::{
     visit::Visit,
 };
 
-/// The page on which a reader signs in.
+/// The page on which a user signs in.
 pub(super) struct SignInPage<'p> {
-    /// Where the reader wants to go.
+    /// The URL to open after the sign-in.
     pub(super) to: &'p str,
-    /// Why the last try was refused, if it was.
+    /// Why the previous sign-in was refused; empty if there was none.
     pub(super) refused: &'p str,
-    /// True if the identity provider knows the reader, who may do nothing here.
+    /// True if the identity provider authenticated the user, but they have no permissions here.
     pub(super) is_known: bool,
 }
 

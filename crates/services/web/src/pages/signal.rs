@@ -41,7 +41,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
-/// What a reader sends.
+/// The signal or update that a user enters in the form.
 #[derive(Debug, Default)]
 struct Message {
     is_update: bool,
@@ -53,7 +53,7 @@ async fn show_form(run: RunName, visit: Visit) -> HttpResponse {
     page(&visit, &run, &Message::default(), Err("")).await
 }
 
-/// The form. `outcome` is the result of an update, or why the message was refused.
+/// Shows the form. `outcome` is the result of an update, or why the message was refused.
 async fn page(
     visit: &Visit,
     run: &RunName,

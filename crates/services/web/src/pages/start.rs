@@ -38,7 +38,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
-/// The run that the new one is to be like.
+/// The query parameters that name an existing run to copy: its workflow ID (`like`) and run ID.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct StartParameters {
@@ -46,7 +46,7 @@ struct StartParameters {
     run: String,
 }
 
-/// What is to start.
+/// The values of the form that starts a workflow.
 #[derive(Debug, Default)]
 struct NewWorkflow {
     kind: String,
@@ -56,20 +56,21 @@ struct NewWorkflow {
     /// Search attributes as they were typed.
     attributes: BTreeMap<String, String>,
     original: Option<OriginalRun>,
-    /// True if it takes nothing else from the original.
+    /// True if the original run's search attributes, memo and options should not be copied.
     is_bare: bool,
 }
 
-/// The run that a new one is like.
+/// The existing run that a new workflow is copied from.
 #[derive(Debug)]
 struct OriginalRun {
     name: RunName,
-    /// What it started with. Headers and callbacks belong to its caller, and a cron schedule would run twice.
+    /// Its input and options. Headers and callbacks are omitted because they belong to its caller, and a cron schedule
+    /// because it would run twice.
     request: StartRequest,
 }
 
 impl OriginalRun {
-    /// `None` if `id` is empty.
+    /// Reads the run's start event. `None` if `id` is empty.
     async fn read(
         visit: &Visit,
         namespace: &str,

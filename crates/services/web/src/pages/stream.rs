@@ -40,7 +40,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&path, web::get().to(batches));
 }
 
-/// The section that the script fills, and the live part that tells it when.
+/// Draws the stream section, which the script fills, and a live element that tells the script when to fetch more.
 pub(super) fn section(
     parts: &mut Parts,
     (run, length): (&RunName, i64),
@@ -71,7 +71,7 @@ pub(super) fn section(
 struct StreamParameters {
     /// The last event that the browser has.
     after: u32,
-    /// The input of a query, in a codec's JSON. With it, the batch comes from a worker.
+    /// The input of a poll query, in a codec's JSON. If set, the batch is fetched from a worker instead of the history.
     poll: String,
 }
 

@@ -22,7 +22,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Most runs that the charts read, and most open ones among them.
+/// Most runs that the charts read. [`OPEN_RUNS_MAX`] limits the open ones among them.
 const RUNS_MAX: usize = 200_000;
 const OPEN_RUNS_MAX: usize = 50_000;
 /// Most activities that the rankings read.
@@ -65,7 +65,8 @@ fn warning(text: &str) -> Markup {
     html! { p.strip role="status" { (Mark::Stuck.silent()) span { (text) } } }
 }
 
-/// Without an archive, the failure was a shard's, and the second read has all runs.
+/// Draws a warning if archived runs could not be read. Without an archive there is none: the failure was a shard's, and
+/// the second read got all runs.
 fn archive_warning(failure: Option<&Status>, sources: &RunSources) -> Markup {
     let text = |why| format!("Archived runs are missing: {}", problem::words(why));
     failure.filter(|_| sources.has_archive).map(|why| warning(&text(why))).unwrap_or_default()
@@ -77,7 +78,7 @@ struct TypePage {
     range: TrendRange,
 }
 
-/// What the page has read.
+/// The statistics from which a workflow type's page is drawn.
 struct TypeFigures {
     trend: Trend,
     activities: ActivityRanking,

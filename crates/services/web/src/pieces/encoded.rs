@@ -34,7 +34,7 @@ pub(crate) enum PayloadFormat<'f> {
     Summary,
     /// The type in a local activity's marker.
     ActivityType,
-    /// The details of a heartbeat, with their bar.
+    /// A heartbeat's details, with a progress bar.
     Progress,
     /// The first line of a failure of this type.
     Headline(&'f str),
@@ -42,13 +42,13 @@ pub(crate) enum PayloadFormat<'f> {
     Failure,
     /// The current details in a `WorkflowMetadata`.
     Details,
-    /// The names in one of its lists of handlers, as options.
+    /// The handler names in one list of a `WorkflowMetadata`, as options of a `datalist`.
     Handlers(&'f str),
-    /// This name if it has such a handler, and otherwise nothing.
+    /// This name if a `WorkflowMetadata` has such a handler, and otherwise nothing.
     Handler(&'f str),
 }
 
-/// A payload as codec servers take it.
+/// Converts a payload to the JSON that codec servers accept.
 pub(crate) fn to_json(payload: &Payload) -> Value {
     let mut metadata: Vec<_> = payload.metadata.iter().collect();
     metadata.sort();
@@ -57,36 +57,38 @@ pub(crate) fn to_json(payload: &Payload) -> Value {
     json!({ "metadata": metadata, "data": BASE64_STANDARD.encode(&payload.data) })
 }
 
-/// A text that stands for a payload. Readers see `fallback` until a codec has decoded it.
+/// Embeds a payload in a string. Users see `fallback` until a codec has decoded it.
 pub(crate) fn embed(payload: &Payload, format: PayloadFormat<'_>, fallback: &str) -> String {
     let reference =
         json!({ "format": format, "fallback": fallback, "payload": to_json(payload) }).to_string();
     ["", fallback, &reference, ""].join(DELIMITER.as_str())
 }
 
-/// True if a text has an embedded payload. It must not be cut then.
+/// True if a text contains an embedded payload. Such a text must not be truncated.
 pub(crate) fn is_in(text: &str) -> bool {
     text.contains(DELIMITER.as_str())
 }
 
-/// The parts of a text in threes, without one of each three: 1 is the fallback, and 2 the payload.
+/// Splits a text into repeating triples of plain text (0), fallback (1) and payload (2), and skips the `omitted` member
+/// of each.
 fn parts_without(text: &str, omitted: usize) -> impl Iterator<Item = &str> {
     let parts = text.split(DELIMITER.as_str()).enumerate();
     parts.filter(move |(n, _)| n % 3 != omitted).map(|(_, part)| part)
 }
 
-/// A text as it reads without a codec.
+/// Replaces each embedded payload in a text with its fallback.
 pub(crate) fn fallback(text: &str) -> String {
     parts_without(text, 2).collect()
 }
 
-/// Texts and payloads in turn, separated by `~1`. A tilde within them is `~0`.
+/// Builds the browser's template: plain texts and payloads alternate, separated by `~1`. A literal tilde becomes `~0`.
 fn template(text: &str) -> String {
     let parts = parts_without(text, 1).map(|part| part.replace('~', "~0"));
     parts.collect::<Vec<_>>().join("~1")
 }
 
-/// Replaces the embedded payloads in HTML. Templates escape `<`, `>` and `"` in all texts, so these are markup.
+/// Replaces the embedded payloads in HTML with their fallbacks, and adds templates if there is a codec. It relies on
+/// `<`, `>` and `"` being escaped in all texts.
 pub(crate) fn resolve(html: String, has_codec: bool) -> String {
     if !is_in(&html) {
         return html;

@@ -6,36 +6,36 @@ use uuid::Uuid;
 
 use super::{encoded, payload};
 
-/// End of the name of the field in which the browser puts what the codec made of a text.
+/// Name suffix of the hidden field in which the browser sends a value that the codec has encoded.
 const ENCODED: &str = "-encoded";
-/// Name of the hidden field with the token.
+/// Name of the hidden field with the CSRF token.
 pub(crate) const TOKEN: &str = "form-token";
 /// Name of the hidden field that tells a repeated form from a new one with the same content.
 const FORM_ID: &str = "form-id";
 
-/// The hidden values of a page's forms.
+/// The CSRF token and the form ID, which every form on a page sends as hidden fields.
 #[derive(Clone, Debug)]
 pub(crate) struct FormToken {
     /// The value of the cookie that forms must match.
     pub(crate) cookie: String,
-    /// Differs each time that a page is loaded.
+    /// A random ID that differs each time a page is loaded.
     id: String,
 }
 
 impl FormToken {
-    /// For a browser with this cookie, or without one.
+    /// Creates a token from the browser's CSRF cookie, or a random one if it has none.
     pub(crate) fn new(cookie: Option<String>) -> Self {
         let random = || Uuid::new_v4().simple().to_string();
         Self { cookie: cookie.unwrap_or_else(random), id: random() }
     }
 
-    /// The token with the ID of a form that was sent.
+    /// Returns the token with the ID of the submitted form, so that submitting it again counts as a duplicate.
     pub(crate) fn for_resubmission(&self, sent: &FormFields) -> Self {
         Self { cookie: self.cookie.clone(), id: sent.get(FORM_ID).to_owned() }
     }
 }
 
-/// What is wrong with the fields of a form, by their names.
+/// The validation errors of a form, by field name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct FieldErrors(Vec<(&'static str, String)>);
 
@@ -53,12 +53,12 @@ impl FieldErrors {
         self.0.is_empty()
     }
 
-    /// Takes a value that was read from a field, or notes why it was not.
+    /// Returns a field's parsed value, or records its error and returns `None`.
     pub(crate) fn read<T>(&mut self, field: &'static str, value: Result<T, String>) -> Option<T> {
         value.map_err(|reason| self.add(field, reason)).ok()
     }
 
-    /// The value of a field, or its default if it has an error.
+    /// Like [`Self::read`], but returns the default value on an error.
     pub(crate) fn read_or_default<T: Default>(
         &mut self,
         field: &'static str,
@@ -76,9 +76,9 @@ pub(crate) struct Field<'f> {
     pub(crate) placeholder: &'f str,
     /// ID of a list with suggestions; may be empty.
     pub(crate) list: &'f str,
-    /// What the browser lets readers type, such as `datetime-local`.
+    /// The HTML input type, such as `datetime-local`.
     pub(crate) kind: &'f str,
-    /// What is wrong with it; may be empty.
+    /// The validation error; empty if there is none.
     pub(crate) wrong: &'f str,
     pub(crate) is_required: bool,
 }
@@ -136,7 +136,7 @@ impl maud::Render for Field<'_> {
     }
 }
 
-/// A choice between some values, each with its label.
+/// Draws a drop-down list. Each choice is a value and its label.
 pub(crate) fn choice(
     name: &str,
     label: &str,
@@ -155,7 +155,7 @@ pub(crate) fn choice(
     }
 }
 
-/// The ID of a field's element. Icons and parts of pages have IDs, too.
+/// The ID of a field's element. It has a prefix, so that it cannot collide with the IDs of icons and page parts.
 fn id(name: &str) -> String {
     format!("field-{name}")
 }
@@ -164,7 +164,7 @@ fn flag(wrong: &str) -> Option<&'static str> {
     (!wrong.is_empty()).then_some("true")
 }
 
-/// The ID of the text about what is wrong with a field.
+/// The ID of a field's error message, for `aria-describedby`; `None` if there is no error.
 fn describes(id: &str, wrong: &str) -> Option<String> {
     (!wrong.is_empty()).then(|| format!("{id}-wrong"))
 }
@@ -197,12 +197,12 @@ pub(crate) fn json_or(name: &str, label: &str, value: &str, wrong: &str) -> Mark
     }
 }
 
-/// A box to tick. Browsers send "on" for it, or nothing.
+/// Draws a checkbox. Browsers send "on" if it is checked, and otherwise nothing.
 pub(crate) fn tick(name: &str, label: &str, is_on: bool) -> Markup {
     html! { label.tick { input type="checkbox" name=(name) checked[is_on]; (label) } }
 }
 
-/// The hidden fields with the token.
+/// Draws the hidden fields with the CSRF token and the form ID.
 pub(crate) fn token(token: &FormToken) -> Markup {
     html! {
         input type="hidden" name=(TOKEN) value=(token.cookie);
@@ -210,13 +210,13 @@ pub(crate) fn token(token: &FormToken) -> Markup {
     }
 }
 
-/// True if the reader left a field of [`json`] as it was. `sent` is its [`FormFields::json`].
+/// True if the user left a field of [`json`] as it was. `sent` is its [`FormFields::json`].
 pub(crate) fn is_unchanged(sent: &str, shown: &str) -> bool {
     let shown = shown.replace("\r\n", "\n");
     sent == shown.trim() || sent == encoded::fallback(&shown).trim()
 }
 
-/// A button that changes something at once. `fields` are hidden.
+/// Draws a button that posts a change without confirmation. `fields` are sent as hidden fields.
 pub(crate) fn button(
     label: &str,
     to: &str,
@@ -242,10 +242,10 @@ impl FormFields {
         self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
 
-    /// The payloads in a field of [`json`]: those that a codec made of the reader's text, or the text itself.
+    /// The payloads of a [`json`] field: those that the codec encoded in the browser, or else the entered text.
     ///
     /// # Errors
-    /// If the text is no JSON.
+    /// If the text is not valid JSON.
     pub(crate) fn payloads(&self, name: &str) -> Result<Option<Payloads>, String> {
         match self.get(&format!("{name}{ENCODED}")) {
             "" => payload::parse_json_values(self.get(name)),
@@ -253,7 +253,8 @@ impl FormFields {
         }
     }
 
-    /// The value with which to show a field of [`json`] again. With a codec, browsers send only its payloads.
+    /// The value with which to redisplay a submitted [`json`] field. With a codec, browsers send only the encoded
+    /// payloads.
     pub(crate) fn json(&self, name: &str) -> String {
         match payload::parse_codec_json(self.get(&format!("{name}{ENCODED}"))) {
             Ok(made) => {
@@ -289,12 +290,12 @@ impl FormFields {
         }))
     }
 
-    /// The lines of a field, as the server writes them. Browsers send each with a carriage return.
+    /// The text of a multi-line field, trimmed and with the browser's CRLF line breaks converted to LF.
     pub(crate) fn lines(&self, name: &str) -> String {
         self.get(name).replace("\r\n", "\n").trim().to_owned()
     }
 
-    /// True if a box is ticked.
+    /// True if a checkbox is checked.
     pub(crate) fn is_on(&self, name: &str) -> bool {
         !self.get(name).is_empty()
     }

@@ -8,21 +8,21 @@ const LINE: usize = 64;
 /// Deepest nesting that is laid out. Deeper texts stay as they are.
 const DEPTH_MAX: usize = 100;
 
-/// A value with its parts.
+/// A parsed JSON value that keeps the original key order and number spelling.
 enum Node {
     Leaf(String),
     /// Opening bracket, entries with their keys, closing bracket.
     Group(char, Vec<(Option<String>, Node)>, char),
 }
 
-/// Lays out a JSON text in lines. `None` if it is no JSON.
+/// Pretty-prints a JSON text. `None` if it is not valid JSON.
 pub(crate) fn pretty(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len() * 2);
     write(&parse(text)?, 0, &mut out);
     Some(out)
 }
 
-/// A JSON text on one line. `None` if it is no JSON.
+/// Formats a JSON text on one line. `None` if it is not valid JSON.
 pub(crate) fn compact(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     write_line(&parse(text)?, false, &mut out);
@@ -65,7 +65,7 @@ fn node(rest: &mut &str, depth: usize) -> Option<Node> {
     Some(Node::Group(open, entries, close))
 }
 
-/// Takes a string, a number or a word.
+/// Consumes a string, a number or a literal such as `true` from the start of `rest`.
 fn leaf(rest: &mut &str) -> Option<String> {
     let bytes = rest.as_bytes();
     if bytes.first() != Some(&b'"') {
@@ -110,7 +110,7 @@ fn write(node: &Node, indent: usize, out: &mut String) {
     out.push(*close);
 }
 
-/// `is_airy` puts spaces inside of braces.
+/// Writes a value on one line. `is_airy` adds spaces inside braces.
 fn write_line(node: &Node, is_airy: bool, out: &mut String) {
     let (open, entries, close) = match node {
         Node::Leaf(text) => return out.push_str(text),

@@ -8,14 +8,14 @@ use super::time;
 #[derive(Clone, Debug, PartialEq)]
 enum Word {
     Plain(String),
-    /// A name.
+    /// A name, shown in bold.
     Strong(String),
     Link(String, String),
-    /// A time, as seen from the second one.
+    /// A time, and the current time to which it is shown as relative.
     Timestamp(Time, Time),
 }
 
-/// A line of text.
+/// A one-line text made of plain words, bold names, links and times.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Sentence(Vec<Word>);
 
@@ -33,13 +33,13 @@ impl Sentence {
         self
     }
 
-    /// Adds a name.
+    /// Appends a name in bold.
     pub(crate) fn strong(mut self, name: impl Into<String>) -> Self {
         self.0.push(Word::Strong(name.into()));
         self
     }
 
-    /// Adds words that lead to a page. `to` is one of this server's paths, never a user's text.
+    /// Appends a link. `to` must be one of this server's paths, never user input.
     pub(crate) fn link(mut self, text: impl Into<String>, to: String) -> Self {
         self.0.push(Word::Link(text.into(), to));
         self
@@ -51,7 +51,7 @@ impl Sentence {
         self
     }
 
-    /// Adds another line.
+    /// Appends another sentence.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.0.extend(other.0);
         self
@@ -61,7 +61,7 @@ impl Sentence {
         self.0.is_empty()
     }
 
-    /// The line without its form.
+    /// The sentence as plain text, without markup.
     pub(crate) fn text(&self) -> String {
         let text = |word: &Word| match word {
             Word::Plain(text) | Word::Strong(text) | Word::Link(text, _) => text.clone(),

@@ -2,19 +2,19 @@
 
 use maud::{Markup, Render, html};
 
-/// An icon of the sheet in `icons.svg`. It says nothing that its neighbours do not say in words.
+/// Draws an icon from `icons.svg`. It is decorative, so screen readers skip it.
 pub(crate) fn icon(name: &str) -> Markup {
     html! { svg.i aria-hidden="true" { use href={ "#" (name) } {} } }
 }
 
-/// How something is, by shape and colour.
+/// A status icon, distinguished by shape and colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// It works at this moment.
+    /// Work is in progress.
     Works,
-    /// It waits as planned.
+    /// Waiting as expected.
     Waits,
-    /// It waits for somebody.
+    /// Blocked until somebody intervenes.
     Stuck,
     Completed,
     /// It failed or timed out.
@@ -37,7 +37,7 @@ impl Mark {
         }
     }
 
-    /// The mark where words beside it say the same.
+    /// Draws the icon hidden from screen readers, for when the text beside it says the same.
     pub(crate) fn silent(self) -> Markup {
         let (icon, tone, _) = self.parts();
         html! { svg class={ "i " (tone) } aria-hidden="true" { use href={ "#" (icon) } {} } }
@@ -60,15 +60,15 @@ pub(crate) enum Tone {
     Plain,
     /// Less important, or over.
     Soft,
-    /// It happens at this moment.
+    /// For work in progress.
     Now,
-    /// It waits for somebody.
+    /// For something that needs intervention.
     Wait,
     Fail,
 }
 
 impl Tone {
-    /// The class of the style sheet.
+    /// The CSS class.
     pub(crate) fn class(self) -> &'static str {
         match self {
             Self::Plain => "",

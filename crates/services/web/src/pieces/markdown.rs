@@ -17,7 +17,7 @@ enum Inline<'t> {
     Link(&'t str, &'t str),
 }
 
-/// The markup with which a text begins, and the text after it.
+/// Parses the Markdown element at the start of `text`, and returns it with the remaining text.
 fn parse_leading_markup(text: &str) -> Option<(Inline<'_>, &str)> {
     let between = |sign: &str| {
         let (inner, rest) = text.strip_prefix(sign)?.split_once(sign)?;
@@ -59,7 +59,7 @@ fn inlines(mut text: &str) -> Vec<Inline<'_>> {
     }
 }
 
-/// A text with its emphasis.
+/// Renders Markdown emphasis and code as HTML.
 pub(crate) fn draw(source: &str) -> Markup {
     html! {
         @for inline in inlines(&text::short(source.trim(), TEXT_MAX)) {
@@ -74,7 +74,7 @@ pub(crate) fn draw(source: &str) -> Markup {
     }
 }
 
-/// A text without its markup.
+/// Strips the Markdown markup from a text.
 pub(crate) fn plain(source: &str) -> String {
     let words = |inline| match inline {
         Inline::Text(text)

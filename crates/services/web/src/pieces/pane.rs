@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::{payload, text};
 
-/// Payloads under a heading, or `absent` if there are none. `rest` is the path to their whole text.
+/// Draws payloads under a heading, or the text `absent` if there are none. `rest` is the URL of their full text.
 pub(crate) fn data(title: &str, payloads: &[Payload], rest: Option<&str>, absent: &str) -> Markup {
     html! {
         div {

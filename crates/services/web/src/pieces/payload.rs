@@ -13,18 +13,18 @@ use super::{
     json, markdown, text,
 };
 
-/// Most of a payload that a page shows, in bytes. There is a way to the whole beside it.
+/// Most bytes of a payload that a page shows. Callers can add a link to the full text.
 const SHOWN_MAX: usize = 16 << 10;
 /// Largest encoded payload in a row of a list, in bytes. A page has a hundred rows.
 pub(crate) const ENCODED_BRIEF_MAX: usize = 16 << 10;
 /// Most of a payload that a row of a list shows, in characters.
 const BRIEF_MAX: usize = 160;
 
-/// What a payload is, as far as the server can tell.
+/// A payload's content, as far as the server can decode it.
 #[derive(Clone, Debug, PartialEq)]
 enum Content {
     Text(String),
-    /// Bytes that only a codec or a program can read.
+    /// A description of bytes that only a codec or a program can read.
     Opaque(String),
 }
 
@@ -55,7 +55,7 @@ fn is_unprintable(c: char) -> bool {
     c.is_control() && !c.is_whitespace()
 }
 
-/// True if a codec may make more of a payload than the server can.
+/// True if the server cannot decode a payload, but a codec might.
 pub(crate) fn needs_codec(payload: &Payload) -> bool {
     match encoding(payload).as_str() {
         "" | "binary/plain" | "binary/null" => false,
@@ -63,12 +63,13 @@ pub(crate) fn needs_codec(payload: &Payload) -> bool {
     }
 }
 
-/// `text`, which the server made of a payload. If that needs a codec, the browser replaces it.
+/// Returns `text`, the server's rendering of a payload. If the payload needs a codec, it is embedded, so that the
+/// browser replaces the text.
 pub(crate) fn decoded_or(payload: &Payload, format: PayloadFormat<'_>, text: String) -> String {
     if needs_codec(payload) { embed(payload, format, &text) } else { text }
 }
 
-/// A payload's whole text, laid out for people.
+/// A payload's full text, pretty-printed if it is JSON.
 fn full(payload: &Payload) -> String {
     match content(payload) {
         Content::Text(text) => json::pretty(&text).unwrap_or(text),
@@ -102,7 +103,7 @@ pub(crate) fn value(payload: &Payload) -> String {
     decoded_or(payload, PayloadFormat::Value, line(payload).trim_matches('"').to_owned())
 }
 
-/// Like [`plain`], for a text that is only shown.
+/// Like [`plain`], but lets the browser's codec decode the payload. Use the result only for display.
 pub(crate) fn display_text(payload: &Payload, format: PayloadFormat<'_>) -> String {
     decoded_or(payload, format, plain(payload))
 }
@@ -122,7 +123,7 @@ pub(crate) fn fields<'p>(
     all.into_iter().map(|(name, payload)| (name.as_str(), payload)).collect()
 }
 
-/// Payloads in full, as far as a page has room. `rest` is the path to the whole text.
+/// Draws payloads in a block, each truncated to [`SHOWN_MAX`]. `rest` is the URL of the full text.
 pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
     html! {
         pre.data {
@@ -164,17 +165,17 @@ pub(crate) fn list(payloads: Option<&Payloads>) -> &[Payload] {
     payloads.map_or(&[], |payloads| &payloads.payloads)
 }
 
-/// A text that a reader typed, as a payload.
+/// Encodes a text as a JSON string payload.
 pub(crate) fn of_text(text: &str) -> Payload {
     let metadata = [("encoding".to_owned(), "json/plain".into())].into_iter().collect();
     let data = serde_json::Value::from(text).to_string().into();
     Payload { metadata, data, ..Payload::default() }
 }
 
-/// Payloads of what a reader typed: JSON values, one after another.
+/// Parses consecutive JSON values into one payload each. `None` if there are none.
 ///
 /// # Errors
-/// If the text is no JSON; names the place.
+/// If the text is not valid JSON. The message gives the position.
 pub(crate) fn parse_json_values(text: &str) -> Result<Option<Payloads>, String> {
     let values =
         serde_json::Deserializer::from_str(text).into_iter::<Box<serde_json::value::RawValue>>();
@@ -187,10 +188,10 @@ pub(crate) fn parse_json_values(text: &str) -> Result<Option<Payloads>, String> 
     Ok((!payloads.is_empty()).then_some(Payloads { payloads }))
 }
 
-/// Payloads that a codec made, as its JSON: `{"payloads":[{"metadata":…,"data":…}]}`, with bytes in Base64.
+/// Parses a codec server's response: `{"payloads":[{"metadata":…,"data":…}]}`, with bytes in Base64.
 ///
 /// # Errors
-/// If the codec answered something else.
+/// If the text has another format.
 pub(crate) fn parse_codec_json(text: &str) -> Result<Payloads, String> {
     const BAD: &str = "The codec server's response is invalid";
     let value: serde_json::Value = serde_json::from_str(text).map_err(|e| format!("{BAD}: {e}"))?;

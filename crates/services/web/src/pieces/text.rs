@@ -4,12 +4,13 @@ use maud::{Markup, html};
 
 use super::{encoded, mark::icon};
 
-/// Shortest text that may give way in the middle, in characters.
+/// Shortest text that may be truncated in the middle, in characters.
 const CUT_MIN: usize = 24;
-/// Characters that stay visible at its end.
+/// Number of characters that stay visible at the end of a truncated ID.
 const END: usize = 8;
 
-/// Splits an ID where it may give way: what differs between two IDs is often their end.
+/// Splits an ID into a start that may be truncated and an end that stays visible, because IDs often differ only at the
+/// end.
 fn halves(id: &str) -> (&str, &str) {
     let count = id.chars().count();
     if count < CUT_MIN || encoded::is_in(id) {
@@ -19,13 +20,13 @@ fn halves(id: &str) -> (&str, &str) {
     id.split_at(at)
 }
 
-/// An ID on one line. If there is no room for all of it, its middle gives way.
+/// Draws an ID on one line, truncated in the middle if it does not fit.
 pub(crate) fn id(text: &str) -> Markup {
     let (start, end) = halves(text);
     html! { span.cut title=(text) { span { (start) } @if !end.is_empty() { span { (end) } } } }
 }
 
-/// A message of the server, in which commands and settings are between backticks.
+/// Draws a server message, with the commands and settings between backticks formatted as code.
 pub(crate) fn with_commands(text: &str) -> Markup {
     html! {
         @for (n, part) in text.split('`').enumerate() {
@@ -41,7 +42,7 @@ pub(crate) fn copy(text: &str, what: &str) -> Markup {
     }
 }
 
-/// A number with its thousands apart: "48,213".
+/// Formats a number with thousands separators: "48,213".
 pub(crate) fn number(n: impl TryInto<u64>) -> String {
     let digits = n.try_into().unwrap_or(0).to_string();
     let mut out = String::new();
@@ -74,20 +75,21 @@ pub(crate) fn size(bytes: impl TryInto<u64>) -> String {
     }
 }
 
-/// A text with a capital at its beginning.
+/// Capitalizes the first letter of a text.
 pub(crate) fn capital(text: &str) -> String {
     let mut chars = text.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
-/// A small number in words, as at the beginning of a sentence part: "two", "14".
+/// Spells out a number below ten, and writes others in digits: "two", "14".
 pub(crate) fn word(n: usize) -> String {
     const WORDS: [&str; 10] =
         ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     WORDS.get(n).map_or_else(|| number(n as u64), |word| (*word).to_owned())
 }
 
-/// Cuts a text to a number of characters. The browser cuts one with an encoded payload.
+/// Truncates a text to `max` characters and an ellipsis. A text with an embedded payload is left for the browser to
+/// truncate.
 pub(crate) fn short(text: &str, max: usize) -> String {
     match text.char_indices().nth(max).filter(|_| !encoded::is_in(text)) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -95,7 +97,8 @@ pub(crate) fn short(text: &str, max: usize) -> String {
     }
 }
 
-/// The beginning of a text, of at most `max` bytes. The browser cuts one with an encoded payload.
+/// Returns at most the first `max` bytes of a text. A text with an embedded payload is left for the browser to
+/// truncate.
 pub(crate) fn head(text: &str, max: usize) -> &str {
     if encoded::is_in(text) {
         return text;
@@ -104,7 +107,7 @@ pub(crate) fn head(text: &str, max: usize) -> &str {
     &text[..end.unwrap_or(0)]
 }
 
-/// The first line that says something.
+/// The first non-blank line of a text, trimmed.
 pub(crate) fn first_line(text: &str) -> &str {
     text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default()
 }

@@ -11,12 +11,12 @@ const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// A protobuf time, if it is there. The epoch stands for a missing one.
+/// Converts a protobuf timestamp. `None` if it is missing or is the Unix epoch.
 pub(crate) fn read(time: Option<&prost_types::Timestamp>) -> Option<Time> {
     time.map(Time::from_proto).filter(|time| *time != Time::ZERO)
 }
 
-/// A protobuf duration, if it is there and not zero.
+/// Converts a protobuf duration. `None` unless it is present and positive.
 pub(crate) fn span(duration: Option<&prost_types::Duration>) -> Option<Duration> {
     everspan_types::duration::positive(duration.copied())
 }
@@ -39,7 +39,7 @@ pub(crate) fn took(duration: Duration) -> String {
     }
 }
 
-/// A duration in whole seconds at best: "3 s", "13 min", "1 h 59 min".
+/// Formats a duration without fractions of a second: "3 s", "13 min", "1 h 59 min".
 pub(crate) fn about(duration: Duration) -> String {
     match duration.as_secs() {
         s @ ..MINUTE => format!("{s} s"),
@@ -47,7 +47,7 @@ pub(crate) fn about(duration: Duration) -> String {
     }
 }
 
-/// An age in its largest unit: "3 s", "13 min", "2 h". Too rough for a time that somebody waits for.
+/// Formats an age in its largest unit: "3 s", "13 min", "2 h". Too coarse for future times that users wait for.
 fn age(duration: Duration) -> String {
     match duration.as_secs() {
         ..HOUR => about(duration),
@@ -56,7 +56,7 @@ fn age(duration: Duration) -> String {
     }
 }
 
-/// A time as seen from now: "3 s ago", "in 4 min".
+/// Formats a time relative to `now`: "3 s ago", "in 4 min".
 pub(crate) fn relative(time: Time, now: Time) -> String {
     if time > now {
         return format!("in {}", about(time.since(now)));
@@ -133,20 +133,20 @@ pub(crate) fn full(time: Time) -> LocalTime {
     LocalTime { time, format: "%-d %b %Y, %H:%M:%S UTC" }
 }
 
-/// As filters and machines read it.
+/// Formats a time as ISO 8601 in UTC, for filters and HTML attributes.
 pub(crate) fn iso(time: Time) -> String {
     format_utc(time, "%Y-%m-%dT%H:%M:%SZ")
 }
 
-/// A time as a field of the kind `datetime-local` has it, in UTC.
+/// Formats a time for a `datetime-local` field, in UTC.
 pub(crate) fn for_field(time: Time) -> String {
     format_utc(time, "%Y-%m-%dT%H:%M")
 }
 
-/// The time in such a field. None if it is empty.
+/// Parses a `datetime-local` field as UTC. `None` if it is empty.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message for the user, if the text is not a valid time.
 pub(crate) fn from_field(text: &str) -> Result<Option<Time>, String> {
     if text.is_empty() {
         return Ok(None);
@@ -158,7 +158,7 @@ pub(crate) fn from_field(text: &str) -> Result<Option<Time>, String> {
     nanos.map(|nanos| Some(Time::from_nanos(nanos))).ok_or_else(bad)
 }
 
-/// The shortest text that names a time of another day, too.
+/// Picks the shortest unambiguous format: the time for today, day and time for this year, and otherwise the date.
 fn shortest(time: Time, now: Time) -> LocalTime {
     let year = |time| format_utc(time, "%Y");
     if format_utc(time, "%F") == format_utc(now, "%F") {
@@ -176,7 +176,7 @@ pub(crate) fn exact(time: Time, now: Time) -> Markup {
     html! { time datetime=(iso(time)) title=(full(time).in_utc()) data-time=(exact.epoch_ms()) { (exact.in_utc()) } }
 }
 
-/// A time that the reader can see as a distance from now, or exactly.
+/// Draws a time both relative to `now` and exactly, so that the user can switch between the two.
 pub(crate) fn timestamp(time: Time, now: Time) -> Markup {
     let exact = shortest(time, now);
     html! {

@@ -4,29 +4,29 @@ use std::time::Duration;
 
 use everspan_types::{amount, duration};
 
-/// Reads a time of whole seconds, such as "30 d", "12h" or "1 d 12 h".
+/// Parses a duration of whole seconds, such as "30 d", "12h" or "1 d 12 h".
 ///
 /// # Errors
-/// What the field takes.
+/// A message that tells the user the expected format.
 pub(crate) fn time(text: &str) -> Result<Duration, String> {
     let time =
         duration::parse(text).ok().filter(|time| !time.is_zero() && time.subsec_nanos() == 0);
     time.ok_or_else(|| format!("“{text}” is not a duration such as 30 d, 12 h or 90 min"))
 }
 
-/// Reads a whole number above 0, such as "100,000".
+/// Parses a whole number above 0, such as "100,000".
 ///
 /// # Errors
-/// What the field takes.
+/// A message that tells the user the expected format.
 pub(crate) fn number(text: &str) -> Result<u64, String> {
     let number = amount::count(text).filter(|number| *number > 0);
     number.ok_or_else(|| format!("“{text}” is not a whole number above 0"))
 }
 
-/// Reads a size above 0, such as "10 GB".
+/// Parses a size above 0, such as "10 GB".
 ///
 /// # Errors
-/// What the field takes.
+/// A message that tells the user the expected format.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
     let bytes = amount::size(text).filter(|bytes| *bytes > 0);
     bytes.ok_or_else(|| format!("“{text}” is not a size such as 500 MB or 1.5 GB"))

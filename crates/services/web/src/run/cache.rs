@@ -14,31 +14,32 @@ use hashlink::LinkedHashMap;
 
 use super::{RunName, step_labels::WORDING};
 
-/// Most runs whose steps stay in memory. A run has up to some megabytes of them.
+/// Most runs whose steps are cached. One run can take several megabytes.
 const KEPT_MAX: usize = 32;
-/// The steps take one part in this many of the node's budget, beside those of open pages.
+/// The cache may use the node's memory budget divided by this number, plus the histories of open pages.
 const BUDGET_PARTS: usize = 64;
-/// Time for which a used history counts as that of an open page. A page needs several renders to read a long one.
+/// How long after its last use a history counts as belonging to an open page. A page needs several renders to read a
+/// long one.
 const OPEN_TIME: Duration = Duration::from_secs(5);
 
-/// What was read of a history.
+/// The cached steps of the part of a history that has been read.
 #[derive(Debug, Default)]
 pub(crate) struct ReadHistory {
     pub(crate) steps: RunSteps,
-    /// Bookmarks to read on from: the next event, and its page token.
+    /// Positions from which reading can resume: the next event's ID, and its page token.
     pub(crate) bookmarks: Vec<(i64, Bytes)>,
-    /// The event after the last that these bookmarks lead to; 0 until it is known.
+    /// The ID after the last event that the bookmarks can reach; 0 until it is known.
     pub(crate) end: i64,
     memory: Option<Reservation>,
 }
 
 impl ReadHistory {
-    /// Copies the token, which shares the memory of its whole page of events.
+    /// Adds a bookmark. It copies the token, which would otherwise keep its whole page of events in memory.
     pub(crate) fn add_bookmark(&mut self, next_event: i64, token: &[u8]) {
         self.bookmarks.push((next_event, Bytes::copy_from_slice(token)));
     }
 
-    /// Adds events to the steps, which count in the pool of calls.
+    /// Applies events to the steps, and charges their memory to the node's pool for calls.
     pub(crate) fn fold(&mut self, events: &[HistoryEvent]) {
         events.iter().for_each(|event| self.steps.fold_with(event, &WORDING));
         let memory = self.memory.get_or_insert_with(|| budget().force(Claim::new(Pool::Calls, 0)));
@@ -46,7 +47,7 @@ impl ReadHistory {
     }
 }
 
-/// A history that several readers share.
+/// A cached history that concurrent requests share.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedHistory(Arc<Mutex<ReadHistory>>);
 
@@ -62,10 +63,11 @@ impl SharedHistory {
     }
 }
 
-/// A restored namespace may have the name and the run IDs of a deleted one.
+/// The cache key. It includes the namespace ID, because a restored namespace may reuse the name and run IDs of a
+/// deleted one.
 type HistoryKey = (Option<NamespaceId>, RunName);
 
-/// The histories that people looked at last.
+/// An LRU cache of recently viewed histories.
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     /// Each with the time of its last use. The least recently used comes first.
@@ -86,8 +88,9 @@ impl Histories {
         history
     }
 
-    /// Drops the histories beyond the cache's share, the longest unused first. Those of open pages stay, but only one if
-    /// the node refuses calls. Returns true if a later call may drop more.
+    /// Evicts the least recently used histories until the cache is within its budget. Those of open pages may exceed
+    /// it, but only one may while the node refuses calls for lack of memory. Returns true if a later call may evict
+    /// more.
     pub(crate) fn shrink(&self) -> bool {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, mut sizes, mut held) = (Instant::now(), Vec::new(), Vec::new());

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::pieces::line::Sentence;
 
-/// What runs of one type failed of.
+/// A failure that runs of one workflow type have in common.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FailureCause {
     pub(crate) workflow_type: String,
@@ -13,19 +13,19 @@ pub(crate) struct FailureCause {
 }
 
 impl FailureCause {
-    /// What runs with the same cause share. It is short enough for an address.
+    /// A hash that is equal for runs with the same cause, and short enough for a URL.
     pub(crate) fn key(&self) -> String {
         let parts = format!("{} {}", self.record.cause, self.workflow_type);
         Uuid::new_v5(&Uuid::NAMESPACE_OID, parts.as_bytes()).to_string()
     }
 
-    /// Takes in another run's cause with the same key. Words that differ give way.
+    /// Merges in another run's cause with the same key. The message keeps only the words that both share.
     pub(crate) fn merge(&mut self, other: &Self) {
         self.record.message = common_words(&self.record.message, &other.record.message);
         other.record.running.iter().for_each(|step| self.record.add_running(step));
     }
 
-    /// "Order failed in ship: BadAddress: address unknown".
+    /// Describes the cause, such as "Order failed in ship: BadAddress: address unknown".
     pub(crate) fn line(&self) -> Sentence {
         let line = Sentence::default().strong(&self.workflow_type);
         let doubt = if self.record.is_encoded() { ". The messages may differ" } else { "" };

@@ -18,18 +18,18 @@ use crate::pieces::{
     text, time,
 };
 
-/// An event in words. The data are the event's own.
+/// The description of a history event. It borrows the event's payloads and failure.
 #[derive(Debug, Default)]
 pub(crate) struct EventText<'e> {
     /// What happened: "Activity scheduled".
     pub(crate) what: &'static str,
-    /// To whom: an activity's or a child's type, a timer's or a signal's name.
+    /// The event's subject: an activity's or a child's type, or a timer's or a signal's name.
     pub(crate) name: String,
-    /// What else fits beside the name.
+    /// Additional text shown beside the name, such as who caused the event.
     pub(crate) extra: String,
     pub(crate) data: &'e [Payload],
     pub(crate) failure: Option<&'e Failure>,
-    /// Settings in words, for the event in full.
+    /// Settings such as timeouts, shown when the event is expanded.
     pub(crate) facts: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ fn limit(duration: Option<&prost_types::Duration>, words: &str) -> Option<String
     time::span(duration).map(|duration| format!("{} {words}", time::exactly(duration)))
 }
 
-/// How failed tries are repeated: "waits 1 s, then 2 times as long, 1 min 40 s at most".
+/// Describes a retry policy, such as "first retry after 1 min, backoff ×2, maximum interval 15 min".
 fn retries(policy: Option<&RetryPolicy>) -> Option<String> {
     let policy = policy?;
     let first = time::span(policy.initial_interval.as_ref())?;
@@ -121,7 +121,7 @@ fn type_name(name: Option<&everspan_proto::common::WorkflowType>) -> String {
     name.map(|t| t.name.clone()).unwrap_or_default()
 }
 
-/// The name of the step that an event belongs to, or the number of its first event if the history was not read so far.
+/// The name of the step that event `first` began, or "event N" if the history has not been read that far.
 fn of(steps: &RunSteps, first: i64) -> String {
     steps
         .by_event(first)
@@ -135,7 +135,7 @@ fn tries(steps: &RunSteps, first: i64) -> String {
     }
 }
 
-/// Puts an event into words.
+/// Builds the human-readable description of an event.
 pub(crate) fn event_text<'e>(event: &'e HistoryEvent, steps: &RunSteps) -> EventText<'e> {
     let Some(attributes) = &event.attributes else {
         return EventText::new("Unknown event", "").extra("of a later release");
@@ -156,7 +156,7 @@ pub(crate) fn event_text<'e>(event: &'e HistoryEvent, steps: &RunSteps) -> Event
     }
 }
 
-/// True for the events that a client's call is meant to write.
+/// True for events that are the direct result of a client's request, such as a start or a signal.
 fn is_by_client(attributes: &Attributes) -> bool {
     use Attributes as A;
     match attributes {
@@ -174,7 +174,7 @@ fn is_by_client(attributes: &Attributes) -> bool {
     }
 }
 
-/// What begins, ends or stops the run itself, and its workflow tasks.
+/// Describes the run's own lifecycle events and its workflow task events. `None` for other events.
 fn own_of_run(attributes: &Attributes) -> Option<EventText<'_>> {
     use Attributes as A;
     Some(match attributes {
@@ -390,7 +390,7 @@ fn of_operation<'e>(attributes: &'e Attributes, steps: &RunSteps) -> Option<Even
     })
 }
 
-/// Signals, updates, markers, and what goes to other workflows.
+/// Describes signals, updates, markers, requests to other workflows, and changes of attributes and options.
 fn of_others(attributes: &Attributes) -> Option<EventText<'_>> {
     use Attributes as A;
     let id = |execution: Option<&everspan_proto::common::WorkflowExecution>| {
@@ -478,7 +478,7 @@ pub(crate) fn is_minor(event: &HistoryEvent) -> bool {
     event.attributes.as_ref().is_some_and(is_about_tasks)
 }
 
-/// How long after the start an event came: "386 ms", "1:28:53".
+/// Formats the time since the run's start: "386 ms", "1:28:53".
 pub(crate) fn after_start(since: std::time::Duration) -> String {
     let seconds = since.as_secs();
     match seconds {

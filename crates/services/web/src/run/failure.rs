@@ -11,7 +11,7 @@ use crate::pieces::{encoded::PayloadFormat, payload, text};
 /// Longest message in a sentence, in characters.
 const MESSAGE_MAX: usize = 200;
 
-/// The failure that says what happened. Those of activities, children and operations only wrap their cause.
+/// Finds the underlying failure. Activity, child workflow and Nexus operation failures only wrap their cause.
 fn unwrap_cause(failure: &Failure) -> &Failure {
     let wraps = |failure: &Failure| {
         matches!(
@@ -45,7 +45,8 @@ pub(crate) fn is_encoded(failure: &Failure) -> bool {
     unwrap_cause(failure).encoded_attributes.is_some()
 }
 
-/// Words a failure's message and stack trace. If they need a codec, the browser does that in `format`.
+/// Formats a failure's message and stack trace with `words`. If they need a codec, the browser formats them with
+/// `format`.
 fn format_message(
     failure: &Failure,
     format: PayloadFormat<'_>,
@@ -87,7 +88,7 @@ pub(crate) fn headline(failure: &Failure) -> String {
     })
 }
 
-/// True if a type says nothing.
+/// True for generic error types, such as "Exception", that are not worth showing.
 fn is_common(kind: &str) -> bool {
     matches!(kind, "Error" | "Exception" | "wrapError" | "errorString" | "fundamental")
 }

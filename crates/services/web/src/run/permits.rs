@@ -12,15 +12,15 @@ use crate::{
     pieces::{line::Sentence, text},
 };
 
-/// The segment of the limits' addresses after the namespace.
+/// The path segment of the concurrency limit pages, after the namespace.
 pub(crate) const SEGMENT: &str = "concurrency";
-/// The attribute by which filters find waiters. Its values are `LIMIT` and `LIMIT/KEY`.
+/// The search attribute by which filters find queued executions. Its values are `LIMIT` and `LIMIT/KEY`.
 pub(crate) const WAITS_FOR: &str = "EverspanWaitsFor";
-/// The attribute of descriptions that has a JSON text for each waiter.
+/// The search attribute in an execution's description that has a JSON text for each of its waits for a permit.
 const WAITERS: &str = "EverspanWaiters";
-/// Most waiters in that attribute.
+/// Most entries in the attribute [`WAITERS`].
 const WAITERS_MAX: usize = 100;
-/// Holders that a sentence names.
+/// Most permit holders that a status sentence names.
 pub(crate) const HOLDERS_NAMED: u32 = 3;
 
 #[derive(Deserialize)]
@@ -30,7 +30,7 @@ struct Waiter {
     activity: Option<String>,
 }
 
-/// An execution's wait at one gate.
+/// An execution's wait for a permit of one concurrency limit and key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PermitWait {
     pub(crate) namespace: String,
@@ -38,7 +38,7 @@ pub(crate) struct PermitWait {
     pub(crate) key: String,
     /// The IDs of the activities that wait; empty if the workflow itself does.
     pub(crate) activities: Vec<String>,
-    /// The type of the first of them; empty for an activity without a workflow.
+    /// The type of the first waiting activity; empty for a standalone activity.
     name: String,
     /// True if more activities may wait than the description lists.
     is_cut: bool,
@@ -48,12 +48,12 @@ pub(crate) struct PermitWait {
     pub(crate) found: ConcurrencyLimitDescription,
 }
 
-/// True for the attributes that tell what waits. Tables of attributes omit them.
+/// True for the internal search attributes that record waits for permits. Tables of attributes omit them.
 pub(crate) fn is_attribute(name: &str) -> bool {
     matches!(name, WAITS_FOR | WAITERS)
 }
 
-/// The waits in a description, without what only their gates know.
+/// Reads an execution's waits for permits from its search attributes. The gates' details are not filled in yet.
 pub(crate) fn waits(
     namespace: &str,
     attributes: Option<&SearchAttributes>,
@@ -86,12 +86,12 @@ pub(crate) fn waits(
     waits
 }
 
-/// The address of a limit, or of one of its keys.
+/// The URL of a limit, or of one of its keys.
 pub(crate) fn address(namespace: &str, limit: u64, key: &str) -> String {
     Address::within(namespace, &[SEGMENT, &limit.to_string()]).with("key", key).get()
 }
 
-/// The name and the address of the execution that a holder or a waiter belongs to.
+/// The name and URL of the execution that a running or queued member of a gate belongs to.
 pub(crate) fn execution<'m>(namespace: &str, member: &'m GateMember) -> (&'m str, String) {
     let GateMember { workflow_id, activity_id, run_id, .. } = member;
     if workflow_id.is_empty() {
@@ -101,7 +101,7 @@ pub(crate) fn execution<'m>(namespace: &str, member: &'m GateMember) -> (&'m str
     }
 }
 
-/// What has the permits of a gate: its key, or else the limit's queue or type.
+/// Names what a gate's permits belong to: its key, or else the limit's task queue or type.
 fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
     match limit.scope.as_ref().filter(|_| key.is_empty()) {
         Some(scope) if !scope.activity_type.is_empty() => format!("type {}", scope.activity_type),
@@ -112,7 +112,7 @@ fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
 }
 
 impl PermitWait {
-    /// True if a verdict is on its queue.
+    /// True if `group` reports that this wait's queue is stalled or deadlocked.
     pub(crate) fn is_in(&self, group: &StuckGroup) -> bool {
         let (limit, key) = group.subject.split_once('/').unwrap_or((&group.subject, ""));
         matches!(group.cause, StuckCause::Deadlock | StuckCause::LineStalled)
@@ -120,7 +120,7 @@ impl PermitWait {
             && key == self.key
     }
 
-    /// "Waits for one of 3 permits of customer-42, held by order-1, order-2 and order-3".
+    /// Describes the wait, such as "Waiting for one of 3 permits of customer-42, held by order-1, order-2 and order-3".
     pub(crate) fn line(&self) -> Sentence {
         let line = self.awaited_permit();
         if self.lacks_verdict {
@@ -193,7 +193,8 @@ impl PermitWait {
         line.plain(format!(" and {} more", text::number(rest)))
     }
 
-    /// "Number 2 of 7 in line. The limit counts workflows of type Order, for each Customer".
+    /// Describes the queue position and the limit, such as "Number 2 of 7 in the queue. The limit counts workflows of
+    /// type Order".
     pub(crate) fn hint(&self) -> Sentence {
         let (Some(limit), Some(gate)) = (&self.found.limit, &self.found.gate) else {
             return Sentence::default();

@@ -10,7 +10,7 @@ use everspan_types::Time;
 
 use crate::pieces::{payload, time};
 
-/// The try of an activity that is under way.
+/// The current attempt of a running activity.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunningActivity<'a> {
     pub(crate) name: &'a str,
@@ -18,11 +18,11 @@ pub(crate) struct RunningActivity<'a> {
     pub(crate) worker: &'a str,
     pub(crate) attempt: i32,
     pub(crate) started: Time,
-    /// The last heartbeat of this try.
+    /// The time of this attempt's last heartbeat.
     pub(crate) heartbeat: Option<Time>,
-    /// The details of the last heartbeat, which may be an earlier try's.
+    /// The details of the last heartbeat, which may be from an earlier attempt.
     pub(crate) details: &'a [Payload],
-    /// When the try times out, whatever its heartbeats do.
+    /// When the attempt times out, regardless of heartbeats.
     pub(crate) deadline: Option<Time>,
     pub(crate) heartbeat_timeout: Option<Duration>,
     pub(crate) is_cancel_requested: bool,
@@ -33,13 +33,13 @@ fn is_running(state: PendingActivityState) -> bool {
     matches!(state, Started | CancelRequested | PauseRequested)
 }
 
-/// The earlier of the ends of this try and of all tries.
+/// The earlier of the attempt's start-to-close deadline and the activity's overall `expiration`.
 fn deadline(started: Time, limit: Option<Duration>, expiration: Option<Time>) -> Option<Time> {
     limit.map(|limit| started + limit).into_iter().chain(expiration).min()
 }
 
 impl<'a> RunningActivity<'a> {
-    /// A workflow's activity, if it runs.
+    /// Builds it from a workflow's pending activity; `None` unless an attempt is running.
     pub(crate) fn of(info: &'a PendingActivityInfo) -> Option<Self> {
         let started =
             time::read(info.last_started_time.as_ref()).filter(|_| is_running(info.state()))?;
@@ -59,7 +59,7 @@ impl<'a> RunningActivity<'a> {
         })
     }
 
-    /// An activity without a workflow, if it runs.
+    /// Builds it from a standalone activity; `None` unless an attempt is running.
     pub(crate) fn of_standalone(info: &'a ActivityExecutionInfo) -> Option<Self> {
         let runs = info.close_time.is_none() && is_running(info.run_state());
         let started = time::read(info.last_started_time.as_ref()).filter(|_| runs)?;
@@ -78,20 +78,20 @@ impl<'a> RunningActivity<'a> {
         })
     }
 
-    /// When the try times out unless a heartbeat comes, if that is before its deadline.
+    /// When the attempt times out without another heartbeat; `None` unless that is before its overall deadline.
     pub(crate) fn heartbeat_deadline(&self) -> Option<Time> {
         let due = self.heartbeat.unwrap_or(self.started) + self.heartbeat_timeout?;
         self.deadline.is_none_or(|deadline| due < deadline).then_some(due)
     }
 
-    /// True if the details say nothing but [`Self::percent`].
+    /// True if the heartbeat details contain only the value of [`Self::percent`].
     pub(crate) fn is_only_percent(&self) -> bool {
         let [details] = self.details else { return false };
         let fields = serde_json::from_slice::<serde_json::Map<_, _>>(&details.data);
         self.percent().is_some() && fields.is_ok_and(|fields| fields.len() == 1)
     }
 
-    /// How far it is, from 0 to 100, if its heartbeat has `percent`, or `done` and `total`.
+    /// The progress from 0 to 100, if the heartbeat details have `percent`, or `done` and `total`.
     pub(crate) fn percent(&self) -> Option<f64> {
         let details: serde_json::Value =
             serde_json::from_slice(&self.details.first()?.data).ok()?;

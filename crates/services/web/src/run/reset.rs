@@ -12,7 +12,7 @@ use crate::pieces::{line::Sentence, text};
 /// Most names in one line of a preview.
 const NAMES_MAX: usize = 8;
 
-/// What becomes of a run's work if it is reset.
+/// The effects that a reset would have on a run's steps.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ResetPreview {
     pub(crate) effects: BTreeMap<ResetEffect, StepCounts>,

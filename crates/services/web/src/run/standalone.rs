@@ -19,7 +19,7 @@ use crate::{
     pieces::{line::Sentence, mark::Mark, time},
 };
 
-/// What fails, and when it is tried again.
+/// The state of an execution whose last attempt failed: the error, and the time of the next attempt.
 fn failing_state(failure: &Failure, attempt: i32, next: Option<Time>, now: Time) -> RunState {
     let next = next.filter(|next| *next > now);
     let verb = if is_benign(failure) { "Waiting" } else { "Failing" };
@@ -31,7 +31,7 @@ fn failing_state(failure: &Failure, attempt: i32, next: Option<Time>, now: Time)
     RunState::new(Mark::Waits, line)
 }
 
-/// A closed execution, with what it failed with.
+/// The state of a closed execution, with its failure or the reason for its cancellation.
 fn closed_state(status: Status, failure: Option<&Failure>, reason: &str) -> RunState {
     let state = bare(status);
     let line = match (status, failure) {
@@ -52,7 +52,7 @@ pub(crate) fn failure_in(outcome: Option<&ActivityExecutionOutcome>) -> Option<&
     }
 }
 
-/// An activity without a workflow.
+/// Describes the state of a standalone activity.
 pub(crate) fn activity(
     info: &ActivityExecutionInfo,
     outcome: Option<&ActivityExecutionOutcome>,
@@ -89,7 +89,7 @@ pub(crate) fn activity(
     }
 }
 
-/// A Nexus operation without a workflow. `failure` is that of a closed one.
+/// Describes the state of a standalone Nexus operation. `failure` is the outcome of a closed one.
 pub(crate) fn operation(
     info: &NexusOperationExecutionInfo,
     failure: Option<&Failure>,

@@ -58,7 +58,7 @@ fn status(step: &RunStep) -> &'static str {
 }
 
 impl<'s> StepDetails<'s> {
-    /// `events` are those of [`event_ids`].
+    /// Collects a step's details. `events` must be those that [`event_ids`] lists.
     pub(crate) fn new(
         step: &'s RunStep,
         events: &'s [HistoryEvent],
@@ -106,7 +106,7 @@ impl<'s> StepDetails<'s> {
         }
     }
 
-    /// A local activity has one marker, in a format that depends on the SDK.
+    /// Adds the details in a local activity's marker, whose format depends on the SDK.
     fn add_marker(&mut self, marker: &'s MarkerRecordedEventAttributes) {
         self.input = marker.details.get("input").map(|input| input.payloads.as_slice());
         self.result = payload::list(marker.details.get("result"));
@@ -117,7 +117,8 @@ impl<'s> StepDetails<'s> {
         });
     }
 
-    /// Attempts write no events until their step ends.
+    /// Adds the current attempt of a pending activity or Nexus operation from the run's description, since attempts
+    /// write no events until their step ends.
     fn add_pending(&mut self, step: &RunStep, run: &'s DescribeWorkflowExecutionResponse) {
         let activity = run.pending_activities.iter().find(|info| info.activity_id == *step.id);
         if let Some(info) = activity.filter(|_| step.kind == StepKind::Activity) {

@@ -1,4 +1,4 @@
-//! The web UI's names for the steps of a run. Each step is a step of the timeline.
+//! The names and summaries that the web UI shows for the steps of a run.
 
 use std::borrow::Cow;
 
@@ -37,7 +37,8 @@ fn encoded_type(event: &HistoryEvent) -> Option<String> {
         .then(|| payload::decoded_or(found, PayloadFormat::ActivityType, UNNAMED.into()))
 }
 
-/// An encoded type goes into the summary, since names group steps, and no two ciphertexts are equal.
+/// A step's summary, preceded by its type if that is encoded. An encoded type cannot be the name: steps are grouped by
+/// name, and no two ciphertexts are equal.
 fn step_summary(event: &HistoryEvent) -> Option<String> {
     encoded_type(event)
         .into_iter()
@@ -69,7 +70,8 @@ pub(crate) fn labels(step: &RunStep) -> (&str, Option<&str>) {
     }
 }
 
-/// The steps under the names that [`labels`] gives them. Use them only for display: equal types get unequal names.
+/// Returns the steps renamed as by [`labels`]. Use them only for display, since steps of one type may get different
+/// names.
 pub(crate) fn with_display_names(steps: &RunSteps) -> Cow<'_, RunSteps> {
     let mut labelled = Cow::Borrowed(steps);
     for (at, step) in steps.all.iter().enumerate() {
@@ -91,7 +93,8 @@ pub(crate) fn summary(event: &HistoryEvent) -> Option<String> {
     Some(summary).filter(|text| !text.is_empty())
 }
 
-/// The name of the timer that an event starts. SDKs give timers numbers or UUIDs, which are no names.
+/// The name of the timer that an event starts: its summary or its ID. `None` if it has only a number or UUID from the
+/// SDK.
 pub(crate) fn timer_name(event: &HistoryEvent, id: &str) -> Option<String> {
     let is_generated = id.bytes().all(|b| b.is_ascii_digit()) || Uuid::parse_str(id).is_ok();
     summary(event).or_else(|| (!is_generated).then(|| id.to_owned()))
@@ -111,7 +114,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A moment of the tests, in milliseconds after their first.
+    /// The time `ms` milliseconds after the tests' start time.
     pub(crate) fn at(ms: u64) -> Time {
         Time::from_millis(1_797_930_131_204 + ms)
     }

@@ -1,4 +1,5 @@
-//! The SDKs' workflow streams in a history. Publishers send batches of items as signals, and subscribers poll with updates.
+//! The SDKs' workflow streams in a history. Publishers send batches of items as signals, and subscribers poll with
+//! updates.
 
 use everspan_history::{RunStep, RunSteps};
 use everspan_proto::{
@@ -10,12 +11,13 @@ pub(crate) use everspan_types::STREAM_POLL as POLL;
 
 const PUBLISH: &str = "__temporal_workflow_stream_publish";
 
-/// True for a batch or a poll.
+/// True if a step publishes a batch to a workflow stream, or polls one.
 pub(crate) fn has_step(step: &RunStep) -> bool {
     step.is_message() && matches!(&*step.name, PUBLISH | POLL)
 }
 
-/// True for the events of a batch or a poll. Only `steps` tell the end of a poll from that of another update.
+/// True if an event belongs to a stream's publish or poll. `steps` is needed to tell a poll's completion from that of
+/// another update.
 pub(crate) fn has_event(event: &HistoryEvent, steps: &RunSteps) -> bool {
     match &event.attributes {
         Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => a.signal_name == PUBLISH,

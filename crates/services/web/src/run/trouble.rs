@@ -19,48 +19,49 @@ use crate::{
     stuck,
 };
 
-/// The attribute of runs whose workflow code fails again and again.
+/// The search attribute that marks runs whose workflow code fails repeatedly.
 const PROBLEMS: &str = "TemporalReportedProblems";
-/// Characters of a failure's message by which a verdict is matched with an event.
+/// Length of the message prefix, in bytes, by which a verdict is matched to a failure event.
 const MESSAGE_START: usize = 40;
 
-/// An activity that failed at least once, and is not over.
+/// An unfinished activity with at least one failed attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FailingActivity {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) failure: String,
     pub(crate) trace: String,
-    /// Tries that failed.
+    /// Number of failed attempts.
     pub(crate) failed: i32,
     pub(crate) last: Option<Time>,
-    /// Who had the last try.
+    /// The worker of the last attempt.
     pub(crate) worker: String,
-    /// When the next try is due; `None` if it is paused or under way.
+    /// When the next attempt is due; `None` if the activity is paused or running.
     pub(crate) next: Option<Time>,
     pub(crate) is_paused: bool,
     pub(crate) is_running: bool,
 }
 
-/// What keeps a run from going on.
+/// What keeps a run from making progress.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Blocker {
-    /// Its workers are missing, gone or busy, or complete none of its updates. Or its queue for a permit is stalled.
+    /// Its workers are missing, gone or busy, or complete none of its updates. Also used for a stalled concurrency
+    /// limit.
     Workers(StuckGroup),
     Activity(FailingActivity),
-    /// An activity waits for something by failing with a benign error.
+    /// An activity polls for something by failing with a benign error.
     Polls(FailingActivity),
-    /// The workflow's code fails: in a few words, and in full.
+    /// The workflow's code fails: the headline, and the full stack trace.
     Code(String, String),
     /// A Nexus operation fails, or its endpoint is blocked: its name, and why.
     Operation(String, String),
     /// A child is stuck: which, and why. Its parent only waits, and is not stuck itself.
     Child(RunName, Sentence),
-    /// It, or some of its activities, wait for a permit of a concurrency limit.
+    /// The run, or some of its activities, wait for a permit of a concurrency limit.
     Permit(Box<PermitWait>),
 }
 
-/// A blocker, since when it is there, and whether somebody has to act.
+/// A blocker, when it began, and whether somebody has to intervene.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Trouble {
     pub(crate) blocker: Blocker,
@@ -69,7 +70,7 @@ pub(crate) struct Trouble {
 }
 
 impl Trouble {
-    /// The trouble in a list's row.
+    /// Describes the problem in one sentence, for a list row.
     pub(crate) fn line(&self, now: Time) -> Sentence {
         match &self.blocker {
             Blocker::Workers(group) => stuck::line(group, now),
@@ -99,7 +100,7 @@ impl Trouble {
     }
 }
 
-/// The heading above troubles of which none makes the run stuck.
+/// The heading for a run's problems when none of them makes it stuck.
 pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
         matches!(
@@ -150,7 +151,7 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
     })
 }
 
-/// An activity that failed until its run closed. It has no further try.
+/// Reports an activity that was still failing when its run closed. It has no next attempt.
 fn abandoned_activity(info: &PendingActivityInfo, now: Time) -> Option<Trouble> {
     let trouble = activity(info, &[], now)?;
     let Blocker::Activity(failing) = trouble.blocker else { return None };
@@ -158,7 +159,7 @@ fn abandoned_activity(info: &PendingActivityInfo, now: Time) -> Option<Trouble> 
     Some(Trouble { blocker: Blocker::Activity(failing), since: trouble.since, is_stuck: false })
 }
 
-/// An operation that tries again, unless a verdict tells of it.
+/// Reports a Nexus operation that is retrying or blocked, unless a verdict already covers it.
 fn operation(
     info: &PendingNexusOperationInfo,
     verdicts: &[RunVerdict],
@@ -183,7 +184,7 @@ fn operation(
     })
 }
 
-/// The trouble for a verdict on anything but an activity.
+/// Converts a verdict to a [`Trouble`]. `None` for causes that are reported elsewhere, such as failing activities.
 fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
     let detail = match (group.detail.as_str(), code) {
         ("", Some(failure)) if group.cause == StuckCause::CodeFails => failure::headline(failure),
@@ -219,7 +220,8 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
     Some(Trouble { blocker, since: group.since, is_stuck: group.cause.is_stuck() })
 }
 
-/// Everything that keeps a run from going on, the stuck first. `code` is the last failure of its workflow code.
+/// Lists everything that blocks or delays a run, with what makes it stuck first. `code` is its last workflow task
+/// failure.
 pub(crate) fn troubles(
     run: &DescribeWorkflowExecutionResponse,
     code: Option<&Failure>,

@@ -5,12 +5,13 @@ use std::time::Duration;
 use everspan_types::Time;
 use maud::{Markup, html};
 
-/// What the drawing covers.
+/// The time span of the drawing.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
-/// Most lines. Closer ones would run into each other.
+/// Most tick marks in the drawing. More would overlap.
 const LINES_MAX: u128 = 288;
 
-/// The times of the next 24 hours. `goes_on` means that more follow the last one, as close as those before.
+/// Draws a tick for each start in the next 24 hours. If `goes_on`, more times follow the last one, so the rest of the
+/// day is filled.
 pub(crate) fn draw(times: &[Time], goes_on: bool, now: Time) -> Markup {
     let slot = DAY.as_nanos() / LINES_MAX;
     let ahead = times.iter().filter(|time| **time > now).map(|time| time.since(now));

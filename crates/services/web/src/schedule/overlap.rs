@@ -12,17 +12,17 @@ const POLICIES: [(Overlap, &str, &str); 6] = [
     (Overlap::AllowAll, "beside", "Allow overlapping runs"),
 ];
 
-/// The policies for a choice.
+/// The overlap policies as the values and labels of a drop-down list.
 pub(crate) fn choices() -> [(&'static str, &'static str); 6] {
     POLICIES.map(|(_, name, label)| (name, label))
 }
 
-/// The name of a policy in forms. Schedules without one leave times out.
+/// The name of a policy in forms. An unspecified policy counts as "skip".
 pub(crate) fn name(policy: Overlap) -> &'static str {
     POLICIES.iter().find(|known| known.0 == policy).map_or("skip", |known| known.1)
 }
 
-/// What a policy does.
+/// The display label of a policy.
 pub(crate) fn label(policy: Overlap) -> &'static str {
     POLICIES.iter().find(|known| known.0 == policy).map_or(POLICIES[0].2, |known| known.2)
 }

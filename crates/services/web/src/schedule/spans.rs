@@ -10,10 +10,10 @@ pub(crate) fn write(duration: Duration) -> String {
     }
 }
 
-/// Reads such a text. None if it is empty.
+/// Parses a duration of whole seconds, such as "1h30m". `None` if the text is empty.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message for the user, if the text is not such a duration.
 pub(crate) fn read(text: &str) -> Result<Option<Duration>, String> {
     if text.trim().is_empty() {
         return Ok(None);

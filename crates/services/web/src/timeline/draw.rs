@@ -10,16 +10,16 @@ use super::{
 
 /// Sets of labels, each with the least width in pixels at which the style sheet shows it.
 const AXES: [(&str, f64); 3] = [("narrow", 280.0), ("medium", 480.0), ("broad", 700.0)];
-/// Space after a fold, as a part of the whole. It keeps two folds apart.
+/// Space after a collapsed stretch, as a fraction of the timeline's width. It keeps two such stretches apart.
 const SEAM: f64 = 0.003;
-/// Narrowest bar, as a part of the whole.
+/// Minimum width of a bar, as a fraction of the timeline's width.
 const BAR_MIN: f64 = 0.004;
-/// Pieces of a row from which neighbours that nearly touch are drawn as one.
+/// Number of pieces in a row above which neighbours that nearly touch are merged.
 const PIECES_MAX: usize = 100;
-/// How near that is, as a part of the whole: about a pixel.
+/// Largest gap between two pieces that are merged, as a fraction of the timeline's width: about a pixel.
 const GAP: f64 = 0.001;
 
-/// A part of the whole as an SVG length.
+/// Formats a fraction as an SVG percentage.
 fn percent(part: f64) -> String {
     let text = format!("{:.2}", part * 100.0);
     format!("{}%", text.trim_end_matches('0').trim_end_matches('.'))
@@ -71,7 +71,7 @@ pub(super) fn row(row: &Row, scale: &Scale, to: &str, is_open: bool) -> Markup {
     }
 }
 
-/// A piece with its position.
+/// A piece of a row, with its start and end as fractions of the timeline's width.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Shape {
     piece: Piece,

@@ -18,28 +18,28 @@ use crate::{
     },
 };
 
-/// A part of a row.
+/// A bar, line or dot in a timeline row.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Piece {
-    /// Work that is over.
+    /// Finished work.
     Work(Time, Time),
-    /// Work that goes on.
+    /// Work in progress.
     Works(Time, Time),
-    /// Earlier tries of what is over, with the waits between them.
+    /// The earlier attempts of a finished activity, with the waits between them.
     Tries(Time, Time),
-    /// A failed try.
+    /// A failed attempt.
     Failed(Time, Time),
-    /// A wait for the next try.
+    /// A wait for the next attempt.
     Rest(Time, Time),
     /// A wait for a worker.
     Queued(Time, Time),
     NextTry(Time),
     Child(Time, Time),
-    /// A child or an operation that goes on.
+    /// A child workflow or Nexus operation that is still running.
     ChildRuns(Time, Time),
-    /// A wait for somebody.
+    /// A child workflow that is stuck.
     Held(Time, Time),
-    /// A timer, and whether it is still on.
+    /// A timer, and whether it is still pending.
     Timer(Time, Time, bool),
     Message(Time),
 }
@@ -62,7 +62,7 @@ impl Piece {
         }
     }
 
-    /// True while somebody works for the run.
+    /// True if the piece shows work being done, rather than a wait or a message.
     pub(super) fn is_busy(self) -> bool {
         !matches!(
             self,
@@ -82,7 +82,7 @@ pub(super) struct Row {
     pub(super) mark: Mark,
     pub(super) name: Arc<str>,
     pub(super) what: String,
-    /// The text at the right.
+    /// The duration shown at the right, and its colour.
     pub(super) took: (String, Tone),
     /// The first event of the step that a click opens.
     pub(super) event: i64,
@@ -138,7 +138,7 @@ fn pieces(step: &RunStep, of: &Timeline<'_>) -> Vec<Piece> {
     }
 }
 
-/// An activity of which the history tells when its last try began.
+/// The pieces of an activity that is not failing now: the time before its last attempt, then that attempt.
 fn activity_pieces(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     let Some(started) = step.started.map(|started| started.min(end)) else {
         // The start of an open activity is written with its end.
@@ -152,7 +152,7 @@ fn activity_pieces(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     vec![before(step.begun, started), last(started, end)]
 }
 
-/// An open activity whose tries fail: the API tells the times of the last one, and of the next.
+/// The pieces of an open activity whose attempts fail. The API reports only the times of the last and the next attempt.
 fn tries(step: &RunStep, failing: &FailingActivity, now: Time) -> Vec<Piece> {
     let until = failing.next.unwrap_or(now).max(step.begun);
     let mut pieces = vec![Piece::Rest(step.begun, until)];
@@ -205,7 +205,7 @@ fn row(step: &RunStep, of: &Timeline<'_>) -> Row {
     }
 }
 
-/// All steps of one name.
+/// Builds one row for several steps with the same name.
 fn group_row(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     let first = steps.first()?;
     let single: Vec<Row> = steps.iter().map(|step| row(step, of)).collect();

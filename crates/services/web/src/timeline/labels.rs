@@ -11,7 +11,7 @@ use crate::pieces::time::{self, LocalTime};
 const CHARACTER: f64 = 7.7;
 /// Least space between two labels, in pixels.
 const SPACE: f64 = 10.0;
-/// Least distance of two ticks, in pixels: a time of day fits between them.
+/// Minimum distance between two ticks, in pixels, so that a time of day fits between them.
 const TICKS_APART: f64 = 8.0 * CHARACTER + SPACE + 1.0;
 /// Steps between labels, in milliseconds.
 const STEPS: [u64; 24] = [
@@ -41,7 +41,7 @@ const STEPS: [u64; 24] = [
     2_592_000_000,
 ];
 
-/// A label on the axis. That at 0 begins there, and the others have their middle at their position.
+/// A label on the axis. The one at position 0 is left-aligned, and the others are centred on their position.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Label {
     pub(super) at: f64,
@@ -60,7 +60,7 @@ impl Label {
         Self { at, text: time.in_utc(), time: Some(time), is_now: false }
     }
 
-    /// Where it begins and ends on an axis of this width, in pixels.
+    /// The label's left and right edge on an axis of this width, in pixels.
     fn extent(&self, width: f64) -> (f64, f64) {
         let long = self.text.chars().count() as f64 * CHARACTER;
         let left = if self.at == 0.0 { 0.0 } else { self.at * width - long / 2.0 };
@@ -106,8 +106,8 @@ pub(super) fn labels(scale: &Scale, width: f64) -> Vec<Label> {
     taken
 }
 
-/// Labels of a stretch: times of day, or the time since the start if it begins there and is short. `apart` is
-/// their least distance, as a part of the whole.
+/// Builds the tick labels of a stretch: times of day, or elapsed times if the stretch is short and begins at the run's
+/// start. `apart` is their minimum distance, as a fraction of the timeline's width.
 fn ticks(stretch: &Stretch, start: Time, apart: f64) -> Vec<Label> {
     let long = stretch.to.since(stretch.from);
     let width = stretch.right - stretch.left;
@@ -148,7 +148,7 @@ fn ticks(stretch: &Stretch, start: Time, apart: f64) -> Vec<Label> {
         .collect()
 }
 
-/// A round time since the start: "3 s", "250 ms".
+/// Formats an elapsed time for a tick: "3 s", "250 ms".
 fn since(duration: Duration) -> String {
     if duration.subsec_millis() == 0 {
         format!("{} s", duration.as_secs())

@@ -8,13 +8,13 @@ use everspan_history::RunStep;
 use super::ROWS_MAX;
 use crate::run::step_labels::type_or_name;
 
-/// Longest name that fits beside a step, in bytes.
+/// Longest step name that fits in a timeline row, in bytes.
 const FITS_MAX: usize = 28;
 
 /// How the long names of one run are shown.
 #[derive(Debug, Default)]
 pub(super) struct ShortNames {
-    /// Bytes that all long names begin with, up to a separator.
+    /// Length of the prefix that all long names share, up to a separator, in bytes.
     common_bytes: usize,
     /// False if there are too many different summaries to group steps by.
     uses_summaries: bool,

@@ -6,34 +6,34 @@ use everspan_types::Time;
 
 use super::{Timeline, group::Row};
 
-/// Shortest time that folds.
+/// Shortest gap that can be collapsed.
 const FOLD_MIN: Duration = Duration::from_secs(2);
-/// Most folds. A run that waits more often has an even scale.
+/// Most gaps that are collapsed. A run that waits more often gets a linear scale.
 const FOLDS_MAX: usize = 6;
-/// A stretch in which somebody works folds only if it is longer than this part of the whole, and if there is much else
-/// to see.
+/// A stretch with work in progress is collapsed only if it exceeds this fraction of the run's duration, and the run has
+/// more than [`MANY`] distinct times.
 const BUSY: f64 = 0.9;
-/// Number of other moments from which there is much else to see.
+/// Number of distinct times in a timeline above which a stretch with work in progress may be collapsed.
 const MANY: usize = 8;
-/// Position of "now", if the run is open: after it comes what is planned.
+/// Position of "now" for an open run, as a fraction of the width. The space after it shows planned events.
 const NOW: f64 = 0.88;
-/// Up to about this duration, a stretch gets room in proportion. Beyond it, room grows with the logarithm.
+/// Up to about this duration, a stretch's width is proportional to it. Beyond that, the width grows logarithmically.
 const EVEN_MAX: Duration = Duration::from_millis(100);
-/// Most times as much room as a fold of its duration that a stretch gets for what happens in it.
+/// Largest factor by which a stretch is widened for the number of events in it.
 const DETAIL_MAX: f64 = 4.0;
 
-/// A stretch of time with an even scale.
+/// A stretch of time with a linear scale.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Stretch {
     pub(super) from: Time,
     pub(super) to: Time,
-    /// Where it begins and ends, as parts of the whole.
+    /// The left edge, as a fraction of the timeline's width. `right` is the right edge.
     pub(super) left: f64,
     pub(super) right: f64,
     pub(super) is_fold: bool,
 }
 
-/// Positions for the times of a run.
+/// Maps the times of a run to horizontal positions.
 #[derive(Debug)]
 pub(super) struct Scale {
     pub(super) stretches: Vec<Stretch>,
@@ -41,7 +41,7 @@ pub(super) struct Scale {
     pub(super) now: Option<f64>,
 }
 
-/// The part that `of` is of `whole`.
+/// Divides `of` by `whole`; 0 if `whole` is zero.
 pub(super) fn part(of: Duration, whole: Duration) -> f64 {
     if whole.is_zero() { 0.0 } else { of.as_secs_f64() / whole.as_secs_f64() }
 }
@@ -84,7 +84,7 @@ impl Scale {
         Self { stretches, now: of.closed.is_none().then_some(NOW) }
     }
 
-    /// The position of a time, as a part of the whole.
+    /// The position of a time, as a fraction of the timeline's width.
     pub(super) fn position(&self, time: Time) -> f64 {
         let Some(first) = self.stretches.first() else { return 0.0 };
         if time <= first.from {
@@ -104,13 +104,13 @@ impl Scale {
         }
     }
 
-    /// The folds, from left to right.
+    /// The left and right edge of each collapsed stretch, from left to right.
     pub(super) fn folds(&self) -> impl Iterator<Item = (f64, f64)> {
         self.stretches.iter().filter(|s| s.is_fold).map(|s| (s.left, s.right))
     }
 }
 
-/// The gaps that fold: the longest ones, as long as each is longer than all that stays unfolded.
+/// Picks the gaps to collapse: the longest ones, provided that each is longer than all the time that stays uncollapsed.
 fn folded_gaps(mut gaps: Vec<(Time, Time)>, whole: Duration) -> Vec<(Time, Time)> {
     gaps.sort_by_key(|(from, to)| std::cmp::Reverse(to.since(*from)));
     let (mut rest, mut count) = (whole, 0);
@@ -124,7 +124,7 @@ fn folded_gaps(mut gaps: Vec<(Time, Time)>, whole: Duration) -> Vec<(Time, Time)
     gaps
 }
 
-/// Times in which somebody works, without overlaps.
+/// Sorts time ranges, and merges those that overlap.
 fn merge_overlaps(times: impl Iterator<Item = (Time, Time)>) -> Vec<(Time, Time)> {
     let mut times: Vec<_> = times.collect();
     times.sort_unstable();
@@ -138,7 +138,7 @@ fn merge_overlaps(times: impl Iterator<Item = (Time, Time)>) -> Vec<(Time, Time)
     found
 }
 
-/// Gives each stretch its position. A longer one gets more room, and so does one in which more happens.
+/// Lays the stretches out from 0 to `right`. A stretch is wider if it is longer, or if more happens in it.
 fn position_stretches(stretches: &[(Time, Time, bool, usize)], right: f64) -> Vec<Stretch> {
     let weight = |&(from, to, _, instants): &(Time, Time, bool, usize)| {
         part(to.since(from), EVEN_MAX).ln_1p() * (instants as f64).sqrt().min(DETAIL_MAX)

@@ -14,7 +14,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Batch jobs of the list. The server keeps the last 100 of a namespace.
+/// Page size of the batch job list. The server keeps the last 100 jobs of a namespace.
 const ROWS: i32 = 100;
 
 pub(super) struct BatchList {

@@ -1,4 +1,4 @@
-//! The configuration of one more node, and the steps to start it. The cluster changes only once the node is there.
+//! Shows the configuration for a new node, and how to start it. The cluster changes only when that node joins.
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{GetNewNodeRequest, NewNode};
@@ -25,9 +25,9 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct NodeParameters {
-    /// Where the other nodes will reach it.
+    /// The peer address of the new node.
     address: String,
-    /// Not empty for the configuration as a file.
+    /// If not empty, the configuration is sent as a download.
     file: String,
 }
 

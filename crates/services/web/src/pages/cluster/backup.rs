@@ -1,4 +1,4 @@
-//! A backup as a download.
+//! Downloads a full backup through the browser.
 
 use actix_web::{HttpResponse, http::header, web};
 use bytes::Bytes;

@@ -34,7 +34,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     );
 }
 
-/// The cluster, if its replicas can be compared.
+/// Fetches the cluster. Fails for a single node, which has no replicas to compare.
 async fn comparable(visit: &Visit) -> Result<Cluster, Status> {
     visit.check(Needs::Read, None)?;
     match fetch_cluster(visit).await? {
@@ -85,7 +85,7 @@ impl Compared {
         self.silent.extend(&page.silent);
     }
 
-    /// What stands in the shard's row.
+    /// The icon, colour and text of the shard's result row.
     fn line(&self) -> (Mark, Tone, String) {
         let nodes = |nodes: &BTreeSet<u64>| {
             let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
@@ -133,7 +133,7 @@ fn row(shard: u32, found: &Result<Compared, Status>) -> Markup {
     }
 }
 
-/// The last row, once all are compared.
+/// Draws the summary row after all shards are compared. `different` is the number of shards whose replicas differ.
 fn summary(different: usize) -> Markup {
     let line = match different {
         0 => "All replicas have the same data, as far as they were compared.".to_owned(),

@@ -1,4 +1,4 @@
-//! The continuous backup and the standbys.
+//! The cluster page's section on the continuous backup and the standbys.
 
 use everspan_admin_api::BackupStatus;
 use everspan_types::Time;
@@ -13,7 +13,7 @@ fn parse_time(text: &str) -> Option<Time> {
     time::read(text.parse::<prost_types::Timestamp>().ok().as_ref())
 }
 
-/// A finding, with more lines about it.
+/// Draws a finding with its details. `calm` is the icon to use if the finding is not a problem.
 fn row(finding: &BackupFinding, calm: Mark, details: &[Markup]) -> Markup {
     html! {
         li {
@@ -65,7 +65,7 @@ fn details(status: &BackupStatus) -> Vec<Markup> {
     lines
 }
 
-/// The section. Without a status, it says so.
+/// Draws the continuous backup section, or a note if the status is unknown.
 pub(super) fn section(status: Option<&BackupStatus>) -> Markup {
     html! {
         section #backup {

@@ -15,18 +15,18 @@ use crate::{
 
 /// Most columns of the map.
 const COLUMNS_MAX: usize = 32;
-/// Columns for which there is always room, so that cells keep their size.
+/// Minimum number of columns. Missing ones stay empty, so that cells keep their size.
 const COLUMNS_MIN: usize = 17;
-/// Most rows of the table.
+/// Most rows of the shard table.
 const ROWS_MAX: usize = 200;
-/// Width of all columns, and space between two, in the units of the arcs.
+/// Total width of the columns, in the SVG units of the arcs. [`GAP`] is the space between two columns.
 const WIDTH: f64 = 540.0;
 const GAP: f64 = 4.0;
 
-/// The columns of the map.
+/// The shards that the map shows as columns.
 struct Columns<'c> {
     shards: Vec<&'c Shard>,
-    /// Empty columns after them.
+    /// Number of empty columns after the shards.
     spare: usize,
 }
 
@@ -41,7 +41,7 @@ impl<'c> Columns<'c> {
         if self.shards.len() > COLUMNS_MIN { "cells many" } else { "cells" }
     }
 
-    /// The middle of a shard's column.
+    /// The x coordinate of the centre of a shard's column; `None` if the shard is not shown.
     fn middle(&self, shard: u32) -> Option<f64> {
         let at = self.shards.iter().position(|known| known.id == shard)?;
         let step = (WIDTH + GAP) / (self.shards.len() + self.spare) as f64;
@@ -53,22 +53,22 @@ impl<'c> Columns<'c> {
     }
 }
 
-/// What the parts of the page are drawn from.
+/// The data from which the cluster page is drawn.
 pub(super) struct MapPage<'p> {
     pub(super) namespace: &'p str,
     pub(super) cluster: &'p Cluster,
-    /// True if the reader may give orders.
+    /// True if the user may change the cluster.
     pub(super) may_change: bool,
 }
 
 impl MapPage<'_> {
-    /// Address of an order, or of another page about the cluster.
+    /// The URL of a cluster operation, or of another cluster page.
     pub(super) fn to(&self, page: &str) -> Address {
         Address::within(self.namespace, &[SEGMENT, page])
     }
 }
 
-/// The map.
+/// Draws the map of nodes and shards.
 pub(super) fn map(page: &MapPage<'_>) -> Markup {
     let cluster = page.cluster;
     let columns = Columns::of(cluster);
@@ -108,7 +108,7 @@ pub(super) fn map(page: &MapPage<'_>) -> Markup {
     }
 }
 
-/// Slots on their way from one shard to another.
+/// Draws slot moves as arcs between the columns of their shards.
 fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Markup {
     let sum = |of: fn(&SlotMove) -> u32| moves.iter().map(of).sum::<u32>();
     let (left, all) = (sum(|slots| slots.left), sum(|slots| slots.count));
@@ -148,7 +148,7 @@ pub(super) fn meter(part: u64, warns: bool, label: &str) -> Markup {
     }
 }
 
-/// Disk and processor of a node, as far as it tells.
+/// Draws a node's disk and CPU usage, if it reports them.
 fn meters(node: &Node) -> Markup {
     if !node.is_there {
         let silence = node.silent_seconds.map(|s| time::about(Duration::from_secs(s)));
@@ -200,7 +200,7 @@ fn row(page: &MapPage<'_>, node: &Node, columns: &Columns<'_>) -> Markup {
     }
 }
 
-/// What an operator can do to a node.
+/// Draws the menu of operations on a node.
 fn menu(page: &MapPage<'_>, node: &Node) -> Markup {
     if !page.may_change || page.cluster.is_single_node {
         return html! { span {} };
@@ -227,7 +227,7 @@ fn menu(page: &MapPage<'_>, node: &Node) -> Markup {
     }
 }
 
-/// Calls to each shard, beside those to the busiest one.
+/// Draws a bar for each shard's request rate, relative to the busiest shard.
 fn loads(columns: &Columns<'_>) -> Markup {
     let calls: Vec<f64> =
         columns.shards.iter().map(|shard| shard.calls_per_second.unwrap_or(0.0)).collect();
@@ -256,7 +256,7 @@ fn loads(columns: &Columns<'_>) -> Markup {
     }
 }
 
-/// A rate in two or more digits: "0.4", "534".
+/// Formats a request rate, with one decimal below 10: "0.4", "534".
 fn rate(calls: f64) -> String {
     if calls > 0.0 && calls < 10.0 {
         format!("{calls:.1}")
@@ -265,7 +265,7 @@ fn rate(calls: f64) -> String {
     }
 }
 
-/// All shards in words and figures.
+/// Draws the table of shards.
 pub(super) fn table(cluster: &Cluster) -> Markup {
     let shards = cluster::notable(cluster, ROWS_MAX);
     let figure = |figure: Option<String>| figure.unwrap_or_else(|| "–".into());

@@ -22,7 +22,7 @@ use crate::{
 const PAGE: &str = "drill";
 /// How many calls may fail before the drill ends, as with `everspan cluster drill`.
 const FAILURES_MAX: u64 = 10;
-/// Seconds that a drill can last, with their labels.
+/// The selectable drill durations in seconds, with their labels.
 const TIMES: [(&str, &str); 3] = [("10", "10 seconds"), ("60", "A minute"), ("300", "5 minutes")];
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -31,7 +31,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(begin)));
 }
 
-/// What the reader chose.
+/// The drill that the user chose in the form.
 #[derive(Debug, serde::Deserialize)]
 #[serde(default)]
 struct DrillChoice {
@@ -89,7 +89,7 @@ impl DrillChoice {
     }
 }
 
-/// What a drill would do, and what stands in its way.
+/// Describes what a drill on this node would do, and what prevents it from starting.
 fn consequences(cluster: &Cluster, node: &Node) -> Markup {
     let leads = cluster.shards.iter().filter(|shard| shard.leader == node.id).count();
     html! {
@@ -156,7 +156,7 @@ async fn begin(Segments([namespace]): Segments<1>, Change { visit, sent }: Chang
         what: sent.word("what").to_owned(),
         seconds: sent.word("seconds").parse().unwrap_or(0),
     };
-    // The drill goes on without a reader of its progress.
+    // The drill continues even though nobody reads its progress.
     let begun = async {
         visit.check_first_submission()?;
         visit.admin().start_drill(choice.request(&fetch_cluster(&visit).await?)?).await

@@ -22,10 +22,10 @@ use crate::{
     visit::Visit,
 };
 
-/// Interval between two renders while something moves, and otherwise.
+/// Interval between two renders while a change is in progress. Otherwise [`SETTLED_RENDER_INTERVAL`] applies.
 const MOVING_RENDER_INTERVAL: Duration = Duration::from_secs(1);
 const SETTLED_RENDER_INTERVAL: Duration = Duration::from_secs(5);
-/// Age of the backup's status that will do, and how long the page waits for a newer one.
+/// Maximum age of the backup status on this page. A render waits [`BACKUP_WAIT`] for a newer one.
 const BACKUP_AGE: Duration = Duration::from_secs(2);
 const BACKUP_WAIT: Duration = Duration::from_secs(1);
 
@@ -41,7 +41,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct MapParameters {
-    /// Number of moves that the reader has just begun.
+    /// Number of transfers that the user's rebalance has just started.
     begun: String,
 }
 
@@ -54,7 +54,7 @@ struct ClusterMap {
 /// Fetches the cluster, which may be a single node.
 ///
 /// # Errors
-/// If the reader lacks the role.
+/// If the user lacks the role.
 pub(super) async fn fetch_cluster(visit: &Visit) -> Result<Cluster, tonic::Status> {
     let request = GetClusterRequest { allow_single_node: true };
     Ok(visit.admin().get_cluster(request).await?.into_inner())
@@ -74,7 +74,7 @@ impl View for ClusterMap {
         let may_change = visit.may(Needs::Admin, None);
         let page = MapPage { namespace: &self.namespace, cluster: &cluster, may_change };
         let mut parts = Parts::default();
-        // The side bar counts the same nodes as the map.
+        // The sidebar counts the same nodes as the map.
         parts.keep(frame::HEALTH, frame::health_link(&self.namespace, &cluster));
         let main = html! {
             (parts.keep("head", page.head()))
@@ -157,7 +157,7 @@ impl MapPage<'_> {
         }
     }
 
-    /// Where a reader goes with a reason, and what the way is called.
+    /// The URL and label of the link for a next step; `None` if the step is not available to this user or cluster.
     fn step(&self, next: NextStep) -> Option<(String, String)> {
         let order = |name: &str, node: u64| self.to(name).with("node", &node.to_string()).get();
         match next {

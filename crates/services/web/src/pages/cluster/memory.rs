@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use crate::{cluster::members, pieces::text};
 
-/// Part of its budget, in percent, from which a node slows large calls down.
+/// Share of its memory budget, in percent, from which a node slows large calls down.
 const SHORT_PERCENT: u64 = 68;
 
 fn parts(memory: &NodeMemory) -> [(&'static str, u64); 5] {

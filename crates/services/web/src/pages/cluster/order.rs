@@ -22,7 +22,7 @@ use crate::{
     visit::Visit,
 };
 
-/// An order.
+/// An operation on the cluster that an operator can confirm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClusterOrder {
     Drain,
@@ -60,7 +60,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     }
 }
 
-/// What an order is about; 0 for neither.
+/// The node or shard that an operation applies to. 0 means that none is given.
 #[derive(Clone, Copy, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct OrderSubject {
@@ -68,7 +68,7 @@ struct OrderSubject {
     shard: u32,
 }
 
-/// The words of a confirmation.
+/// The title, text and button of a confirmation page.
 struct OrderWords {
     title: String,
     text: Markup,
@@ -119,7 +119,7 @@ async fn confirmation_page(
     confirmation.answer(visit, namespace, SidebarEntry::Cluster).await
 }
 
-/// The choice between all shards and one, the busiest first.
+/// Draws the selector for all shards or a single one. Shards are sorted busiest first.
 fn shard_field(cluster: &Cluster, order: ClusterOrder, chosen: u32) -> Markup {
     let mut holders: Vec<_> = cluster.shards.iter().filter(|shard| shard.slots > 0).collect();
     let calls = |shard: &everspan_admin_api::Shard| shard.calls_per_second.unwrap_or(0.0);
@@ -139,7 +139,7 @@ fn shard_field(cluster: &Cluster, order: ClusterOrder, chosen: u32) -> Markup {
     form::choice("shard", "Shards", &choices, &chosen.to_string())
 }
 
-/// What an order would do. `None` if there is no such node.
+/// Builds the confirmation text for an operation. `None` if its node does not exist.
 fn words(order: ClusterOrder, subject: &OrderSubject, cluster: &Cluster) -> Option<OrderWords> {
     let node = members(cluster).find(|node| node.id == subject.node);
     let holders = cluster.shards.iter().filter(|shard| shard.slots > 0).count();
@@ -218,7 +218,8 @@ fn words(order: ClusterOrder, subject: &OrderSubject, cluster: &Cluster) -> Opti
     })
 }
 
-/// The confirmation before a node is drained. If the node is silent, the reader first has to know whether it is lost.
+/// Builds the confirmation text for draining a node. For an unresponsive node, it first explains how to check whether
+/// the node is lost.
 fn drain(cluster: &Cluster, node: &Node) -> OrderWords {
     let id = node.id;
     let replicas = cluster.shards.iter().filter(|shard| needs(shard, id)).count();
@@ -292,7 +293,7 @@ async fn send(
     }
 }
 
-/// True if the reader can change the order, or try again.
+/// True for errors that are shown in the form, because the user can correct the input or try again.
 pub(super) fn is_refusal(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -300,7 +301,7 @@ pub(super) fn is_refusal(status: &Status) -> bool {
     )
 }
 
-/// Gives the order. Returns the number of moves that began, if the cluster tells.
+/// Executes the operation. For a rebalance, returns the number of transfers that it started.
 async fn give(
     visit: &Visit,
     order: ClusterOrder,

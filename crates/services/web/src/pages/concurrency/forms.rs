@@ -73,7 +73,7 @@ fn keep_field(chosen: &str, wrong: &FieldErrors) -> Markup {
     }
 }
 
-/// Permits as a reader types them. None stands for unlimited.
+/// Parses a number of permits. `None` means unlimited.
 fn read_permits(text: &str) -> Result<Option<u32>, String> {
     text.parse()
         .map(PermitCount::count)
@@ -87,10 +87,10 @@ fn typed_permits(permits: Option<u32>) -> String {
 /// A field with one override on each line.
 struct OverrideLines<T> {
     name: &'static str,
-    /// The hidden field with the lines that the form began with.
+    /// Name of the hidden field that holds the original lines, to detect the user's edits.
     before: &'static str,
     label: &'static str,
-    /// What a line has after its key, and an example.
+    /// A description of the value on each line, and an example line.
     value: (&'static str, &'static str),
     read: fn(&str) -> Result<T, String>,
 }
@@ -110,7 +110,7 @@ const RATE_LINES: OverrideLines<StartRates> = OverrideLines {
     read: |text| text.parse::<StartRates>().map_err(|error| text::capital(&error.to_string())),
 };
 
-/// The keys that got a new value, and those that lost theirs.
+/// The overrides that were added or changed, and the keys whose overrides were removed.
 type OverrideEdits<T> = (Vec<(String, T)>, Vec<String>);
 
 impl<T: PartialEq> OverrideLines<T> {
@@ -134,7 +134,7 @@ impl<T: PartialEq> OverrideLines<T> {
         (after.into_iter().filter(|(key, value)| before.get(key) != Some(value)).collect(), removed)
     }
 
-    /// `present` has each key with its value as text.
+    /// Draws the field. `present` holds the current overrides, each as a key and its value as text.
     fn draw(
         &self,
         request: &FormRequest,
@@ -181,7 +181,7 @@ async fn ask_to_terminate(
     Some(FormOutcome::Invalid(wrong))
 }
 
-/// Makes the change, and leads to the limit's page.
+/// Saves the limit, and redirects to its page.
 async fn save(request: &FormRequest, change: SetConcurrencyLimitRequest) -> FormOutcome {
     let FormRequest { visit, namespace, sent, .. } = request;
     let change = SetConcurrencyLimitRequest {
@@ -199,7 +199,7 @@ async fn save(request: &FormRequest, change: SetConcurrencyLimitRequest) -> Form
     }
 }
 
-/// The limit that a form is about, if the reader may change it.
+/// Fetches the limit that the form's URL names. Fails unless the user may change it.
 async fn requested_limit(
     request: &FormRequest,
     include_usage: bool,
@@ -370,7 +370,7 @@ impl EntryForm for ChangeLimit {
         if !wrong.is_empty() {
             return Ok(FormOutcome::Invalid(wrong));
         }
-        // Only the reader's edits are sent, so that concurrent changes of other settings stay.
+        // Only the user's edits are sent, so that concurrent changes of other settings stay.
         let (limit, keep) = (requested_limit(request, false).await?, sent.get("keep"));
         let keep_newest = (keep != sent.get("keep_before")).then_some(keep == NEWEST);
         if keep_newest == Some(true)

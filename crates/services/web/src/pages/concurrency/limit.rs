@@ -1,4 +1,4 @@
-//! One concurrency limit with its busiest keys, or the holders and waiters of one key.
+//! The page of one concurrency limit: its busiest keys, or the running and queued work of one key.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Most keys, holders and waiters in view.
+/// Most rows in each list of keys, running work and queued work.
 const ROWS: u32 = 50;
 
 #[derive(Debug, Default, serde::Deserialize)]
@@ -32,7 +32,7 @@ pub(super) struct LimitParameters {
 pub(super) struct LimitPage {
     pub(super) namespace: String,
     pub(super) number: String,
-    /// Empty for the whole limit.
+    /// The key to show; empty for the whole limit.
     pub(super) key: String,
 }
 
@@ -75,7 +75,7 @@ impl View for LimitPage {
     }
 }
 
-/// "3 starts in the last period, next in 20 s".
+/// Describes a gate's use of its rate, such as "3 starts in the last period, next in 20 s".
 fn rate_usage(gate: &Gate) -> String {
     let next = gate.next_start().map(|when| format!(", next {when}")).unwrap_or_default();
     match gate.recent_starts_text() {
@@ -134,7 +134,7 @@ impl LimitPage {
         }
     }
 
-    /// Links to the lists of the executions that wait. `value` is one of [`WAITS_FOR`].
+    /// Draws links to the lists of queued executions. `value` is a value of the search attribute [`WAITS_FOR`].
     fn waiting_lists(&self, limit: &ConcurrencyLimit, value: &str) -> Markup {
         let filter = format!("{WAITS_FOR} = {} AND ExecutionStatus = 'Running'", quoted(value));
         let list = |kind| Address::within(&self.namespace, &[kind]).with("query", &filter).get();

@@ -22,7 +22,7 @@ use crate::{
     visit::Visit,
 };
 
-/// A step with its events.
+/// The step that is open in the timeline, with its events.
 pub(super) struct SelectedStep {
     pub(super) step: RunStep,
     events: Vec<HistoryEvent>,
@@ -109,7 +109,7 @@ impl SelectedStep {
         }
     }
 
-    /// What can be done with a pending activity.
+    /// Draws the buttons to complete or fail the step, if it is a pending activity.
     pub(super) fn buttons(&self, shown: &Shown<'_>) -> Markup {
         let is_pending =
             self.step.kind == StepKind::Activity && self.step.is_open() && shown.is_open;
@@ -174,7 +174,8 @@ impl SelectedStep {
         }
     }
 
-    /// Links to the neighbors in a row that stands for several steps. `row` has their first events, in order.
+    /// Draws links to the previous and next step of a grouped timeline row. `row` holds the first event ID of each
+    /// step, in order.
     pub(super) fn pager(
         &self,
         row: &[i64],

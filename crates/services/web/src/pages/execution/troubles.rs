@@ -75,7 +75,8 @@ impl Shown<'_> {
         }
     }
 
-    /// A remark on the attempts of a lost worker, and their button.
+    /// Returns a note on why an attempt of a lost worker cannot be retried, if so, and the button that retries the
+    /// others.
     fn lost_attempts(&self, worker: &str, visit: &Visit) -> (String, Markup) {
         let all = self.described.pending_activities.iter();
         let lost = all.filter(|activity| activity.last_worker_identity == worker);
@@ -105,7 +106,7 @@ impl Shown<'_> {
     }
 }
 
-/// "8 attempts failed, the last 10 min ago on worker-3. Attempt 9 is due in 4 min".
+/// Describes an activity's attempts: "8 attempts failed, the last 10 min ago on worker-3. Attempt 9 is due in 4 min".
 pub(super) fn tries(failing: &FailingActivity, now: Time) -> Sentence {
     let line = match failing.failed {
         1 => Sentence::new("1 attempt failed"),

@@ -5,16 +5,16 @@ use maud::{Markup, html};
 use super::Executions;
 use crate::{listing::Listed, pieces::payload};
 
-/// More would leave no room for the IDs.
+/// Most search attribute columns. More would leave no room for the IDs.
 const COLUMNS_MAX: usize = 4;
 
 impl Executions {
-    /// The names in the address, which commas separate.
+    /// The search attributes chosen as columns, from the comma-separated query parameter.
     pub(super) fn columns(&self) -> Vec<&str> {
         self.params.columns.split(',').filter(|name| !name.is_empty()).take(COLUMNS_MAX).collect()
     }
 
-    /// The menu that shows or hides each of these attributes. One more than fits replaces the first.
+    /// Draws the menu that toggles each attribute's column. Adding one beyond [`COLUMNS_MAX`] drops the first.
     pub(super) fn column_menu(&self, attributes: &[String]) -> Markup {
         let shown = self.columns();
         let toggled = |name: &str| {

@@ -121,13 +121,13 @@ impl Executions {
         }
     }
 
-    /// The address of the same search in the archive.
+    /// The URL of the same search in the archive.
     fn in_archive(&self) -> String {
         let state = if self.search.state == StateChoice::Running { "" } else { &self.params.state };
         archived::address(&self.namespace, &self.search.text).with("state", state).get()
     }
 
-    /// The form with the filter. `wrong` says what the server does not understand.
+    /// Draws the search form. `wrong` is the server's error message for an invalid filter, or empty.
     fn bar(&self, wrong: &str, attributes: &[String]) -> Markup {
         let started = STARTED.iter().any(|(name, ..)| *name == self.search.started);
         let describes = (!wrong.is_empty()).then_some("wrong");
@@ -317,7 +317,7 @@ impl Executions {
         }
     }
 
-    /// What a filter says that nothing matches.
+    /// Draws the message for a search without results.
     fn nothing(&self, counts: Option<&StatusCounts>, has_archive: bool) -> Markup {
         let state = STATES.iter().find(|state| state.0 == self.search.state).map_or("", |s| s.2);
         let all = counts.map_or(0, |counts| counts.values().sum::<u64>());
@@ -346,7 +346,7 @@ impl Executions {
         }
     }
 
-    /// The page for a filter that the server does not understand.
+    /// The page that reports an invalid filter.
     pub(super) fn invalid_filter_screen(&self, why: &str) -> Screen {
         let main = html! {
             div.head {

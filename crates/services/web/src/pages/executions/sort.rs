@@ -3,7 +3,7 @@
 use everspan_types::filter::ListOrder;
 use maud::{Markup, html};
 
-/// The orders by their names in addresses.
+/// Each sort order with its name in URLs.
 const NAMES: [(&str, ListOrder); 4] = [
     ("started-desc", ListOrder::StartDescending),
     ("started-asc", ListOrder::StartAscending),

@@ -34,7 +34,7 @@ pub(super) async fn status_of(visit: &Visit, namespace: &str) -> Result<ArchiveS
     visit.admin().get_archive(request).await.map(tonic::Response::into_inner)
 }
 
-/// The section of a namespace's settings.
+/// Draws the archive section of a namespace's settings.
 pub(super) fn section(visit: &Visit, status: &ArchiveStatus) -> Markup {
     let name = &status.namespace;
     let can_change = status.exists || !status.stores.is_empty();
@@ -81,7 +81,7 @@ pub(super) fn section(visit: &Visit, status: &ArchiveStatus) -> Markup {
     }
 }
 
-/// What the form has.
+/// The values of the archive form.
 struct ArchiveWords {
     is_on: bool,
     keeps_histories: bool,
@@ -109,7 +109,7 @@ impl ArchiveWords {
         }
     }
 
-    /// The retention. 0 is for ever.
+    /// Parses the retention in days. An empty field gives 0, which means no expiry.
     fn days(&self) -> Result<u32, String> {
         if self.days.is_empty() {
             return Ok(0);

@@ -21,10 +21,10 @@ use crate::{
 };
 
 const PAGE: &str = "limits";
-/// What people type for no limit.
+/// The word that users enter for no limit.
 const NONE: &str = "none";
 
-/// A limit: its name in messages and forms, what it limits, and its field.
+/// A limit's name in messages and forms, its label, and an accessor for its field.
 type LimitField = (&'static str, &'static str, fn(&mut Limits) -> &mut Option<u64>);
 
 const LIMITS: [LimitField; 6] = [
@@ -37,7 +37,7 @@ const LIMITS: [LimitField; 6] = [
         &mut limits.waiting_calls
     }),
 ];
-/// The limit in bytes.
+/// The name of the one limit that is measured in bytes.
 const BYTES: &str = "stored_bytes";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -45,7 +45,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(set)));
 }
 
-/// A limit in words.
+/// Formats a limit's value as a number, a size or "none".
 fn limit_text(name: &str, limit: Option<u64>) -> String {
     match limit.unwrap_or(0) {
         0 => NONE.into(),
@@ -54,7 +54,7 @@ fn limit_text(name: &str, limit: Option<u64>) -> String {
     }
 }
 
-/// The limits of a namespace beside their use.
+/// Draws the table of a namespace's limits and current usage.
 pub(super) fn table(limits: &NamespaceLimits) -> Markup {
     let (mut own, mut in_force) =
         (limits.own.unwrap_or_default(), limits.in_force.unwrap_or_default());
@@ -100,7 +100,8 @@ pub(super) fn table(limits: &NamespaceLimits) -> Markup {
     }
 }
 
-/// Reads a field: a number, "none", or nothing for the limit of the configuration.
+/// Parses a limit field. "none" gives 0, which removes the limit. An empty field gives `None`, for the configured
+/// limit.
 fn typed_limit(name: &str, text: &str) -> Result<Option<u64>, String> {
     match text {
         "" => Ok(None),
@@ -115,7 +116,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
     page(&visit, &namespace, None, &FieldErrors::default(), "").await
 }
 
-/// The form. `sent` is what the reader typed before.
+/// Shows the limits form. `sent` holds the values of a rejected submission.
 async fn page(
     visit: &Visit,
     namespace: &str,

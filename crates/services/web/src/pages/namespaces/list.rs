@@ -23,7 +23,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Namespaces on a page.
+/// Number of namespaces on one page.
 const ROWS: i32 = 100;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -42,7 +42,7 @@ struct ListPosition {
 
 struct NamespaceList {
     namespace: String,
-    /// Where the page begins; empty for the first one.
+    /// The page token; empty for the first page.
     after: String,
 }
 
@@ -96,7 +96,7 @@ impl View for NamespaceList {
     }
 }
 
-/// What a row shows.
+/// The data of one row in the namespace list.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownNamespace {
     pub(super) name: String,
@@ -124,7 +124,7 @@ impl KnownNamespace {
         })
     }
 
-    /// The limit that keeps clients from starting executions, if one does.
+    /// A message about the limit that makes the namespace reject new executions, if it has reached one.
     fn reached_limit(&self) -> Option<&'static str> {
         let limits = self.limits.as_ref()?;
         let in_force = limits.in_force?;
@@ -138,7 +138,7 @@ impl KnownNamespace {
         }
     }
 
-    /// How the namespace is, in one sentence.
+    /// The namespace's status icon, colour and text. Without a problem, the text is its description.
     pub(super) fn state(&self) -> (Mark, Tone, &str) {
         match self.reached_limit() {
             _ if self.is_soft_deleted => {

@@ -31,7 +31,7 @@ use crate::{
     visit::Visit,
 };
 
-/// What a new namespace has unless the reader says otherwise.
+/// The default retention period of a new namespace.
 const DEFAULT_RETENTION: &str = "3 d";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -48,7 +48,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         );
 }
 
-/// What a reader writes about a namespace.
+/// The values of the namespace form.
 #[derive(Debug, Default)]
 struct NamespaceWords {
     name: String,
@@ -71,7 +71,7 @@ impl NamespaceWords {
         }
     }
 
-    /// The retention in the form. It is valid only if `wrong` stays empty.
+    /// Parses the form's retention periods. The result is valid only if no error was added to `wrong`.
     fn parse_retention(&self, wrong: &mut FieldErrors) -> Retention {
         let closed = wrong.read("kept", typed_retention(&self.kept));
         let completed = match self.kept_completed.as_str() {
@@ -115,7 +115,7 @@ fn api_period(kept: Retention) -> prost_types::Duration {
     prost_types::Duration { seconds, nanos: 0 }
 }
 
-/// The entry of the namespace's data, if the retention of completed executions changes.
+/// The namespace data entry that stores the retention of completed executions, if that retention changes.
 fn changed_entry(old: Retention, new: Retention) -> Option<(String, String)> {
     (old.completed != new.completed).then(|| (COMPLETED_KEY.to_owned(), new.completed_entry()))
 }
@@ -176,7 +176,7 @@ async fn register(
     }
 }
 
-/// What is written about a namespace now.
+/// Fetches a namespace's current form values and retention.
 async fn current_settings(
     visit: &Visit,
     namespace: &str,
@@ -230,7 +230,7 @@ async fn change_page(
     confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
-/// The executions of all kinds that a retention would delete now.
+/// Counts the executions of all kinds that this retention would delete immediately.
 async fn count_expired(visit: &Visit, namespace: &str, kept: Retention) -> Result<u64, Status> {
     let (filter, mut sum) = (kept.expired_filter(visit.now), 0);
     for kind in KINDS {

@@ -134,7 +134,7 @@ impl NamespaceSettings {
     }
 }
 
-/// The most recent restore in words.
+/// Describes the most recent restore of a soft-deleted namespace.
 fn restore_summary(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit) -> Markup {
     let executions = usize::try_from(restore.total_execution_count).unwrap_or(0);
     html! {

@@ -21,22 +21,22 @@ const ROUND_SECONDS: [f64; 28] = [
     172_800.0,
 ];
 
-/// An interval that has runs.
+/// The data point of one time interval that has runs.
 pub(super) struct ChartPoint<V> {
     pub(super) interval: usize,
     pub(super) value: V,
-    /// The value in words.
+    /// The value as tooltip text.
     pub(super) words: String,
-    /// Address of its runs.
+    /// The URL of the list of the interval's runs.
     pub(super) to: String,
 }
 
-/// What all charts of a page share.
+/// The time axis and label of one chart.
 #[derive(Clone, Copy)]
 pub(super) struct Chart<'c> {
     pub(super) intervals: &'c Intervals,
     pub(super) label: &'c str,
-    /// Number of first intervals that lack runs.
+    /// Number of leading intervals for which not all runs were read.
     pub(super) incomplete: usize,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn took(seconds: f64) -> String {
     time::took(Duration::try_from_secs_f64(seconds).unwrap_or_default())
 }
 
-/// A time at which an interval begins. Whole days are those of UTC in every time zone.
+/// Formats the start of an interval. Intervals of whole days are labelled in UTC, whatever the user's time zone.
 pub(super) fn boundary(at: Time, step: Duration) -> Markup {
     match step.as_secs() {
         86_400.. => html! { (time::date(at).in_utc()) },
@@ -108,7 +108,7 @@ impl Chart<'_> {
         self.frame([2.0 * half, half].map(took), marks)
     }
 
-    /// The whole height of an interval leads to its runs.
+    /// Wraps a point's marks in a link to its runs. The link covers the chart's full height.
     fn link<V>(&self, point: &ChartPoint<V>, marks: Markup) -> Markup {
         let Intervals { step, .. } = *self.intervals;
         let from = boundary(self.intervals.start(point.interval), step);

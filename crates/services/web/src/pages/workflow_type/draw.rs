@@ -19,7 +19,7 @@ use crate::{
     trends::{ActivityRanking, IntervalRuns, Intervals, Percentiles, RANGES, Trend},
 };
 
-/// Types of activities in each ranking.
+/// Most activity types in each ranking.
 const RANKED_MAX: usize = 10;
 
 fn share(part: usize, all: usize) -> String {
@@ -33,7 +33,7 @@ fn percentiles(runs: &IntervalRuns) -> Option<Percentiles> {
     Percentiles::of(runs.seconds.iter().copied())
 }
 
-/// Stands in the place of an empty chart or list.
+/// Draws the message that replaces an empty chart or list.
 fn nothing(text: &str, is_partial: bool) -> Markup {
     html! { p.soft { (text) @if is_partial { ", in the runs loaded so far" } "." } }
 }
@@ -93,7 +93,7 @@ impl TypePage {
         Screen::new(&self.name, SidebarEntry::Executions, main)
     }
 
-    /// The address of some runs of these intervals.
+    /// The URL of the list of runs of one [`RunChoice`] in the given intervals.
     fn runs(&self, choice: RunChoice, intervals: &Intervals, numbers: Range<usize>) -> Address {
         let address = choice.address((&self.namespace, &self.name), &intervals.times(numbers));
         address.with("range", self.range.name)
@@ -158,7 +158,7 @@ impl TypePage {
         }
     }
 
-    /// The charts' figures, for readers who cannot point at them.
+    /// Draws the charts' figures as a table, for users who cannot hover over them.
     fn table(&self, trend: &Trend) -> Markup {
         let intervals = &trend.intervals;
         let rows =

@@ -1,4 +1,5 @@
-//! The runs behind a point or a row of a type's page. Unlike the list of executions, it has archived runs too.
+//! Lists the runs behind a chart point or a ranking row on a workflow type's page. Unlike the execution list, it
+//! includes archived runs.
 
 use std::ops::Range;
 
@@ -21,15 +22,15 @@ use crate::{
     visit::Visit,
 };
 
-/// Rows of the list.
+/// Number of rows on one page.
 const SHOWN_MAX: usize = 100;
-/// Most rows among which it chooses them.
+/// Most rows that are read to find the ones to show.
 const READ_MAX: usize = 50_000;
 /// A scan of closed runs splits its range into this many intervals, to read the latest first. A range has whole
 /// minutes, so each has whole seconds.
 const INTERVALS: u32 = 30;
 
-/// Which runs of a range the list has.
+/// Which runs of a time range are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum RunChoice {
@@ -55,7 +56,7 @@ impl RunChoice {
         address.with("from", &from).with("until", &until)
     }
 
-    /// The filter for its runs.
+    /// Builds the filter for these runs in a time range.
     fn filter(self, times: &Range<Time>) -> String {
         let closed = within("CloseTime", times);
         let with = |statuses: [&str; 2]| {
@@ -81,7 +82,7 @@ pub(super) struct RunsParameters {
     from: String,
     until: String,
     activity: String,
-    /// The range of the type's page.
+    /// The time range that was selected on the workflow type's page.
     range: String,
 }
 
@@ -101,7 +102,7 @@ struct RunRow {
     start: Option<Time>,
     seconds: Option<f64>,
     failed_attempts: usize,
-    /// The list has the highest first.
+    /// The sort key. Higher ranks are listed first.
     rank: f64,
 }
 
