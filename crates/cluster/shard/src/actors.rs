@@ -35,11 +35,11 @@ use crate::{
 
 /// The caller that waits for a shard's answer.
 pub(crate) enum Caller {
-    /// One whose call is traced.
+    /// A caller whose call is traced, with the spans of that call.
     Traced(Box<Caller>, CallSpans),
     /// Waits on a channel.
     Channel(oneshot::Sender<Result<ShardResponse>>),
-    /// Waits on a channel, and its call has a turn.
+    /// Waits on a channel, and its call was admitted by fair scheduling between namespaces.
     InTurn(oneshot::Sender<Result<ShardResponse>>, TurnTicket),
     /// A callback that runs on the shard's thread.
     Callback(Box<dyn FnOnce(Result<ShardResponse>) + Send>),
@@ -60,7 +60,7 @@ impl fmt::Debug for Caller {
 }
 
 impl Caller {
-    /// The same caller, with spans if the current call is traced.
+    /// Wraps the caller with tracing spans if the current call is traced.
     pub(crate) fn with_spans(self) -> Self {
         match CallSpans::begin() {
             Some(spans) => Caller::Traced(Box::new(self), spans),
@@ -68,12 +68,12 @@ impl Caller {
         }
     }
 
-    /// A callback for one kind of answer.
+    /// A caller whose callback expects a response of type `T`.
     pub(crate) fn callback<T: FromResponse>(done: impl FnOnce(Result<T>) + Send + 'static) -> Self {
         Caller::Callback(Box::new(move |answer| done(answer.and_then(T::from_response))))
     }
 
-    /// A callback for a started task.
+    /// A caller whose callback expects the result of starting a task.
     pub(crate) fn starts(
         done: impl FnOnce(Result<StartedTask, StartError>) + Send + 'static,
     ) -> Self {
@@ -82,7 +82,7 @@ impl Caller {
         })
     }
 
-    /// The shard took the request from its mailbox.
+    /// Records that the shard has taken the request from its mailbox.
     fn on_received(&mut self, now: Duration) {
         match self {
             Caller::Traced(caller, _) => caller.on_received(now),
@@ -109,7 +109,7 @@ impl Caller {
     }
 }
 
-/// The server as a replica's [`Driver`].
+/// The [`Driver`] of replicas in a real server, as opposed to the simulator.
 #[derive(Debug)]
 pub(crate) struct Server {
     /// See [`Driver::is_shared`].
@@ -137,7 +137,8 @@ impl Driver for Server {
         budget().pressure()
     }
 
-    /// Slow clients alone can fill the pool of responses. They stop the tasks of others only to save the node.
+    /// True if memory is too short for large tasks. Slow clients alone can fill the pool of responses, so that pool
+    /// counts only when the whole node is under memory pressure.
     fn defers_large_tasks(&self) -> bool {
         self.fill(Pool::Reads) >= Fill::Double
             || (self.fill(Pool::Responses) >= Fill::Double

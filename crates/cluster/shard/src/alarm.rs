@@ -5,10 +5,11 @@ use everspan_types::{Error, Result};
 
 use crate::metrics;
 
-/// What a leader still has to do about broken invariants.
+/// Records a leader's broken invariants, and whether it must end its term because of one.
 #[derive(Debug, Default)]
 pub struct InvariantAlarm {
-    /// True if the leader's memory has parts of a refused change. Its next proposal ends its term instead.
+    /// True if parts of a refused change remain in the leader's memory. The leader then ends its term at its next
+    /// proposal.
     pub(crate) ends_term: bool,
     last: Option<String>,
 }
@@ -24,7 +25,7 @@ impl InvariantAlarm {
         Error::internal(text)
     }
 
-    /// Checks a run that is not stored yet.
+    /// Checks the invariants of a new run before it is stored.
     pub(crate) fn check_new_run(&mut self, state: &State) -> Result<()> {
         let broken = state.broken_invariants(EntryScope::Changed);
         broken.first().map_or(Ok(()), |invariant| Err(self.raise_for(state, invariant)))

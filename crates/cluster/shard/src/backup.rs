@@ -1,4 +1,4 @@
-//! A shard's part in backups: cuts, and the change feed for copies.
+//! A shard's part in backups: consistent cuts across shards, and the feed of changes for copying its rows.
 
 pub(crate) mod audit;
 pub(crate) mod change_feed;

@@ -163,7 +163,7 @@ impl Call {
         self.rpc().name
     }
 
-    /// True for a start that no quota refuses: the lease with which an import is undone.
+    /// True for the one start that quotas never refuse: the activity that serves as a lease for undoing an import.
     pub(crate) fn is_exempt_from_quotas(&self) -> bool {
         matches!(self, Self::StartActivityExecution(r) if r.activity_id == UNDO_LEASE_ID)
     }
@@ -185,8 +185,7 @@ impl Call {
         self.rpc().effect != RpcEffect::Reads && !self.waits()
     }
 
-    /// Gives the call a request ID, if it can have one and has none. A repeated call is recognized
-    /// by it.
+    /// Gives the call a request ID, if it has a field for one and that is empty. Retries are deduplicated by this ID.
     fn identify(&mut self, id: impl FnOnce() -> String) {
         if let Some(given) = self.request_id_mut()
             && given.is_empty()
@@ -221,7 +220,7 @@ impl Call {
     }
 }
 
-/// ID of a call that waits for its answer. The driver maps it to the caller.
+/// Identifies a call that waits for its reply. The driver maps the ID to the caller.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub u64);
 

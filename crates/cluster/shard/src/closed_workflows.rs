@@ -1,5 +1,5 @@
 //! Counts the workflows that close on this node's shards, and logs those that fail. Users choose the names in the
-//! labels, so their number has bounds.
+//! metric labels, so the number of label values is limited.
 //!
 //! The counters include each failed attempt of a workflow with a retry policy. They miss runs that close during a
 //! leader change or after a node's last scrape, and runs that closed on another server.
@@ -20,16 +20,16 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, register_int_counter_vec};
 use tracing::warn;
 
-/// The value of a label beyond the bounds.
+/// The label value that replaces names beyond the limits.
 const OTHERS: &str = "(others)";
 /// Most namespaces with labels of their own.
 const NAMESPACES_MAX: usize = 1_000;
-/// Most workflow types of a namespace, and most of its errors.
+/// Most workflow types with their own label in one namespace, and likewise most errors.
 const NAMES_MAX: usize = 100;
-/// The same once all namespaces together have [`NAMES_SHARED`].
+/// The limit that replaces [`NAMES_MAX`] once all namespaces together have [`NAMES_SHARED`] names.
 const NAMES_OF_EACH: usize = 5;
 const NAMES_SHARED: usize = 5_000;
-/// The rate of a namespace's lines in the log, and how long it may save them up.
+/// Rate limit for a namespace's log lines about failures. `LOG_BURST` is how long unused lines accumulate.
 const LOG_RATE: AllowedRate = AllowedRate::Every(Duration::from_secs(10));
 const LOG_BURST: Duration = Duration::from_secs(90);
 
@@ -50,7 +50,7 @@ static REPORTED: LazyLock<Mutex<ReportedNames>> = LazyLock::new(Mutex::default);
 #[derive(Default)]
 struct ReportedNames {
     namespaces: BTreeMap<String, NamespaceNames>,
-    /// The types and errors of all namespaces.
+    /// The number of workflow types and errors with labels, over all namespaces.
     count: usize,
 }
 
@@ -64,7 +64,8 @@ struct NamespaceNames {
 }
 
 impl NamespaceNames {
-    /// The number of failures that had no line, if this one may have one.
+    /// Applies the rate limit of the log. If this failure may be logged, returns the number of failures omitted since
+    /// the last line.
     fn take_line(&mut self, now: Time) -> Option<u64> {
         if self.log.ready(LOG_RATE) > now {
             self.omitted += 1;
@@ -75,7 +76,7 @@ impl NamespaceNames {
     }
 }
 
-/// True if a name has a series of its own, or gets one now.
+/// True if a name has its own metric series. Adds the name if the limits allow that.
 fn admit<N: Ord + Clone>(names: &mut BTreeSet<N>, name: &N, count: &mut usize) -> bool {
     if names.contains(name) {
         return true;
@@ -93,7 +94,7 @@ pub struct ClosedWorkflow {
     workflow_type: String,
     status: i32,
     run_id: RunId,
-    /// With the workflow's ID.
+    /// The workflow ID and the failure, if the run failed.
     failure: Option<Box<(String, FailureRecord)>>,
 }
 
@@ -108,7 +109,8 @@ impl ClosedWorkflow {
         }
     }
 
-    /// Counts the run, and logs its failure. The log gets no message of an error, since an erasure does not reach it.
+    /// Counts the run, and logs its failure. Error messages are not logged, because erasing a run cannot remove them
+    /// from the log.
     pub(crate) fn report(&self, now: Time) {
         let mut reported = REPORTED.lock();
         let ReportedNames { namespaces, count } = &mut *reported;

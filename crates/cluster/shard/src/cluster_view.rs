@@ -18,7 +18,7 @@ use crate::run_spans::{RunSpan, SpanSampling};
 
 /// The cluster's state, as far as the shard's node knows it. Each call returns the current value.
 pub trait ClusterView: Send + Sync {
-    /// The protocol that all nodes speak. It determines the format of some rows.
+    /// The protocol version that all nodes support. It determines the format of some rows.
     fn protocol(&self) -> u8;
 
     /// How long the closed runs of a namespace are kept; none if forever.
@@ -36,33 +36,34 @@ pub trait ClusterView: Send + Sync {
     /// The state of a namespace's archive.
     fn archival(&self, namespace: NamespaceId) -> Archival;
 
-    /// True if the runs of a namespace stand still.
+    /// True if the runs of a namespace are suspended: their timers do not fire, and their tasks do not start.
     fn is_suspended(&self, namespace: NamespaceId) -> bool;
 
     /// The active workflow rules of a namespace.
     fn rules(&self, namespace: NamespaceId, now: Time) -> Vec<WorkflowRule>;
 
-    /// The subscriptions that want the close of a run.
+    /// The IDs of the notification subscriptions that match the close of a run.
     fn subscriptions(&self, kind: NotifyOn, will_retry: bool, record: &Record) -> Vec<Uuid>;
 
     /// Most events that a shard keeps for a subscription.
     fn notifications_max(&self) -> u64;
 
-    /// True if the node may store a compressed row. A shard asks before each row that it might compress, so a single
-    /// node can first mark its data directory for older releases.
+    /// True if the node may store a compressed row. A shard calls this before each row that it might compress, so that
+    /// a single node can first mark its data directory as unreadable for older releases.
     fn may_compress(&self) -> bool;
 
-    /// The order that matches the cluster's role. A new leader freezes by it, before it wakes any run.
+    /// Whether the cluster's role requires frozen shards. A new leader applies this before it wakes any run.
     fn freeze_order(&self) -> FreezeOrder;
 
-    /// True if a frozen shard may pause schedules and delete runs. No other cluster may rely on its rows.
+    /// True if a frozen shard may pause schedules and delete runs. This requires that no other cluster relies on its
+    /// rows.
     fn permits_pauses(&self) -> bool;
 
     /// True if the run was erased, and a restore has brought it back. Workers get none of its tasks.
     fn awaits_erasure(&self, namespace: NamespaceId, run: RunId) -> bool;
 
-    /// True if a shard may lead despite damaged rows, and wipe them. It must be in a standby, and have no other
-    /// replica: that would keep the rows whose keys are lost here.
+    /// True if a shard may lead despite damaged rows, in order to wipe and reload them. The cluster must be a standby,
+    /// and the shard must have no other replica, which would keep the rows whose keys are lost here.
     fn is_refillable(&self, shard: ShardId) -> bool;
 }
 
@@ -77,22 +78,24 @@ impl fmt::Debug for dyn ClusterView {
 pub enum Archival {
     /// The namespace has no archive, as far as this node knows.
     None,
-    /// The archive takes no more runs. Deletions still reach it.
+    /// Archiving is turned off. Deleted runs are still erased from the archive.
     Off,
-    /// With the archive's generation.
+    /// Archiving is on. The value is the archive's generation.
     On(u32),
-    /// The namespace is deleted, and its whole archive goes.
+    /// The namespace is deleted, and so is its whole archive.
     Removed,
 }
 
 impl Archival {
-    /// True if marks count. They do on a node that has not yet learned of the archive.
+    /// True if runs that are marked for archiving must not be deleted. This includes `None`, since the node may not
+    /// have learned of the archive yet.
     pub(crate) fn holds_runs(self) -> bool {
         matches!(self, Self::None | Self::On(_))
     }
 }
 
-/// An order to match the cluster's role. A shard ignores one with a lower number than the last.
+/// An order to freeze or thaw a shard, to match the cluster's role. A shard ignores an order whose role number is not
+/// newer than the last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreezeOrder {
     pub role_number: u64,

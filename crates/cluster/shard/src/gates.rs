@@ -55,13 +55,14 @@ use crate::{
 
 /// Most permits that one change grants. A sweep grants the rest.
 const GRANTS_MAX: usize = 64;
-/// Messages after which sweeps and reviews wait for the outbox. A shard handles incoming messages one at a time, and
-/// most of these load a run, so another namespace's message waits for the bursts of all shards at each hop.
+/// Number of messages after which sweeps and reviews wait for the outbox to drain. A shard handles incoming messages
+/// one at a time, and most of these load a run. So at each hop, another namespace's message waits for the bursts of all
+/// shards.
 const BURST: usize = 16;
 /// Longest wait between two bursts. A shard without a leader must not stop the grants for the others.
 const BURST_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What the leader keeps in memory of its gates. It includes proposed changes.
+/// The leader's in-memory state of the shard's gates. It includes changes that are proposed but not committed.
 #[derive(Debug, Default)]
 pub struct Gates {
     /// The concurrency limits, as far as this node knows them.
@@ -72,16 +73,17 @@ pub struct Gates {
     reviews: BTreeMap<NamespaceId, RunReview>,
     audit: Option<GateAudit>,
     timers: GateTimers,
-    /// Where the search for expired orphans goes on. None if the shard has no orphans.
+    /// The key at which the search for expired attempts of deleted runs continues. None if the shard has no such
+    /// attempts.
     next_orphan: Option<Bytes>,
-    /// The messages that sweeps and reviews have posted in the current burst.
+    /// The number of messages that sweeps and reviews have posted in the current burst.
     posted: usize,
-    /// The next burst waits for all messages up to this sequence, until this time. They include the requests that the
-    /// previous burst caused, which would otherwise pile up in front of a slow shard.
+    /// The next burst waits until all messages up to this sequence are delivered, but at most until this time. Those
+    /// include the requests that the previous burst caused, which would otherwise pile up in front of a slow shard.
     burst_end: Option<(u64, Time)>,
-    /// Sweeps take turns, and so do reviews.
+    /// Counts the steps, to rotate among the due sweeps and reviews.
     steps: usize,
-    /// Steps since the last one that advanced.
+    /// The number of steps since the last one that made progress.
     idle_steps: usize,
     /// True if a sweep or a review may be due.
     has_work: bool,
@@ -93,7 +95,7 @@ impl Gates {
         self
     }
 
-    /// Drops all that a leader has loaded or proposed.
+    /// Drops all state that the leader has loaded or proposed.
     pub(crate) fn clear(&mut self) {
         *self = Self::default().with_concurrency(self.concurrency.clone());
     }
@@ -126,7 +128,7 @@ impl Gates {
         }
     }
 
-    /// Has all gates of a limit swept once more, from the first.
+    /// Restarts the sweep of a limit's gates from the first gate.
     fn sweep_again(&mut self, limit: LimitId, batch: &mut Batch) {
         self.change_totals(limit, batch, |totals| totals.swept = None);
         if let Some(sweep) = self.sweeps.get_mut(&limit) {
@@ -135,7 +137,7 @@ impl Gates {
         self.has_work = true;
     }
 
-    /// Loads the totals of limits and the marks of namespaces.
+    /// Loads the totals of limits, and the limit revisions that the shard has seen for each namespace.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -171,7 +173,7 @@ impl Gates {
         !self.concurrency.all().is_empty()
     }
 
-    /// True until the shard has done what the last change of concurrency limits needs.
+    /// True while sweeps or reviews for a change of concurrency limits may be pending.
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.has_work
@@ -189,7 +191,8 @@ impl Gates {
         }
     }
 
-    /// A request with the weight that its task queue gives its fairness key. None if the call stays as it is.
+    /// Returns the call with the weight that its task queue configures for its fairness key. None if the call needs no
+    /// change.
     fn with_queue_weight(
         &self,
         namespace: NamespaceId,
@@ -326,7 +329,7 @@ impl Gates {
         }
     }
 
-    /// Does the next step of what changed limits need. Returns none if nothing is left.
+    /// Does the next step of the sweeps and reviews that apply changed limits. Returns none if nothing is left.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -409,7 +412,7 @@ impl LimitTotals {
         PermitCounts { holders: self.holders, waiters: self.waiters }
     }
 
-    /// Counts a gate by its new head instead of its old one, which has passed [`Gates::check_totals`].
+    /// Replaces a gate's old counts in the totals with its new ones. `old` must have passed [`Gates::check_totals`].
     fn replace(&mut self, old: &GateHead, new: &GateHead) {
         let totals = [&mut self.gates, &mut self.holders, &mut self.waiters];
         for (sum, (old, new)) in totals.into_iter().zip(old.counts().into_iter().zip(new.counts()))
@@ -423,14 +426,14 @@ impl LimitTotals {
 #[derive(Debug)]
 enum GateLimit {
     Exists(Arc<ConcurrencyLimit>),
-    /// Its gates grant nothing until an import has ended, and are swept then.
+    /// The limit is on hold during an import. Its gates grant nothing until that has ended, and are swept then.
     Held(Arc<ConcurrencyLimit>),
     Removed,
     Unknown,
 }
 
 impl GateLimit {
-    /// The permits that the gate with this key may grant now.
+    /// How many permits the gate with this key may have granted at a time.
     fn permits(&self, key: &str) -> PermitCount {
         match self {
             Self::Exists(limit) if limit.admits(key, 0) => limit.permits_of(key),

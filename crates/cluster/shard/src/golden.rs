@@ -1,4 +1,4 @@
-//! Rows of a shard and page tokens of histories, as every release wrote them.
+//! Golden tests: a shard's rows, messages and history page tokens must decode as every release wrote them.
 
 mod archive;
 mod requests;
@@ -210,7 +210,7 @@ fn golden_usage() {
     });
 }
 
-/// The total of a type of runs in a division, and the records that the totals include.
+/// The time at which a run of a slot was last deleted.
 #[test]
 fn golden_last_deletion() {
     let at = Time::from_millis(9);

@@ -27,31 +27,31 @@ use crate::{
 /// Largest clock difference between two nodes. A node that is further off does not start.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// State of a shard's messages to other shards.
+/// State of a shard's messages to and from other shards.
 #[derive(Debug, Default)]
 pub struct MessageState {
-    /// Number of the last cut.
+    /// Number of the last backup cut.
     cut: u64,
     /// Sequence of the last message sent.
     pub(crate) sent: u64,
-    /// The slot map by which messages are posted; none for the initial map.
+    /// The slot map by which messages are routed. None while it is the cluster's initial map.
     pub(crate) posting: Option<PostingMap>,
     /// The last sequence sent when the shard last checked for messages posted by older maps.
     pub(crate) checked_sequence: u64,
     /// Sequence of the last forwarded message, by original sender and receiver.
     pub(crate) forwarded: BTreeMap<(ShardId, ShardId), u64>,
-    /// The last forwarded message of a slot, by original sender and slot: its receiver and
-    /// sequence.
+    /// The receiver and the sequence of the last forwarded message, by original sender and slot.
     pub(crate) forwarded_of: BTreeMap<(ShardId, u16), (ShardId, u64)>,
     pub(crate) parked: ParkedMessages,
-    /// True from [`crate::Shard::salvage_outbox`] until its sweep ends.
+    /// True if damaged outbox rows were dropped: from [`crate::Shard::salvage_outbox`] until the sweep that follows it
+    /// ends.
     pub(crate) has_gap: bool,
-    /// The senders and sequences of the messages that were taken early.
+    /// The senders and sequences of the messages that were applied ahead of their sequence.
     pub(crate) early: BTreeSet<(ShardId, u64)>,
 }
 
 impl MessageState {
-    /// Posts a message. It is a row of this change, and is sent once that is committed.
+    /// Adds a message to the outbox as part of the change in `out`. It is sent once that change is committed.
     pub(crate) fn post(&mut self, store: &ShardStore, message: &Message, out: &mut Outcome) {
         let _fatal = FatalSection::changing();
         let to = self.receiver_for(
@@ -64,7 +64,7 @@ impl MessageState {
         self.send_shard_message(to, &ShardMessage::Message(message.clone()), out);
     }
 
-    /// Posts a message to a shard and returns its sequence.
+    /// Adds a message for shard `to` to the outbox, and returns its sequence.
     pub(crate) fn send_shard_message(
         &mut self,
         to: ShardId,
@@ -84,14 +84,14 @@ impl MessageState {
         self.sent
     }
 
-    /// Number of the last cut, including a proposed one.
+    /// Number of the last backup cut, including one that is proposed but not committed.
     #[must_use]
     pub fn cut(&self) -> u64 {
         self.cut
     }
 
-    /// Cuts the shard, unless its last cut has this number or a later one. Submit the outcome
-    /// before any message of a shard with that cut.
+    /// Writes a backup cut, unless the last cut has this number or a later one. Submit the outcome before applying any
+    /// message from a shard that has this cut.
     pub fn cut_at(&mut self, number: u64) -> Option<Outcome> {
         if number <= self.cut {
             return None;
@@ -148,7 +148,8 @@ impl MessageState {
         }
     }
 
-    /// Lets scans pass the gap of [`crate::Shard::salvage_outbox`]. Until then, a new leader finds the loss again.
+    /// Accepts the loss of the outbox rows that [`crate::Shard::salvage_outbox`] dropped, so that scans no longer fail
+    /// there. Until then, a new leader detects the loss again.
     pub(crate) fn close_outbox_gap(&mut self, store: &ShardStore) -> Result<()> {
         if self.has_gap {
             store.table.accept_loss(b"o", &keys::past(b"o")).map_err(unreadable)?;
@@ -169,7 +170,8 @@ impl MessageState {
     }
 }
 
-/// Records the messages up to this one as taken, in the change that applies it.
+/// Records that the messages from a shard up to `sequence` are applied. Call it in the change that applies the last of
+/// them.
 pub fn mark_taken(from: ShardId, sequence: u64, batch: &mut Batch) {
     if from == PARKING {
         return batch.delete(keys::parked_message(sequence));

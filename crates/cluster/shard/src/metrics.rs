@@ -37,7 +37,7 @@ static TURN_WAIT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
     register_histogram!("everspan_turn_wait_seconds", help, buckets).ok()
 });
 
-/// Records a call that had to wait for its turn.
+/// Records how long fair scheduling queued a call.
 pub(crate) fn record_turn_wait(wait: Duration) {
     if let Some(histogram) = TURN_WAIT_SECONDS.as_ref() {
         histogram.observe(wait.as_secs_f64());
@@ -50,14 +50,14 @@ static PERMIT_WAIT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
     register_histogram!("everspan_concurrency_wait_seconds", help, buckets).ok()
 });
 
-/// Records a grant.
+/// Records how long a request waited for its permit.
 pub(crate) fn record_permit_wait(wait: Duration) {
     if let Some(histogram) = PERMIT_WAIT_SECONDS.as_ref() {
         histogram.observe(wait.as_secs_f64());
     }
 }
 
-/// The permits at some gates.
+/// The numbers of permit holders and waiters, summed over some gates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PermitCounts {
     pub holders: u64,
@@ -66,7 +66,7 @@ pub struct PermitCounts {
 
 static PERMITS: Mutex<BTreeMap<NamespaceId, PermitCounts>> = Mutex::new(BTreeMap::new());
 
-/// Replaces a part of a namespace's counts.
+/// Replaces one limit's share of a namespace's permit counts, from `old` to `new`.
 pub(crate) fn replace_permits(namespace: NamespaceId, old: PermitCounts, new: PermitCounts) {
     let mut all = PERMITS.lock();
     let sum = all.entry(namespace).or_default();
@@ -77,7 +77,7 @@ pub(crate) fn replace_permits(namespace: NamespaceId, old: PermitCounts, new: Pe
     }
 }
 
-/// The permits at the gates of the shards that this process leads, for each namespace that has any.
+/// The numbers of permit holders and waiters on the shards that this process leads, for each namespace that has any.
 #[must_use]
 pub fn permit_counts() -> BTreeMap<NamespaceId, PermitCounts> {
     PERMITS.lock().clone()
@@ -96,7 +96,8 @@ pub(crate) fn count_damaged_row() {
     }
 }
 
-/// Counts the damaged rows that no shard has met, because the store has restored them. A scrape calls it first.
+/// Adds to the metric the damaged rows that the database repaired before any shard read them. Call it before each
+/// scrape.
 pub fn count_restored_rows() {
     if let Some(counter) = DAMAGED_ROWS.as_ref() {
         counter.inc_by(everspan_storage::take_restored_rows());
@@ -140,8 +141,8 @@ pub(crate) fn count_eviction() {
     }
 }
 
-/// Registers the metrics that alerts read. An alert misses a gauge that is absent, and the first count of a counter
-/// that was.
+/// Registers the metrics that alerts read. An alert would miss an absent gauge, and the first increment of an absent
+/// counter.
 pub(crate) fn register() {
     for gauge in [&OPEN_EXECUTIONS, &EXECUTION_ACTORS, &SHARD_ACTORS] {
         LazyLock::force(gauge);
@@ -165,7 +166,7 @@ pub(crate) fn add(gauge: &LazyLock<Option<IntGauge>>, n: i64) {
     }
 }
 
-/// Counts an attempt that has timed out. Only the first namespaces get labels of their own.
+/// Counts an attempt that has timed out. Only the first 1,000 namespaces get labels of their own.
 pub(crate) fn count_timeout(namespace: &str, task: TaskKind, kind: TimeoutType) {
     const NAMED_MAX: usize = 1_000;
     static NAMED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());

@@ -14,18 +14,18 @@ use crate::{
     store::ShardStore,
 };
 
-/// The reasons for which a shard does no work of its own.
+/// Whether a shard is frozen or being restored. In both cases it does no work of its own.
 #[derive(Debug, Default)]
 pub struct ShardMode {
-    /// The backup that the shard is being filled with.
+    /// The progress of the restore from a backup, while one is running.
     pub(crate) filling: Option<FillProgress>,
-    /// Includes proposed changes.
+    /// The stored freeze state, including changes that are not committed yet.
     pub(crate) freezing: Freezing,
     is_frozen: bool,
 }
 
 impl ShardMode {
-    /// True while the shard is being filled.
+    /// True while the shard is being restored from a backup.
     #[must_use]
     pub fn is_filling(&self) -> bool {
         self.filling.is_some()
@@ -37,23 +37,24 @@ impl ShardMode {
         self.is_frozen
     }
 
-    /// True if the shard wakes no run, sends no message and gives no slots.
+    /// True if the shard is frozen or being restored. It then wakes no run, sends no message and transfers no slots.
     pub(crate) fn is_halted(&self) -> bool {
         self.is_frozen || self.is_filling()
     }
 
-    /// The error for callers meanwhile.
+    /// The error for callers while the shard is being restored. None otherwise.
     pub(crate) fn refusal_while_filling(&self) -> Option<Error> {
         let filling = self.filling.as_ref()?;
         Some(Error::unavailable(format!("backup {} is being restored", filling.backup)))
     }
 
-    /// The error for a change meanwhile. Only calls that raced with the change of the cluster's role get it.
+    /// The error for a change while the shard is frozen. Only calls that raced with the change of the cluster's role
+    /// get it.
     pub(crate) fn refusal_while_frozen(&self, id: ShardId) -> Option<Error> {
         self.is_frozen.then(|| Error::unavailable(format!("shard {} is frozen", id)))
     }
 
-    /// The error for a read of rows that may be of different moments.
+    /// The error for a read while a standby's rows are incomplete, and may be from different points in time.
     pub(crate) fn refusal_while_torn(&self, id: ShardId) -> Option<Error> {
         let what = || format!("shard {} is being loaded from the primary's backup", id);
         self.freezing.is_torn.then(|| Error::unavailable(what()))
@@ -79,7 +80,7 @@ impl ShardMode {
         Ok(())
     }
 
-    /// Loads the progress of filling.
+    /// Loads the progress of a restore, if one is running.
     pub(crate) fn load_filling(&mut self, store: &ShardStore) -> Result<()> {
         let raw = store.get(keys::FILLING)?;
         let filling = raw.map(|raw| FillProgress::from_bytes(&raw)).transpose();
@@ -100,10 +101,11 @@ impl ShardMode {
         Ok(())
     }
 
-    /// Handles an order to freeze or to thaw. The outcome has no rows if the shard has had it before.
+    /// Handles an order to freeze or to thaw. The outcome has no rows if the shard has already applied this order or a
+    /// later one.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` for a thaw of rows that may be of different moments.
+    /// `FAILED_PRECONDITION` for a thaw while the rows may be from different points in time.
     pub(crate) fn freeze(&mut self, id: ShardId, order: FreezeOrder) -> Result<Outcome> {
         let FreezeOrder { role_number, is_frozen } = order;
         let mut out = Outcome::default();

@@ -1,7 +1,7 @@
 //! Counts the pages that replicas copy from other nodes in [`Pool::Backup`].
 //!
-//! A backup's store can keep that pool full for hours, and a repair must not depend on it. So a few pages always pass,
-//! and the others wait only for a while.
+//! Slow backup storage can keep that pool full for hours, and a repair must not depend on it. So a few pages never wait
+//! for memory, and the others wait only for a limited time.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 /// Memory of a usual page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// Pages that never wait: one for each copy that placement gives a node at a time.
+/// Number of pages that never wait for memory: one for each shard copy that a node may run at a time.
 const PAGES_MIN: usize = 3;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 

@@ -35,7 +35,7 @@ use crate::{
 pub(crate) type Checkpointer =
     Box<dyn Fn(Checkpoint, Box<dyn FnOnce(std::result::Result<(), String>, Duration) + Send>)>;
 
-/// Called once, when the shard leads or fails to read the rows it needs for that.
+/// Called once, when the replica first becomes leader or fails to load the state that a leader needs.
 pub(crate) type OnLeading = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// Gives a shard's actors access to other shards, and to its replicas on other nodes.
@@ -57,7 +57,7 @@ pub(crate) trait ClusterAccess {
         from: Bytes,
     ) -> LocalBoxFuture<'static, Result<Page>>;
 
-    /// Lets another node lead a shard, if one can.
+    /// Transfers the leadership of a shard to another node, if one can take it.
     fn lead_elsewhere(&self, shard: ShardId) -> LocalBoxFuture<'static, ()>;
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Parts {
     pub(crate) worker_commands: Sender<CancelCommand>,
     pub(crate) routes: Routes,
     pub(crate) cluster: Box<dyn ClusterAccess>,
-    /// The node's totals of namespace usage.
+    /// The node's usage totals by namespace.
     pub(crate) tally: Tally,
     pub(crate) load: Arc<LoadMeter>,
     pub(crate) turns: Turns,
@@ -105,7 +105,7 @@ pub(crate) struct Host {
     is_over: bool,
 }
 
-/// The replica's current view of its node.
+/// Evaluates to the host's replica and a [`ReplicaContext`] with the node's current state.
 macro_rules! now_of {
     ($host:ident, $is_shared:expr) => {{
         let id = $host.replica.shard.id;
@@ -122,7 +122,7 @@ macro_rules! now_of {
     }};
 }
 
-/// Passes a step of a scan to the replica later, in the turn of its namespace.
+/// Queues a step of a scan for the replica. Namespaces share the thread's time for scans fairly.
 fn schedule_scan(shared: &Shared, namespace: Option<NamespaceId>, input: Input<Caller>) {
     let shared = Rc::downgrade(shared);
     let step = move || {
@@ -176,7 +176,7 @@ impl Host {
         }
     }
 
-    /// Sets the shard's actor when it starts.
+    /// Stores the address of the shard's actor. Called when the actor starts.
     pub(super) fn begin(&mut self, own: Addr<ShardActor>) {
         self.own = Some(own);
     }

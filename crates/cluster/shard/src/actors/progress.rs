@@ -1,4 +1,4 @@
-//! Tells a busy shard thread from a stalled one.
+//! Distinguishes a busy shard thread from a stalled one.
 
 use std::sync::{
     Arc,
@@ -9,12 +9,12 @@ thread_local! {
     static PROGRESS: ThreadProgress = ThreadProgress::default();
 }
 
-/// Shows another thread whether a shard thread handles inputs.
+/// A flag by which another thread checks that a shard thread is still handling inputs.
 #[derive(Clone, Debug, Default)]
 pub struct ThreadProgress(Arc<AtomicBool>);
 
 impl ThreadProgress {
-    /// That of the current thread.
+    /// The progress flag of the current thread.
     #[must_use]
     pub fn current() -> Self {
         PROGRESS.with(Self::clone)

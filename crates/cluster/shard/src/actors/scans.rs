@@ -14,11 +14,12 @@ use crate::turns::scans::{ScanTurns, burst};
 type ScanStep = Box<dyn FnOnce() -> bool>;
 
 thread_local! {
-    /// A task runs these steps while there are any. Scans of all namespaces at once have none.
+    /// The queued scan steps by namespace, which a task runs until none is left. A scan of all namespaces has the key
+    /// `None`.
     static STEPS: RefCell<ScanTurns<Option<NamespaceId>, ScanStep>> = const { RefCell::new(ScanTurns::new()) };
 }
 
-/// Runs a step later on this thread, in its namespace's turn.
+/// Queues a scan step on this thread. Namespaces get equal shares of the time for scans.
 pub(super) fn schedule(namespace: Option<NamespaceId>, step: ScanStep) {
     STEPS.with_borrow_mut(|steps| {
         if steps.is_empty() {

@@ -28,13 +28,13 @@ pub(super) struct RunActivity {
     busy: HashMap<RunId, (NamespaceId, InFlightTasks)>,
     /// Closed runs that still exist. The end of their retention does not count as pending work.
     closed: HashSet<RunId>,
-    /// Runs that may wake only to check for workers, with the next time that changes their state. That check
-    /// does not count as pending work.
+    /// Runs whose next wake-up may only check for workers, each with its next real deadline. Such a check does not
+    /// count as pending work.
     awaiting_workers: HashMap<RunId, Option<Time>>,
     /// Clients that wait for the result of a run.
     awaited: HashMap<RunId, Vec<CallId>>,
-    /// When a worker last completed an activity of a task queue. The worker is about to poll again,
-    /// and the next task may have waited for long.
+    /// When a worker last completed an activity of each task queue. That worker is about to poll again, so the queue's
+    /// next task counts as about to start, even if it has waited for long.
     served: HashMap<(NamespaceId, String), Time>,
 }
 
@@ -93,7 +93,8 @@ impl RunActivity {
         skipping::record(|skipping| skipping.set_attempts(run, counted(), &started));
     }
 
-    /// The next time something is due. `wake` is the first wake-up among the runs that count.
+    /// The time of the next pending work. `wake` is the first wake-up among the runs that are not in `closed` or
+    /// `awaiting_workers`.
     fn next_due(&self, wake: Option<Time>) -> Option<Time> {
         wake.into_iter().chain(self.awaiting_workers.values().copied().flatten()).min()
     }

@@ -10,13 +10,13 @@ pub(super) fn are_on() -> bool {
 
 /// The spans of a call, which end with this value.
 pub(crate) struct CallSpans {
-    /// Ends before the other one.
+    /// The span of the write to the log. Declared first, so that it ends before the shard's span.
     log: Option<Span>,
     shard: Span,
 }
 
 impl CallSpans {
-    /// Begins the shard's part of the current call. `None` if the call is not traced.
+    /// Opens the shard's span within the current call. `None` if the call is not traced.
     pub(super) fn begin() -> Option<Self> {
         let call = Span::current();
         let is_traced = are_on() && !call.is_none();
@@ -26,7 +26,7 @@ impl CallSpans {
         })
     }
 
-    /// Begins the log's part: the shard has decided, and most replicas have to write it.
+    /// Opens the span for replication: the shard has decided, and a majority of replicas must write the change.
     pub(super) fn begin_log(&mut self) {
         self.log = Some(info_span!(target: TRACE_TARGET, parent: &self.shard, "log"));
     }

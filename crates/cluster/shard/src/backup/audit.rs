@@ -1,4 +1,5 @@
-//! Checks that the shards of a backup fit together: their messages and their slots.
+//! Checks that the shards of a backup are consistent with each other: no message is lost or duplicated, and each slot
+//! has one owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +16,14 @@ use crate::{
 #[derive(Debug, Default)]
 struct AuditedShard {
     messages: MessageProgress,
-    /// The last message to each shard whose row a change deleted.
+    /// For each receiving shard, the sequence of the last acknowledged message. The deletion of its outbox row shows
+    /// the acknowledgement.
     acknowledged: BTreeMap<ShardId, u64>,
     slot_record: Option<Bytes>,
     has_rewound: bool,
-    /// True if it has lost messages, and has not told the others yet.
+    /// True if the shard has lost messages, and has not told the other shards yet.
     has_untold_loss: bool,
-    /// Its undelivered messages about a loss.
+    /// The shard's undelivered messages that report or acknowledge a loss, by receiver and sequence.
     loss_messages: BTreeSet<(ShardId, u64)>,
 }
 
@@ -33,7 +35,8 @@ impl AuditedShard {
     }
 }
 
-/// Sees the rows of a backup pass, and keeps only undelivered messages' numbers and a few counters for each shard.
+/// Checks a backup while its rows stream by. It keeps only the sequences of undelivered messages, and a few counters
+/// for each shard.
 #[derive(Debug, Default)]
 pub struct BackupAudit {
     shards: BTreeMap<ShardId, AuditedShard>,
@@ -46,7 +49,8 @@ pub struct AuditFindings {
     pub faults: Vec<String>,
     /// The number of messages that were not acknowledged at the cut.
     pub undelivered: u64,
-    /// Slots between two shards. Nobody serves their executions until the move goes on.
+    /// Slots that were being transferred between two shards. Their executions are unavailable until the transfer
+    /// continues.
     pub moving: Vec<Slots>,
     /// True if the shards were still telling each other of a loss, so that their messages cannot be compared.
     pub is_after_loss: bool,
@@ -94,7 +98,7 @@ impl BackupAudit {
         self.shards.get(&by).and_then(|by| by.messages.taken.get(&from)).copied().unwrap_or(0)
     }
 
-    /// Checks the rows of a backup with `shards` shards, whose cluster was founded with `founded`.
+    /// Checks the recorded rows of a backup with `shards` shards. `founded` is the cluster's initial number of shards.
     #[must_use]
     pub fn finish(&self, shards: u32, founded: u32) -> AuditFindings {
         let mut findings = AuditFindings::default();

@@ -8,9 +8,9 @@ use everspan_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Bytes kept for one copy. A slower copy must start over.
+/// Most bytes of log entries kept for one copy. A copy that falls further behind must start over.
 const BYTES_MAX: usize = 64 << 20;
-/// Most copies at a time.
+/// Most concurrent copies of one shard.
 const FEEDS_MAX: usize = 4;
 /// A copy that requests nothing for this long is abandoned.
 const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -79,7 +79,7 @@ impl Feeds {
         Ok(())
     }
 
-    /// Takes the entries after `after`. A client that passes the highest index is finished.
+    /// Returns the next entries after index `after`, and drops the earlier ones. `u64::MAX` ends the copy.
     pub(crate) fn take(
         &mut self,
         now: Duration,

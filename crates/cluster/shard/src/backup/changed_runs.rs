@@ -17,8 +17,8 @@ use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time, checksum}
 
 use crate::rows::{history, keys};
 
-/// A run that began this long before a restore point was there, even if its history was written again by a move of
-/// slots.
+/// A run that started at least this long before a restore point existed at that point, even if a slot transfer has
+/// written its history again since.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
 /// What happened to a run.
@@ -29,7 +29,7 @@ pub enum RunChange {
     Deleted,
 }
 
-/// A run that is no longer as it was.
+/// A run that was created, changed or deleted after a restore point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedRun {
     pub namespace: NamespaceId,
@@ -44,7 +44,7 @@ impl ChangedRun {
         Self { namespace, workflow_id, run_id, change }
     }
 
-    /// The kind of its execution, and the ID by which clients know that.
+    /// The kind of the run's execution, such as "workflow" or "schedule", and the ID that clients use for it.
     #[must_use]
     pub fn kind_and_id(&self) -> (&'static str, &str) {
         let id = self.workflow_id.as_str();
@@ -57,7 +57,7 @@ impl ChangedRun {
     }
 }
 
-/// The run of a head row's key.
+/// The run ID in `key`, if it is the key of a run's head row.
 fn run_of_head(key: &[u8]) -> Option<RunId> {
     keys::parse_run(key).filter(|run| key == keys::run_row(*run, &State::head_row()))
 }
@@ -66,18 +66,19 @@ fn head(run: RunId, raw: &[u8]) -> Result<RunHead> {
     State::head_of(&State::head_row(), raw).map_err(|e| Error::internal(format!("run {run}: {e}")))
 }
 
-/// Collects the runs in the entries after a restore point, shard by shard. Every change of a run writes its head row.
+/// Collects the runs that log entries changed after a restore point, shard by shard. Every change of a run writes its
+/// head row.
 #[derive(Debug)]
 pub struct LoggedRuns {
     restore_point: Time,
-    /// Of the current shard.
+    /// The changed runs of the shard that is being read.
     open: BTreeMap<RunId, ChangedRun>,
     done: BTreeMap<RunId, ChangedRun>,
     unnamed: BTreeSet<RunId>,
 }
 
 impl LoggedRuns {
-    /// No runs yet.
+    /// An empty collection of the changes after `restore_point`.
     #[must_use]
     pub fn new(restore_point: Time) -> Self {
         Self {
@@ -132,12 +133,12 @@ impl LoggedRuns {
         }
     }
 
-    /// Forgets the current shard.
+    /// Discards the runs collected from the current shard.
     pub fn abandon_shard(&mut self) {
         self.open.clear();
     }
 
-    /// The runs, and the number of deleted ones whose workflow IDs the entries do not tell.
+    /// Returns the changed runs, and the number of deleted runs whose workflow IDs are not in the entries.
     #[must_use]
     pub fn finish(self) -> (Vec<ChangedRun>, usize) {
         let unnamed = self.unnamed.iter().filter(|run| !self.done.contains_key(run)).count();
@@ -148,7 +149,8 @@ impl LoggedRuns {
 /// Compares the runs of a backup with those of the shards, by their head rows.
 #[derive(Debug, Default)]
 pub struct RunComparison {
-    /// The backup's runs that no shard has shown yet, with the checksums of their rows. A moving run is there twice.
+    /// The backup's runs that have not been found in a shard yet, with the checksums of their head rows. A run that was
+    /// moving between shards appears twice.
     unseen: BTreeMap<(RunId, ShardId), (u32, ChangedRun)>,
 }
 
@@ -170,7 +172,7 @@ impl RunComparison {
         Ok(self.unseen.len())
     }
 
-    /// The prefix of the rows for [`Self::compare`].
+    /// The key prefix of the rows to pass to [`Self::compare`].
     pub const ROWS: &'static [u8] = b"r";
 
     /// The new and the changed runs among a shard's rows.
@@ -208,11 +210,11 @@ impl RunComparison {
 #[derive(Debug)]
 pub struct RunScan {
     restore_point: Time,
-    /// Where the runs' rows go on.
+    /// The key at which the scan of runs continues. None after the last run.
     next_run: Option<Bytes>,
-    /// Open runs of the last page, whose histories decide.
+    /// Open runs of the last page. Their histories must be read to see whether they changed.
     undecided: BTreeMap<RunId, ChangedRun>,
-    /// The histories before this key are read.
+    /// The key at which the scan of histories continues.
     next_history: Bytes,
 }
 
@@ -235,7 +237,8 @@ impl RunScan {
         }
     }
 
-    /// Reads the wanted page, after which the rows go on at `next`. Returns the runs that it shows to have changed.
+    /// Processes the page of rows that was requested. `next` is the first key after it. Returns the changed runs that
+    /// it reveals.
     ///
     /// # Errors
     /// If a row is damaged.

@@ -16,7 +16,7 @@ use everspan_types::{Error, Result, ShardId};
 
 use crate::{rows::keys, shard::Shard};
 
-/// The number of the cut in a change, if it has one.
+/// The number of the backup cut that a batch writes, if any.
 #[must_use]
 pub fn cut_of(batch: &Batch) -> Option<u64> {
     let cut = batch.ops.iter().find(|(key, _)| key.as_ref() == keys::CUT);
@@ -31,7 +31,7 @@ pub struct MessageProgress {
     pub sent: u64,
     /// Undelivered messages: receiving shard and sequence.
     pub waiting: BTreeSet<(ShardId, u64)>,
-    /// Sequence of the last message applied from each shard.
+    /// For each sending shard, the sequence of the last message applied from it.
     pub taken: BTreeMap<ShardId, u64>,
 }
 
@@ -58,7 +58,7 @@ impl MessageProgress {
         Ok(Self { sent, waiting: waiting.collect(), taken: taken.collect() })
     }
 
-    /// The messages that a change sends.
+    /// The receiving shard and the sequence of each message that a batch sends.
     pub fn sent_in(batch: &Batch) -> impl Iterator<Item = (ShardId, u64)> {
         let sent =
             batch.ops.iter().filter(|(key, row)| key.first() == Some(&b'o') && row.is_some());
@@ -132,7 +132,7 @@ mod tests {
             }
         }
 
-        /// State of its messages at a cut.
+        /// The state of the shard's messages at the cut with this number.
         fn posted_at(&self, number: u64) -> MessageProgress {
             let at = self.log.iter().position(|b| cut_of(b).is_some_and(|n| n >= number)).unwrap();
             let mut then = Self::new(self.shard.id.0).shard;
@@ -165,7 +165,7 @@ mod tests {
     }
 
     proptest! {
-        /// At any cut, each sent message is either undelivered or taken, never both.
+        /// At any cut, no sent message is lost, and no message is applied without having been sent.
         #[test]
         fn cut_never_loses_or_duplicates_a_message(steps in steps()) {
             let mut nodes: BTreeMap<u32, CutNode> =

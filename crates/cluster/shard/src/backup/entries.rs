@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::shard::restore::is_local_row;
 
-/// The changes of consecutive entries.
+/// The merged changes of consecutive log entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergedRows {
     /// Index of the last entry.
     pub last: u64,
-    /// An encoded batch with the last value or the deletion of each row. It has no rows that a restore drops.
+    /// An encoded batch with the last value or the deletion of each row. Rows that a restore would drop are left out.
     pub rows: Bytes,
     /// True if the batch has no operations.
     pub is_empty: bool,
@@ -33,7 +33,7 @@ pub enum RangeError {
     /// The shard has no replica on the node.
     #[error("the node has no replica")]
     NoReplica,
-    /// An entry is no batch.
+    /// A log entry cannot be decoded as a batch.
     #[error("an entry of the log is damaged: {0}")]
     Damaged(String),
 }
@@ -52,7 +52,7 @@ impl MergedRows {
     /// Merges entries.
     ///
     /// # Errors
-    /// If one of them is no batch.
+    /// If an entry cannot be decoded as a batch.
     pub fn of(range: &EntryRange) -> Result<Self, RangeError> {
         let (mut seen, mut merged) = (HashSet::default(), Batch::default());
         for data in range.data.iter().rev() {

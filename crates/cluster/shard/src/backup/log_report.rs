@@ -7,15 +7,15 @@ use everspan_replication::{LogExtent, Votes};
 use everspan_types::{Error, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// Limit of a hold while all shards answer quickly.
+/// Lowest time limit of a commit pause, used while all shards answer quickly.
 const HOLD_MIN: Duration = Duration::from_millis(50);
-/// Limit of a hold, as a multiple of the time that the last one took.
+/// Time limit of a commit pause, as a multiple of the time that the last pause took.
 const HOLD_MARGIN: u32 = 4;
 
-/// Why there is no cut now. A later attempt may succeed.
+/// Why a backup cut cannot be taken now. A later attempt may succeed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum VoidCut {
-    /// Not all nodes speak the protocol.
+    /// Some nodes run a release without continuous backups.
     #[error("the cluster has nodes of an earlier release; upgrade all nodes")]
     OldNodes,
     /// No replica leads the shard with a majority.
@@ -24,7 +24,7 @@ pub enum VoidCut {
     /// The node with this number did not answer in time.
     #[error("node {0} did not respond in time")]
     Silent(u64),
-    /// The shard was not held from the start of the cut to its end.
+    /// The shard's commits were not paused from the start of the cut to its end.
     #[error("cannot pause commits on shard {0}: {1}")]
     Refused(ShardId, Error),
 }
@@ -37,14 +37,14 @@ impl VoidCut {
     }
 }
 
-/// The logs of all shards, each as of a moment after the report began.
+/// The log status of all shards, each read after the report was requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSurvey {
     /// In order from shard 1.
     pub shards: Vec<SurveyedShard>,
 }
 
-/// The log of a shard's leader.
+/// The log status of a shard's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SurveyedShard {
     pub shard: ShardId,
@@ -56,7 +56,7 @@ pub struct SurveyedShard {
     pub changed_at: u64,
     /// The leader has all entries after this index.
     pub first: u64,
-    /// Fingerprint of the entry from which the log keeps its entries; 0 if unknown.
+    /// Fingerprint of the entry from which the log is retained for the backup; 0 if unknown.
     pub kept_fingerprint: u64,
 }
 
@@ -68,12 +68,12 @@ impl SurveyedShard {
     }
 }
 
-/// One node's part of a report.
+/// One node's report on the logs of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLogs {
     /// The term of each of its replicas.
     pub(crate) terms: Vec<(ShardId, u64)>,
-    /// The shards that it leads, each with its voters, and the former ones while they change.
+    /// The shards that the node leads, each with its set of voters. During a membership change, the former set follows.
     pub(crate) led: Vec<(SurveyedShard, Vec<Vec<u64>>)>,
 }
 
@@ -134,11 +134,11 @@ impl LogSurvey {
     }
 }
 
-/// Chooses the limit of the next hold.
+/// Adapts the time limit of the next commit pause for a backup cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HoldPace {
     pub(crate) max: Duration,
-    /// True if the last cut was void. All shards must then answer once before any is held again.
+    /// True if the last cut failed. All shards must then answer a trial request before any is paused again.
     pub(crate) needs_rehearsal: bool,
 }
 
@@ -149,13 +149,13 @@ impl Default for HoldPace {
 }
 
 impl HoldPace {
-    /// Records a cut for which all shards were held after so long.
+    /// Records a successful cut. `took` is the time until all shards were paused.
     pub(crate) fn record_cut(&mut self, took: Duration, limit: Duration) {
         self.max = (took * HOLD_MARGIN).max(self.max / 4 * 3).clamp(HOLD_MIN, limit);
         self.needs_rehearsal = false;
     }
 
-    /// Records a void cut, whose hold took so long.
+    /// Records a failed cut. `took` is the time spent on pausing the shards.
     pub(crate) fn record_void(&mut self, took: Duration, limit: Duration) {
         self.max = (self.max.max(took) * 2).min(limit);
         self.needs_rehearsal = true;

@@ -12,7 +12,7 @@ use crate::{
     slots::SlotRecord,
 };
 
-/// Follows the rows of a backup as a restore writes them. It keeps only those that [`InTransit`] is made from.
+/// Scans the rows of a backup as a restore writes them, and keeps only those needed to build [`InTransit`].
 #[derive(Debug, Default)]
 pub struct TransitScan {
     /// Values are copies: a slice would keep its whole batch in memory.
@@ -20,13 +20,13 @@ pub struct TransitScan {
     inactive_copies: BTreeSet<(ShardId, RunId)>,
 }
 
-/// The run of a state row, and the row's key within it.
+/// Splits the key of a run's state row into the run ID and the key within the run.
 fn run_row(key: &[u8]) -> Option<(RunId, &[u8])> {
     let run = keys::parse_run(key).filter(|_| key.starts_with(b"r"))?;
     Some((run, key.get(1 + size_of::<RunId>()..)?))
 }
 
-/// The run of a buffered event's row.
+/// The run ID in `key`, if it is the key of a buffered event.
 fn buffered_for(key: &[u8]) -> Option<RunId> {
     run_row(key).filter(|(_, row)| State::is_buffered_row(row)).map(|(run, _)| run)
 }
@@ -36,7 +36,7 @@ fn decode_error(error: impl std::fmt::Display) -> Error {
 }
 
 impl TransitScan {
-    /// Takes the next encoded batch of a shard. Shard 0 is the meta group.
+    /// Records the next encoded batch of a shard. Shard 0 is the metadata Raft group.
     ///
     /// # Errors
     /// If the batch does not decode.
@@ -72,7 +72,7 @@ impl TransitScan {
         self.inactive_copies.retain(|(of, _)| of.0 != shard);
     }
 
-    /// What was in transit after the last batch.
+    /// Returns the events and messages that were in transit after the last batch.
     ///
     /// # Errors
     /// If a row does not decode.
@@ -111,7 +111,7 @@ impl TransitScan {
         Ok(InTransit { buffered, messages, inactive_copies, has_moving_runs })
     }
 
-    /// Sequence of the last message that a shard has taken from another.
+    /// Sequence of the last message from shard `from` that shard `by` has applied.
     fn last_taken(&self, by: ShardId, from: ShardId) -> Result<u64> {
         let Some(raw) = self.rows.get(&(by, keys::last_taken(from))) else { return Ok(0) };
         raw[..].try_into().map(u64::from_be_bytes).map_err(decode_error)

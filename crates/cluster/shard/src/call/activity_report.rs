@@ -1,4 +1,4 @@
-//! What the replies and heartbeats of activities have in common.
+//! A common view of workers' responses and heartbeats for activities.
 
 use everspan_execution::ActivityRef;
 use everspan_types::TaskToken;
@@ -17,7 +17,7 @@ pub(crate) struct ActivityReport<'a> {
 }
 
 impl<'a> ActivityReport<'a> {
-    /// None for other calls, and for a malformed token.
+    /// Extracts the report from a call. None if it is no activity response or heartbeat, or its token is malformed.
     pub(crate) fn of(call: &'a Call) -> Option<Self> {
         use ReportedAttempt::{Id, Token};
 

@@ -5,7 +5,7 @@
 
 const SEPARATOR: &str = " everspan-request:";
 
-/// The identity of a reset that takes effect once for this request ID.
+/// Builds the `identity` of a `ResetActivity` request that is deduplicated by `request_id`.
 #[must_use]
 pub fn identity(caller: &str, request_id: &str) -> String {
     format!("{caller}{SEPARATOR}{request_id}")

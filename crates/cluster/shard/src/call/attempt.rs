@@ -11,19 +11,19 @@ use uuid::Uuid;
 
 use crate::call::{Call, Request};
 
-/// One attempt of a call that changes something.
+/// One attempt to send a call that changes state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallAttempt {
     /// Identifies the client's call. It is the same in all of one node's attempts.
     pub call: Uuid,
-    /// Earlier attempts whose outcome is unknown.
+    /// Number of earlier attempts whose outcome is unknown.
     pub lost: u32,
     /// From the first attempt to the call's deadline. A duration, since clocks differ between nodes.
     pub timeout: Duration,
 }
 
 impl CallAttempt {
-    /// The next attempt of a request, after this one got an answer.
+    /// Returns the attempt that follows this one, which ended with `answer`.
     #[must_use]
     pub fn after<T>(self, request: &Request, answer: &Result<T>) -> Self {
         let may_have_run = match answer {
@@ -37,8 +37,8 @@ impl CallAttempt {
 }
 
 impl Request {
-    /// Gives a client's call an attempt ID, so that this node can retry it. `protocol` is the one that all nodes
-    /// speak.
+    /// Gives a client's call a request ID and an attempt ID, so that this node can retry it. `protocol` is the version
+    /// that all nodes support.
     pub fn identify(&mut self, now: Time, protocol: u8, fresh_id: impl FnOnce() -> Uuid) {
         let rpc = self.call.rpc();
         if rpc.effect != RpcEffect::Changes {

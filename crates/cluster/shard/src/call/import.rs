@@ -15,35 +15,35 @@ use crate::run_key::RunKey;
 /// A step of an import. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ImportStep {
-    /// Changes nothing.
+    /// Reports the import's progress, and changes nothing.
     Describe,
     /// Adds the next events. The first ones create the run.
     Events {
         first_event_id: i64,
         /// An encoded `History`.
         history: Bytes,
-        /// True if the run is closed on the other server. It then does not become the latest run of its workflow ID
-        /// if there is one. Also true for files, whose last step decides that.
+        /// True if the run is closed on the source server. It then does not replace an existing latest run of its
+        /// workflow ID. Also true for imports from files, whose last step decides which run is the latest.
         is_closed: bool,
     },
-    /// The history is complete.
+    /// Ends the history of a run that will continue on this server.
     Complete {
         /// The other server's last `DescribeWorkflowExecutionResponse`.
         description: Bytes,
         /// The open run that has this one as its child, if any.
         parent_run_id: Option<RunId>,
     },
-    /// The history is complete. The run is closed, or only a copy.
+    /// Ends the history of a run that will not run here: it is closed, or a read-only import.
     Keep,
     Begin,
-    /// Stops a run that has begun and not gone on.
+    /// Stops an imported run that has begun but made no progress yet.
     Return,
-    /// Deletes a run that has not begun, or a closed one from a file.
+    /// Deletes an imported run that has not begun, or a closed run that came from a file.
     Discard,
     /// Reads a standalone execution, also from a frozen shard. The answer is [`StandaloneRows`]. Since
     /// [`everspan_types::wire::STANDALONE_IMPORTS`].
     ExportStandalone,
-    /// Creates a standalone execution, unless the run exists. Since the same protocol.
+    /// Creates a standalone execution, unless the run exists. Since the same protocol as `ExportStandalone`.
     Standalone(StandaloneRows),
     /// Like `Keep`, but the run does not become the latest of its workflow ID, even if there is none. Since
     /// [`everspan_types::wire::COMPLETED_RETENTION`].
@@ -53,7 +53,7 @@ pub enum ImportStep {
 /// All that a shard stores of a standalone execution.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandaloneRows {
-    /// Keys within the run, and values.
+    /// The rows of the run's state, as pairs of key within the run and value.
     pub rows: Vec<(Bytes, Bytes)>,
     /// An encoded `History`.
     pub history: Bytes,
@@ -62,7 +62,7 @@ pub struct StandaloneRows {
 }
 
 impl ImportStep {
-    /// True if it has the first events.
+    /// True if the step creates its run: it has the first events, or a whole standalone execution.
     #[must_use]
     pub fn creates_run(&self) -> bool {
         matches!(self, Self::Events { first_event_id: 1, .. } | Self::Standalone(_))
@@ -106,7 +106,7 @@ pub(crate) fn key_of(run: &ImportedRun) -> RunKey<'_> {
     RunKey { namespace: run.namespace, workflow_id: &run.workflow_id, run_id: run.run_id }
 }
 
-/// The error if a run cannot be imported because another one has its ID.
+/// The error for an import whose run ID belongs to another run already.
 pub(crate) fn run_id_taken(run: RunId) -> Error {
     Error::AlreadyExists(format!(
         "the run ID {run} is already in use on this server, by another namespace or workflow ID"
@@ -118,7 +118,7 @@ pub(crate) fn run_id_taken(run: RunId) -> Error {
 pub struct ImportProgress {
     /// False if there is no such run.
     pub exists: bool,
-    /// None for a run that did not come from another server, and for a closed one that did.
+    /// The stage of the import. None if the run was not imported, or was imported as a closed run.
     pub stage: Option<ImportStage>,
     /// ID of the next event; 1 without a run.
     pub next_event_id: i64,
@@ -130,7 +130,7 @@ pub struct ImportProgress {
 }
 
 impl ImportProgress {
-    /// The answer if there is no such run.
+    /// The progress to report if the run does not exist.
     pub(crate) fn not_found() -> Self {
         Self { next_event_id: 1, ..Self::default() }
     }

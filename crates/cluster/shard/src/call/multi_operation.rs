@@ -12,7 +12,7 @@ use everspan_types::{Error, Result};
 
 use crate::call::{Reply, start::terminates};
 
-/// A call with its start done.
+/// An update-with-start call whose start is done, with the response to that start.
 #[derive(Debug)]
 pub(crate) struct MultiOperation {
     pub(crate) request: Box<ExecuteMultiOperationRequest>,
@@ -63,7 +63,7 @@ pub(crate) fn update_id(r: &ExecuteMultiOperationRequest) -> &str {
         .map_or("", |m| m.update_id.as_str())
 }
 
-/// True if a run recognizes the call when it is repeated.
+/// True if a run can deduplicate a retry of the call: it has a request ID and an update ID, and terminates no run.
 pub(crate) fn is_idempotent(r: &ExecuteMultiOperationRequest) -> bool {
     let is_known =
         |start: &StartWorkflowExecutionRequest| !start.request_id.is_empty() && !terminates(start);

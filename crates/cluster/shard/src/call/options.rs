@@ -7,13 +7,15 @@ use everspan_types::{NamespaceId, Time, reset_guard, retry_now::RetryScope};
 
 use crate::call::{Call, Request, activity_reset, signal_guard};
 
-/// What a call asks for beyond its message. Give a new field the next tag.
+/// Options of a call that its API message has no fields for. Give a new field the next tag.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct CallOptions {
-    /// A reset is refused unless this run is the latest. Empty expects that the latest run is deleted.
+    /// A reset is refused unless the run with this ID is the latest. An empty string requires that the latest run is
+    /// deleted.
     #[prost(string, optional, tag = "1")]
     pub if_latest_run: Option<String>,
-    /// A signal is refused unless the run belongs to the chain with this first run; empty for any.
+    /// A signal is refused unless the run belongs to the chain that began with this run ID. An empty string allows any
+    /// chain.
     #[prost(string, tag = "2")]
     pub if_first_run: String,
     /// Deduplicates a call whose message has no request ID.
@@ -36,7 +38,7 @@ pub enum ImmediateRetry {
 }
 
 impl CallOptions {
-    /// `None` for the usual call, which has no options.
+    /// Extracts the options from a call's message. `None` if it has none, as is usual.
     pub(crate) fn parse(call: &Call) -> Option<Box<Self>> {
         let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         Some(Box::new(match call {

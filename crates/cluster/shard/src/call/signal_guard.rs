@@ -8,7 +8,8 @@ use everspan_proto::workflowservice::SignalWorkflowExecutionRequest;
 
 const PREFIX: &str = "everspan-if-first-run:";
 
-/// An empty request with the condition. An empty `first_run_id` allows any chain.
+/// An otherwise empty signal request that applies only to the chain that began with `first_run_id`. An empty ID allows
+/// any chain.
 #[must_use]
 pub fn request(first_run_id: &str) -> SignalWorkflowExecutionRequest {
     SignalWorkflowExecutionRequest {
@@ -17,7 +18,7 @@ pub fn request(first_run_id: &str) -> SignalWorkflowExecutionRequest {
     }
 }
 
-/// The first run that a request expects; empty for any.
+/// The first run ID that a signal request requires. Empty if any chain is allowed.
 pub(crate) fn first_run_id(request: &SignalWorkflowExecutionRequest) -> &str {
     request.control.strip_prefix(PREFIX).unwrap_or("")
 }

@@ -22,7 +22,7 @@ pub(crate) enum IdReuse {
     Never,
 }
 
-/// The fields that starts of all kinds have in common.
+/// The fields that the start requests of standalone activities and Nexus operations have in common.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StandaloneStart<'a> {
     pub(crate) kind: StandaloneKind,

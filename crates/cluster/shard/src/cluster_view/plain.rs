@@ -17,7 +17,8 @@ use crate::{
 
 type ByNamespace<T> = Box<dyn Fn(NamespaceId) -> T + Send + Sync>;
 
-/// A primary cluster without rules and subscriptions. Each field answers the method of its name.
+/// A [`ClusterView`] of a primary cluster without workflow rules and subscriptions. Each field supplies the result of
+/// the method with the same name.
 pub struct PlainView {
     pub protocol: Box<dyn Fn() -> u8 + Send + Sync>,
     pub retention: ByNamespace<Option<Retention>>,
@@ -45,7 +46,7 @@ impl PlainView {
 }
 
 impl Default for PlainView {
-    /// Speaks the newest protocol, and keeps closed runs forever.
+    /// Uses the newest protocol, and keeps closed runs forever.
     fn default() -> Self {
         Self {
             protocol: Box::new(|| PROTOCOL),

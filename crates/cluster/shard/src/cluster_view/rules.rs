@@ -51,7 +51,7 @@ impl dyn ClusterView {
         self.rules(namespace, now).into_iter().find(is_it)
     }
 
-    /// The pause by the first rule that matches an activity.
+    /// The pause to apply to an activity, from the first workflow rule that matches it. None if no rule matches.
     pub(crate) fn pause_by_rule(
         &self,
         state: &State,

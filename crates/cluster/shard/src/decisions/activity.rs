@@ -33,7 +33,8 @@ impl Run {
         Ok(reply)
     }
 
-    /// Hands the first attempt of a new activity to the caller of its start, unless something would delay it.
+    /// Starts the first attempt of a new standalone activity, and returns its task for the start's response. None if a
+    /// delay, a limit or a rule holds it back.
     pub(crate) fn start_eagerly(
         &mut self,
         shard: &mut Shard,
@@ -57,7 +58,7 @@ impl Run {
         self.activity_task(event, self.state.the_activity()?.clone()).ok()
     }
 
-    /// The first attempt, while the caller of this request has it.
+    /// The eagerly started first attempt, if this same request started it and it is still running.
     fn eager_task(
         &self,
         shard: &Shard,
@@ -158,7 +159,7 @@ impl Run {
         ))))
     }
 
-    /// The event that scheduled the activity, if `is_requested`.
+    /// The attributes of the event that scheduled the activity. None unless `is_requested`.
     fn scheduled_attributes(
         &self,
         shard: &Shard,

@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl Run {
-    /// The token for a reader at `position`; empty if that is. `batch` is about to be written.
+    /// Builds the token for a reader at `position`. An empty position gives an empty token. `batch` has changes that
+    /// are not yet written.
     pub(crate) fn bookmark(&self, shard: &Shard, batch: &Batch, position: Bytes) -> Result<Bytes> {
         if position.is_empty() || shard.store.view.protocol() < BOOKMARKS {
             return Ok(position);
@@ -19,7 +20,7 @@ impl Run {
         Ok(Bookmark { position, seen: Some(self.seen_run(shard, batch)?) }.to_bytes())
     }
 
-    /// What a reader sees now.
+    /// A fingerprint of the run's current state, to store in a reader's bookmark.
     pub(crate) fn seen_run(&self, shard: &Shard, batch: &Batch) -> Result<SeenRun> {
         let state = &self.state;
         let last_event_id = state.info.next_event_id - 1;
@@ -39,7 +40,7 @@ impl Run {
         })
     }
 
-    /// True if the history begins with the events that it had when a reader saw it.
+    /// True if the history still contains the last event that a reader saw. A restore may have replaced it.
     pub(crate) fn continues(&self, shard: &Shard, seen: SeenRun) -> Result<bool> {
         let id = seen.last_event_id;
         Ok((1..self.state.info.next_event_id).contains(&id)

@@ -42,7 +42,7 @@ impl Run {
         self.change_with_first_event(shard, now, out, started, decide)
     }
 
-    /// Like [`Run::change`], with the run's first event at hand.
+    /// Like [`Run::change`], for a caller that has already read the run's first event.
     pub(crate) fn change_with_first_event<T>(
         &mut self,
         shard: &mut Shard,
@@ -152,7 +152,8 @@ impl Run {
         }
     }
 
-    /// Gives the run the record of its failure, if these events have one. Call it before the rows are written.
+    /// If `events` end the run with a failure, stores its summary in the run's search attributes and returns it. Call
+    /// it before the rows are written.
     pub(crate) fn record_failure(
         &mut self,
         shard: &Shard,
@@ -236,10 +237,10 @@ impl Run {
         }
     }
 
-    /// Keeps one wake-up row for the run. While the run has tasks, the row stays if a deadline moves back: the
-    /// wake-up finds nothing due and sets the next one. That is cheaper than a row for each deadline that never fires,
-    /// and the checks of activities' workers rely on it. Without tasks the row moves, since the run may rest for long.
-    /// A closed run wakes up to be deleted, or to retry a callback.
+    /// Updates the run's one wake-up row. While the run has tasks, the row stays when a deadline is postponed: the
+    /// early wake-up finds nothing due and sets the next one. That is cheaper than a row for each deadline that never
+    /// fires, and the checks of activities' workers rely on it. Without tasks the row moves, since the run may be idle
+    /// for long. A closed run wakes up to be deleted, or to retry a callback.
     pub(crate) fn record_wake(
         &mut self,
         shard: &mut Shard,

@@ -10,7 +10,7 @@ use crate::{outcome::Outcome, run::Run, shard::Shard};
 const PAGE: usize = 32;
 
 impl Run {
-    /// Terminates the run, unless it has begun or has left the gate.
+    /// Terminates the run in favor of `successor`, unless a worker has started it or it has left the gate.
     pub(crate) fn replace_with(
         &mut self,
         shard: &mut Shard,

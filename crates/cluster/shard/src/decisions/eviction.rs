@@ -48,13 +48,14 @@ use crate::{
 
 const SCHEDULED_EVENT_ID: i64 = EVICTION_EVENT_ID - 1;
 
-/// The task in the token of an eviction. A token from before the last rewind has another.
+/// The task reference in the token of an eviction task. It differs for each rewind, so older tokens do not match.
 fn eviction_ref(rewind: Rewind) -> TaskRef {
     TaskRef::Workflow { scheduled_event_id: SCHEDULED_EVENT_ID, stamp: checksum(&rewind.until) }
 }
 
 impl Run {
-    /// The shard's last rewind, or the restore of this run's namespace. That may have kept the run's ID.
+    /// The later of the shard's last rewind and this run's restore from a backup into a namespace. Such a restore may
+    /// have kept the run ID.
     pub(crate) fn last_rewind(&self, shard: &Shard) -> Option<Rewind> {
         let restore = self.state.import.as_ref().and_then(|import| match import.stage {
             ImportStage::Begun { at, .. }
@@ -99,7 +100,7 @@ impl Run {
         Ok(Some(StartedTask::Workflow(Box::new(self.eviction_task(now, rewind, cache).into()))))
     }
 
-    /// True for a workflow task or a query that waits for such a worker.
+    /// True if `task` is a waiting workflow task or query that this worker could take and answer from its cache.
     fn would_use_cache(&self, taking: &TaskCx<'_>, task: &TaskRef) -> bool {
         match task {
             TaskRef::Workflow { stamp, .. } => {
@@ -128,7 +129,7 @@ impl Run {
     /// Handles a worker's response to an eviction task. None for other calls.
     ///
     /// # Errors
-    /// `NOT_FOUND` for a completion, since only an error makes that worker drop the run.
+    /// `NOT_FOUND` for a completion, since only an error makes a worker that completed the task drop the run.
     pub(crate) fn confirm_eviction(
         &mut self,
         cx: &mut CallCx<'_>,
@@ -161,14 +162,14 @@ impl Run {
         }
     }
 
-    /// Offers the tasks that waited for a worker's response.
+    /// Offers the tasks that were held back until a worker confirmed an eviction.
     pub(crate) fn release_held_tasks(&mut self, shard: &Shard, out: &mut Outcome) {
         if self.evictions.as_mut().is_some_and(|evictions| evictions.release()) {
             self.repeat_offers(shard, out);
         }
     }
 
-    /// Offers the tasks that have waited too long for a worker's response.
+    /// Offers the held-back tasks if a worker has not confirmed an eviction in time.
     pub(crate) fn expire_evictions(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         if self.evictions.as_mut().is_some_and(|evictions| evictions.expire(now)) {
             self.repeat_offers(shard, out);
@@ -220,7 +221,8 @@ impl Run {
         }
     }
 
-    /// It begins like a full history, so that no SDK fetches the real one.
+    /// The history of an eviction task, which has a gap in its event IDs. It begins like a full history, so that no SDK
+    /// fetches the real one.
     fn history_with_gap(&self, now: Time) -> History {
         let info = &self.state.info;
         let event = |event_id, kind: EventType, attributes| HistoryEvent {

@@ -91,7 +91,7 @@ impl Run {
         self.page(shard, token, limit, r.wait_new_event).map(Some)
     }
 
-    /// Refuses a reader whose earlier pages are of a history that the run no longer has.
+    /// Refuses a page token if the reader's earlier pages had events that the run has lost, as after a restore.
     fn check_same_history(&self, shard: &Shard, raw: &[u8], token: &Token) -> Result<()> {
         let seen = Bookmark::from_bytes(raw).seen;
         let continues = seen.map_or(Ok(true), |seen| self.continues(shard, seen))?;
@@ -166,7 +166,7 @@ impl Run {
         )))
     }
 
-    /// Answers readers whose events arrived.
+    /// Answers the history long polls for which this transition has new events.
     pub(crate) fn notify(&mut self, shard: &Shard, t: &Transition, out: &mut Outcome) {
         if self.waiters.is_empty() || t.events.is_empty() {
             return;
@@ -198,8 +198,8 @@ impl Run {
         }
     }
 
-    /// Answers readers whose wait is over with no events, and with a token to continue if they
-    /// asked for one.
+    /// Answers the history long polls that have timed out. The reply has no events, and a page token if the reader
+    /// asked to continue.
     pub(crate) fn expire_waiters(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         let (due, rest) = std::mem::take(&mut self.waiters)
             .into_iter()

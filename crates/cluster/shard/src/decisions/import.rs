@@ -103,7 +103,8 @@ impl Run {
         out
     }
 
-    /// Keeps files away from a run that moves here: the other server may have ended it already.
+    /// Refuses changes by a file import to a run that is being migrated here. The source server may have ended that run
+    /// already.
     fn check_source(&self, call: &ImportCall) -> Result<()> {
         let is_change_by_file = call.run.source.is_empty() && call.step != ImportStep::Describe;
         match self.state.import.as_ref().filter(|i| is_change_by_file && !i.source.is_empty()) {
@@ -189,7 +190,7 @@ impl Run {
         Ok(())
     }
 
-    /// True if this step makes a run from a file the latest of its workflow ID, in permit of `current`. That happens
+    /// True if this step makes a run from a file replace `current` as the latest run of its workflow ID. That happens
     /// only once its history is complete, so a failed import changes nothing. Files may come in any order.
     ///
     /// # Errors
@@ -215,7 +216,7 @@ impl Run {
         }
     }
 
-    /// Lets the run begin.
+    /// Activates a completely imported run, so that it continues on this server.
     fn begin_import(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) -> Result<()> {
         // No later change has the run claim permits under the active limits.
         if !self.state.mode().rules().advances
@@ -240,8 +241,8 @@ impl Run {
         Ok(())
     }
 
-    /// Begins the run if it waits for its relatives: one of them has begun, and sent it a message. Returns false if the
-    /// run cannot take messages.
+    /// Activates an imported run that is ready, because a related run has begun and sent it a message. Returns false if
+    /// the run cannot take messages.
     pub(crate) fn begin_for_message(
         &mut self,
         shard: &mut Shard,
@@ -295,11 +296,11 @@ impl Run {
         self.write_list_record(shard, &mut out.batch);
     }
 
-    /// Checks that a call may use this run in its mode.
+    /// Checks that a call is allowed on a run that is still being imported, or is a read-only import.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the run is on its way here: clients wait and try again. `FAILED_PRECONDITION` for a change of a
-    /// copy.
+    /// `UNAVAILABLE` while the run is being migrated here, so that clients retry. `FAILED_PRECONDITION` for a change of
+    /// a read-only import.
     pub(crate) fn check_begun(&self, call: &Call) -> Result<()> {
         let rules = self.state.mode().rules();
         let Some(import) = self.state.import.as_ref().filter(|_| !rules.advances) else {

@@ -9,7 +9,8 @@ use everspan_types::Result;
 use crate::{outcome::Outcome, rows::wake::is_wake, run::Run, shard::Shard, slots::Ownership};
 
 impl Run {
-    /// Checks a change that is in the state, but not recorded yet. After an error, the run is as it is stored.
+    /// Checks the invariants of a change that is applied in memory, but not yet turned into rows. After an error, the
+    /// run is reset to its stored state, or else the leader ends its term.
     pub(crate) fn check_change(
         &mut self,
         shard: &mut Shard,

@@ -1,4 +1,4 @@
-//! Creates the run of a workflow, whoever starts it.
+//! Creates a workflow run, for a client, a parent or a schedule.
 
 use everspan_execution::{
     self as execution, Start,
@@ -30,7 +30,7 @@ pub(crate) fn begin_run(
     begin_run_for(shard, now, start, None, out)
 }
 
-/// Starts a run for a schedule.
+/// Starts a run. `schedule` is the schedule that starts it, if any.
 pub(crate) fn begin_run_for(
     shard: &mut Shard,
     now: Time,

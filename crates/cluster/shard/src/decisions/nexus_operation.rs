@@ -77,7 +77,7 @@ impl Run {
         Ok(Reply::DescribeNexusOperationExecution(Box::new(described)))
     }
 
-    /// The reply to a client that waits for a stage; none while it is not reached.
+    /// The reply to a client that waits for a Nexus operation to start or close. None until it has.
     pub(crate) fn stage_of_operation(
         &self,
         shard: &Shard,

@@ -41,7 +41,7 @@ fn millis(time: Duration) -> String {
 }
 
 impl Run {
-    /// Starts the next request of an operation on a worker.
+    /// Hands an operation's next Nexus request, or a callback, to a worker.
     pub(crate) fn start_nexus_task(
         &mut self,
         taking: TaskCx<'_>,

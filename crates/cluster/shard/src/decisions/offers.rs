@@ -5,12 +5,13 @@ use foldhash::{HashMap, HashSet};
 
 use crate::outcome::{Effect, Outcome};
 
-/// The offers of one change, before they are sent.
+/// The task offers of one change, before they are sent to brokers.
 #[derive(Debug, Default)]
 pub(crate) struct Offers {
     /// In order; none for a withdrawn offer.
     made: Vec<Option<Offer>>,
-    /// The index in `made` of each of the first `indexed` offers there. Most changes withdraw none, and need no index.
+    /// Maps each of the first `indexed` offers to its index in `made`. It is built lazily, since most changes withdraw
+    /// no offer.
     positions: HashMap<(QueueKey, TaskRef), usize>,
     indexed: usize,
     /// True if an earlier change of the same outcome made offers.
@@ -20,7 +21,7 @@ pub(crate) struct Offers {
 }
 
 impl Offers {
-    /// The offers of a change whose effects follow these.
+    /// An empty collection for a change. `effects` are those of earlier changes in the same outcome.
     pub(crate) fn after(effects: &[Effect]) -> Self {
         let has_earlier = effects.iter().any(|effect| matches!(effect, Effect::Offer(_)));
         Self { has_earlier, ..Self::default() }
@@ -31,7 +32,7 @@ impl Offers {
         self.made.push(Some(offer));
     }
 
-    /// Withdraws an offer, if it has not left yet. Brokers that already have it find out when they try to start the
+    /// Withdraws an offer that has not been sent yet. A broker that already has it finds out when it tries to start the
     /// task.
     pub(crate) fn withdraw(&mut self, offer: impl FnOnce() -> Offer) {
         if self.made.is_empty() && !self.has_earlier {

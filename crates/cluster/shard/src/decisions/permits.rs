@@ -23,12 +23,13 @@ use crate::{
     shard::Shard,
 };
 
-/// How long after a workflow's request for a permit its queries wait. A free permit comes sooner.
+/// How long queries wait after their workflow has requested a permit. A permit that is free is granted sooner than
+/// this.
 const QUERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Events read at a time in search of a workflow's first task.
 const EVENTS_AT_ONCE: usize = 32;
 
-/// The error while a node's copy of the meta group's state is too old to decide about permits.
+/// The error while this node's copy of the concurrency limits is too old to decide about permits.
 pub(crate) fn limits_unknown() -> Error {
     Error::unavailable("this node has not received the namespace's concurrency limits yet")
 }
@@ -40,7 +41,7 @@ impl Run {
     }
 
     /// Refuses to start a task that lacks a permit, because the limit is newer than the task. The task then leaves the
-    /// backlog, and requests the permit. A task on standby asks for the permits that it has yielded.
+    /// backlog, and requests the permit. A task on standby requests the permits that it yielded again.
     pub(crate) fn require_permits(
         &mut self,
         taking: &mut TaskCx<'_>,
@@ -69,7 +70,7 @@ impl Run {
         }
     }
 
-    /// Answers one worker whose wait for the permits of its task is over, if there is one.
+    /// Answers one poll that waited for its task's permits, if they were granted or the wait has timed out.
     pub fn continue_held_start(&mut self, shard: &mut Shard, now: Time) -> Option<Outcome> {
         let is_confirming = |task: &TaskRef| self.state.confirmation_deadline(task).is_some();
         let at = self.held_starts.iter().position(|s| s.until <= now || !is_confirming(&s.task))?;
@@ -85,7 +86,8 @@ impl Run {
         Some(self.start_task(shard, now, start.call, &start.task, &start.poller))
     }
 
-    /// Lets a worker's report end an attempt that holds permits in a closed run. The report is refused afterwards.
+    /// Releases the permits of an activity attempt whose worker responds after the run has closed. A heartbeat extends
+    /// them instead. The call itself is refused afterwards.
     pub(crate) fn record_late_report(&mut self, cx: &mut CallCx<'_>, call: &Call) -> Result<()> {
         if self.state.permits.is_empty() || self.state.is_running() {
             return Ok(());
@@ -269,7 +271,7 @@ impl Run {
         Ok(out)
     }
 
-    /// Has a child find the ancestors that may lend it a permit.
+    /// Makes a child workflow find its ancestors, which may lend it a permit.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         for request in shard.gates.lineage_requests(&shard.store, &self.state) {
             shard.mail.post(&shard.store, &request, out);
@@ -292,7 +294,8 @@ impl Run {
         Ok(out)
     }
 
-    /// Reads the keys of an imported workflow from its history, if a limit may count it.
+    /// Reads from the history the keys by which concurrency limits count an imported workflow. Reads nothing if the run
+    /// is closed or no limits are known.
     pub(crate) fn fixed_keys(&self, shard: &Shard) -> Result<FixedKeys> {
         let (mut keys, end) = (FixedKeys::default(), self.state.info.next_event_id);
         let limits = shard.gates.limits(self.state.info.namespace);
@@ -347,7 +350,7 @@ impl Run {
         Ok(out)
     }
 
-    /// When the open queries are refused, if the workflow still waits for a permit then.
+    /// When the open queries will be refused, if the workflow is still waiting for a permit then.
     pub(crate) fn queries_refused_at(&self) -> Option<Time> {
         if self.queries.open.is_empty() {
             return None;

@@ -74,7 +74,8 @@ impl Run {
         Ok(None)
     }
 
-    /// True if the workflow has seen all events that it will see without new ones. A query can go alone then.
+    /// True if the workflow has processed all its events, and no workflow task is pending. A query can then go to a
+    /// worker as a task of its own.
     pub(super) fn is_quiet(&self) -> bool {
         let info = &self.state.info;
         info.previous_started_event_id > 0
@@ -88,7 +89,8 @@ impl Run {
         }
     }
 
-    /// Ends the wait of queries for a workflow task, if none is to come.
+    /// Dispatches the queries that wait for a workflow task, if no such task will come. They fail if the run closed
+    /// before its first task.
     pub(crate) fn release_queries(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         if self.queries.open.is_empty() || (self.state.is_running() && !self.is_quiet()) {
             return;
@@ -103,7 +105,7 @@ impl Run {
         }
     }
 
-    /// Offers a query alone. It goes to the sticky queue if there is one and its worker's version
+    /// Offers a query as a task of its own. It goes to the sticky queue if there is one and its worker's version
     /// handles the run.
     pub(super) fn offer_query(
         &mut self,
@@ -273,7 +275,7 @@ impl Run {
         Ok(StartedTask::Workflow(Box::new(response.into())))
     }
 
-    /// Handles a worker's response to a query that was sent alone.
+    /// Handles a worker's response to a query that was sent as a task of its own.
     pub(crate) fn answer_query(
         &mut self,
         cx: CallCx<'_>,
@@ -319,7 +321,7 @@ fn closed_before_first_task() -> Error {
     Error::WorkflowNotReady("Workflow execution closed before WorkflowTaskStarted event".into())
 }
 
-/// A query has no event, so its reply links to the run.
+/// The link in a query's reply. It points to the run, since a query has no event.
 fn workflow_link(info: &Info) -> Link {
     let workflow = link::Workflow {
         namespace: info.namespace_name.clone(),
@@ -353,7 +355,7 @@ pub(super) fn query_key(id: u64) -> String {
     Uuid::from_u64_pair((id & !0xf000) | 0x4000, (id & (u64::MAX >> 2)) | (1 << 63)).to_string()
 }
 
-/// The query ID in such a key.
+/// Recovers the query ID from the result of [`query_key`].
 pub(super) fn query_of(key: &str) -> Option<u64> {
     let (high, low) = key.parse::<Uuid>().ok()?.as_u64_pair();
     // Each half has the bits that the other lost to the version or variant.

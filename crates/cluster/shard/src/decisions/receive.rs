@@ -84,7 +84,8 @@ fn begin_child(
     Ok(run)
 }
 
-/// Handles a message for which there is no run.
+/// Handles a message whose target run does not exist or cannot take it. Posts a negative answer, or redirects it to the
+/// latest run.
 pub fn receive_without_run(shard: &mut Shard, message: &Message) -> Outcome {
     let mut out = Outcome::default();
     if shard.gates.is_for_orphan(&shard.store, message) {

@@ -12,12 +12,12 @@ use crate::{
 };
 
 impl Run {
-    /// True if the run has taken this signal, cancel request, pause or unpause.
+    /// True if the run has already applied this signal, cancel request, pause or unpause.
     pub(crate) fn has_taken(&self, call: &Call) -> bool {
         matches!(key_of(call), Some(RequestKey::Change(key)) if self.state.has_request_key(&key))
     }
 
-    /// The run that took a request: this one, which is the latest, or an earlier one.
+    /// Finds the run that applied a request: this one, which must be the latest, or an earlier one.
     pub(crate) fn find_request(&self, shard: &Shard, key: &RequestKey) -> Result<Option<RunId>> {
         shard.store.find_request(self.key(), self.state.info.first_run_id, key)
     }

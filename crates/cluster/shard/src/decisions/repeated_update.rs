@@ -27,7 +27,7 @@ use crate::{
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(10 * 60);
 
 impl Run {
-    /// The earlier run of the chain that accepted this same update, unless this run knows its ID.
+    /// Finds the earlier run of the chain that accepted this same update. None if this run knows the update ID.
     pub(crate) fn find_acceptor(
         &self,
         shard: &Shard,
@@ -65,7 +65,7 @@ impl Run {
     }
 }
 
-/// The run that this one followed, unless that was before `since`.
+/// The ID of this run's predecessor. None if this run began before `since`.
 fn run_before(info: &Info, since: Time) -> Option<RunId> {
     let began = info.original_start_time.unwrap_or(info.start_time);
     Uuid::parse_str(&info.continued_run_id).ok().filter(|_| began >= since).map(RunId)

@@ -32,8 +32,8 @@ const SKEW_MAX: Duration = Duration::from_secs(120);
 /// Most runs of a workflow ID that are searched.
 const RUNS_MAX: usize = 64;
 
-/// The run that handled an earlier attempt of a request. The first one was sent at `since`. None if no attempt
-/// took effect here.
+/// Finds the run that handled an earlier attempt of a request. The first attempt was sent at `since`. None if no
+/// attempt took effect here.
 ///
 /// # Errors
 /// `UNAVAILABLE` if the shard cannot determine that.
@@ -66,7 +66,7 @@ pub(crate) fn find_handler(
     check_no_deletion(store, now, request, since).map(|()| None)
 }
 
-/// The runs that an earlier attempt may have reached, latest first. False if there are more.
+/// The runs that an earlier attempt may have reached, latest first, and whether that list is complete.
 fn recent_runs(store: &ShardStore, request: &Request, since: Time) -> Result<(Vec<RunId>, bool)> {
     if let Some(run) = named_run(&request.call)? {
         return Ok((vec![run], true));
@@ -93,8 +93,8 @@ fn recent_runs(store: &ShardStore, request: &Request, since: Time) -> Result<(Ve
     }
 }
 
-/// Checks that no run of the request's slot was deleted since its first attempt. The row stays with this shard
-/// when the slot moves, and a node repeats a call here first.
+/// Checks that no run in the request's slot was deleted since its first attempt. The record of deletions stays on this
+/// shard when the slot moves, and a node retries a call here first.
 pub(crate) fn check_no_deletion(
     store: &ShardStore,
     now: Time,
@@ -166,7 +166,7 @@ impl Run {
         }
     }
 
-    /// True if this call began the run, and did not only find it open.
+    /// True if this call created the run, as opposed to finding it open.
     fn is_created_by(&self, call: &Call) -> bool {
         let id = match call {
             Call::ExecuteMultiOperation(r) => {
@@ -202,7 +202,7 @@ impl Run {
         out
     }
 
-    /// Answers a call that the run [has handled](Run::has_handled), as it did the first time.
+    /// Answers a retry of a call that the run [has handled](Run::has_handled), with the same reply as the first time.
     pub(crate) fn answer_again(
         &mut self,
         shard: &mut Shard,

@@ -249,7 +249,8 @@ fn history_after(
     Err(Error::FailedPrecondition(format!("more than {CHAIN_MAX} runs followed the run to reset")))
 }
 
-/// A run is the latest again once its successor is deleted, so it can be reset twice in one millisecond.
+/// Derives the ID of the run that a reset starts. It also depends on the base's previous reset, because a run whose
+/// successor is deleted can be reset twice in one millisecond.
 fn new_run_id(now: Time, latest: RunId, base: &Info) -> RunId {
     let previous = base.reset_to.as_ref().map_or(RunId::FIRST, |to| to.run_id);
     let ids = [base.run_id, previous].map(|id| id.0.into_bytes());

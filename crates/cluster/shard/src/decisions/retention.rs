@@ -10,10 +10,10 @@ use everspan_types::{Result, Time};
 
 use crate::{outcome::Outcome, run::Run, shard::Shard};
 
-/// How often a closed run that skipped time checks whether its retention became shorter. Lists have its close
-/// by its own clock, so the shard's search for overdue runs would find it too late.
+/// How often a closed run that skipped time checks whether its retention became shorter. Its listed close time is by
+/// its own clock, so the shard's search for overdue runs would find it too late.
 const OWN_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
-/// Shortest and longest delay after which a run that waits for the archive wakes again. The writer's acknowledgement
+/// Shortest and longest delay before a run that waits to be archived wakes again. The archive writer's acknowledgement
 /// wakes it earlier.
 const ARCHIVE_CHECK_DELAYS: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(3_600));
@@ -27,8 +27,8 @@ impl Run {
         Some(since + if is_replaced { kept.shortest() } else { kept.of_status(info.status) })
     }
 
-    /// When a closed run must wake for its retention. `woken` is the time of a wake-up that it
-    /// handles now.
+    /// When a closed run must next wake to check its retention. `woken` is the time of the wake-up being handled, if
+    /// any.
     pub(crate) fn retention_wake(&self, shard: &Shard, woken: Option<Time>) -> Option<Time> {
         let Some(expires) = self.expires_at(shard) else {
             // Its retention may be suspended, and no search would find it in time afterwards.

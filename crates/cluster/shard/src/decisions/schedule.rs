@@ -23,9 +23,9 @@ use crate::{
     shard::Shard,
 };
 
-/// Longest time that a description waits for workflows being started.
+/// Longest time that `DescribeSchedule` waits for the schedule's workflows to start.
 const DESCRIBE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Most descriptions that wait. Others return the current state at once.
+/// Most `DescribeSchedule` calls that wait. Further calls get the current state at once.
 const DESCRIBERS_MAX: usize = 1_000;
 
 pub(crate) fn schedule_not_found() -> Error {
@@ -72,7 +72,7 @@ impl Run {
         }
     }
 
-    /// Answers a call for another kind of execution that reached this schedule.
+    /// Answers a call that is meant for another kind of execution, but whose ID belongs to this schedule.
     pub(crate) fn answer_as_schedule(&mut self, cx: CallCx<'_>, call: Call) -> CallResult {
         match call {
             // Operators can see and terminate the execution behind the schedule, like any other.
@@ -118,7 +118,7 @@ impl Run {
         Err(self.schedule_exists())
     }
 
-    /// Checks that the schedule does not stand still. Clients wait, and try again.
+    /// Fails with `UNAVAILABLE` while the schedule is being migrated, so that clients retry.
     fn check_acts(&self) -> Result<()> {
         if self.state.schedule.as_deref().is_some_and(Schedule::is_moving) {
             let id = schedule::id_of(&self.state.info);
@@ -203,7 +203,7 @@ impl Run {
         Ok(Reply::DescribeSchedule(Box::new(schedule::describe(&self.state, now)?)))
     }
 
-    /// Answers descriptions that need not wait any longer.
+    /// Answers the `DescribeSchedule` calls whose workflows have started, or whose wait has timed out.
     pub(crate) fn answer_describers(&mut self, now: Time, out: &mut Outcome) {
         let Some(known) = self.state.schedule.as_deref() else { return };
         let (waiting, ready): (Vec<_>, Vec<_>) = std::mem::take(&mut self.describers)
@@ -219,7 +219,7 @@ impl Run {
         self.state.schedule.as_deref().map(Schedule::conflict_token)
     }
 
-    /// Keeps a new conflict token apart from those of changes that a rewind has lost.
+    /// Advances a changed conflict token past any that was issued for changes which a rewind has lost.
     fn skip_lost_tokens(&mut self, shard: &Shard, before: Option<i64>) {
         if let Some(rewind) = shard.wait_checks.rewinds.last
             && self.conflict_token() != before

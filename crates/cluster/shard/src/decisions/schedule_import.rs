@@ -17,7 +17,7 @@ use crate::{
     shard::Shard,
 };
 
-/// Creates a schedule that stands still.
+/// Creates an imported schedule. It takes no actions until its import begins it.
 pub(crate) fn put_schedule(
     shard: &mut Shard,
     now: Time,
@@ -79,7 +79,8 @@ impl Run {
         ScheduleSnapshot::of(&self.state, now).filter(|_| !self.is_deleted).map(Box::new)
     }
 
-    /// Lets the sender of a message, a schedule, learn of this workflow's end.
+    /// Subscribes the schedule that sent `message` to this workflow's close. If it has closed already, reports that at
+    /// once.
     pub(crate) fn watch_for_schedule(
         &mut self,
         shard: &mut Shard,

@@ -1,4 +1,5 @@
-//! Makes the spans of the steps and runs that a change ends.
+//! Builds tracing spans for the runs that a change closes, and for their activities, timers, children and Nexus
+//! operations.
 
 use everspan_execution::{RetriedAttempt, Transition, state::Info};
 use everspan_proto::{
@@ -14,7 +15,8 @@ use crate::{
     store::ShardStore,
 };
 
-/// For an event that ends a step: the event that began it, the one that started its last attempt, and the outcome.
+/// For an event that ends an activity, timer, child or Nexus operation: the ID of the event that began it, the ID of
+/// its last attempt's start (or 0), and the outcome.
 fn step_end(event: &HistoryEvent) -> Option<(i64, i64, &'static str)> {
     use Attributes as A;
     Some(match event.attributes.as_ref()? {
@@ -69,7 +71,7 @@ struct SpanMaker<'a> {
 }
 
 impl SpanMaker<'_> {
-    /// A child of the run's span.
+    /// Builds a span whose parent is the run's span.
     fn span(
         &self,
         name: String,
@@ -120,7 +122,8 @@ impl SpanMaker<'_> {
         span
     }
 
-    /// None if the event ends no step, or if that step cannot be read.
+    /// The span of the activity, timer, child or Nexus operation that `end` ends. None for other events, or if its
+    /// first event cannot be read.
     fn of_step(&self, end: &HistoryEvent) -> Option<RunSpan> {
         let (first, started, outcome) = step_end(end)?;
         let run = self.info.run_id;
@@ -164,7 +167,7 @@ fn add_attempt(span: &mut RunSpan, attempt: i32, started: Time, worker: &str) {
 }
 
 impl Run {
-    /// Adds the spans that a change ends. Its events must be in `out` already.
+    /// Adds to `out` the spans of all that a transition ends. The transition's events must be in `out` already.
     pub(crate) fn record_spans(
         &mut self,
         store: &ShardStore,

@@ -58,7 +58,7 @@ pub(crate) fn start_standalone(
 }
 
 impl Run {
-    /// Answers a call for another kind of execution that reached this standalone one.
+    /// Answers a call that is meant for a workflow, but whose ID belongs to this standalone execution.
     pub(crate) fn answer_as_standalone(
         &mut self,
         cx: CallCx<'_>,
@@ -86,7 +86,8 @@ impl Run {
         }
     }
 
-    /// The error of a call for a standalone execution that reached another kind.
+    /// The error for a call that is meant for a standalone execution, but whose ID belongs to another kind of
+    /// execution.
     pub(crate) fn refuse_standalone(&self, call: &Call) -> Error {
         match call.standalone_start() {
             Some(start) => self.standalone_already_started(start.kind),

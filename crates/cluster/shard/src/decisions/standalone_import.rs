@@ -23,6 +23,8 @@ use crate::{
     shard::Shard,
 };
 
+/// Reads the state and the history of a standalone execution, for import into another server.
+///
 /// # Errors
 /// `NOT_FOUND` unless the run is a standalone execution.
 pub(crate) fn export_standalone(shard: &Shard, key: RunKey<'_>) -> Result<StandaloneRows> {
@@ -39,6 +41,8 @@ pub(crate) fn export_standalone(shard: &Shard, key: RunKey<'_>) -> Result<Standa
     })
 }
 
+/// Creates a standalone execution from exported rows.
+///
 /// # Errors
 /// `FAILED_PRECONDITION` if it is open and its ID has a run here, which may have done the same work.
 /// `INVALID_ARGUMENT` for rows that this server cannot take.

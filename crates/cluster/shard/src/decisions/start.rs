@@ -181,8 +181,8 @@ impl Run {
         }
     }
 
-    /// True if a call no longer belongs to this run: it has no run ID, and the run was closed or
-    /// replaced since the call was sent here.
+    /// True if a call must be routed again: it has no run ID, and this run was closed or replaced since the call was
+    /// sent here.
     #[must_use]
     pub fn is_overtaken(&self, shard: &Shard, call: &Call) -> bool {
         if !self.state.mode().rules().advances {

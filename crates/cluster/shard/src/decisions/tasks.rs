@@ -31,7 +31,7 @@ impl Run {
         self.start_task_after(Outcome::default(), shard, now, id, task, poller)
     }
 
-    /// Like [`Run::start_task`], in the outcome of an earlier change.
+    /// Like [`Run::start_task`], but appends to the outcome of an earlier change.
     pub(crate) fn start_task_after(
         &mut self,
         earlier: Outcome,

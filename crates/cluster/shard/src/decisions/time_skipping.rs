@@ -51,7 +51,7 @@ impl Run {
         Some(self.fast_forward_reply(Result::FastForwardFailed, failed))
     }
 
-    /// The reply to a client whose wait timed out.
+    /// The reply to a client whose wait for a fast-forward timed out.
     pub(crate) fn fast_forward_timeout_reply(&self) -> Reply {
         self.fast_forward_reply(Result::PollTimeout, "")
     }
@@ -66,7 +66,7 @@ impl Run {
         ))
     }
 
-    /// Repeats the call on the run that continued this one and its fast-forward.
+    /// The request to route to the next run, if that run has taken over this one's pending fast-forward.
     pub(crate) fn request_for_next_run(
         &self,
         watched_call: &Call,

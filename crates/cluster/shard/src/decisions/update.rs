@@ -35,7 +35,7 @@ use crate::{
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Most callers that wait for updates of one run.
 const WAITERS_MAX: usize = 1_000;
-/// The stage reached, and the outcome once there is one.
+/// The stage that an update has reached, and its outcome once it has completed.
 pub(crate) type UpdateProgress = (Stage, Option<UpdateOutcome>);
 
 impl Run {
@@ -94,7 +94,8 @@ impl Run {
         earlier.update_reply(&waiter, reached).map(Some)
     }
 
-    /// Marks the accepted updates if they alone fill the limit. Call it after [`Self::accepted_polls`].
+    /// If accepted updates alone fill the limit of updates in flight, records them as blocking for stuck reports. Call
+    /// it after [`Self::accepted_polls`].
     fn record_blocking_updates(
         &mut self,
         shard: &mut Shard,
@@ -115,7 +116,8 @@ impl Run {
         })
     }
 
-    /// The number of open updates that poll a stream. Only the history has their names, so it is 0 below the limit.
+    /// The number of open updates that poll a stream. Returns 0 while the run is below its limit of updates in flight,
+    /// because counting them reads the history.
     fn accepted_polls(&mut self, shard: &Shard, out: &Outcome) -> Result<usize> {
         if self.state.updates_in_flight() < shard.limits.updates_in_flight_max {
             return Ok(0);
@@ -316,8 +318,8 @@ impl Run {
         }
     }
 
-    /// The same call again, if it can start a new run for its update, as in the Temporal server. If
-    /// the run continues in another one, the caller must find that itself.
+    /// Rebuilds an update-with-start request for a retry, if it can start a new run for its update, as in the Temporal
+    /// server. If the run has a successor, the caller must detect that itself.
     fn again(&self, waiter: &UpdateWaiter) -> Option<Request> {
         let UpdateCall::Multi(multi) = &waiter.update_call else { return None };
         let info = &self.state.info;

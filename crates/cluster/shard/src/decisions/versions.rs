@@ -31,8 +31,8 @@ impl Run {
         }
     }
 
-    /// Handles a worker that was refused a waiting task. If the task is for another version now,
-    /// offers it there.
+    /// Passes on the result of a task start. If the start was refused because the task now belongs to another worker
+    /// version, also offers the task there.
     pub(crate) fn reoffer_if_wrong_version(
         &mut self,
         taking: TaskCx<'_>,

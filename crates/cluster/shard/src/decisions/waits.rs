@@ -1,5 +1,5 @@
-//! Verifies that what a run waits for is still pending, and responds to such checks from other runs.
-//! [`everspan_execution::waits`] has the rules.
+//! Verifies that the children, requests and operations that a run waits for are still pending, and answers such checks
+//! from other runs. [`everspan_execution::waits`] has the rules.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,8 @@ fn end_of_chain(store: &ShardStore, first: RunKey<'_>) -> Result<Option<Info>> {
     last_successor(store, first)
 }
 
-/// Follows a run's successors. Lists have no order among runs that closed at the same instant.
+/// Follows a run's successors, and returns the head of the last. This is needed because lists do not order runs that
+/// closed at the same instant.
 fn last_successor(store: &ShardStore, run: RunKey<'_>) -> Result<Option<Info>> {
     let Some(mut head) = store.head(run)? else { return Ok(None) };
     for _ in 0..PAGE {
@@ -55,7 +56,7 @@ fn last_successor(store: &ShardStore, run: RunKey<'_>) -> Result<Option<Info>> {
 }
 
 impl Run {
-    /// Handles a check or its answer. None for other messages.
+    /// Handles a message that checks a pending child or operation, or answers such a check. None for other messages.
     pub(crate) fn receive_about_waits(
         &mut self,
         shard: &mut Shard,
@@ -187,7 +188,8 @@ impl Run {
         Ok(out)
     }
 
-    /// The first run of the chain that a parent's or a schedule's request began. This run is the latest.
+    /// The first run ID of the chain that a parent's or a schedule's start request created. This run must be the
+    /// latest.
     pub(super) fn chain_started_by(
         &self,
         shard: &Shard,
@@ -202,7 +204,7 @@ impl Run {
         Ok(shard.store.head(self.key().with_run(run))?.map(|head| head.first_run_id))
     }
 
-    /// Repeats the reports of a chain to the sender of a message. This run is the latest.
+    /// Sends a child chain's start and close reports again, to the sender of `message`. This run must be the latest.
     pub(super) fn report_child(
         &mut self,
         shard: &mut Shard,
@@ -255,7 +257,7 @@ impl Run {
         Ok(out)
     }
 
-    /// Repeats the completion of the sender's operation. This run is the latest.
+    /// Sends the completion of a Nexus operation again, to the sender of `message`. This run must be the latest.
     fn report_operation(
         &self,
         shard: &mut Shard,
@@ -321,7 +323,7 @@ impl Run {
         }
     }
 
-    /// Has a run that was just imported check its children, and its parent check it.
+    /// Makes a newly imported run check that its children still exist, and makes its parent check this run.
     pub(super) fn check_relatives(&self, shard: &mut Shard, out: &mut Outcome) {
         // The import itself repeats the requests.
         let waits = self.state.waits().into_iter().filter(|id| !self.state.is_unanswered(*id));

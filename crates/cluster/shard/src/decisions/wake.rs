@@ -64,7 +64,7 @@ impl Run {
         self.refuse_queries_of_waiter(shard, now, out);
     }
 
-    /// Answers all callers that wait for events, updates or changes, as if their time were over.
+    /// Answers all long polls for events, updates or changes, as if they had timed out.
     pub(crate) fn end_waits(&mut self, shard: &mut Shard, now: Time) -> Outcome {
         self.describers.iter_mut().for_each(|describer| describer.until = now);
         self.watchers.iter_mut().for_each(|watcher| watcher.deadline = now);
@@ -90,7 +90,7 @@ impl Run {
         }
     }
 
-    /// Moves queries of a finished workflow task to the next one.
+    /// Keeps the unanswered queries of a finished workflow task for the next one.
     pub(crate) fn after_workflow_task_change(&mut self) {
         if self.state.started_workflow_task().is_none() {
             self.queries.shift(QueryStage::Attached, QueryStage::Buffered);

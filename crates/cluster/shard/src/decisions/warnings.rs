@@ -7,7 +7,7 @@ use tracing::warn;
 
 use crate::{metrics, shard::Shard};
 
-/// Warns when a change takes a run over a bound. Each bound warns once, or a growing run would
+/// Logs a warning when a change takes a run over a size threshold. Only the crossing warns, or a growing run would
 /// repeat the warning at every step.
 pub(crate) fn check(shard: &Shard, info: &Info, t: &Transition) {
     let limits = shard.limits_of(info.namespace);

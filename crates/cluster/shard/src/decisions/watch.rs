@@ -20,7 +20,7 @@ use crate::{
 const WATCHERS_MAX: usize = 1_000;
 
 impl Run {
-    /// Answers a client at once if possible. Otherwise the client waits.
+    /// Answers a long poll at once if its condition holds. Otherwise registers the client as a watcher.
     pub(crate) fn watch(&mut self, cx: CallCx<'_>, watched_call: Call) -> CallResult {
         let CallCx { shard, now, id: call, deadline: caller_deadline, out, .. } = cx;
         if let Some(request) = self.request_for_next_run(&watched_call, caller_deadline) {
@@ -66,8 +66,8 @@ impl Run {
         }
     }
 
-    /// True if the execution is other than the client has seen. After a restore, it may be older. Always true
-    /// without a token.
+    /// True if the execution differs from the state in the client's long-poll token. After a restore, it may even be
+    /// older. Always true without a token.
     fn has_changed(&self, shard: &Shard, batch: &Batch, token: &[u8]) -> Result<bool> {
         if token.is_empty() {
             return Ok(true);

@@ -21,7 +21,7 @@ use crate::{
     shard::Shard,
 };
 
-/// A workflow task as part of another reply.
+/// Decodes the events of a workflow task, so that it can be embedded in another response.
 pub(crate) fn decode_task(task: PolledWorkflowTask) -> Result<api::PollWorkflowTaskQueueResponse> {
     task.decode_events().map_err(|e| Error::internal(format!("cannot decode the history: {e}")))
 }
@@ -148,8 +148,8 @@ impl Run {
         Ok(PolledWorkflowTask { response, events })
     }
 
-    /// All events from `from` on as they are stored, if they fit into one page and a row begins
-    /// there. A run that was just loaded has only the newest in memory, and reads the others once.
+    /// The encoded events from `from` on, if they fit into one page and a row begins there. A run that was just loaded
+    /// has only the newest events in memory, and reads the others once.
     fn encoded_page(&mut self, shard: &Shard, from: i64) -> Result<Option<Bytes>> {
         let info = &self.state.info;
         let count = usize::try_from(info.next_event_id - from).unwrap_or(usize::MAX);

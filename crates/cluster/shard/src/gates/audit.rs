@@ -29,7 +29,7 @@ use crate::{
 /// Keys read in one step. Calls wait meanwhile.
 const KEYS_AT_ONCE: usize = 64;
 
-/// An audit in progress. It reads the holders, and then the permits that are away.
+/// An audit in progress. It reads the holders first, and then the requests that yielded and lost their permit.
 #[derive(Clone, Debug)]
 pub(super) struct GateAudit {
     kind: GateRow,
@@ -44,7 +44,8 @@ impl GateAudit {
         Self { kind: GateRow::Holder, next: GateRow::Holder.all(), is_after_loss, repeats: false }
     }
 
-    /// Passes one row, and adds its message to `due`. Returns false after the last row of its kind.
+    /// Examines the next row, and adds a message to `due` if its run must check the permit. Returns false after the
+    /// last row of the current kind.
     fn advance(&mut self, gates: &Gates, table: &Table, due: &mut Vec<Message>) -> Result<bool> {
         let Some(key) = table.next_key(&self.next, &keys::past(&self.kind.all()))? else {
             return Ok(false);
@@ -92,7 +93,7 @@ impl GateAudit {
 }
 
 impl Gates {
-    /// Has all gates audited from now on.
+    /// Schedules an audit of all gates. If one is in progress, another follows it.
     pub fn request_audit(&mut self) {
         match &mut self.audit {
             Some(audit) => audit.repeats = audit.next != GateRow::Holder.all(),
@@ -100,7 +101,7 @@ impl Gates {
         }
     }
 
-    /// Has all holders checked, since a grant or a release may be lost.
+    /// Schedules an audit of every holder, since a grant or a release may have been lost.
     pub fn request_audit_after_loss(&mut self) {
         self.audit = Some(GateAudit::new(true));
     }
@@ -110,7 +111,8 @@ impl Gates {
         self.reviews.clear();
     }
 
-    /// A shard without gates keeps its audit for later: it may still get permits of the previous protocol.
+    /// True if an audit is due. A shard without gates keeps its audit for later, since it may still get permits of the
+    /// previous protocol.
     pub(crate) fn needs_audit(&self) -> bool {
         self.audit.as_ref().is_some_and(|audit| audit.is_after_loss || !self.totals.is_empty())
     }

@@ -32,16 +32,16 @@ use crate::rows::{
     permit_index::{EntryState, LoanLinks},
 };
 
-/// The distance between two turns of a key with the lowest weight.
+/// The virtual time between two grants to a fairness key with the lowest weight.
 const TURN_MAX: u64 = 1 << 32;
 
-/// A change in progress. It reads the shard's rows through its own writes, and changes nothing in the shard.
+/// A gate's change in progress. Reads see its own writes, and the shard stays unchanged until the result is recorded.
 pub(super) struct GateChange<'a> {
     table: &'a Table,
     pub(super) keys: GateKeys,
     pub(super) permits: PermitCount,
     pub(super) rates: StartRates,
-    /// How long a start is stored: zero without a rate, and none while the limit is unknown.
+    /// How long a start stays recorded for rate limiting: zero without a rate, and none while the limit is unknown.
     pub(super) period: Option<Duration>,
     /// True if the change stopped at its maximum number of grants.
     pub(super) has_more_grants: bool,
@@ -51,7 +51,7 @@ pub(super) struct GateChange<'a> {
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(super) granted: Vec<GateMember>,
     pub(super) replacements: Vec<Message>,
-    /// A holder that may have a new route, since a ramp has changed while it waited.
+    /// A holder that declared its permit again. It may have a new route, since a version ramp changed while it waited.
     pub(super) redeclared: Option<PermitOwner>,
     relay: Option<Box<ReleaseRelay>>,
 }
@@ -67,9 +67,9 @@ pub(super) struct GateResult {
     pub(super) hurried: Vec<PermitOwner>,
     /// The messages to the runs that newer ones replace.
     pub(super) replacements: Vec<Message>,
-    /// To be sent behind the grants.
+    /// A release to pass on to the next gate, after the grants are sent.
     pub(super) relay: Option<Box<ReleaseRelay>>,
-    /// The new holders, as they waited.
+    /// The waiters that this change granted permits, with their data from the queue.
     pub(super) granted: Vec<GateMember>,
 }
 
@@ -129,7 +129,7 @@ impl<'a> GateChange<'a> {
         self.enqueue_waiter(request).map(drop)
     }
 
-    /// Adds a waiter behind those of its fairness key.
+    /// Queues a waiter behind the others with its fairness key.
     pub(super) fn enqueue_waiter(&mut self, request: &PermitRequest) -> Result<QueuePosition> {
         let (PermitRequest { priority, takes_turns, .. }, member) = (request, member_of(request));
         let at = self.head.queues.binary_search_by_key(&priority.key, |queue| queue.front.priority);
@@ -170,7 +170,7 @@ impl<'a> GateChange<'a> {
         position
     }
 
-    /// Gives a waiter another turn and time.
+    /// Moves a waiter to the queue position with this turn and time.
     pub(super) fn move_waiter(
         &mut self,
         from: QueuePosition,
@@ -240,7 +240,7 @@ impl<'a> GateChange<'a> {
         Ok(())
     }
 
-    /// Grants at most `most` permits. Returns true if more are free and wanted.
+    /// Grants at most `most` permits to waiters. Returns true if more could be granted.
     pub(super) fn grant_free_permits(&mut self, most: usize) -> Result<bool> {
         if self.unblock_cohorts(super::GRANTS_MAX)? {
             return Ok(true);
@@ -270,7 +270,8 @@ impl<'a> GateChange<'a> {
         Ok(false)
     }
 
-    /// The next waiter to serve, and its lender. Loans come first, except that borrowers wait their turn for a rate.
+    /// The next waiter to grant, with its lender if it borrows a permit. Borrowers come first, except under a rate,
+    /// where they keep their queue position.
     fn next_grant(&mut self) -> Result<Option<(QueuePosition, Option<PermitId>)>> {
         let loan = self.next_loan()?.map(|(position, lender)| (position, Some(lender)));
         if loan.is_some() && !self.has_rate() {
@@ -279,7 +280,7 @@ impl<'a> GateChange<'a> {
         Ok(self.next_waiter()?.map(|position| (position, None)).or(loan))
     }
 
-    /// The waiter whose turn it is, if there is room.
+    /// The position of the next waiter to grant, if the gate has a free permit.
     fn next_waiter(&mut self) -> Result<Option<QueuePosition>> {
         let queue = self.head.queues.first().filter(|_| self.head.has_room(self.permits));
         let Some(front) = queue.map(|queue| queue.front) else { return Ok(None) };
@@ -341,7 +342,7 @@ impl<'a> GateChange<'a> {
         })
     }
 
-    /// Grants a free permit, or that of `lender`.
+    /// Grants a waiter a free permit, or lends it the permit of `lender`.
     pub(super) fn grant(&mut self, waiter: GateMember, lender: Option<PermitId>) -> Result<()> {
         let permit = waiter.owner.permit;
         self.write_holder(waiter.owner.clone(), waiter.priority);
@@ -354,7 +355,7 @@ impl<'a> GateChange<'a> {
         }
     }
 
-    /// Counts one more permit as taken. If none is free, an idle holder loses its own.
+    /// Counts one more permit as in use. If none is free, takes it from an idle holder.
     pub(super) fn take_permit(&mut self) -> Result<()> {
         if !self.permits.admits(self.head.holders) && self.head.permit_index.idle > 0 {
             return self.evict_idle_holder();
@@ -411,7 +412,7 @@ impl<'a> GateChange<'a> {
         Ok(self.head.holders > 0 && self.get(&key)?.is_some())
     }
 
-    /// The position of a permit that waits.
+    /// The queue position of a permit request. None if it is not waiting.
     pub(super) fn position(&self, permit: PermitId) -> Result<Option<QueuePosition>> {
         if self.head.queues.is_empty() {
             return Ok(None);

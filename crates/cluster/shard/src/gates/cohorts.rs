@@ -1,4 +1,5 @@
-//! Keeps a gate's cohorts, indexes and counts in step with its entries. [`GateChange::set_entry`] writes them all.
+//! Keeps a gate's cohorts, indexes and counts consistent with its permit entries. [`GateChange::set_entry`] writes them
+//! all. A *cohort* is a group of permit requests that the same causes hold up.
 //!
 //! A permit that has yielded still counts against the permits for its own cohort, whose other waiters would only yield
 //! too. Such a cohort is blocked, and the gate passes over its waiters without reading them.
@@ -23,12 +24,13 @@ use crate::rows::{
     permit_index::{Cohort, EntryState, PermitEntry, PermitIndexKey, PermitIndexRow},
 };
 
-/// With so many permits queued after a yield, no worker waits for another one. Its poll would keep the tasks that have
-/// permits from starting, since those are further back in the backlog.
+/// Once this many requests are queued again after yielding, no further poll waits for one. Waiting polls would keep
+/// tasks that have permits from starting, since those are further back in the backlog.
 const RESUMING_CROWD: usize = 4;
 
 impl GateChange<'_> {
-    /// True if a permit waits after a yield, and [`RESUMING_CROWD`] such permits are next or the rate is used up.
+    /// True if a request is queued again after yielding, and should not keep a poll waiting: [`RESUMING_CROWD`] such
+    /// requests are next, or the rate is used up.
     pub(super) fn resumes_in_crowd(&self, permit: PermitId) -> Result<bool> {
         let state = |permit| self.entry(permit).map(|entry| entry.map(|e| e.state));
         let Some(EntryState::Resuming(own)) = state(permit)? else { return Ok(false) };
@@ -55,7 +57,7 @@ impl GateChange<'_> {
         self.read(&PermitIndexRow::Entry.of(0, permit).to_bytes(&self.keys))
     }
 
-    /// Does nothing for a permit without an entry.
+    /// Changes the state in a permit's entry. Does nothing if the permit has no entry.
     pub(super) fn set_state(&mut self, permit: PermitId, state: EntryState) -> Result<()> {
         let Some(entry) = self.entry(permit)? else { return Ok(()) };
         self.set_entry(permit, Some(PermitEntry { state, ..entry }))
@@ -150,7 +152,7 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// Unblocks at most `most` cohorts for which the limit has grown. Returns true if there may be more.
+    /// Unblocks at most `most` cohorts that a raised limit now admits. Returns true if there may be more.
     pub(super) fn unblock_cohorts(&mut self, most: usize) -> Result<bool> {
         let start = PermitIndexRow::Blocked.prefix(&self.keys);
         let end = PermitIndexRow::Blocked
@@ -166,8 +168,8 @@ impl GateChange<'_> {
         Ok(true)
     }
 
-    /// Returns the waiter that uses the turn at `position`: the earliest of the same cohort. The two swap their turns,
-    /// so a cohort keeps the order of time although its requests arrive in any order.
+    /// Returns the waiter that gets the grant due at `position`: the earliest of the same cohort. The two swap their
+    /// turns, so that a cohort is served in order of time although its requests arrive in any order.
     pub(super) fn pass_turn_to_earliest(
         &mut self,
         position: QueuePosition,
@@ -191,7 +193,8 @@ impl GateChange<'_> {
         self.first_in(PermitIndexRow::Away, 0)
     }
 
-    /// Takes the permit from an idle holder. Its run needs no message, since it asks before it starts.
+    /// Takes the permit from an idle holder. Its run needs no message, since it requests the permit again before it
+    /// starts.
     pub(super) fn evict_idle_holder(&mut self) -> Result<()> {
         let permit = self.first_in(PermitIndexRow::Idle, 0)?.ok_or_else(lost_waiter)?;
         self.erase_holder(permit)?;
@@ -229,10 +232,10 @@ impl GateChange<'_> {
     }
 }
 
-/// Foretells [`GateChange::pass_turn_to_earliest`] for a report.
+/// Predicts the order of grants for a report, by simulating [`GateChange::pass_turn_to_earliest`].
 pub(super) struct ServiceOrder<'a> {
     gate: GateChange<'a>,
-    /// The latest result for each cohort.
+    /// The position of the last waiter returned for each cohort.
     served: HashMap<u64, QueuePosition>,
 }
 
@@ -242,7 +245,8 @@ impl<'a> ServiceOrder<'a> {
         Ok(Self { gate, served: HashMap::new() })
     }
 
-    /// Who uses this waiter's turn. Call it for each waiter, in the order of their positions.
+    /// The waiter that gets the grant due at this waiter's position. Call it for each waiter, in the order of their
+    /// positions.
     pub(super) fn served_at(&mut self, waiter: GateWaiter) -> Result<GateMember> {
         let cohort = match self.gate.keys.gate.key.as_str() {
             "" => self.gate.waiting_cohort(waiter.member.owner.permit)?,

@@ -69,7 +69,7 @@ impl GateChange<'_> {
         recount(&mut self.head.permit_index.entries, [!old.is_empty(), !new.is_empty()])
     }
 
-    /// Replaces all candidates before the newest one that cannot have begun.
+    /// Finds the newest candidate that cannot have started yet, and replaces all older candidates with it.
     fn replace_outdated(&mut self, candidates: &mut Vec<DebounceCandidate>) -> Result<()> {
         for at in (1..candidates.len()).rev() {
             let DebounceCandidate { start_time, run_id, .. } = candidates[at];

@@ -1,4 +1,4 @@
-//! Moves a permit to the state that its run declares.
+//! Moves a permit to the state that its run declares, such as waiting, holding or yielded.
 
 use everspan_execution::gate::{Declaration, PermitId, PermitIntent};
 use everspan_types::Result;
@@ -98,7 +98,7 @@ impl GateChange<'_> {
         self.set_entry(permit, Some(PermitEntry { state, ..holder }))
     }
 
-    /// Also knows the permits without an entry.
+    /// The state of a permit at this gate, including a permit of the previous protocol, which has no index entry.
     fn state_of(&self, permit: PermitId) -> Result<Option<EntryState>> {
         Ok(match self.entry(permit)? {
             Some(entry) => Some(entry.state),

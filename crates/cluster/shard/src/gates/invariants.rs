@@ -13,7 +13,8 @@ pub(super) fn invariant_error(what: &str) -> Error {
     Error::internal(what)
 }
 
-/// Raises the alarm if a gate's change failed for its own rows, and not for the disk.
+/// Raises the invariant alarm if a gate's change failed on inconsistent rows. Other errors, such as disk errors, pass
+/// unchanged.
 pub(crate) fn refuse(alarm: &mut InvariantAlarm, subject: &str, error: Error) -> Error {
     match error {
         Error::Internal(what) => alarm.raise(subject, &what),
@@ -25,7 +26,7 @@ pub(super) fn count_down(count: &mut u64) -> Result<()> {
     recount(count, [true, false])
 }
 
-/// Updates a count for one thing that did, and does now, belong to it.
+/// Updates a count for one item. `before` and `after` say whether the item was counted, and whether it is now.
 pub(super) fn recount(count: &mut u64, [before, after]: [bool; 2]) -> Result<()> {
     let others = count
         .checked_sub(before.into())

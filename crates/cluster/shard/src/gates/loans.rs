@@ -14,7 +14,7 @@ use crate::rows::{
 };
 
 impl GateChange<'_> {
-    /// A waiter, and the ancestor that can lend it a permit.
+    /// The next waiter that can borrow a permit, and the ancestor that lends it.
     pub(super) fn next_loan(&self) -> Result<Option<(QueuePosition, PermitId)>> {
         if self.head.permit_index.due_loans == 0 {
             return Ok(None);
@@ -43,7 +43,7 @@ impl GateChange<'_> {
         Ok(self.first_in(PermitIndexRow::Borrower, chain)?.map(|borrower| (lender, borrower)))
     }
 
-    /// Makes two holders neighbours. None stands for an end of the list.
+    /// Links two holders in a list of loans, as lender and borrower. None stands for an end of the list.
     pub(super) fn link(
         &mut self,
         lender: Option<PermitId>,
@@ -60,15 +60,16 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// Takes a holder out of its list. Returns true if others keep the permit. The caller changes the holder's own
-    /// entry.
+    /// Removes a holder from its list of loans. Returns true if others still hold the permit. The caller changes the
+    /// holder's own entry.
     pub(super) fn leave_loans(&mut self, permit: PermitId) -> Result<bool> {
         let links = self.links(permit)?.unwrap_or_default();
         self.link(links.lender, links.borrower)?;
         Ok(links != LoanLinks::default())
     }
 
-    /// Puts the next run of a workflow into the position of a declared holder. Returns false if `from` is none such.
+    /// Passes a declared holder's permit and its loans to the next run of the workflow. Returns false if `from` is not
+    /// a declared holder.
     pub(super) fn hand_over(&mut self, from: PermitId, to: &PermitOwner) -> Result<bool> {
         let Some(links) = self.links(from)? else { return Ok(false) };
         self.set_entry(to.permit, self.entry(from)?)?;
@@ -98,12 +99,13 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// A descendant that holds a permit without a lender.
+    /// Finds a descendant of `entry` that holds a permit of its own, not a borrowed one.
     pub(super) fn heir_of(&self, entry: &PermitEntry) -> Result<Option<PermitId>> {
         entry.chain.map_or(Ok(None), |chain| self.first_in(PermitIndexRow::Heir, chain))
     }
 
-    /// Frees a permit, if `lender` ends one list and its descendant `borrower` is in another.
+    /// Merges two lists of loans into one, which frees a permit. Does so only if `lender` ends one list and its
+    /// descendant `borrower` is in another.
     fn merge_permits(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
         // After a reset to another chain, two holders can be each other's ancestors.
         if self.links(lender)?.is_none_or(|links| links.borrower.is_some())
@@ -135,7 +137,7 @@ impl GateChange<'_> {
         count_down(&mut self.head.holders)
     }
 
-    /// A holder, and the others of its list in one direction.
+    /// Returns `holder`, followed by the other holders of its list of loans in the direction of `next`.
     fn follow(
         &self,
         mut holder: PermitId,

@@ -14,7 +14,7 @@ use crate::rows::{
     keys,
 };
 
-/// The namespace in the key of its marks.
+/// The namespace ID in the key of a [`LimitMarks`] row.
 pub(super) fn namespace_of(key: &[u8]) -> Result<NamespaceId> {
     keys::parse_namespace(key)
         .ok_or_else(|| Error::internal("the key of a concurrency limit's marker record is damaged"))
@@ -48,7 +48,7 @@ impl Gates {
         if revision < self.marks_of(namespace).revision { KnownLimits::Unknown } else { known }
     }
 
-    /// Records the revisions that the node has, and removes the marks of namespaces that are gone.
+    /// Stores the revision of each namespace's limits that the node has, and removes the records of purged namespaces.
     pub(super) fn update_marks(&mut self, batch: &mut Batch) {
         for limits in self.concurrency.all() {
             let old = self.marks_of(limits.namespace);

@@ -15,7 +15,8 @@ use crate::rows::{
 
 /// Rows read at a time.
 const PAGE: usize = 64;
-/// Heads go last: a limit's totals, by which its other rows are found, end with its last head.
+/// The order in which the kinds of rows are transferred. Heads go last: a limit's other rows are found through its
+/// totals, which are deleted with its last head.
 const ORDER: [GateRow; 8] = [
     GateRow::Holder,
     GateRow::Waiter,
@@ -27,13 +28,13 @@ const ORDER: [GateRow; 8] = [
     GateRow::Head,
 ];
 
-/// What a message's rows say about gates.
+/// The gate data among the rows of one slot transfer message.
 #[derive(Debug, Default)]
 pub(crate) struct MovingGates {
     heads: BTreeMap<LimitId, Vec<GateHead>>,
-    /// The keys of their timers, which the sender deletes.
+    /// The keys of the gates' timers, which the sender deletes.
     timers: Vec<Vec<u8>>,
-    /// Those of the sender.
+    /// The sender's [`LimitMarks`], by namespace.
     marks: BTreeMap<NamespaceId, LimitMarks>,
 }
 
@@ -87,12 +88,12 @@ impl Gates {
         Ok(true)
     }
 
-    /// Checks that [`Self::record_given`] can count these gates as gone.
+    /// Checks that [`Self::record_given`] can subtract these gates from the totals.
     pub(crate) fn check_given(&self, moving: &MovingGates) -> Result<()> {
         moving.heads.iter().try_for_each(|(limit, heads)| self.check_totals(*limit, heads))
     }
 
-    /// Counts gates as gone, and adds the shard's marks to the rows of their message.
+    /// Subtracts the departing gates from the totals, and adds the shard's [`LimitMarks`] to the rows to send.
     pub(crate) fn record_given(
         &mut self,
         moving: &MovingGates,
@@ -108,8 +109,8 @@ impl Gates {
         }
     }
 
-    /// Counts the gates in a message's rows, and replaces the sender's marks in them with what holds for the runs of
-    /// both shards.
+    /// Adds the arriving gates to the totals. Replaces the sender's [`LimitMarks`] in `rows` with values that hold for
+    /// the runs of both shards.
     pub(crate) fn record_taken(&mut self, moving: &MovingGates, rows: &mut Batch) {
         rows.ops.retain(|(key, _)| !key.starts_with(gate::MARKS));
         if rows.ops.iter().any(|(key, _)| key.starts_with(gate::ORPHANS)) {
@@ -130,7 +131,8 @@ impl Gates {
         self.reviews.retain(|namespace, review| review.number <= theirs(namespace).counted);
     }
 
-    /// Has the gates swept after slots have arrived. Their last shard may not have seen a change of a limit.
+    /// Schedules a sweep of all gates after slots have arrived. Their previous shard may not have seen a change of a
+    /// limit.
     pub(crate) fn sweep_arrived(&mut self, batch: &mut Batch) {
         self.request_audit();
         for limit in self.totals.keys().copied().collect::<Vec<_>>() {

@@ -43,13 +43,15 @@ impl Gates {
         self.next_orphan.get_or_insert(Bytes::from_static(ORPHANS));
     }
 
-    /// Stores an attempt until its reply or its timeout.
+    /// Stores an orphan: a running attempt of a deleted run. It keeps its permits until its worker responds or it times
+    /// out.
     pub fn put_orphan(&mut self, orphan: &OrphanedAttempt, batch: &mut Batch) {
         batch.put(key_of(orphan), gate::encode(orphan));
         self.expect_orphans();
     }
 
-    /// True if a gate's message is about a permit that an orphan has. It must not get a release in reply.
+    /// True if a gate's message is about a permit that a deleted run's attempt still holds. It must not get a release
+    /// in reply.
     pub(crate) fn is_for_orphan(&self, store: &ShardStore, message: &Message) -> bool {
         let (
             Body::Grant { gate, number }
@@ -66,8 +68,8 @@ impl Gates {
         permits.any(|permit| permit.number == *number && permit.gate == *gate)
     }
 
-    /// Records a worker's report on an orphan. None for other calls. If rows cannot be read, the timeout frees the
-    /// permits.
+    /// Handles a worker's response or heartbeat for an attempt of a deleted run. None for other calls. If rows cannot
+    /// be read, the attempt's timeout frees its permits.
     pub(crate) fn take_orphan_report(
         &mut self,
         store: &ShardStore,
@@ -107,8 +109,8 @@ impl Gates {
         Some(out)
     }
 
-    /// Ends those of the next orphans that have timed out, or whose limits are gone. Returns none if there are no
-    /// orphans.
+    /// Reads the next attempts of deleted runs, and releases the permits of those that have timed out or whose limits
+    /// are gone. Returns none if there are no such attempts.
     ///
     /// # Errors
     /// If rows cannot be read.

@@ -33,21 +33,23 @@ pub struct RateQuery {
     pub position: Option<u64>,
 }
 
-/// The use of a gate's rate. It has times only while a permit is available and the rate is used up.
+/// The state of a gate's rate limit. The times are set only while a permit is available and the rate is used up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateReport {
-    /// The starts in the shortest period.
+    /// The number of starts within the period of the shortest rate.
     pub recent_starts: u64,
     /// True if a waiter could get or borrow a permit.
     pub has_free_permit: bool,
     /// When the rate allows the next start.
     pub next_start: Option<Time>,
-    /// When it allows that of the requested position, if the queue keeps its order and workers are ready.
+    /// When the rate allows the start of the waiter at the requested position, if the queue keeps its order and workers
+    /// are ready.
     pub start: Option<Time>,
 }
 
 impl<'a> GateChange<'a> {
-    /// Opens a gate under its limit, and deletes a bounded number of expired starts. The timer deletes the rest.
+    /// Begins a change of a gate under its limit, and deletes a bounded number of expired starts. The timer deletes the
+    /// rest.
     pub(super) fn under(
         table: &'a Table,
         keys: GateKeys,
@@ -97,7 +99,7 @@ impl<'a> GateChange<'a> {
         Ok(true)
     }
 
-    /// When the stored starts no longer prevent a grant. Reserved ones may still do so.
+    /// When enough recorded starts have expired to allow another grant. Reserved starts may still prevent it.
     fn next_expiry(&self) -> Result<Option<Time>> {
         let RateWindow { reserved, starts, .. } = self.head.window;
         let mut latest = None;
@@ -128,7 +130,7 @@ impl<'a> GateChange<'a> {
         }
     }
 
-    /// Returns false if the permit has no reservation.
+    /// Cancels a permit's reservation of a start. Returns false if it has none.
     pub(super) fn end_reservation(&mut self, permit: PermitId) -> Result<bool> {
         if !self.has_reservation(permit)? {
             return Ok(false);
@@ -150,8 +152,8 @@ impl<'a> GateChange<'a> {
         Ok(())
     }
 
-    /// Sets the timer for the next grant, or else for deleting the starts. A gate whose limit is unknown is swept
-    /// later.
+    /// Sets the gate's timer for the next grant, or else for deleting the expired starts. A gate whose limit is unknown
+    /// is swept later.
     pub(super) fn set_timer(&mut self) -> Result<()> {
         let (old, period) = (self.head.window, self.period.unwrap_or_default());
         if self.period.is_none() && old.starts > 0 {
@@ -190,7 +192,8 @@ impl<'a> GateChange<'a> {
         time.ok_or_else(|| invariant_error("each start that a gate counts has its row"))
     }
 
-    /// The earliest start of the waiter at `position`. Each start follows the one `rate.starts` before it by a period.
+    /// The earliest time at which `rate` lets the waiter at `position` start. Each start must come a whole period after
+    /// the one `rate.starts` before it.
     fn estimate_start(&self, rate: StartRate, position: u64) -> Result<Time> {
         let (window, allowed) = (self.head.window, u64::from(rate.starts.max(1)));
         let ahead = position.saturating_sub(1);
@@ -211,7 +214,7 @@ impl<'a> GateChange<'a> {
         self.rates.iter().try_fold(self.now, later)
     }
 
-    /// The stored starts that have not expired.
+    /// The number of recorded starts within the last period of `rate`.
     fn recent_starts(&self, rate: StartRate) -> Result<u64> {
         let (mut low, mut high) = (0, self.head.window.starts);
         while low < high {
@@ -271,7 +274,8 @@ impl Gates {
             .map(Some)
     }
 
-    /// None if the shard does not own the gate's slot. Without its limit, the gate has no permits and no rates.
+    /// Opens a gate for a report. None if the shard does not own the gate's slot. If its limit is not active, the gate
+    /// has no permits and no rates.
     fn open_to_read<'a>(
         &self,
         store: &'a ShardStore,

@@ -16,9 +16,9 @@ use crate::rows::{
 
 /// Most holders, waiters or gates in a report.
 const ROWS_MAX: u32 = 1_000;
-/// Last position that a report finds.
+/// Highest queue position that a report searches for.
 const POSITION_MAX: u64 = 10_000;
-/// Most gates of a limit that one shard compares.
+/// Most gates of a limit that one shard compares to find the busiest.
 const COMPARED_MAX: usize = 4_096;
 /// Waiters read at a time.
 const PAGE: usize = 256;
@@ -27,9 +27,9 @@ const PAGE: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateQuery {
     pub gate: GateName,
-    /// Most holders, and most waiters, in the report. At most 1,000 count.
+    /// Most holders, and most waiters, in the report. Values above 1,000 are treated as 1,000.
     pub rows: u32,
-    /// A waiter whose position is wanted: its run, and its activity ID unless it is the workflow.
+    /// The waiter whose queue position to report: its run ID, and its activity ID unless the workflow itself waits.
     pub position_of: Option<(RunId, Option<String>)>,
 }
 
@@ -49,17 +49,17 @@ pub struct GateReport {
     pub holders: Vec<GateMember>,
     /// In the order of service.
     pub waiters: Vec<GateMember>,
-    /// From 1. None if that waiter is not among the first 10,000.
+    /// The queue position of the requested waiter, from 1. None if it is not among the first 10,000.
     pub position: Option<u64>,
 }
 
-/// A request about the gates of a limit.
+/// A request for the busiest gates of a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BusiestQuery {
     pub namespace: NamespaceId,
     /// The limit's number.
     pub limit: u64,
-    /// Most gates in the report. At most 1,000 count. With 0, no gate is read.
+    /// Most gates in the report. Values above 1,000 are treated as 1,000. With 0, no gate is read.
     pub rows: u32,
 }
 
@@ -76,7 +76,7 @@ pub struct GateLoad {
 pub struct BusiestGates {
     pub holder_count: u64,
     pub waiter_count: u64,
-    /// The gates that have a holder or a waiter.
+    /// The number of gates that have a holder or a waiter.
     pub gate_count: u64,
     /// Those with the most waiters first, then those with the most holders.
     pub gates: Vec<GateLoad>,
@@ -103,7 +103,7 @@ impl BusiestGates {
 }
 
 impl GateReport {
-    /// None if the gate is not in `slots`.
+    /// Reads the report of a gate. None if the gate is not in `slots`.
     pub(crate) fn read(table: &Table, slots: Slots, query: &GateQuery) -> Result<Option<Self>> {
         let keys = query.keys();
         if !slots.has(keys.slot) {
@@ -185,7 +185,7 @@ impl Gates {
         Ok(BusiestGates::merge([own], query.rows))
     }
 
-    /// The gates count all of the shard's runs for a namespace's limits up to this number.
+    /// The highest limit number of a namespace for which all of this shard's runs are counted at their gates.
     #[must_use]
     pub fn counted_limits(&self, namespace: NamespaceId) -> u64 {
         self.marks_of(namespace).counted

@@ -26,26 +26,26 @@ use crate::{
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = super::BURST;
 
-/// A review in progress.
+/// A review in progress: a pass over a namespace's open runs that counts them for new limits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunReview {
-    /// It is for the limits up to this number.
+    /// The highest limit number that this review covers.
     pub(super) number: u64,
     stage: ReviewStage,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum ReviewStage {
-    /// The runs after this one are next.
+    /// Reading the open runs, from this cursor on.
     Reading(Option<Cursor>),
-    /// The messages up to this sequence must reach the runs.
+    /// Waiting until the messages up to this sequence have reached the runs.
     ReachingRuns(u64),
-    /// The messages up to this sequence must reach the gates.
+    /// Waiting until the runs' messages, up to this sequence, have reached the gates.
     ReachingGates(u64),
 }
 
-/// True if a review may change a run's permits. `stored` lacks a speculative task, by which an update may just be
-/// beginning a workflow ahead of its delay.
+/// True if a review may change a run's permits. `stored` does not include speculative tasks, so a delayed workflow
+/// counts too: an update may be starting it early.
 fn needs_review(stored: &State, limits: &KnownLimits, now: Time) -> bool {
     let may_be_beginning =
         stored.info.first_task_at.is_some() && stored.info.previous_started_event_id == 0;
@@ -65,7 +65,7 @@ impl Gates {
         due
     }
 
-    /// Has all runs of a namespace reviewed once more, as soon as the node knows its limits.
+    /// Schedules another review of all runs of a namespace, for when the node knows its limits.
     pub(crate) fn review_again(&mut self, namespace: NamespaceId, batch: &mut Batch) {
         let marks = LimitMarks { counted: 0, ..self.marks_of(namespace) };
         self.set_marks(namespace, marks, batch);

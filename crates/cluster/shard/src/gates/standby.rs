@@ -1,8 +1,9 @@
-//! A task on standby shows that its route lacks workers, or that a rate limit holds its cohort back. The gate tells the
-//! next holders of that route or cohort to yield their permits sooner, so that each does not keep other work waiting to
-//! learn the same.
+//! A task on standby shows that its route lacks workers, or that a rate limit holds its cohort back. The gate then
+//! tells the next holders of that route or cohort to yield their permits sooner, so that each does not block other work
+//! while it finds out the same.
 //!
-//! It does not do so for waiters that would fare no better. They would only move from the limit's queue to the backlog.
+//! The gate does so only if other waiters would fare better. Otherwise they would only move from the limit's queue to
+//! the backlog.
 
 use everspan_execution::gate::{PermitId, PermitOwner, ROUTE_MASK};
 use everspan_types::Result;
@@ -26,7 +27,7 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// The holders of this change that should yield soon.
+    /// The holders granted or declared again in this change that should be told to yield their permits soon.
     pub(super) fn holders_to_hurry(&self) -> Result<Vec<PermitOwner>> {
         let (head, mut hurried) = (&self.head, Vec::new());
         let may_have_yielded = head.permit_index.idle > 0
@@ -45,7 +46,8 @@ impl GateChange<'_> {
         Ok(hurried)
     }
 
-    /// True if a cohort that equals this one within `mask` has a task on standby, and one that differs has a waiter.
+    /// True if a cohort whose ID equals `cohort` in the bits of `mask` has a task on standby, while a cohort that
+    /// differs in them has a waiter.
     fn holds_up_others(&self, cohort: u64, mask: u64) -> Result<bool> {
         let start = |kind: PermitIndexRow| kind.group(&self.keys, cohort & mask);
         let end = |kind: PermitIndexRow| keys::past(&kind.group(&self.keys, cohort | !mask));

@@ -20,7 +20,7 @@ use crate::rows::{
 /// Heads read in one step. Calls wait meanwhile.
 const HEADS_AT_ONCE: usize = 256;
 
-/// A pass in progress.
+/// The progress of a sweep over one limit's gates.
 #[derive(Clone, Debug)]
 pub(super) struct GateSweep {
     /// The limit's revision when the pass began. None if another pass must follow in any case.
@@ -29,16 +29,16 @@ pub(super) struct GateSweep {
     next: Vec<u8>,
 }
 
-/// One step of a pass.
+/// The planned changes of one step of a sweep.
 pub(super) struct SweepPlan {
     pub(super) results: Vec<GateResult>,
     revision: Option<u64>,
-    /// None if the pass ends with this step.
+    /// The key of the gate at which the sweep continues. None if it ends with this step.
     pub(super) next: Option<Bytes>,
 }
 
 impl Gates {
-    /// The limits whose gates need a sweep. Forgets the passes of others.
+    /// The limits whose gates need a sweep. Drops the sweeps in progress of all other limits.
     pub(super) fn due_sweeps(&mut self) -> Vec<LimitId> {
         let due = self.totals.iter().filter(|(id, totals)| match self.gate_limit(**id) {
             GateLimit::Exists(limit) => totals.swept != Some(limit.revision),

@@ -1,5 +1,5 @@
-//! Wakes gates when their starts expire. Each limit has its own index of timers, and due limits take turns. The leader
-//! keeps two times in memory for a limit that has timers, and nothing for a key.
+//! Wakes gates when their recorded starts expire. Each limit has its own index of timers, and due limits are served in
+//! rotation. The leader keeps two times in memory for a limit that has timers, and nothing for a key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 struct TimerCursor {
     /// The limit has no timer before this.
     first: Time,
-    /// When its timers are read next.
+    /// When the limit's timers are read next.
     turn: Time,
 }
 
@@ -63,7 +63,7 @@ impl GateTimers {
         }
     }
 
-    /// The limit whose turn it is, and the time from which to read its timers.
+    /// The next limit with due timers, and the time from which to read them.
     fn next_due_limit(&self, now: Time) -> Option<(LimitId, Time)> {
         let (_, id) = self.turns.first().filter(|(turn, _)| *turn <= now)?;
         Some((*id, self.cursors.get(id)?.first))
@@ -74,9 +74,9 @@ impl GateTimers {
 #[derive(Default)]
 struct TimerPlan {
     results: Vec<GateResult>,
-    /// Deletes the timers that no gate of this shard has.
+    /// Deletes the timer rows that belong to no gate of this shard.
     stale: Batch,
-    /// No remaining timer is before this. None if none remains.
+    /// A lower bound for the time of the remaining timers. None if none remains.
     next: Option<Time>,
 }
 
@@ -90,7 +90,7 @@ impl Gates {
     /// Expires starts and grants permits at the next due gates of one limit. Returns none if no timer is due.
     ///
     /// # Errors
-    /// If rows cannot be read. The other limits go first then.
+    /// If rows cannot be read. The other limits are then served before this one is retried.
     pub fn fire_timers(
         &mut self,
         store: &ShardStore,

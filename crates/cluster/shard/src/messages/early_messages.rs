@@ -9,11 +9,11 @@ use crate::{
     rows::{ReadRows, is_lasting, keys},
 };
 
-/// Most marks of a shard. Further messages wait for their sequence.
+/// Most messages that a shard records as applied out of order. Further messages wait for their sequence.
 const MARKS_MAX: usize = 50_000;
 
 impl MessageState {
-    /// Loads the marks.
+    /// Loads the records of the messages that were applied out of order.
     pub(crate) fn load_early(&mut self, table: &Table, is_alone: bool) -> Result<()> {
         self.early.clear();
         let (mut start, end) = (keys::TAKEN_EARLY.to_vec(), keys::past(keys::TAKEN_EARLY));
@@ -33,7 +33,7 @@ impl MessageState {
         self.early.len() < MARKS_MAX
     }
 
-    /// Records a message as taken, in the change that applies it.
+    /// Records a message as applied, in the change that applies it. `is_early` is true if it overtook earlier messages.
     pub(crate) fn record_taken(
         &mut self,
         (from, sequence): (ShardId, u64),

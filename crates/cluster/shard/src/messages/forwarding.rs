@@ -37,8 +37,8 @@ impl MessageState {
         }
     }
 
-    /// True if an earlier forwarded message from the same shard for the same slot is still in
-    /// flight. The slot has come back since, so this message would overtake it.
+    /// True if an earlier forwarded message from the same shard for the same slot is still in flight. The slot has
+    /// returned to this shard since, so `message` would overtake it.
     pub(crate) fn is_behind(
         &mut self,
         store: &ShardStore,

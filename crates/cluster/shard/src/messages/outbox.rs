@@ -33,7 +33,7 @@ const PAGE: usize = 16;
 pub struct Delivery {
     /// The sending shard.
     pub from: ShardId,
-    /// Sequences and messages, in order. Early copies follow the others.
+    /// The messages with their sequences, in order. [`ShardMessage::Early`] copies follow the others.
     pub messages: Vec<(u64, ShardMessage)>,
     /// The last cut of the sending shard; see [`crate::MessageState::cut_at`].
     pub cut: u64,
@@ -48,7 +48,7 @@ pub struct Receipt {
     pub cut: u64,
 }
 
-/// State of the messages to one shard.
+/// Delivery state of the messages to one shard.
 #[derive(Debug, Default)]
 struct OutboxQueue {
     /// Messages up to this sequence are committed.
@@ -62,7 +62,8 @@ struct OutboxQueue {
 #[derive(Debug, Default)]
 pub struct Outbox {
     queues: BTreeMap<ShardId, OutboxQueue>,
-    /// Keys of delivered messages whose deletion waits for another change. They are the first rows of their queues.
+    /// Keys of delivered messages that are deleted with the next change, by receiver. They are the first rows of each
+    /// receiver's queue.
     postponed: BTreeMap<ShardId, Vec<Bytes>>,
 }
 
@@ -97,7 +98,7 @@ impl Outbox {
         self.queues.keys().copied().collect()
     }
 
-    /// Messages to `to` up to `sequence` are committed.
+    /// Records that the messages to shard `to` up to `sequence` are committed.
     pub fn record_committed(&mut self, to: ShardId, sequence: u64) {
         let queue = self.queues.entry(to).or_default();
         queue.committed = queue.committed.max(sequence);
@@ -146,7 +147,8 @@ impl Outbox {
         Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
     }
 
-    /// Like [`Outbox::next`] after that met a row that stays unreadable. It takes one message, or reports its loss.
+    /// Use this after [`Outbox::next`] failed on a permanently unreadable row. The delivery has one message, or a
+    /// notice of its loss.
     pub(crate) fn next_past_damage(
         &mut self,
         store: &ShardStore,
@@ -188,7 +190,7 @@ impl Outbox {
         }
     }
 
-    /// Ends a delivery. With `taken`, the messages up to that sequence took effect and are deleted.
+    /// Ends a delivery. If `taken` is set, the messages up to that sequence were applied, and the outcome deletes them.
     pub fn end_delivery(
         &mut self,
         store: &ShardStore,
@@ -219,14 +221,14 @@ impl Outbox {
         Ok(out)
     }
 
-    /// The key from which the messages to a shard are not delivered yet.
+    /// The first possible key of an undelivered message to a shard.
     fn first_undelivered_key(&self, to: ShardId) -> Vec<u8> {
         let last = self.postponed.get(&to).and_then(|keys| keys.last());
         last.map_or_else(|| keys::outbox(to), |last| keys::past(last))
     }
 
-    /// Keeps the deletions of [`Outbox::end_delivery`] for [`Outbox::take_deletions`]. Returns how many wait now. If
-    /// they are lost with the leadership, the receiver ignores the repeated messages.
+    /// Keeps the deletions from [`Outbox::end_delivery`] until [`Outbox::take_deletions`]. Returns how many are
+    /// pending. If a leader change loses them, the receiver ignores the repeated messages.
     pub(crate) fn postpone(&mut self, to: ShardId, deletions: Batch) -> usize {
         if !deletions.is_empty() {
             self.postponed.entry(to).or_default().extend(deletions.ops.into_iter().map(|op| op.0));

@@ -15,15 +15,16 @@ use crate::{
     store::ShardStore,
 };
 
-/// The sender in deliveries of parked messages. It is the meta group's number, which sends none.
+/// The pseudo sender of parked messages. It is the number of the metadata Raft group, which sends no messages.
 pub(crate) const PARKING: ShardId = ShardId(0);
 /// Most parked messages of a shard. Further ones stay with their senders.
 const PARKED_MAX: usize = 100_000;
 
-/// The sequences of parked messages by receiver. The first ones may have been taken since.
+/// The sequences of parked messages, by namespace and workflow ID of the receiver. The first ones may have been applied
+/// since.
 pub(crate) type ParkedMessages = BTreeMap<(NamespaceId, String), VecDeque<u64>>;
 
-/// Stands for the receiver of a parked message that is unreadable itself.
+/// Placeholder for the receiver of a parked message that cannot be read.
 const UNKNOWN_RECEIVER: (NamespaceId, String) = (NamespaceId(Uuid::nil()), String::new());
 
 fn receiver(message: &Message) -> (NamespaceId, String) {
@@ -67,7 +68,7 @@ impl MessageState {
         !self.parked.is_empty() && self.parked.contains_key(&receiver(message))
     }
 
-    /// Sets a message aside. None if it must stay with its sender.
+    /// Parks a message, to be retried later. None if it cannot be parked, and must stay with its sender.
     pub(crate) fn park(&mut self, store: &ShardStore, message: &Message) -> Option<Outcome> {
         let count: usize = self.parked.values().map(VecDeque::len).sum();
         let is_leaving = store.slots.quiet.has(slot(message.namespace, &message.workflow_id));

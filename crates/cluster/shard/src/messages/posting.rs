@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl MessageState {
-    /// The shard to which `out` posts a message for a workflow ID.
+    /// The shard to which a message for this workflow ID must be sent. Changes of the routing are added to `out`.
     pub(crate) fn receiver_for(
         &mut self,
         table: &Table,
@@ -51,10 +51,10 @@ impl MessageState {
         receiver
     }
 
-    /// Stops posting through `to` messages for slots that `to` gave away. This must happen before
-    /// slots are given to `to`: it acknowledges forwarded messages only once they arrive. They may
-    /// wait behind messages for the leaving slots, which in turn wait for the acknowledgement.
-    /// Returns none if no messages go that way.
+    /// Stops routing messages through `to` for slots that `to` gave away. This must happen before slots are given to
+    /// `to`, or the two could deadlock: `to` acknowledges forwarded messages only once they arrive, and they may wait
+    /// behind messages for the leaving slots, which wait for that acknowledgement. Returns none if no messages are
+    /// routed through `to`.
     pub(crate) fn stop_routing_through(
         &mut self,
         table: &Table,
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use crate::{rows::shard_message::ShardMessage, shard::Shard};
 
-    /// Checks the paths through shard 1, as giving slots there does. Returns true if some are left.
+    /// Drains the old routes through shard 1, as a slot transfer to it does. Returns true if none is left.
     fn has_no_routes_left(shard: &mut Shard) -> bool {
         loop {
             match shard.mail.stop_routing_through(&shard.store.table, &shard.store.map, ShardId(1))

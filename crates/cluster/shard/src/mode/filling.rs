@@ -6,11 +6,11 @@ use uuid::Uuid;
 
 const VERSION: u8 = 1;
 
-/// Progress of filling the shard.
+/// Progress of restoring the shard from a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FillProgress {
     pub(crate) backup: Uuid,
-    /// The client that fills the shard. Requests of an earlier client may still arrive.
+    /// Identifies the client that restores the shard. Requests of an earlier client may still arrive.
     pub(crate) attempt: Uuid,
     /// Number of batches of rows written so far.
     pub(crate) count: u64,

@@ -14,7 +14,7 @@ use crate::{
     store::archive::calls::{ArchiveBacklog, ArchiveCall, ArchiveResponse, RunName},
 };
 
-/// How long a report waits for one shard.
+/// How long an archive report waits for one shard.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shards that a report queries at a time.
 const QUERIED_AT_ONCE: usize = 32;
@@ -22,20 +22,20 @@ const QUERIED_AT_ONCE: usize = 32;
 const DELETED_AT_ONCE: usize = 16;
 /// Runs that are listed at a time.
 const LISTED_AT_ONCE: usize = 1_000;
-/// How often an erasure follows its slot to another shard.
+/// Most redirects that an erasure follows while its slot moves between shards.
 const REDIRECTIONS_MAX: usize = 8;
 
-/// What waits for archives in the whole cluster.
+/// The runs and erasures that are pending for archives in the whole cluster.
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveReport {
-    /// By shard and namespace, where something waits.
+    /// The pending work by shard and namespace. Empty backlogs are left out.
     pub backlogs: Vec<(ShardId, NamespaceId, ArchiveBacklog)>,
     /// The shards that did not answer.
     pub silent: Vec<ShardId>,
 }
 
 impl Shards {
-    /// All shards of the cluster, and the version of the map of their slots. It is none while slots move.
+    /// All shards of the cluster, and the version of the slot map. The version is none while slots move.
     #[must_use]
     pub fn layout(&self) -> (Vec<ShardId>, Option<u64>) {
         let version = self.moves().is_empty().then(|| self.map().latest().version);
@@ -62,7 +62,7 @@ impl Shards {
         tokio::time::timeout(wait, answer).await.unwrap_or_else(late)
     }
 
-    /// What waits for the archive of a namespace, or of all.
+    /// Asks all shards for the runs and erasures that are pending for the archive of a namespace, or of all namespaces.
     pub async fn survey_archives(&self, namespace: Option<NamespaceId>) -> ArchiveReport {
         let request = |shard| async move {
             (
@@ -83,7 +83,7 @@ impl Shards {
         report
     }
 
-    /// Records that the archive must lose a run that only it still has.
+    /// Requests the erasure of a run from the archive. The run must no longer be on its shard.
     ///
     /// # Errors
     /// Those of [`Shards::archive`].
@@ -92,7 +92,8 @@ impl Shards {
         self.archive_at_owner(shard, ArchiveCall::Erase(namespace, run)).await.map(drop)
     }
 
-    /// Deletes runs on their shards. If they `may_be_archived`, the archive also loses those that no shard has.
+    /// Deletes runs on their shards. With `may_be_archived`, they are also erased from the archive, even if no shard
+    /// has them.
     ///
     /// # Errors
     /// The first failure of a shard. Some runs may be deleted then.

@@ -21,12 +21,12 @@ use crate::{
     },
 };
 
-/// Timeout for one step of filling a shard. It may have to write earlier rows first.
+/// Timeout for one step of restoring a shard. The shard may have to write earlier rows first.
 const FILL_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Shards {
-    /// Entries that a replica committed after an index, for a copy of its rows. Without an index, a
-    /// new copy starts.
+    /// The log entries that a replica committed after index `after`, for a client that copies its rows. Without an
+    /// index, a new copy starts.
     ///
     /// # Errors
     /// `NOT_FOUND` if the replica no longer knows the copy. The client must start over.
@@ -48,7 +48,7 @@ impl Shards {
         self.request_on(node, shard, &requests::rows(index, from), RESPONSE_TIMEOUT).await
     }
 
-    /// Writes a cut into a shard's log.
+    /// Writes a backup cut into a shard's log.
     ///
     /// # Errors
     /// If it has no leader.
@@ -56,7 +56,7 @@ impl Shards {
         self.request_leader(shard, &requests::cut(number), RESPONSE_TIMEOUT).await
     }
 
-    /// Does a step of filling a shard.
+    /// Does a step of restoring a shard from a backup.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard is not new; `UNAVAILABLE` if it has no leader.
@@ -72,7 +72,7 @@ impl Shards {
         self.repeat_step(shard, requests::freeze(order)).await
     }
 
-    /// Does a step of following another cluster in a frozen shard.
+    /// Does a step of applying the primary's backup to a frozen shard.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if it is not frozen or has a later follower; `UNAVAILABLE` if it has no leader.
@@ -102,7 +102,7 @@ impl Shards {
         try_join_all(steps).await.map(drop)
     }
 
-    /// Sends an idempotent step until the shard takes it.
+    /// Retries an idempotent step until the shard accepts it, or the timeout expires.
     async fn repeat_step<T>(&self, shard: ShardId, step: TypedRequest<T>) -> Result<T> {
         let until = Instant::now() + FILL_STEP_TIMEOUT;
         loop {

@@ -21,7 +21,7 @@ use tracing::debug;
 const TIDY_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause between two steps of returning space.
 const TIDY_STEP_DELAY: Duration = Duration::from_millis(50);
-/// Most rows that a checkpoint with time writes at once.
+/// Most rows that a checkpoint writes at once while it may still pause.
 const STEP_ROWS: usize = 2_000;
 /// Shortest step that is followed by a pause.
 const STEP_MIN: Duration = Duration::from_millis(3);
@@ -45,13 +45,13 @@ pub(crate) struct Checkpoints {
 struct QueuedCheckpoint {
     checkpoint: Checkpoint,
     written: OnWritten,
-    /// Until when it may pause.
+    /// The time after which the checkpoint no longer pauses between steps.
     paced_until: Instant,
 }
 
 impl Checkpoints {
-    /// Starts the thread for checkpoints that are due `every` so often, or at so many `bytes`. It ends when the last
-    /// handle is dropped.
+    /// Starts the checkpoint thread. `every` and `bytes` are the interval and the size at which checkpoints are due.
+    /// The thread ends when the last handle is dropped.
     ///
     /// # Errors
     /// If the thread cannot be started.
@@ -75,7 +75,7 @@ impl Checkpoints {
         }
     }
 
-    /// True while the last checkpoint has failed.
+    /// A watch channel that is true while the most recent checkpoint has failed.
     pub(crate) fn fail(&self) -> watch::Receiver<bool> {
         self.fail.clone()
     }
@@ -129,7 +129,7 @@ struct StepClock {
     paced_until: Instant,
     /// Start of the current step.
     began: Instant,
-    /// Length of the steps before it.
+    /// Total duration of the earlier steps.
     earlier: Duration,
 }
 
@@ -160,7 +160,7 @@ impl StepClock {
     }
 }
 
-/// Returns some disk space of deleted rows. The result is the delay before the next step.
+/// Releases some disk space of deleted rows. Returns the delay before the next step.
 fn tidy(store: &dyn Store) -> Duration {
     match store.tidy() {
         Ok(true) => TIDY_STEP_DELAY,

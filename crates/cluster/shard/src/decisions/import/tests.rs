@@ -25,7 +25,7 @@ struct Importing {
     shard: Shard,
     run: Option<Run>,
     changes: u64,
-    /// Of the next calls; empty for a file.
+    /// The source server of the next import calls; empty for a file.
     source: &'static str,
 }
 

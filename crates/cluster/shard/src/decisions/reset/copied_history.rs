@@ -1,4 +1,5 @@
-//! Reads the part of a history that a reset copies. Its memory grows with the stored size, not with the plain one.
+//! Reads the part of a history that a reset copies. Memory use grows with the compressed size, not with the
+//! uncompressed one.
 
 use bytes::Bytes;
 use everspan_proto::{
@@ -17,14 +18,14 @@ use crate::{
 /// Most stored bytes that a reset copies, unless the configuration allows larger histories. They are one log entry.
 pub const RESET_BYTES_MAX: usize = 128 << 20;
 
-/// The first events of a run.
+/// The first events of a run, as a reset copies them.
 #[derive(Default)]
 pub(super) struct CopiedHistory {
     /// The rows as the run's changes wrote them, with their first event IDs.
     pub(super) rows: Vec<(i64, Bytes)>,
     /// The events, possibly without the payload data of activities and markers.
     pub(super) events: Vec<HistoryEvent>,
-    /// The plain size of the rows.
+    /// The uncompressed size of the rows, in bytes.
     pub(super) bytes: i64,
 }
 
@@ -74,7 +75,7 @@ impl CopiedHistory {
     }
 }
 
-/// Drops the payload data that no state is computed from.
+/// Drops the payload data of activities and markers, which is not needed to rebuild the run's state.
 fn without_step_data(mut events: Vec<HistoryEvent>) -> Result<Vec<HistoryEvent>> {
     let clear = |all: &mut Payloads| all.payloads.iter_mut().for_each(|one| one.data.clear());
     for attributes in events.iter_mut().filter_map(|event| event.attributes.as_mut()) {

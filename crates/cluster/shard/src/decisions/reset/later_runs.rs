@@ -1,7 +1,7 @@
 //! The signals and updates that a chain received after the base run of a reset had closed.
 //!
-//! Each message arrived in one run, so the new run gets the own messages of all later runs. An earlier reset has also
-//! made copies. Those count only in place of a deleted original.
+//! Each message arrived in exactly one run, so the new run gets the messages that each later run received itself. An
+//! earlier reset has also made copies of messages. A copy is used only if its original was deleted.
 //!
 //! A reset is rejected if more than 8,192 runs of the workflow ID followed, with a deletion, a reset or a new start
 //! among them. The caller can exclude signals and updates, and resend them.
@@ -28,8 +28,8 @@ const HISTORY_BYTES_MAX: i64 = 64 << 20;
 /// A signal's request ID, name and input.
 type SignalKey = (String, String, Vec<Bytes>);
 
-/// The messages of the runs after `base`, in order. The caller has read the runs in `continued`, and `known` are
-/// their events.
+/// The signals and updates that the runs after `base` received, in order. The caller has already read the runs in
+/// `continued`; `known` are their events.
 pub(super) fn later_messages<'a>(
     store: &ShardStore,
     base: &Info,
@@ -77,7 +77,8 @@ pub(super) fn later_messages<'a>(
     Ok(messages)
 }
 
-/// `base` and the later stored runs of its chain. Clocks differ, so start times order only the runs without a link.
+/// Returns `base` and the later stored runs of its chain, in order. Clocks differ, so start times order only the runs
+/// that no predecessor links to.
 fn runs_since(store: &ShardStore, base: &Info, latest: &Info) -> Result<Vec<Info>> {
     let (key, (mut listed, is_whole)) = (RunKey::of(base), started_since(store, base)?);
     let mut previous = base.continued_run_id.parse().ok().map(RunId);
@@ -127,7 +128,7 @@ fn started_since(store: &ShardStore, base: &Info) -> Result<(Vec<RunId>, bool)> 
     Ok((found.into_iter().map(|(_, id)| id).collect(), after.is_none()))
 }
 
-/// Splits a history after the change by which a reset began the run.
+/// Splits a history into the events that a reset copied or reapplied, and those that the run added later.
 fn copied_and_own_events(
     store: &ShardStore,
     run: &Info,

@@ -21,28 +21,29 @@ const SHARE: usize = DELIVERY_MAX / 2;
 const EARLY_BYTES: usize = 1 << 20;
 /// Pages of the backlog that are indexed for each delivery. Each has as many messages as a delivery at most.
 const INDEX_PAGES: usize = 8;
-/// Messages in the index, at 8 bytes each, from which it waits for deliveries.
+/// Size in messages, at 8 bytes each, at which the index stops growing until deliveries shrink it.
 const INDEX_MAX: usize = 250_000;
-/// Deliveries without copies after a failed one. A copy that cannot be taken must not stop the others.
+/// Number of deliveries without early copies after a failed one. A copy that the receiver cannot apply must not block
+/// the other messages.
 const PAUSE_DELIVERIES: usize = 4;
 
 /// The messages of one namespace in the backlog.
 #[derive(Debug, Default)]
 struct WaitingMessages {
     sequences: VecDeque<u64>,
-    /// How many of them were sent early, and how many of those have a receipt.
+    /// How many of the messages were sent early. `confirmed` counts those of them that have a receipt.
     sent: usize,
     confirmed: usize,
 }
 
-/// An index of the messages behind the present delivery.
+/// An index by namespace of the messages that wait behind the current delivery.
 #[derive(Debug, Default)]
 pub(super) struct Overtaking {
     waiting: BTreeMap<NamespaceId, WaitingMessages>,
     /// The index has the sequences after `passed`, up to `indexed`.
     passed: u64,
     indexed: u64,
-    /// The namespace that had the last turn.
+    /// The namespace that got the last early copy.
     last: Option<NamespaceId>,
     pause: usize,
 }
@@ -129,13 +130,14 @@ impl Overtaking {
         }
     }
 
-    /// The receiver has taken a delivery.
+    /// Records that the receiver has applied a delivery, including its early copies.
     pub(super) fn confirm(&mut self) {
         self.pause = self.pause.saturating_sub(1);
         self.waiting.values_mut().for_each(|waiting| waiting.confirmed = waiting.sent);
     }
 
-    /// The receiver may lack any copy, or may be unable to take one.
+    /// Forgets the unconfirmed early copies after a failed delivery, and pauses further ones. The receiver may lack any
+    /// copy, or be unable to apply one.
     pub(super) fn start_over(&mut self) {
         for waiting in self.waiting.values_mut().filter(|waiting| waiting.sent > waiting.confirmed)
         {
