@@ -31,13 +31,13 @@ pub enum Effect {
     Closed(ClosedWorkflow),
     /// Count an attempt that has timed out in this namespace.
     TimedOut(String, everspan_types::TaskKind, everspan_proto::enums::TimeoutType),
-    /// Send the span of a step or a run that has ended.
+    /// Export the tracing span of a run, or of one of its activities, timers, children or Nexus operations.
     Span(Box<crate::run_spans::RunSpan>),
     /// Deliver the messages to this shard, up to this sequence.
     Deliver(ShardId, u64),
     /// Runs arrived with their slots: offer their tasks, and wake them.
     Adopt,
-    /// The shard has all rows of a backup, or is thawed, and starts its work.
+    /// The shard is completely restored, or is thawed, and starts its work.
     Filled,
     /// Route a call again, since the run that it waited on closed.
     Route(CallId, Box<Request>),
@@ -50,13 +50,14 @@ pub struct Outcome {
     pub batch: Batch,
     /// In order.
     pub effects: Vec<Effect>,
-    /// Runs that this change started. They are loaded as they are.
+    /// Runs that this change started. They stay in memory, without being read from storage.
     pub runs: Vec<Run>,
     /// The reason, if the decision terminated its run for its size. Its caller must not get a success then.
     pub exceeded_limit: Option<String>,
-    /// Travels with the rows to the followers.
+    /// A note that is replicated to the followers together with the rows.
     pub note: Option<EntryNote>,
-    /// Without rows, the effects wait only for this proposal. By default, they wait for all.
+    /// For an outcome without rows: the only proposal that its effects wait for. By default, they wait for all earlier
+    /// ones.
     pub awaited: Option<u64>,
 }
 
@@ -67,8 +68,8 @@ impl Outcome {
         Self { effects: vec![Effect::Reply(call, reply)], ..Self::default() }
     }
 
-    /// Appends the rows and effects of a decision that was made before this one. Both may have posted messages, so
-    /// this one's rows about the shard's messages are the newer.
+    /// Appends the rows and effects of a decision that was made before this one. If both posted messages, keeps this
+    /// one's last sequence and routing map, which are newer.
     pub(crate) fn append_earlier(&mut self, mut earlier: Outcome) {
         for key in [keys::SENT, keys::POSTING] {
             if self.batch.ops.iter().any(|(own, _)| own.as_ref() == key) {

@@ -77,8 +77,8 @@ use crate::{
     shard::Shard,
 };
 
-/// Interval of passivation and checkpoint checks. An idle shard does not tick: most of thousands of
-/// shards are idle.
+/// Interval of the checks for idle runs and due checkpoints. An idle shard does not tick: most of thousands of shards
+/// are idle.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A map with a deterministic iteration order. The server itself makes the keys, so they need no
@@ -133,9 +133,9 @@ pub struct Replica<D: Driver> {
     budget: throttle::ByteBudget,
     wake_budget: Option<wakes::WakeBudgetStart>,
     checkpoints: Checkpoints<D::Caller>,
-    /// The scans whose next step is scheduled.
+    /// The background scans whose next step is scheduled.
     scheduled_scans: Vec<BackgroundScan>,
-    /// Actions of the current input.
+    /// The actions collected while the current input is handled.
     actions: Vec<Action<D::Caller>>,
 }
 

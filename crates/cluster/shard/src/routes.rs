@@ -27,20 +27,21 @@ pub struct Routes<N = Peers> {
 #[derive(Debug)]
 struct RoutesInner<N> {
     nodes: N,
-    /// The nodes that founded the cluster.
+    /// The initial members of the cluster.
     initial_members: Vec<u64>,
     placed: RwLock<BTreeMap<ShardId, ShardPlacement>>,
     /// Shards added later, and the nodes that they started on.
     added: RwLock<BTreeMap<ShardId, Vec<u64>>>,
-    /// Shards that were started again after losing all replicas.
+    /// Shards that were recreated after losing all replicas.
     renewed: RwLock<BTreeMap<ShardId, Renewal>>,
-    /// The replica IDs with which those two kinds of shards began.
+    /// The initial replica IDs of the added and the recreated shards.
     first_voters: RwLock<BTreeMap<ShardId, Vec<u64>>>,
     /// How many shards there are.
     count: AtomicU32,
     /// The leader of each possible shard; 0 if unknown.
     leaders: Vec<AtomicU64>,
-    /// The shards that this node's replicas lead, by their own reports. Replies may overwrite `leaders`, but not this.
+    /// The shards that this node's replicas lead, as they reported it themselves. Replies of other nodes may overwrite
+    /// `leaders`, but not this.
     led: Mutex<BTreeSet<ShardId>>,
     next: AtomicUsize,
 }
@@ -60,8 +61,8 @@ impl Routes {
 }
 
 impl<N: Nodes> Routes<N> {
-    /// Routes of `count` shards on the nodes that founded the cluster. Every node must get
-    /// `initial_members` in the same order.
+    /// Routes of `count` shards on the cluster's initial members. Every node must get `initial_members` in the same
+    /// order.
     #[must_use]
     pub fn new(nodes: N, initial_members: Vec<u64>, count: u32) -> Self {
         let leaders = (0..SHARDS_MAX).map(|_| AtomicU64::new(0)).collect();
@@ -80,7 +81,7 @@ impl<N: Nodes> Routes<N> {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Sets the shards added since the founding, with the nodes that start them.
+    /// Sets the shards that were added after the cluster was created, each with its initial nodes.
     pub fn set_added(&self, added: BTreeMap<ShardId, Vec<u64>>) {
         if let Some((last, _)) = added.last_key_value() {
             self.inner.count.fetch_max(last.0, Ordering::SeqCst);
@@ -88,12 +89,12 @@ impl<N: Nodes> Routes<N> {
         *self.inner.added.write() = added;
     }
 
-    /// Sets the shards that were started again after losing all replicas.
+    /// Sets the shards that were recreated after losing all replicas.
     pub fn set_renewed(&self, renewed: BTreeMap<ShardId, Renewal>) {
         *self.inner.renewed.write() = renewed;
     }
 
-    /// Records the replica IDs with which added and renewed shards began. Call it before those shards are set.
+    /// Records the initial replica IDs of added and recreated shards. Call it before those shards are set.
     pub fn record_first_voters(&self, voters: BTreeMap<ShardId, Vec<u64>>) {
         self.inner.first_voters.write().extend(voters);
     }
@@ -107,7 +108,7 @@ impl<N: Nodes> Routes<N> {
         self.inner.renewed.read().get(&shard).cloned()
     }
 
-    /// Sets the shards that moved away from their first nodes.
+    /// Sets the placement of the shards that moved away from their initial nodes.
     pub fn set_placed(&self, placed: BTreeMap<ShardId, ShardPlacement>) {
         *self.inner.placed.write() = placed;
     }
@@ -144,9 +145,9 @@ impl<N: Nodes> Routes<N> {
         placed.get(&shard).map_or_else(|| self.founding(shard), ShardPlacement::all)
     }
 
-    /// If too few replicas can be reached to make progress, the numbers of reachable and of all
-    /// replicas. While a shard moves, a majority of its new or its old nodes may be enough. So may a
-    /// mix of both, after a further move of which this node has yet to learn.
+    /// If too few replicas are reachable for a quorum, returns the numbers of reachable and of all replicas. While a
+    /// shard moves, a majority of its new or its old nodes may be enough. So may a mix of both, after a further move
+    /// that this node does not know of yet.
     pub(crate) fn lacks_quorum(&self, shard: ShardId) -> Option<(usize, usize)> {
         let reachable = |nodes: &[u64]| {
             let there = nodes.iter().filter(|node| self.inner.nodes.reaches(**node)).count();
@@ -246,7 +247,7 @@ impl<N: Nodes> Routes<N> {
         (!replicas.is_empty()).then(|| replicas[turn % replicas.len()])
     }
 
-    /// This node's reply to a remote broker that starts a task.
+    /// Converts the result of a task start into this node's reply to a remote broker.
     ///
     /// # Errors
     /// [`Error::Moved`] if the replica no longer leads. The next leader knows whether the task was

@@ -19,7 +19,8 @@ use bytes::Bytes;
 use everspan_storage::{ScanPart, Table};
 use everspan_types::{Error, NamespaceId, Result};
 
-/// Reads of a shard's table, with the errors that callers get. They include proposed rows.
+/// Reads of a shard's table that map storage errors to those that callers get. They include rows that are not committed
+/// yet.
 pub(crate) trait ReadRows {
     fn row(&self, key: &[u8]) -> Result<Option<Bytes>>;
     fn rows(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
@@ -32,7 +33,7 @@ pub(crate) trait ReadRows {
         self.rows(prefix, &keys::past(prefix), limit)
     }
 
-    /// The next namespace that has runs here.
+    /// The first namespace after `after` that has runs on this shard.
     fn next_namespace(&self, after: Option<NamespaceId>) -> Result<Option<NamespaceId>> {
         let prefix = keys::VISIBILITY;
         let start = after.map_or(prefix.to_vec(), |id| keys::past(&keys::of_namespace(prefix, id)));
@@ -68,7 +69,7 @@ pub(crate) fn unreadable(error: everspan_storage::Error) -> Error {
     }
 }
 
-/// True if neither time nor another replica will make a row readable.
+/// True if a read error is permanent: neither a retry nor another replica will make the row readable.
 pub(crate) fn is_lasting(error: &Error, is_alone: bool) -> bool {
     matches!(error, Error::Internal(_)) || (is_alone && matches!(error, Error::Damaged(_)))
 }

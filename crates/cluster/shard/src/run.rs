@@ -35,12 +35,12 @@ use crate::{
 const RUN_BYTES: usize = 8 << 10;
 const ENTRY_BYTES: usize = 512;
 
-/// Estimates what a wake-up or a termination of a run writes again.
+/// An estimate of the bytes that a wake-up or a termination of a run writes again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopiedBytes {
-    /// The memo, and a schedule's action.
+    /// The size of the memo, and of a schedule's action.
     pub(crate) always: usize,
-    /// The timeout at which the next run gets the input, and an upper bound of that.
+    /// The time of a run timeout that copies the input into a next run, and an upper bound of the input's size.
     input: Option<(Time, usize)>,
 }
 
@@ -63,21 +63,22 @@ pub struct Run {
     /// The first event, once loaded.
     pub(crate) started: Option<Arc<HistoryEvent>>,
     pub(crate) update_waiters: Vec<UpdateWaiter>,
-    /// Whether open updates are polls of streams, by the events that accepted them, as far as those were read.
+    /// For each open update whose accepted event was read, by that event's ID: whether it polls a stream.
     pub(crate) stream_polls: BTreeMap<i64, bool>,
     pub(crate) describers: Vec<Describer>,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) held_starts: Vec<HeldStart>,
     /// Pages of a workflow task completion that arrives in several parts.
     pub(crate) pages: Option<Pages>,
-    /// Only for a run from before a rewind.
+    /// The state of evictions from worker caches. Only set for a run from before a rewind.
     pub(crate) evictions: Option<Box<Evictions>>,
-    /// Where its spans belong, once a change has had one. `Some(None)` if the run is not traced.
+    /// The trace of the run's spans, once a change has needed it. `Some(None)` if the run is not traced.
     pub(crate) trace: Option<Option<crate::run_spans::RunTrace>>,
     pub(crate) is_deleted: bool,
     /// The usage that the run's namespace is charged for it.
     pub(crate) counted: Usage,
-    /// Size of the largest events that the run added or read in one step. Its state may share their memory.
+    /// Size of the largest batch of events that the run added or read in one step. The run's state may share that
+    /// memory.
     pub(crate) largest_events_bytes: usize,
 }
 
@@ -215,7 +216,7 @@ impl Run {
         self.watchers.retain(|w| !is_gone(w.call));
     }
 
-    /// Calls that wait for something to happen.
+    /// The IDs of all calls that wait on this run.
     #[must_use]
     pub fn waiting_calls(&self) -> Vec<CallId> {
         let queries = self.queries.open.values().map(|q| q.call);

@@ -1,7 +1,7 @@
 //! The spans of a run's trace: one for the run, and one for each activity attempt, timer, child and Nexus operation.
 //!
-//! Each is made when its subject ends, from what the shard has anyway. IDs derive from the run's ID, so every leader
-//! computes the same ones, and nothing is stored.
+//! Each span is built when its subject ends, from data that the shard has anyway. IDs derive from the run's ID, so
+//! every leader computes the same ones, and nothing is stored.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use uuid::Uuid;
 /// Which runs are traced, unless their start has a trace context.
 #[derive(Clone, Copy, Debug)]
 pub struct SpanSampling {
-    /// One in so many top-level runs, with their children. 0: none.
+    /// One in this many top-level runs is traced, together with its children. 0 traces none.
     pub one_in: u32,
 }
 
@@ -32,7 +32,7 @@ pub struct RunSpan {
     pub numbers: Vec<(&'static str, i64)>,
 }
 
-/// The position of a run's own span.
+/// The trace and the parent span of a run's own span.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct RunTrace {
     pub(crate) trace_id: u128,
@@ -40,7 +40,8 @@ pub(crate) struct RunTrace {
 }
 
 impl RunTrace {
-    /// None if the run is not sampled.
+    /// Determines a run's trace, from the trace context in its header or else by sampling. None if the run is not
+    /// traced.
     pub(crate) fn of(
         info: &Info,
         header: &HashMap<String, Payload>,
@@ -61,14 +62,15 @@ impl RunTrace {
     }
 }
 
-/// The SDKs' tracing interceptors put a JSON object under `_tracer-data`. Others write a JSON string.
+/// Reads the W3C `traceparent` from a run's header. The SDKs' tracing interceptors put a JSON object under
+/// `_tracer-data`. Others write a JSON string.
 fn traceparent(header: &HashMap<String, Payload>) -> Option<String> {
     let payload = header.get("_tracer-data").or_else(|| header.get("traceparent"))?;
     let value: serde_json::Value = serde_json::from_slice(&payload.data).ok()?;
     Some(value.get("traceparent").unwrap_or(&value).as_str()?.to_owned())
 }
 
-/// The caller's span, and whether it is sampled.
+/// Parses a W3C `traceparent` into the caller's span, and whether it is sampled.
 fn parse_traceparent(text: &str) -> Option<(RunTrace, bool)> {
     let mut parts = text.split('-').skip(1);
     let mut next = |digits: usize| {
@@ -78,7 +80,8 @@ fn parse_traceparent(text: &str) -> Option<(RunTrace, bool)> {
     (trace_id != 0 && parent_id != 0).then_some((RunTrace { trace_id, parent_id }, flags & 1 == 1))
 }
 
-/// `event_id` is the one that began the step, or 0 for the run.
+/// Derives the ID of a span. `event_id` is the event that began its activity, timer, child or operation, or 0 for the
+/// run itself.
 pub(crate) fn span_id(run: RunId, event_id: i64, discriminator: i64) -> u64 {
     let parts = [&run.0.as_bytes()[..], &event_id.to_be_bytes(), &discriminator.to_be_bytes()];
     fingerprint(&parts.concat()).max(1)

@@ -27,9 +27,9 @@ pub enum BackgroundScan {
     Gates,
     /// See [`crate::Gates::fire_timers`].
     Rates,
-    /// Has the open runs check their waits.
+    /// Makes the open runs check that what they wait for is still pending.
     Waits,
-    /// Delivers the messages that are set aside.
+    /// Retries the parked messages.
     Parked,
     /// Frees the permits of timed-out attempts of deleted runs.
     Orphans,
@@ -42,31 +42,31 @@ pub enum BackgroundScan {
 /// The delays between the steps of a scan.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScanPace {
-    /// After a step that advanced. It leaves time to calls.
+    /// The delay after a step that made progress. It leaves time for calls.
     pub(crate) next: Duration,
-    /// After a step that found nothing to do yet.
+    /// The delay after a step that had to wait for something else.
     pub(crate) wait: Duration,
-    /// After rows could not be read.
+    /// The delay after rows could not be read.
     retry: Duration,
 }
 
 impl ScanPace {
-    /// It waits until all nodes know its rows.
+    /// The pace of counting usage and building indexes. This scan waits until all nodes support its rows.
     pub(crate) const COUNTING: Self = Self::from_millis(20, 10_000, 10_000);
-    /// It waits for messages and slots.
+    /// The pace of sweeps and reviews of gates, which wait for messages and slots.
     pub(crate) const GATES: Self = Self::from_millis(1, 5, 1_000);
-    /// It never waits, and delays an unreadable limit by itself.
+    /// The pace of firing gate timers. This scan never waits, and itself delays a limit whose rows are unreadable.
     pub(crate) const RATES: Self = Self::from_millis(1, 1, 1);
-    /// It waits for slots.
+    /// The pace of checking what runs wait for. This scan waits for slot transfers.
     pub(crate) const WAITS: Self = Self::from_millis(20, 200, 10_000);
-    /// It never waits, and ends at an unreadable row.
+    /// The pace of offering sticky tasks again. This scan never waits, and ends at an unreadable row.
     pub(crate) const STICKY: Self = Self::from_millis(1, 1, 1);
-    /// It waits for timeouts.
+    /// The pace of expiring the attempts of deleted runs. This scan waits for their timeouts.
     pub(crate) const ORPHANS: Self = Self::from_millis(20, 500, 1_000);
-    /// A closing run soon takes messages again, but damage rarely goes away.
+    /// The pace of retrying parked messages. A closing run soon accepts messages again, but damage rarely goes away.
     pub(crate) const PARKED: Self = Self::from_millis(100, 10_000, 10_000);
-    /// It waits between rounds, and before the first: a node that has just started may not know the retentions yet.
-    /// The shard wakes this often anyway.
+    /// The pace of the search for overdue runs. It waits between rounds, and before the first, since a node that has
+    /// just started may not know the retentions yet. The shard wakes this often anyway.
     pub(crate) const OVERDUE: Self = Self::from_millis(20, 30_000, 30_000);
 
     const fn from_millis(next: u64, wait: u64, retry: u64) -> Self {
@@ -89,7 +89,7 @@ impl ScanPace {
 /// The result of one step of a background scan.
 #[derive(Debug)]
 pub struct ScanStep {
-    /// Submit it before the next step.
+    /// The changes of this step. Submit them before the next step.
     pub outcome: Option<Outcome>,
     /// False if the scan must wait for something else.
     pub has_advanced: bool,

@@ -61,13 +61,13 @@ struct ShardsInner {
     /// Planned moves of slots between shards.
     moves: RwLock<Vec<SlotMove>>,
     is_frozen: AtomicBool,
-    /// Members last sent to the log, for each replica here.
+    /// The members last passed to the log, for each replica on this node.
     sent_members: Mutex<BTreeMap<ShardId, Vec<u64>>>,
     /// Tasks started through brokers on other nodes.
     taken: Mutex<StartedTasks>,
     /// The load of each replica on this node, while it leads.
     meters: Mutex<BTreeMap<ShardId, Arc<LoadMeter>>>,
-    /// Each backup that this node writes has a clone.
+    /// A reference count of running backups: each backup that this node writes holds a clone.
     backups: Arc<()>,
     hold_pace: Mutex<HoldPace>,
     /// Held while a replica opens. Two callers would otherwise both open its rows.
@@ -92,7 +92,7 @@ fn instant(time: Time) -> tokio::time::Instant {
     tokio::time::Instant::now() + left
 }
 
-/// The part of a traced call that another node answers.
+/// The tracing span for the part of a call that another node handles.
 fn remote_span(node: u64) -> Span {
     match Span::current() {
         call if call.is_none() => call,
@@ -119,7 +119,7 @@ fn late() -> Error {
 }
 
 impl Shards {
-    /// Creates the shards without any replicas.
+    /// Creates the node's access to the shards, with no replica open yet.
     pub(crate) fn new(
         count: u32,
         routes: Routes,
@@ -166,7 +166,7 @@ impl Shards {
         self.inner.map.of(namespace, workflow_id)
     }
 
-    /// Applies the meta group's slot map and its planned moves.
+    /// Applies the slot map and the planned moves from the metadata Raft group.
     pub fn set_slots(&self, map: &SlotMap, moves: Vec<SlotMove>) {
         match self.is_frozen() {
             // A standby goes back if the timeline's next writer has skipped manifests.
@@ -185,17 +185,18 @@ impl Shards {
         self.open_replica(id).await.map(|_| true)
     }
 
-    /// Returns to the initial slot map, as a standby does whose timeline goes on from before the first split.
+    /// Returns to the initial slot map. A standby needs this if the primary's timeline continues from before the first
+    /// split.
     pub fn set_founding_slots(&self) {
         self.set_slots(&self.inner.map.founded, Vec::new());
     }
 
-    /// Records whether the cluster's role freezes its shards.
+    /// Records whether the cluster's role requires frozen shards.
     pub fn set_frozen(&self, is_frozen: bool) {
         self.inner.is_frozen.store(is_frozen, Ordering::Release);
     }
 
-    /// True if the cluster's role freezes its shards. Slots that are between two shards then stay there.
+    /// True if the cluster's role requires frozen shards. Slot transfers in progress then do not finish.
     pub(crate) fn is_frozen(&self) -> bool {
         self.inner.is_frozen.load(Ordering::Acquire)
     }
@@ -226,7 +227,7 @@ impl Shards {
         &self.inner.services.log
     }
 
-    /// True while rows cannot be written on this node. They may be unreadable, too.
+    /// A watch channel that is true while checkpoints fail on this node. Rows may be unreadable then, too.
     pub(crate) fn rows_fail(&self) -> watch::Receiver<bool> {
         self.inner.checkpoints.fail()
     }
@@ -235,14 +236,14 @@ impl Shards {
         self.inner.services.store.clone()
     }
 
-    /// Checks all pages of the node's database, so that rows which damage hides read as damaged. Each pause is
-    /// `rest_factor` times as long as the step before it. Returns false if the check or a rebuild fails.
+    /// Checks all pages of the node's database, so that rows hidden by a damaged page are reported as damaged. Each
+    /// pause is `rest_factor` times as long as the step before it. Returns false if the check or a rebuild fails.
     pub async fn check_structure(&self, rest_factor: u32) -> bool {
         self.check_structure_from(None, rest_factor, |_| {}).await
     }
 
-    /// Like [`Shards::check_structure`], but continues at a position that an earlier call passed to `record`, which may
-    /// block.
+    /// Like [`Shards::check_structure`], but resumable. It passes its progress to `record`, which may block, and
+    /// continues at such a `position`.
     pub async fn check_structure_from(
         &self,
         mut position: Option<usize>,
@@ -393,8 +394,8 @@ impl Shards {
         }
     }
 
-    /// Sends copies of a request to the leader of a shard. They share the bytes of its payloads. The request may be
-    /// needed again: for the next leader if this one is lost, or because the run leaves the shard.
+    /// Sends a call to the leader of a shard. Each attempt is a copy of `request` that shares its payloads. The
+    /// original is kept in case the leader is lost, or the run leaves the shard.
     async fn call_shard(
         &self,
         shard: ShardId,
@@ -428,7 +429,7 @@ impl Shards {
         routes.find(shard, until, request.is_repeatable(), send_to).await
     }
 
-    /// Offers tasks again as nodes and their brokers come and go. Never returns.
+    /// Offers tasks again whenever nodes, and with them their brokers, join or leave. Never returns.
     pub async fn follow_nodes(self) {
         let mut views = self.inner.routes.peers().watch();
         while views.changed().await.is_ok() {

@@ -15,10 +15,10 @@ use crate::{
 
 /// How often the clocks are compared.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Smaller differences are normal corrections of the clock.
+/// Smallest difference that counts as a clock jump. Smaller ones are normal corrections.
 const JUMP_MIN: Duration = Duration::from_millis(500);
 
-/// The node's clock, and the one by which timers wait.
+/// A reading of the node's wall clock, and of the monotonic clock that timers use.
 #[derive(Clone, Copy, Debug)]
 struct Clocks {
     node: Time,
@@ -30,7 +30,7 @@ impl Clocks {
         Self { node: unskipped(), waits: Instant::now() }
     }
 
-    /// True if the node's clock has gone ahead of the other one since an earlier reading.
+    /// True if the wall clock has advanced further than the monotonic clock since the reading `last`.
     fn have_jumped_since(self, last: Self) -> bool {
         let waited = self.waits.saturating_duration_since(last.waits);
         self.node.since(last.node) >= waited + JUMP_MIN

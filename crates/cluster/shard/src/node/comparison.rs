@@ -13,9 +13,9 @@ use crate::{
     },
 };
 
-/// Timeout for committing a mark, and again for applying it on other nodes.
+/// Timeout for committing the log entry that starts a comparison, and again for applying it on other nodes.
 const MARK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often to poll a replica that has not applied the mark yet.
+/// How often to poll a replica that has not applied the comparison's log entry yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Shards {
@@ -78,14 +78,15 @@ impl Shards {
         Ok((usual(sum, &found), found, damaged))
     }
 
-    /// Makes this node's replica of a shard, if it has one, replace its rows with another's, as after a wrong checksum.
+    /// Makes this node's replica of a shard, if any, replace its rows with those of another replica, as after a
+    /// checksum mismatch.
     pub async fn repair(&self, shard: ShardId, reason: &'static str) {
         let repair =
             self.request_local::<()>(shard, ShardRequest::Repair { reason: reason.into() });
         let _ = tokio::time::timeout(MARK_TIMEOUT, repair).await;
     }
 
-    /// The same for all replicas on this node, to inject a fault.
+    /// Fault injection: makes all replicas on this node repair their rows, as in [`Self::repair`].
     pub async fn distrust_rows(&self) {
         let shards: Vec<ShardId> = self.routes().shards().collect();
         for shard in shards {

@@ -21,14 +21,14 @@ use crate::{
     },
 };
 
-/// How long a node may take to answer a report, or the end of a hold. No shard waits meanwhile.
+/// How long a node may take to report its logs, or to confirm the end of a commit pause. No shard is paused meanwhile.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One shard at a cut.
+/// The position of a backup cut in one shard's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutPosition {
     pub shard: ShardId,
-    /// The node that led it.
+    /// The node that led the shard at the cut.
     pub leader: u64,
     /// Index of the last entry of the cut.
     pub index: u64,
@@ -36,10 +36,11 @@ pub struct CutPosition {
     pub fingerprint: u64,
 }
 
-/// A shard's answer to a step of a hold. After the last step, it has the fingerprint of the cut's entry.
+/// A shard's response to a step of a commit pause. After the last step, the number is the fingerprint of the cut's
+/// entry.
 pub(crate) type HoldResponse = Result<(HeldAt, u64)>;
 
-/// The answers of shards, and the first reason why one is missing.
+/// The shards' responses to a step of a commit pause, and the first failure, if any.
 #[derive(Default)]
 struct HoldResponses {
     held: BTreeMap<ShardId, (HeldAt, u64)>,
@@ -47,15 +48,15 @@ struct HoldResponses {
 }
 
 impl Shards {
-    /// True if all nodes can hold their shards.
+    /// True if all nodes support commit pauses for backup cuts.
     #[must_use]
     pub fn can_hold(&self) -> bool {
         let peers = self.routes().peers();
         peers.is_alone() || peers.protocol() >= CONTINUOUS_BACKUPS
     }
 
-    /// Reports the logs of all shards, and wakes none. Each replica of a shard in `kept` keeps the entry with that
-    /// index and the later ones, and frees the others.
+    /// Collects the log status of all shards, without waking any. Each replica of a shard in `kept` keeps the entry
+    /// with that index and the later ones, and frees the others.
     ///
     /// # Errors
     /// If a shard has no leader, or the cluster has nodes of an earlier release.
@@ -100,11 +101,12 @@ impl Shards {
         NodeLogs::new(self.routes().peers().me(), self.log().extents(kept).await)
     }
 
-    /// Takes a cut of the surveyed shards. It has everything that was visible before this call, and the cause of each
-    /// of its changes.
+    /// Takes a backup cut of the shards in the report. The cut has every change that was visible before this call, and
+    /// the causes of all its changes.
     ///
     /// # Errors
-    /// If a shard could not be held. The next call then holds none until all have answered.
+    /// If a shard's commits could not be paused. The next call then pauses none until all shards have answered a trial
+    /// request.
     pub async fn take_cut(&self, log_report: &LogSurvey) -> Result<Vec<CutPosition>, VoidCut> {
         let (pace, token) = (*self.hold_pace().lock(), Uuid::new_v4());
         if pace.needs_rehearsal {

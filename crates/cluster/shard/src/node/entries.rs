@@ -11,12 +11,13 @@ use crate::{
 const SENT_BYTES_MAX: usize = 1 << 20;
 
 impl Shards {
-    /// Bytes of entries that this node's log has for the backup alone.
+    /// Bytes of log entries that this node keeps only because the backup still needs them.
     pub async fn kept_log_bytes(&self) -> u64 {
         self.log().kept_bytes().await as u64
     }
 
-    /// Merges the first entries of `after + 1..=last` in this node's log: those in `bytes_max`, and at least one.
+    /// Merges the first entries of `after + 1..=last` in this node's log: as many as fit into `bytes_max`, and at least
+    /// one.
     ///
     /// # Errors
     /// If this node does not have the whole range.

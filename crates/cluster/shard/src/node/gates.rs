@@ -30,7 +30,7 @@ impl Shards {
         self.ask_gate(&query.gate.clone(), requests::gate(query)).await
     }
 
-    /// The use of a gate's rate.
+    /// The state of a gate's rate limit.
     ///
     /// # Errors
     /// Those of [`Self::gate`].
@@ -38,7 +38,7 @@ impl Shards {
         self.ask_gate(&query.gate.clone(), requests::gate_rate(query)).await
     }
 
-    /// Each rate of a gate, with the starts in its last period.
+    /// Each rate of a gate, with the number of starts in its last period.
     ///
     /// # Errors
     /// Those of [`Self::gate`].
@@ -46,7 +46,7 @@ impl Shards {
         self.ask_gate(&gate.clone(), requests::recent_starts(gate)).await
     }
 
-    /// Sends a request to the shard that owns a gate. Other shards answer with none.
+    /// Sends a request to the shard that owns a gate. While its slot moves, asks all shards until one has it.
     async fn ask_gate<T>(&self, gate: &GateName, request: TypedRequest<Option<T>>) -> Result<T> {
         let send = |shard| self.request_leader(shard, &request, RESPONSE_TIMEOUT);
         let address = GateId { limit: gate.limit, key: gate.key.clone() }.address();
@@ -113,7 +113,7 @@ impl Shards {
         Ok((count, true))
     }
 
-    /// The gates count all runs of a namespace for its limits up to this number.
+    /// The highest limit number of a namespace for which all shards have counted their runs at the gates.
     ///
     /// # Errors
     /// If any shard cannot answer.
@@ -130,7 +130,8 @@ impl Shards {
         }
     }
 
-    /// Call this when a ramp may have changed in a namespace with concurrency limits.
+    /// Starts an audit of the gates on all local shards. Call it when a version ramp may have changed in a namespace
+    /// with concurrency limits.
     pub fn audit_gates(&self) {
         for (_, addr) in self.addrs() {
             addr.do_send(Input::AuditGates);

@@ -1,6 +1,7 @@
 //! Lists and counts over all shards.
 //!
-//! A [`ListMerge`] decides how many records to request from whom. Each other node merges the lists of its shards.
+//! A [`ListMerge`] decides how many records to request from each source. Each other node merges the lists of its
+//! shards.
 //!
 //! A shard stops searching after a short time, and returns its matches so far. But clients treat an empty page
 //! as the end of the list. So this node requests more until it has a record or reaches the end.
@@ -53,7 +54,7 @@ enum ListFailure {
     Shard(Error),
     /// A node did not answer for all of its shards.
     Node,
-    /// The first replies have some slots twice, or not at all.
+    /// The first replies cover some slots twice, or not at all, because slots are moving.
     SlotsMove,
     /// Runs moved between shards since the first replies.
     SlotsMoved,
@@ -311,9 +312,9 @@ impl Shards {
         }
     }
 
-    /// The shards that receive slots, and then all others. While slots are in transit, both shards have some of their
-    /// runs, and neither reports the slots. If the giver replied first, the other reply could hide that gap, and those
-    /// runs would count twice.
+    /// Splits the shards into those that are receiving slots, and all others. The receivers must be asked first. While
+    /// slots are in transit, both shards have some of their runs, and neither reports the slots. If the giver replied
+    /// first, the other reply could hide that gap, and those runs would count twice.
     fn receivers_first(&self) -> [Vec<ShardId>; 2] {
         let moves = self.moves();
         let is_receiver = |shard: &ShardId| moves.iter().any(|planned| planned.to == *shard);

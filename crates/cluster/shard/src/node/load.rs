@@ -68,8 +68,8 @@ impl Shards {
         }
     }
 
-    /// The reports of the given nodes. Omits nodes that do not reply. Empty while the cluster has nodes of earlier
-    /// releases.
+    /// The core counts and shard sizes of the given nodes. Omits nodes that do not reply. Empty while the cluster has
+    /// nodes of earlier releases.
     pub async fn sizes(&self, nodes: impl IntoIterator<Item = u64>) -> BTreeMap<u64, NodeSizes> {
         let peers = self.routes().peers();
         if !peers.is_alone() && peers.protocol() < SHARD_SIZES {

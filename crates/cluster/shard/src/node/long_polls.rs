@@ -37,7 +37,7 @@ fn update_wait_policy(call: &mut Call) -> Option<&mut Option<WaitPolicy>> {
 }
 
 impl Shards {
-    /// The current state of a long poll whose [`Self::send_call`] was dropped.
+    /// Returns the response that a long poll would get at its timeout. Call it after dropping its [`Self::send_call`].
     ///
     /// # Errors
     /// As for [`Self::call`].

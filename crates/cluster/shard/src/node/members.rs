@@ -47,7 +47,7 @@ pub struct ReplicaStatus {
     pub voters: BTreeSet<u64>,
     /// Nodes without a vote: they are joining or leaving.
     pub learners: BTreeSet<u64>,
-    /// True if the members are as assigned; only a leader knows.
+    /// True if the shard's members are the assigned nodes. Only a leader knows this.
     pub is_settled: bool,
     /// Nodes that respond and lack at most the latest entries; only a leader knows.
     pub caught_up: BTreeSet<u64>,
@@ -55,17 +55,17 @@ pub struct ReplicaStatus {
     pub can_write: bool,
     /// True if the replica has damaged rows.
     pub is_damaged: bool,
-    /// The shard's slots, if some are to move; only a leader knows.
+    /// The shard's slots. Set only by a leader, and only if a move of slots involves the shard.
     pub slots: Option<Slots>,
-    /// Empty for other nodes while the cluster has nodes of 0.6.0 or earlier.
+    /// Further details. Empty for other nodes' replicas while the cluster has nodes of 0.6.0 or earlier.
     #[serde(skip)]
     pub details: ReplicaDetails,
 }
 
-/// The part of a [`ReplicaStatus`] that can grow. Give a new field the next tag.
+/// The part of a [`ReplicaStatus`] that may gain fields. Give a new field the next tag.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ReplicaDetails {
-    /// The replica copies its shard from another node, or waits for its turn to.
+    /// True if the replica is copying its shard from another node, or is queued to do so.
     #[prost(bool, tag = "1")]
     pub is_copying: bool,
     /// Bytes that the copy has received.
@@ -320,7 +320,7 @@ impl Shards {
         false
     }
 
-    /// Makes shards that are led here give their planned slots. The receiver must respond first,
+    /// Orders the shards that this node leads to begin their planned slot transfers. The receiver must respond first,
     /// since nobody serves slots in transit.
     async fn give_slots(&self) {
         let routes = self.routes();
@@ -340,7 +340,7 @@ impl Shards {
         }
     }
 
-    /// Removes a replica after it was silent for a while.
+    /// Silences a replica, and removes it once it has been silent for [`SILENT_PERIOD`].
     async fn leave(&self, id: ShardId, committed: u64) {
         let group = u64::from(id.0);
         let since = *self.leaving_replicas().0.lock().entry(id).or_insert_with(Instant::now);

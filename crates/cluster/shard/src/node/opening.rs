@@ -45,8 +45,8 @@ pub struct ShardOptions {
     pub checkpoint_bytes: usize,
     /// Bytes of rows in memory at which a shard refuses calls.
     pub table_bytes_max: usize,
-    /// Calls that a namespace may have in progress at the node's shards without waiting for a turn. None: two for
-    /// each thread of the shards, and at least four.
+    /// Calls that a namespace may have in progress at the node's shards before fair scheduling queues them. None means
+    /// two for each shard thread, and at least four.
     pub calls_without_turn: Option<NonZeroUsize>,
     pub view: Arc<dyn ClusterView>,
     /// The targets of Nexus operations.
@@ -57,7 +57,7 @@ pub struct ShardOptions {
     /// Decides whether clients may start executions.
     pub admission: Admission,
     pub tally: Tally,
-    /// Takes the commands for workers.
+    /// Receives the commands that tell workers to cancel an attempt.
     pub worker_commands: tokio::sync::mpsc::Sender<everspan_types::CancelCommand>,
     /// See [`Shard::with_list_epochs`].
     pub list_eras: ListEras,
@@ -71,7 +71,7 @@ pub struct ReplicaServices {
     pub arbiters: Vec<ArbiterHandle>,
     pub store: Arc<dyn Store>,
     pub log: Handle,
-    /// The brokers that get their tasks.
+    /// The brokers to which the shards offer their tasks.
     pub brokers: Brokers,
     pub options: ShardOptions,
     /// Access to the shards for brokers and other shards. [`Shards::start`] fills it in.
@@ -93,8 +93,8 @@ impl std::fmt::Debug for ReplicaServices {
 }
 
 impl Shards {
-    /// Opens this node's replicas. `count` is the number of shards that the cluster was founded
-    /// with. A single-node server waits until all of its shards lead.
+    /// Opens this node's replicas. `count` is the cluster's initial number of shards. A single-node server waits until
+    /// all of its shards lead.
     ///
     /// # Errors
     /// If a shard's rows or log cannot be read.

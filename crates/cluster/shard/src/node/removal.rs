@@ -13,7 +13,8 @@ use crate::node::client::Shards;
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl Shards {
-    /// Returns true once the rows are gone. After an error, the next start of the node or of the replica deletes them.
+    /// Deletes the rows of a removed replica, and returns true once they are gone. After an error, the next start of
+    /// the node or of the replica deletes them.
     pub(super) async fn delete_removed_rows(self, id: ShardId) -> bool {
         loop {
             // The pause holds the lock too, so all removals together work for half of the time.

@@ -5,7 +5,7 @@ use everspan_types::{Result, RunId};
 use crate::{node::client::Shards, replica::message::requests, store::requests::RequestQuery};
 
 impl Shards {
-    /// The run that took a request, if it is still stored.
+    /// Finds the run that applied a request, if that run is still stored.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if the shard has no leader.

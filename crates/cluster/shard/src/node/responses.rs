@@ -24,7 +24,7 @@ use crate::{
 const NOTE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Shards {
-    /// The task that a poll through another node's broker took from a shard with a replica here, and how long ago.
+    /// Finds the task that a shard with a replica here started for a poll on another node, and how long ago it did.
     pub(crate) async fn locally_started_task(&self, poll: &str) -> Option<(Duration, Offer)> {
         let note = self.log().find_note(Bytes::copy_from_slice(poll.as_bytes()));
         let note = tokio::time::timeout(NOTE_LOOKUP_TIMEOUT, note).await.ok().flatten();

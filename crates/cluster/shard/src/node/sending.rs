@@ -22,13 +22,12 @@ use crate::{
     },
 };
 
-/// Timeout of a request without its own.
+/// Default timeout of a request to another node.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Routes {
-    /// Sends a request to the leader of a shard, and finds the leader if necessary. `send` sends it
-    /// to the given node. If the result of an attempt is unknown, the request is sent again only if
-    /// it `repeats` without harm.
+    /// Sends a request to the leader of a shard, and finds the leader if necessary. `send` sends it to the given node.
+    /// An attempt with an unknown result is retried only if `repeats` marks the request as idempotent.
     ///
     /// # Errors
     /// The leader's error. `UNAVAILABLE` at once if most replicas cannot be reached. `UNAVAILABLE`
@@ -126,7 +125,7 @@ impl Shards {
         })
     }
 
-    /// Sends a request that may be repeated to the leader of a shard.
+    /// Sends an idempotent request to the leader of a shard, with retries.
     pub(super) async fn request_leader<T>(
         &self,
         shard: ShardId,
@@ -141,7 +140,8 @@ impl Shards {
         self.routes().find(shard, Instant::now() + wait, true, send).await
     }
 
-    /// Refuses a request that nodes of earlier releases do not know.
+    /// Fails unless all nodes support protocol `since`. `lack` says, for the error message, what earlier releases
+    /// cannot do.
     pub(super) fn check_protocol(&self, since: u8, lack: &str) -> Result<()> {
         if self.routes().peers().may_send(since) {
             return Ok(());

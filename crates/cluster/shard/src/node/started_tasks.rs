@@ -16,7 +16,7 @@ const TAKEN_MAX: usize = 50_000;
 #[derive(Debug, Default)]
 pub(crate) struct StartedTasks {
     by_poll: HashMap<String, (Time, Offer)>,
-    /// Oldest first.
+    /// The time and the poll's request ID of each start, oldest first.
     order: VecDeque<(Time, String)>,
 }
 

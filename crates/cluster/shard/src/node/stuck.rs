@@ -19,7 +19,7 @@ use crate::{
     summaries::{queue_totals::BacklogSurvey, stuck::StuckFacts},
 };
 
-/// How long to look for the leader of a shard. Readers want to know that it has none.
+/// How long a report searches for the leader of a shard. It is short, since a missing leader is itself worth reporting.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Shards {
@@ -35,7 +35,7 @@ impl Shards {
         self.request_from_leaders(requests::stuck(namespace), namespace.is_none()).await
     }
 
-    /// What holds up one run; none if there is no such run.
+    /// What blocks one run. None if there is no such run.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if its shard has no leader.
@@ -44,7 +44,7 @@ impl Shards {
         self.request_leader(shard, &requests::blockers(call), LEADER_SEARCH_TIMEOUT).await
     }
 
-    /// What the description of a run lacks; none if there is no such run.
+    /// A run's size, earlier activity errors and timers, which its API description lacks. None if there is no such run.
     ///
     /// # Errors
     /// As for [`Self::obstacles`].
@@ -78,8 +78,8 @@ impl Shards {
         self.request_from_leaders(requests::backlogs(namespace), namespace.is_none()).await
     }
 
-    /// Asks all shards. A request about all namespaces is for metrics: a shard that fails
-    /// or is slow only counts as silent there, so that the figures of the others stay current.
+    /// Sends a request to the leaders of all shards. A request about all namespaces serves metrics: a shard that fails
+    /// or is slow then yields `None`, so that the figures of the others stay current.
     async fn request_from_leaders<T>(
         &self,
         request: TypedRequest<T>,

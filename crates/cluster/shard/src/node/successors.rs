@@ -18,7 +18,7 @@ use crate::{
 
 /// Longest wait for other replicas to take over when a node stops.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait for another node to take over one shard. It is shorter than a caller waits.
+/// Longest wait for another node to take over one shard. It is shorter than the caller's timeout.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often a node with unwritable rows checks for successors.
 const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,8 +102,8 @@ impl Shards {
         self.routes().request_node(leader, request, STATUS_TIMEOUT).await
     }
 
-    /// Hands over all shards while this node cannot write its rows. It may be unable to read them,
-    /// too, although its log still works. Never returns.
+    /// Transfers the leadership of all shards to other nodes while this node's checkpoints fail. Its rows may be
+    /// unreadable too, although its log still works. Never returns.
     pub async fn lead_elsewhere_while_rows_fail(self) {
         let mut failing = self.rows_fail();
         loop {
@@ -116,8 +116,8 @@ impl Shards {
         }
     }
 
-    /// Hands over all shards while this node is slow, also those whose elections it wins meanwhile. So does the
-    /// log's group `meta`. Never returns.
+    /// Transfers the leadership of all shards, and of the Raft group `meta`, to other nodes while this node is slow.
+    /// This includes elections that it wins meanwhile. Never returns.
     pub async fn lead_elsewhere_while_slow(self, meta: u64) {
         let peers = self.routes().peers();
         let mut views = peers.watch();
@@ -173,7 +173,7 @@ impl Shards {
         futures::future::join_all(handed).await;
     }
 
-    /// Hands over shards that this node leads but must give up, once their new nodes have them.
+    /// Transfers the leadership of shards that are moving off this node, once all their new nodes are voters.
     pub(crate) async fn hand_over_removed_replicas(&self, shards: &[ShardId]) {
         let me = self.routes().peers().me();
         for status in self.local_statuses().await {

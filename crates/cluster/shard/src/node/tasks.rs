@@ -22,13 +22,13 @@ use crate::{
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},
 };
 
-/// Delay between the loss of a broker's node and the search on the other nodes for the task that it had
-/// started. The start may still be on its way to their disks.
+/// Delay between the loss of a broker's node and the search on the other nodes for the task that it had started. The
+/// start may still be on its way to their disks.
 const TASK_SEARCH_DELAY: Duration = Duration::from_millis(100);
-/// Timeout of that request.
+/// Timeout of the search for such a task on one node.
 const TASK_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The shards as brokers see them. It exists before the shards do, since each needs the other.
+/// The brokers' access to the shards. It is created before the shards and filled in later, since each needs the other.
 #[derive(Clone, Debug, Default)]
 pub struct ShardTasks {
     shards: Arc<OnceLock<Shards>>,
@@ -47,7 +47,7 @@ impl ShardTasks {
         shards.routes().leads(shard).then(|| shards.addr(shard)).flatten()
     }
 
-    /// Sends a request to a shard with a remote leader, in the background.
+    /// Sends a request to the leader of a shard in the background, and passes the result to `done`.
     fn send_to_leader<T: FromResponse + Send + 'static>(
         &self,
         shard: ShardId,
@@ -106,9 +106,8 @@ impl Shards {
         newest.map(|(_, offer)| offer)
     }
 
-    /// Finds the remote leader of a shard and sends it a request. If the result is unknown, the
-    /// request is repeated only if it `repeats` without harm. The search for a leader takes at most
-    /// `leaderless_max`.
+    /// Finds the remote leader of a shard and sends it a request. An attempt with an unknown result is retried only if
+    /// `repeats` marks the request as idempotent. The search for a leader takes at most `leaderless_max`.
     async fn request_remote<T>(
         &self,
         shard: ShardId,

@@ -18,7 +18,8 @@ use crate::{
 const PAUSE_AFTER: Duration = Duration::from_millis(50);
 
 impl Shards {
-    /// Awaits a read that retries while slots are in transit.
+    /// Awaits a read of all shards, which retries while slots are in transit. If it takes long, pauses slot transfers
+    /// meanwhile.
     pub(super) async fn with_transfers_paused<T>(&self, read: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;

@@ -1,15 +1,18 @@
 //! Chooses which shards of a node transfer their slots now. Pure.
 //!
-//! One transfer keeps a checkpoint thread busy, and more of them would only delay calls. So large shards take turns.
+//! One transfer keeps a checkpoint thread busy, and more of them would only delay calls. So large shards transfer one
+//! at a time, in rotation.
 
 use std::time::Duration;
 
-/// A shard with fewer bytes of history finishes quickly, and needs no turn.
+/// A shard with fewer bytes of history transfers its slots quickly, so it never waits for others.
 const LARGE_BYTES: u64 = 512 << 10;
-/// A turn ends even if its transfer has not, because that one may be blocked.
+/// How long one large shard may transfer before the next one. It applies even to an unfinished transfer, which may be
+/// blocked.
 const TURN_LENGTH: Duration = Duration::from_secs(30);
 
-/// Each transfer comes with the bytes of its shard's history.
+/// Selects the transfers that may run now: all small ones, and one large one. Each comes with the bytes of its shard's
+/// history.
 pub(super) fn transfers_in_turn<T>(ready: Vec<(u64, T)>, now: Duration) -> Vec<T> {
     let (large, small): (Vec<_>, Vec<_>) =
         ready.into_iter().partition(|(bytes, _)| *bytes >= LARGE_BYTES);

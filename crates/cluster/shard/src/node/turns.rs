@@ -17,10 +17,12 @@ use crate::{
     turns::{CallTimes, TurnTicket, Turns},
 };
 
-/// Longest turn. Calls to a shard that cannot commit must not hold up those to other shards.
+/// Longest time that a call counts as in progress for fair scheduling. Calls to a shard that cannot commit must not
+/// hold up those to other shards.
 const TURN_MAX: Duration = Duration::from_millis(50);
 
-/// Waits for the call's turn, sends it, and waits for its answer. Returns none if the replica has gone.
+/// Waits until fair scheduling admits the call, sends it, and waits for its answer. Returns none if the replica is
+/// gone.
 pub(super) async fn call_in_turn(
     turns: &Turns,
     addr: &Addr<ShardActor>,

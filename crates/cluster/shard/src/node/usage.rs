@@ -1,4 +1,4 @@
-//! Polls the other nodes for their usage totals, to keep this node's totals up to date.
+//! Polls the other nodes for the usage of their shards, to keep this node's cluster-wide totals up to date.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
 
 /// How often a node polls the others for their totals.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout of such a request.
+/// Timeout of a request for another node's usage.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Shards {

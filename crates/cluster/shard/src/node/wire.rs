@@ -21,7 +21,7 @@ use crate::{
     replica::message::{ShardRequest, ShardResponse},
 };
 
-/// The envelope's version, which tells these requests from those of [`legacy`].
+/// The envelope's version, which distinguishes these requests from those of [`legacy`].
 const VERSION: u8 = 3;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -97,7 +97,8 @@ pub(crate) fn encode_for_node(request: NodeRequest, protocol: u8) -> Bytes {
     }
 }
 
-/// The outer error is for invalid bytes. The inner one is a response, such as for an RPC that this release lacks.
+/// Decodes a request from another node. The outer error is for invalid bytes. The inner one is sent back as the
+/// response, such as for an RPC that this release lacks.
 pub(crate) fn decode_request(
     raw: &[u8],
     now: Time,
@@ -140,14 +141,14 @@ pub fn transmit_request(
     }
 }
 
-/// The bytes of a call or of a task's start on their way to another node, for the simulator. None for other requests.
+/// For the simulator: the encoded size of a call or a task start between nodes. None for other requests.
 #[must_use]
 pub fn request_len(shard: ShardId, request: &ShardRequest) -> Option<usize> {
     let is_counted = matches!(request, ShardRequest::Call(_) | ShardRequest::Start { .. });
     Some(is_counted.then(|| encode_for_shard(shard, request, Time::ZERO, PROTOCOL))?.ok()?.0.len())
 }
 
-/// The same for their responses.
+/// For the simulator: the encoded size of the response to a call or a task start. None for other responses.
 #[must_use]
 pub fn response_len(answer: &ShardResponse) -> Option<usize> {
     matches!(answer, ShardResponse::Reply(_) | ShardResponse::Started(_))

@@ -1,4 +1,4 @@
-//! Answers the archive's writer. The decisions are in [`crate::store::archive`].
+//! Handles the requests of the archive's writer. The decisions are in [`crate::store::archive`].
 
 use crate::{
     outcome::Outcome,

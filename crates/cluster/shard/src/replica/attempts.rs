@@ -25,7 +25,7 @@ const CALLS_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub(super) struct LatestAttempts {
     lost: BTreeMap<Uuid, u32>,
-    /// The calls, oldest first.
+    /// The IDs of the remembered calls, oldest first.
     order: VecDeque<Uuid>,
 }
 
@@ -49,8 +49,8 @@ impl LatestAttempts {
     }
 }
 
-/// The reply to a call that the shard cannot accept now. A refusal promises that nothing happened, which is not
-/// certain for a retried call.
+/// Adjusts the error for a call that the shard cannot accept now. `RESOURCE_EXHAUSTED` promises that nothing happened,
+/// so a retried call gets an unknown outcome instead.
 pub(crate) fn refusal_of_attempt(request: &Request, refusal: Error) -> Error {
     match refusal {
         Error::ResourceExhausted { .. } if request.repeated_since().is_some() => {

@@ -16,7 +16,8 @@ use crate::{
 };
 
 impl<D: Driver> Replica<D> {
-    /// Entries committed after an index. Without an index, a new copy starts.
+    /// The log entries committed after index `after`, for a client that copies the rows. Without an index, a new copy
+    /// starts.
     pub(super) fn changes(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -36,7 +37,7 @@ impl<D: Driver> Replica<D> {
         Ok(Changes { applied: self.shard.store.table.applied(), entries: entries? })
     }
 
-    /// Cuts the shard if another one has a newer cut.
+    /// Writes a backup cut if another shard's cut `number` is newer than this shard's.
     pub(super) fn catch_up_with_cut(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
         if !at.driver.has(ReplicaBug::IgnoreCuts) {
             self.cut_at(at, number);
@@ -49,7 +50,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Cuts the shard and answers once that is committed.
+    /// Writes a backup cut, and answers once it is committed.
     pub(super) fn cut(&mut self, at: &ReplicaContext<'_, D>, number: u64, caller: D::Caller) {
         let refusal = self.refusal_of_changes(at).or_else(|| {
             let error = Error::FailedPrecondition("a backup is being restored".into());
@@ -62,7 +63,7 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
-    /// Handles a step and answers once it is committed.
+    /// Handles a step of a restore, and answers once it is committed.
     pub(super) fn fill(&mut self, at: &ReplicaContext<'_, D>, step: &Fill, caller: D::Caller) {
         let outcome = match self.refusal_of_changes(at).or_else(|| self.refusal_of_rows(at)) {
             Some(error) => Err(error),
@@ -76,7 +77,7 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
-    /// Stores a rewind that is only in memory, and goes on with the sweep that follows it.
+    /// Stores a rewind that is only in memory, and continues the sweep of waiting runs that follows it.
     pub(super) fn write_rewind(&mut self, at: &ReplicaContext<'_, D>) {
         if self.is_active_leader() && !self.shard.mode.is_halted() {
             let mut outcome = Outcome::default();
@@ -92,7 +93,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Starts the shard's work once it is full or thawed, in the term that committed the last step.
+    /// Starts the shard's work once it is restored or thawed, in the term that committed the last step.
     pub(super) fn end_filling(&mut self, at: &ReplicaContext<'_, D>, term: u64) {
         if self.term() != Some(term) || !self.shard.mode.is_halted() {
             return;

@@ -44,7 +44,7 @@ pub(super) fn start_params<D: Driver>(
 pub(super) struct Callers<C> {
     pub(super) waiting: Map<CallId, C>,
     pub(super) last_call: u64,
-    /// The last call before the shard froze.
+    /// The ID of the last call that arrived before the shard froze.
     pub(super) frozen_after_call: u64,
     pub(super) frozen_reads: FrozenReads,
     pub(super) attempts: LatestAttempts,
@@ -207,7 +207,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// If the broker is on this node and the poll is not, no survivor would know which task the poll took.
+    /// The note by which followers remember which task a remote poll took. Without it, nobody would know that if this
+    /// node, which has the broker, failed.
     pub(super) fn start_note(&self, offer: &Offer, poller: &Poller) -> Option<EntryNote> {
         if !poller.is_remote || self.shard.store.view.protocol() < wire::START_NOTES {
             return None;

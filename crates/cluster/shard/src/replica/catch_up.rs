@@ -23,7 +23,7 @@ use crate::replica::{
 const BYTES_PER_SECOND: f64 = 64e6;
 /// Delay before a page is requested again, after a failure or while there is no room for it.
 const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Delay before a page is requested again that could not be stored: the disk is full or damaged.
+/// Delay before a page is requested again if it could not be stored, because the disk is full or damaged.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl<D: Driver> Replica<D> {
@@ -51,8 +51,8 @@ impl<D: Driver> Replica<D> {
         self.fetch(at);
     }
 
-    /// Reports to the replica that offered the copy that the copy is still running. Nobody offered a copy over
-    /// damage: its signs would keep the leader from repeating a lost offer.
+    /// Reports to the replica that offered the copy that it is still running. A copy that repairs damage sends no such
+    /// reports, since they would keep the leader from repeating a lost offer.
     pub(super) fn report_copy_progress(&mut self) {
         if let Some(copy) = self.repair.copy.as_ref().filter(|copy| copy.index() > 0) {
             let from = copy.from();
@@ -79,7 +79,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Handles a page or an error. `others` are all other nodes that may have a page.
+    /// Handles a fetched page of rows, or the error of its request. `others` are all other nodes that may have a
+    /// replica.
     pub(super) fn take_rows(&mut self, number: u64, page: Result<Page>, others: &[u64]) {
         let shard = self.shard.id;
         let Some(copy) = &mut self.repair.copy else { return };

@@ -127,7 +127,7 @@ impl<D: Driver> Replica<D> {
         self.feeds.record(index, data);
     }
 
-    /// Performs what waits for the commit of proposal `seq`.
+    /// Runs the effects and answers the reads that waited for the commit of proposal `seq`.
     pub(super) fn release(&mut self, at: &ReplicaContext<'_, D>, seq: u64) {
         while let Some(released) = self.pipeline.release(seq) {
             self.perform(at, released.effects);
@@ -304,7 +304,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Takes over runs, new or returned: offers their tasks and wakes them.
+    /// Takes over runs that arrived with their slots, or whose transfer was abandoned: offers their tasks and wakes
+    /// them.
     pub(super) fn adopt(&mut self) {
         self.refresh_queues(true);
         self.act(Action::SendToSelf(SelfMessage::Rearm));

@@ -21,7 +21,8 @@ use crate::{
 /// Fewest bytes of rows that are worth an early checkpoint when the node is short of memory.
 pub(super) const EARLY_BYTES_MIN: usize = 128 << 10;
 
-/// How many times larger a checkpoint may be while slots move. A copy pauses at twice the usual size, so not more.
+/// How many times larger a checkpoint may be while slots move. It must not exceed 2, since copying from another replica
+/// pauses at twice the usual size.
 const TRANSFER_FACTOR: usize = 2;
 
 /// The checkpoints of a replica, and the callers that wait for the last one.
@@ -101,7 +102,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// A shutdown must not wait for a log that cannot be written.
+    /// Fails the deferred checkpoint if the log cannot be written, so that a shutdown does not wait for it.
     pub(super) fn fail_deferred_checkpoint(&mut self, at: &ReplicaContext<'_, D>) {
         if let Some(reason) = &at.stalled
             && self.checkpoints.deferred.take().is_some()
@@ -110,8 +111,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Does not wait for the next tick, since large payloads can fill the table before it. After a failure, only
-    /// ticks try again.
+    /// Starts a checkpoint if the table is large, without waiting for the next tick: large payloads can fill it sooner.
+    /// After a failure, only ticks retry.
     pub(super) fn checkpoint_if_large(&mut self, at: &ReplicaContext<'_, D>) {
         if self.is_table_large(at) && !self.checkpoints.has_failed {
             self.checkpoint_if_due(at);

@@ -5,19 +5,19 @@
 
 use std::time::Duration;
 
-/// Changes that are worth a checkpoint, in bytes: with fewer, each random key changes a page of its own.
+/// Bytes of changes that make a checkpoint worthwhile. With fewer, each random key rewrites a database page of its own.
 const WORTHWHILE_BYTES: usize = 4 << 20;
-/// The shortest interval is this part of the longest one, but not below [`SHORTEST_MIN`].
+/// The shortest checkpoint interval is the longest one divided by this, but not below [`SHORTEST_MIN`].
 const SHORTEST_DIVISOR: u32 = 15;
 const SHORTEST_MIN: Duration = Duration::from_secs(2);
-/// A shard is quiet after this part of the longest interval without a change.
+/// A shard counts as idle after the longest interval, divided by this, has passed without a change.
 const QUIET_DIVISOR: u32 = 6;
 /// How many times longer a follower may go without a checkpoint. Its rows on disk are not urgent,
 /// and rows deleted meanwhile are never written. The cost is a longer replay after a restart, which
 /// [`crate::replica::ReplicaOptions::checkpoint_bytes`] limits.
 const FOLLOWER_FACTOR: u32 = 4;
 
-/// Its times are of the boot-time clock.
+/// Decides when a checkpoint is due. All its times are from the boot-time clock.
 #[derive(Debug)]
 pub(super) struct CheckpointTimer {
     longest: Duration,
@@ -27,7 +27,7 @@ pub(super) struct CheckpointTimer {
 }
 
 impl CheckpointTimer {
-    /// Starts after a checkpoint, with the longest interval of a leader.
+    /// Creates the timer after a checkpoint. `longest` is a leader's longest interval between checkpoints.
     pub(super) fn new(now: Duration, longest: Duration) -> Self {
         Self { longest, last_change: now, changed_bytes: 0, is_transferring: false }
     }
@@ -49,7 +49,7 @@ impl CheckpointTimer {
         self.is_transferring
     }
 
-    /// An urgent checkpoint waits only for the shortest interval.
+    /// True if it is time for a checkpoint. An urgent one waits only for the shortest interval.
     pub(super) fn is_due(
         &self,
         now: Duration,

@@ -71,7 +71,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Forgets the damage of a wiped shard. Fails until the deletions are on disk, since reads would find it again.
+    /// Clears the damaged state of a wiped shard. Fails until the deletions are on disk, since reads would find the
+    /// damage again.
     pub(super) fn end_repair_by_wipe(&mut self, at: &ReplicaContext<'_, D>) -> Result<()> {
         if !self.repair.is_damaged || !self.shard.is_wiped() {
             return Ok(());

@@ -35,7 +35,7 @@ use crate::{
 
 /// Delay before a failed delivery is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Waiting messages that are searched for those of one receiver.
+/// How many queued messages are searched for further ones to the same workflow.
 const LOOKAHEAD: usize = 16;
 
 /// Incoming deliveries in order. The first message of the first one is being handled.
@@ -45,16 +45,16 @@ pub(crate) struct Inbox<C> {
     is_busy: bool,
     /// Bytes of rows that the current message has written.
     written_bytes: usize,
-    /// Deliveries that wait for the budget of bytes, each with a [`ThrottledWork::Delivery`]. Others pass them, even
-    /// those of the same sender: each delivery begins with its sender's oldest message.
+    /// Deliveries that wait for the byte budget, each with a [`ThrottledWork::Delivery`]. Other deliveries may overtake
+    /// them, even from the same sender, since each delivery begins with its sender's oldest message.
     paused: VecDeque<Incoming<C>>,
-    /// Deliveries that are taken, but with forwarded messages still in flight.
+    /// Deliveries that are applied, but whose receipts wait for forwarded messages that are still in flight.
     forwarded: Vec<(ShardId, u64, C)>,
     /// During a round of retries: the receiver of the parked message that is being tried.
     retried: Option<(NamespaceId, String)>,
     /// True if a receiver was unreadable since the last round began. The next round then comes later.
     has_unreadable_receiver: bool,
-    /// While the tables are full: the checkpoint during which each sender last delivered from a backlog.
+    /// While the tables are full: for each sender with a backlog, the checkpoint during which it last delivered.
     throttled: BTreeMap<ShardId, Duration>,
 }
 
@@ -63,7 +63,7 @@ struct Incoming<C> {
     from: ShardId,
     messages: VecDeque<(u64, ShardMessage)>,
     last: u64,
-    /// None for a parked message.
+    /// The sender, which waits for the receipt. None for a parked message.
     caller: Option<C>,
 }
 
@@ -83,13 +83,13 @@ impl<C> Default for Inbox<C> {
 }
 
 impl<C> Inbox<C> {
-    /// True if the current message is an early copy.
+    /// True if the current message is a [`ShardMessage::Early`] copy.
     fn is_early(&self) -> bool {
         let current = self.waiting.front().and_then(|first| first.messages.front());
         current.is_some_and(|(_, shard_message)| shard_message.is_early())
     }
 
-    /// Records the outcome of the current message.
+    /// Records how many bytes the outcome of the current message writes.
     pub(super) fn count_written(&mut self, outcome: &Outcome) {
         let values = outcome.batch.ops.iter().filter_map(|(_, value)| value.as_ref());
         self.written_bytes = values.map(Bytes::len).sum();
@@ -136,7 +136,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Begins a round in which each receiver of parked messages takes as many as it can.
+    /// Begins a round of retries, in which each receiver of parked messages applies as many as it can.
     pub(super) fn retry_parked(&mut self, at: &ReplicaContext<'_, D>) -> Result<Option<ScanStep>> {
         let Some(first) = self.shard.mail.parked.keys().next().cloned() else { return Ok(None) };
         let has_advanced = !std::mem::take(&mut self.inbox.has_unreadable_receiver);
@@ -166,7 +166,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Sets the current message aside. Returns false if it must stay where it is.
+    /// Parks the current message for a later retry. Returns false if it cannot be parked.
     fn park(&mut self, at: &ReplicaContext<'_, D>, from: ShardId) -> bool {
         let first =
             self.inbox.waiting.front().filter(|first| first.from == from && from != PARKING);
@@ -186,7 +186,7 @@ impl<D: Driver> Replica<D> {
         true
     }
 
-    /// Handles a message that its receiver could not take.
+    /// Handles a message that its receiver could not apply: parks it if possible, or else makes its sender retry.
     fn park_or_refuse(&mut self, at: &ReplicaContext<'_, D>, from: ShardId, error: Error) {
         self.inbox.has_unreadable_receiver |=
             matches!(error, Error::Internal(_) | Error::Damaged(_));
@@ -225,7 +225,8 @@ impl<D: Driver> Replica<D> {
         self.next_message(at);
     }
 
-    /// While the tables are full, a sender with a backlog gets one delivery for each checkpoint. Returns the refusal.
+    /// While the tables are full, limits a sender with a backlog to one delivery for each checkpoint. Returns the error
+    /// for a further one.
     fn throttle_delivery(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -486,7 +487,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// True if some work learns from the outbox's rows whether its messages have arrived.
+    /// True if some work, such as a slot transfer, relies on the deletion of outbox rows to learn that its messages
+    /// have arrived.
     fn awaits_deletions(&self) -> bool {
         let messages = &self.shard.mail;
         !messages.forwarded.is_empty()

@@ -27,7 +27,7 @@ use crate::{
     wakes::suspensions::RESUME_INTERVAL,
 };
 
-/// How often calls without a caller are dropped.
+/// How often a run drops the waiting calls whose callers have disconnected.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 /// Smallest change of a run's memory that the replica records, in bytes.
 const RESIZE_MIN: usize = 4 << 10;
@@ -39,7 +39,7 @@ impl Execution {
         &self.run
     }
 
-    /// Distinguishes this execution from others of the same run.
+    /// Distinguishes this load of the run from earlier and later loads of the same run.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
@@ -51,8 +51,8 @@ impl Execution {
         self.timer = self.timer.map(|at| at + time);
     }
 
-    /// The timer for in-memory work. Call it once when the run gets its mailbox, since the call
-    /// that started the run may already wait on it.
+    /// Returns how to set the run's timer for in-memory work. Call it once when the run gets its mailbox, since the
+    /// call that started the run may already wait on it.
     pub fn arm(&mut self, now: Time) -> RunTimer {
         if self.run.is_idle() {
             return if self.timer.take().is_some() { RunTimer::Clear } else { RunTimer::Keep };
@@ -101,7 +101,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// The state of a loaded run, if this is its current execution.
+    /// The replica's record of a loaded run. None if `execution` is no longer the current load of that run.
     fn loaded_run(&mut self, execution: &Execution) -> Option<&mut LoadedRun> {
         self.runs.of_execution(execution.run.id(), execution.number)
     }
@@ -353,7 +353,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Returns input for a deleted run to the shard, which handles it.
+    /// Handles an input for a run that was deleted meanwhile: routes it again, or answers it.
     fn refuse(&mut self, at: &ReplicaContext<'_, D>, input: RunInput) {
         match input {
             RunInput::Call(id, request) => {
@@ -410,7 +410,7 @@ impl<D: Driver> Replica<D> {
         outcome
     }
 
-    /// True if the run is deleted and all of its inputs are handled.
+    /// Unloads a deleted run. Returns true once all of its pending inputs are handled.
     fn leaves_deleted(&mut self, execution: &mut Execution) -> bool {
         if !execution.run.is_deleted() {
             return false;
@@ -422,7 +422,7 @@ impl<D: Driver> Replica<D> {
         execution.left.unwrap_or(0) == 0
     }
 
-    /// True if the run leaves memory because it is idle.
+    /// Unloads the run if it is idle. Returns true if it did.
     fn passivate(&mut self, execution: &Execution) -> bool {
         let Some(loaded) = self.loaded_run(execution) else { return false };
         loaded.is_waited_on = !execution.run.is_idle();
@@ -433,7 +433,8 @@ impl<D: Driver> Replica<D> {
         true
     }
 
-    /// True if the run leaves memory because its slot is about to leave the shard.
+    /// Unloads the run because its slot is about to move, and makes its callers retry. Returns false if inputs are
+    /// still pending.
     fn evict(&mut self, at: &ReplicaContext<'_, D>, execution: &mut Execution) -> bool {
         if self.loaded_run(execution).is_none_or(|loaded| loaded.pending > 0) {
             return false;

@@ -1,5 +1,5 @@
-//! A frozen shard on its leader: ends the work in flight, keeps loaded runs in step with a follower's rows, and starts
-//! again after a thaw. The decisions on rows are in `backup::follow`.
+//! The leader's side of a frozen shard: ends the work in flight, reloads runs whose rows the primary's backup changes,
+//! and resumes after a thaw. The decisions on rows are in `shard::follow`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,18 +22,19 @@ use crate::{
     shard::{follow::FollowStep, restore::is_local_row},
 };
 
-/// Time for the runs of a shard that freezes to end their long polls.
+/// Time that runs get to end their long polls when the shard freezes. The remaining callers are refused after it.
 const REFUSAL_DELAY: Duration = Duration::from_millis(50);
 
 /// The reads that a frozen shard has sent to its runs. They start over when their run leaves memory.
 pub(super) type FrozenReads = Map<CallId, (RunId, Request)>;
 
-/// True if a frozen shard answers a call. A query needs a worker, and so a task.
+/// True if a frozen shard answers this call. It answers all reads except queries, which need a worker's task.
 pub(super) fn is_answered_frozen(call: &Call) -> bool {
     call.rpc().effect == RpcEffect::Reads && !matches!(call, Call::QueryWorkflow(_))
 }
 
-/// True for the changes that a frozen restore takes.
+/// True if a call only pauses a schedule or deletes a run. These are the changes that a frozen, restored cluster
+/// accepts.
 pub(super) fn stops_work(call: &Call) -> bool {
     match call {
         Call::PatchSchedule(request) => only_pauses(request),
@@ -42,8 +43,8 @@ pub(super) fn stops_work(call: &Call) -> bool {
 }
 
 impl<D: Driver> Replica<D> {
-    /// True if the shard is frozen, and a call may pause a schedule or delete a run all the same. The gateway lets no
-    /// client's deletion pass then.
+    /// True if the shard is frozen, but may still apply this call, which pauses a schedule or deletes a run. The
+    /// gateway rejects clients' own deletions meanwhile.
     pub(super) fn is_frozen_stop(&self, call: &Call) -> bool {
         self.shard.mode.is_frozen() && stops_work(call) && self.shard.store.view.permits_pauses()
     }
@@ -96,7 +97,7 @@ impl<D: Driver> Replica<D> {
         self.submit(at, Outcome { effects, ..Outcome::default() });
     }
 
-    /// Freezes a new leader whose node knows that the cluster takes no changes.
+    /// Freezes a new leader's shard if the cluster's role accepts no changes.
     pub(super) fn freeze_by_role(&mut self, at: &ReplicaContext<'_, D>) {
         let order = self.shard.store.view.freeze_order();
         if order.is_frozen && self.runs.is_empty() {
@@ -105,7 +106,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Handles a step of a follower, and answers once it is committed.
+    /// Handles a step of applying the primary's backup, and answers once it is committed.
     pub(super) fn follow_step(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -142,7 +143,7 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, ShardResponse::Followed(progress));
     }
 
-    /// Reads again what the leader keeps in memory of the rows that a follower writes.
+    /// Reloads the leader's in-memory state after rows from the primary's backup were written.
     fn read_followed_rows(&mut self) {
         let open_runs = self.shard.summaries.open_runs();
         if let Err(error) = self.shard.summaries.load_open_runs(&self.shard.store) {
@@ -177,7 +178,7 @@ impl<D: Driver> Replica<D> {
         self.callers.frozen_reads.retain(|id, _| self.callers.waiting.contains_key(id));
     }
 
-    /// Why a frozen shard does not route a call, if so.
+    /// The error for a call that a frozen shard cannot serve now. None if it can.
     pub(super) fn refusal_of_frozen_call(&self, call: &Call) -> Option<Error> {
         match is_answered_frozen(call) || self.is_frozen_stop(call) {
             true => self.shard.mode.refusal_while_torn(self.shard.id),
@@ -185,7 +186,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Turns a decision that would change a frozen shard into a refusal. No correct decision does.
+    /// Turns a decision that would change a frozen shard into a refusal, and raises the alarm. Only a bug causes such a
+    /// decision.
     pub(super) fn keep_frozen(&mut self, at: &ReplicaContext<'_, D>, outcome: &mut Outcome) {
         let is_allowed =
             |key: &[u8]| is_local_row(key) || keys::is_usage(key) || key == keys::WAIT_SWEEP;

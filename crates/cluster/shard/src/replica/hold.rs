@@ -18,10 +18,10 @@ use crate::replica::{
     request_types::{HeldAt, HoldStep},
 };
 
-/// Longest hold.
+/// Longest commit pause for a backup cut.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
 
-/// A running hold.
+/// A commit pause in progress, with the log events that it has deferred.
 #[derive(Debug)]
 pub(crate) struct Hold {
     token: Uuid,
@@ -78,7 +78,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Handles an event of the log, or defers it while the shard is held.
+    /// Handles an event of the log, or defers it while commits are paused.
     pub(super) fn receive_log_event(&mut self, at: &ReplicaContext<'_, D>, event: LogEvent) {
         match (&mut self.hold, &event) {
             (Some(hold), LogEvent::Committed { seq, .. }) => {
@@ -102,7 +102,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Ends any hold, and handles the deferred commits.
+    /// Ends the commit pause, if any, and handles the deferred commits.
     pub(super) fn break_hold(&mut self, at: &ReplicaContext<'_, D>) {
         let Some(hold) = self.hold.take() else { return };
         hold.deferred.into_iter().for_each(|event| self.handle_log_event(at, event));

@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl<D: Driver> Replica<D> {
-    /// Takes a step of an import.
+    /// Handles a step of a run's import.
     pub(super) fn import(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -96,7 +96,7 @@ impl<D: Driver> Replica<D> {
         Ok(())
     }
 
-    /// Takes a step of a schedule's import.
+    /// Handles a step of a schedule's import.
     pub(super) fn import_schedule(
         &mut self,
         at: &ReplicaContext<'_, D>,

@@ -20,11 +20,11 @@ use crate::{
 
 /// Delay before a shard with unreadable rows tries to lead again.
 const LEAD_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Ticks after which a replica with an unwritable log gives up, if another one can lead.
+/// Ticks after which a leader with an unwritable log steps down, if another replica can lead.
 const STALLED_TICKS_MAX: u32 = 2;
-/// Timeout of a hand-over.
+/// Timeout of a leadership transfer.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a shard that hands over checks whether its work in flight is done.
+/// How often a leader that is transferring its leadership checks whether its work in flight is done.
 const SETTLE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A replica's role in its shard.
@@ -57,7 +57,8 @@ pub(super) struct Leadership<C> {
     pub(super) role: Role<C>,
     /// True once the replica has led, or has reported that it cannot.
     pub(super) has_led: bool,
-    /// The leader that the log last named; 0 for none. A refusal can erase it from the node's routes.
+    /// The leader that the log last reported; 0 for none. Kept here because a refused request can erase it from the
+    /// node's routes.
     pub(super) followed: u64,
     /// Ticks since the log became unwritable while another replica could lead.
     pub(super) stalled_ticks: u32,
@@ -179,7 +180,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Another replica leads, or none does.
+    /// Records that another replica leads. 0 means that none does.
     pub(super) fn follow(&mut self, leader: u64) {
         info!(shard = %self.shard.id, leader, "this node follows the shard's leader");
         if leader != 0 && matches!(self.leadership.role, Role::HandedOver) {
@@ -234,8 +235,8 @@ impl<D: Driver> Replica<D> {
         self.act(Action::After(HAND_OVER_TIMEOUT, SelfMessage::EndHandOver));
     }
 
-    /// If no node took the leadership, this replica still leads. The log must announce that in a
-    /// new term.
+    /// Ends a leadership transfer that timed out. If no node took over, the log must announce this replica as the
+    /// leader in a new term.
     pub(super) fn end_hand_over(&mut self) {
         if matches!(self.leadership.role, Role::HandedOver) {
             self.leadership.role = Role::Following;

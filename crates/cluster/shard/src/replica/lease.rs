@@ -8,21 +8,21 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-/// How long a confirmation is valid, from the moment of the request. Followers wait for ten ticks
-/// of at least 100 ms, and the first tick may be short.
+/// How long a confirmation is valid, counted from its request. Followers wait ten ticks of at least 100 ms before they
+/// vote for another leader, and the first tick may be short.
 const LEASE_DURATION: Duration = Duration::from_millis(700);
 /// A lease with less time left than this is renewed on use.
 const RENEWAL_MARGIN: Duration = Duration::from_millis(350);
-/// Delay before the request is repeated.
+/// Delay before an unanswered request for confirmation is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The lease of one shard. `H` is what waits for it.
+/// The leader lease of one shard. `H` is an item that waits for it, such as a read.
 #[derive(Debug)]
 pub(crate) struct Lease<H> {
     /// True if there is no other replica, so none can take over.
     is_alone: bool,
     until: Option<Duration>,
-    /// Pending requests in order, and when they were sent.
+    /// The tokens of unanswered requests for confirmation, in order, and when each was sent.
     pending: VecDeque<(u64, Duration)>,
     next_token: u64,
     held: VecDeque<(Duration, H)>,
@@ -47,7 +47,7 @@ impl<H> Lease<H> {
         self.is_alone || self.until.is_some_and(|until| now <= until)
     }
 
-    /// The token of a new request, if it is time for one.
+    /// Returns the token for a new request for confirmation, if one should be sent now.
     pub(crate) fn renew(&mut self, now: Duration) -> Option<u64> {
         let is_fresh = self.until.is_some_and(|until| now + RENEWAL_MARGIN <= until);
         let is_pending = self.pending.back().is_some_and(|(_, at)| now < *at + RETRY_DELAY);

@@ -21,7 +21,7 @@ const SEARCH_MAX: Duration = Duration::from_millis(500);
 /// How many times shorter a step is while several namespaces share the node. It then takes about 0.1 ms.
 const SHARED_STEP_DIVISOR: usize = 16;
 
-/// How much one step reads, of the `most` for a lone namespace.
+/// How many items one step of a list or count reads. `most` applies if only one namespace is active.
 fn step_size(driver: &impl Driver, query: &visibility::Query, most: usize) -> usize {
     if driver.is_shared() && query.resumes_cheaply() {
         (most / SHARED_STEP_DIVISOR).max(1)

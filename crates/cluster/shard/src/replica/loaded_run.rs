@@ -9,14 +9,14 @@ use crate::run::Run;
 pub struct Execution {
     pub(super) run: Run,
     pub(super) number: u64,
-    /// The shard's term when the run was loaded. In any other term, the run's state may include
-    /// changes that were never committed.
+    /// The shard's term when the run was loaded. In any other term, the run's state may include changes that were never
+    /// committed.
     pub(super) term: Option<u64>,
-    /// The proposal that its latest effects wait for. A run's effects keep their order.
+    /// The proposal that the run's latest effects wait for. A run's effects keep their order.
     pub(super) awaited: u64,
-    /// When its timer fires.
+    /// When the run's timer for in-memory work fires.
     pub(super) timer: Option<Time>,
-    /// For a deleted run that the shard has forgotten: how many inputs are still to come.
+    /// For a deleted run that the shard has unloaded: how many inputs are still in its mailbox.
     pub(super) left: Option<usize>,
     /// The run's memory as the replica last counted it, in bytes.
     pub(super) bytes: usize,

@@ -12,7 +12,7 @@ use crate::{
 /// Ticks without input after which a closed run leaves memory. Its client has the result by then.
 const CLOSED_TICKS: u64 = 2;
 
-/// The right to send inputs to a loaded run.
+/// A handle that permits sending inputs to a loaded run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunHandle(RunId);
 
@@ -34,7 +34,7 @@ pub(super) struct LoadedRun {
     /// The tick of the last input.
     pub(super) last_used: u64,
     pub(super) is_closed: bool,
-    /// True if calls have kept the run from leaving memory since its last input.
+    /// True if waiting calls have kept the run in memory since its last input.
     pub(super) is_waited_on: bool,
     /// Approximate memory, in bytes.
     bytes: usize,
@@ -52,7 +52,7 @@ impl LoadedRun {
 #[derive(Debug, Default)]
 pub(super) struct LoadedRuns {
     runs: Map<RunId, LoadedRun>,
-    /// The memory of all runs, and how much was added to it since [`LoadedRuns::forget_growth`].
+    /// The memory of all runs, in bytes. `growth` is how much was added since [`LoadedRuns::forget_growth`].
     bytes: usize,
     growth: usize,
 }
@@ -129,7 +129,7 @@ impl LoadedRuns {
         self.bytes
     }
 
-    /// True if the runs have grown enough to pay for a search through all of them.
+    /// True if the runs' memory has grown enough to justify a search through all of them for ones to unload.
     pub(super) fn has_grown(&self) -> bool {
         self.growth > self.bytes / 8
     }
@@ -138,7 +138,7 @@ impl LoadedRuns {
         self.growth = 0;
     }
 
-    /// The longest unused runs that take half of the memory, with the numbers of their executions.
+    /// The least recently used runs that together take half of the memory, with the numbers of their executions.
     pub(super) fn older_half(&self) -> Vec<(RunId, u64)> {
         let mut runs: Vec<_> =
             self.iter().filter(|(_, loaded)| loaded.pending == 0 && !loaded.is_waited_on).collect();

@@ -21,7 +21,8 @@ use crate::{
 /// Size of a history from which the tasks of its run count as large responses, in bytes.
 const LARGE_HISTORY: u64 = 64 << 10;
 
-/// A shard with fewer bytes of rows in memory takes more in any case, so that a restore always goes on.
+/// A shard with fewer bytes of rows in memory accepts more even if memory is short, so that a restore always makes
+/// progress.
 const REFUSING_TABLE_BYTES: usize = 1 << 20;
 
 /// A backup that lags by fewer bytes of changes slows no call of the shard.
@@ -59,30 +60,32 @@ impl<D: Driver> Replica<D> {
         self.feeds.bytes()
     }
 
-    /// True if the shard's own work must slow down until a checkpoint has made room. That is long before it refuses
-    /// calls.
+    /// True if the shard's background work must slow down until a checkpoint has freed memory. This happens long before
+    /// it refuses calls.
     pub(super) fn awaits_checkpoint(&self, at: &ReplicaContext<'_, D>) -> bool {
         let bytes = self.shard.store.table.memory_bytes();
         bytes > self.options.table_bytes_max / 2
             || (bytes >= EARLY_BYTES_MIN && at.driver.fill(Pool::Tables) >= Fill::Half)
     }
 
-    /// True if a backup must take the kept changes before large ones follow. Dropping them could fail the backup.
+    /// True if large changes must wait until a backup has fetched the entries kept for it. Dropping those could fail
+    /// the backup.
     fn awaits_backup(&self, at: &ReplicaContext<'_, D>) -> bool {
         self.feeds.bytes() >= REFUSING_FEED_BYTES
             && at.driver.fill(Pool::Backup) >= Fill::Double
             && at.driver.pressure() >= Pressure::Refuse
     }
 
-    /// A follower cannot slow the changes that it keeps for a backup, so it drops them when memory runs out. The backup
-    /// then copies the shard from the next replica, and from the leader last.
+    /// Drops the entries kept for a backup if memory runs out. A follower must do so, since it cannot slow down
+    /// changes. The backup then copies the shard from the next replica, and from the leader last.
     pub(super) fn drop_feeds_if_short(&mut self, at: &ReplicaContext<'_, D>) {
         if self.awaits_backup(at) {
             self.feeds.clear();
         }
     }
 
-    /// Why the node has no room for a call, if so. Large rows alone do not stop the calls that add small ones.
+    /// The error for a call that the node has no memory for, if so. Large rows alone do not stop the calls that add
+    /// small ones.
     pub(super) fn refusal_for_memory(
         &self,
         at: &ReplicaContext<'_, D>,
@@ -111,14 +114,15 @@ impl<D: Driver> Replica<D> {
         (!adds_little || small_bytes >= EARLY_BYTES_MIN).then(short_of_memory)
     }
 
-    /// Why the shard takes no rows of a restore, a standby or an import now, if so. Its next checkpoint ends that.
+    /// The error if the shard has no memory for rows of a restore, a standby or an import now. Its next checkpoint
+    /// frees the memory.
     pub(super) fn refusal_of_rows(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         let has_rows = self.shard.store.table.memory_bytes() >= REFUSING_TABLE_BYTES;
         (has_rows && at.driver.fill(Pool::Tables) >= Fill::Full).then(short_of_memory)
     }
 
-    /// The same for a standby's step. Large rows also wait for the checkpoints of other shards, since the primary's
-    /// budget has chosen their size.
+    /// Like [`Self::refusal_of_rows`], for a standby's step. Large batches also wait for the checkpoints of other
+    /// shards, since the primary's memory budget has determined their size.
     pub(super) fn refusal_of_step(
         &self,
         at: &ReplicaContext<'_, D>,
@@ -130,7 +134,8 @@ impl<D: Driver> Replica<D> {
         waits.then(short_of_memory).or_else(|| self.refusal_of_rows(at))
     }
 
-    /// Lets the older half of the loaded runs leave memory if the node is short of it, except those that calls wait on.
+    /// Unloads the least recently used half of the runs if the node is short of memory, except those that calls wait
+    /// on.
     pub(super) fn evict_if_short(&mut self, at: &ReplicaContext<'_, D>) {
         self.runs.forget_growth();
         if at.driver.fill(Pool::Runs) < Fill::Full {

@@ -43,7 +43,7 @@ pub enum Input<C> {
     NodesChanged,
     /// The node's copy of the concurrency limits has changed.
     ConcurrencyChanged,
-    /// A ramp may have changed in a namespace with concurrency limits.
+    /// Audit the gates, since a version ramp may have changed in a namespace with concurrency limits.
     AuditGates,
     /// An [`Action::Deliver`] ended.
     Delivered {
@@ -93,7 +93,7 @@ pub enum SelfMessage<C> {
     Send(Vec<ShardId>),
     /// The run's result for the current incoming message.
     Received(ReceiveOutcome),
-    /// The first wake-up changed.
+    /// Set the timer again, since the time of the first wake-up changed.
     Rearm,
     /// The first wake-up is due.
     Wake,
@@ -101,19 +101,19 @@ pub enum SelfMessage<C> {
     Tick,
     /// Try again to lead in this term.
     Lead(u64),
-    /// The shard was filled with a backup, or thawed, in this term.
+    /// The shard's restore or thaw was committed in this term.
     Filled(u64),
     /// Check whether all work in flight is done, so that the leadership can move.
     Settle,
     /// Check whether another node took the leadership.
     EndHandOver,
-    /// End the hold with this token, since it has lasted too long.
+    /// End the commit pause with this token, since it has lasted too long.
     EndHold(Uuid),
     /// Refuse the callers that have waited since before the shard froze.
     RefuseFrozen,
-    /// Continue the work that waits for a budget of bytes.
+    /// Renew the byte budget, and continue the work that waits for it.
     RenewBudget,
-    /// Do the next step of giving slots.
+    /// Do the next step of a slot transfer.
     Give,
     /// Fetch the next page of another replica's rows.
     Fetch,
@@ -144,15 +144,15 @@ impl<C> SelfMessage<C> {
 /// A run's result for a message from another execution.
 #[derive(Debug)]
 pub enum ReceiveOutcome {
-    /// The message is part of a change on its way to the log.
+    /// The run applied the message, in a change that is on its way to the log.
     Taken {
         from: ShardId,
         /// Sequence of the message within its sending shard.
         sequence: u64,
     },
-    /// A newer run replaced this one: route the message again.
+    /// A newer run replaced this one, or it was deleted: route the message again.
     Again,
-    /// The run cannot take the message now.
+    /// The run cannot apply the message now.
     NotNow { from: ShardId, error: Error },
 }
 
@@ -253,7 +253,7 @@ pub enum Action<C> {
     LeadElsewhere,
     /// Write a checkpoint; ends with [`Input::CheckpointDone`].
     Checkpoint(Checkpoint),
-    /// This node leads. With 0, no leader is known.
+    /// Record the node that leads the shard; 0 if unknown.
     SetLeader(u64),
     /// Change the usage of a namespace by this amount.
     Usage(NamespaceId, Usage),
@@ -276,6 +276,6 @@ pub enum Action<C> {
     Leads(Result<()>),
     /// A committed entry cannot be applied: the node must stop this shard.
     Fail(String),
-    /// The replica is finished.
+    /// The replica has shut down, and its actor should stop.
     End,
 }

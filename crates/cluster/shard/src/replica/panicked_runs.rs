@@ -10,7 +10,7 @@ use everspan_types::{Backoff, NamespaceId, RunId, Time};
 use crate::run_key::RunKey;
 
 const RETRIES: Backoff = Backoff::from_millis(1_000, 60_000);
-/// How long an entry outlasts a retry that does not happen, as when the run has another leader.
+/// How long a record is kept past its retry time if no retry happens, as when the run has another leader.
 const EXPIRY: Duration = Duration::from_secs(60);
 /// Most entries. Further runs are retried at the longest interval.
 const ENTRIES_MAX: usize = 1_000;
@@ -72,7 +72,7 @@ impl PanickedRuns {
         self.0.retain(|_, record| now < record.retry_at + EXPIRY);
     }
 
-    /// One reason for each run.
+    /// The stuck reason of each run that has panicked.
     pub(super) fn reasons(&self) -> BTreeMap<RunId, (NamespaceId, StuckReason)> {
         let reasons = self.0.iter().rev().map(|((run, kind), record)| {
             let detail = match kind {

@@ -26,14 +26,14 @@ struct PendingCommit<R> {
     reads: Vec<R>,
 }
 
-/// What to do with a submitted outcome.
+/// What the caller must do after submitting an outcome.
 #[derive(Debug)]
 pub(crate) enum Submitted {
     /// Run these effects now. They depend on no uncommitted row.
     Perform(Vec<Effect>),
     /// Do nothing. The effects wait for earlier changes.
     Waits,
-    /// Propose these bytes under this number.
+    /// Propose `data` to the log under the number `seq`.
     Propose {
         /// Passed back to [`Pipeline::release`]. Ascending.
         seq: u64,
@@ -41,8 +41,8 @@ pub(crate) enum Submitted {
     },
 }
 
-/// What a commit releases, in order. Only `effects` are safe at once. The others are from later
-/// moments, when another replica may have led, so the leadership must be confirmed first.
+/// What a commit releases, in order. Only `effects` are safe at once. The others were decided later, when another
+/// replica may have led, so the leadership must be confirmed first.
 #[derive(Debug)]
 pub(crate) struct Released<R> {
     /// Effects of the committed proposal.
@@ -105,7 +105,8 @@ impl<R> Pipeline<R> {
         }
     }
 
-    /// Releases what waits for the commit of proposal `seq`, or of an earlier one. Call it until nothing is left.
+    /// Releases what waits for the commit of the oldest proposal, if that is not after `seq`. Call it until it returns
+    /// none.
     pub(crate) fn release(&mut self, seq: u64) -> Option<Released<R>> {
         if self.commits.front()?.seq > seq {
             return None;

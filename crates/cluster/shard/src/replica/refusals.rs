@@ -13,8 +13,8 @@ use crate::replica::{
 const CALLS_MAX: usize = 100_000;
 
 impl ReplicaOptions {
-    /// Bytes of large rows in memory at which the shard refuses large requests. A disk that keeps up leaves the rows
-    /// of two checkpoints there at most.
+    /// Bytes of large rows in memory at which the shard refuses large requests. If the disk keeps up, the rows of at
+    /// most two checkpoints are in memory.
     fn large_bytes_max(&self) -> usize {
         (self.table_bytes_max / 2).max(self.checkpoint_bytes.saturating_mul(2))
     }
@@ -29,8 +29,8 @@ pub(super) fn overloaded_error(message: String) -> Error {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Why the shard does not take a request of so many `bytes` now, if so. Large requests are refused first.
-    /// Otherwise one client could fill the table, and stop all other workflows of the shard.
+    /// The error if the shard cannot accept a request of this size now. Large requests are refused first. Otherwise one
+    /// client could fill the table, and stop all other workflows of the shard.
     pub(super) fn refusal_of_request(
         &self,
         at: &ReplicaContext<'_, D>,
@@ -47,23 +47,23 @@ impl<D: Driver> Replica<D> {
         })
     }
 
-    /// Why the shard takes no calls now, if so.
+    /// The error if the shard accepts no calls now.
     pub(super) fn refusal(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         self.refusal_of_own_rows(at).or_else(|| self.shard.mode.refusal_while_frozen(self.shard.id))
     }
 
-    /// Why the shard writes no rows about itself now, if so. A frozen shard does.
+    /// The error if the shard cannot even write its own bookkeeping rows now. A frozen shard can write those.
     pub(super) fn refusal_of_own_rows(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         self.refusal_of_changes(at).or_else(|| self.shard.mode.refusal_while_filling())
     }
 
-    /// Why the shard cannot freeze or thaw now, if so. An overloaded shard can.
+    /// The error if the shard cannot freeze or thaw now. Overload alone does not prevent that.
     pub(super) fn refusal_of_orders(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         self.refusal_of_changes(at)
             .filter(|error| !matches!(error, Error::ResourceExhausted { .. }))
     }
 
-    /// Why the shard takes no changes now, if so.
+    /// The error if the shard cannot commit changes now: its log is unwritable, it does not lead, or it is overloaded.
     pub(crate) fn refusal_of_changes(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         // Checked first, since a log that needs a restart also loses the leadership.
         if let Some(reason) = &at.stalled {
@@ -118,7 +118,7 @@ impl<D: Driver> Replica<D> {
         if is_leading { Ok(()) } else { Err(self.elsewhere(at)) }
     }
 
-    /// The error of a replica that does not lead.
+    /// The error for a request to a replica that does not lead. It names the leader, if that is known.
     pub(super) fn elsewhere(&self, at: &ReplicaContext<'_, D>) -> Error {
         let shard = self.shard.id;
         if self.options.is_alone {

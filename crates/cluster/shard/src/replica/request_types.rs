@@ -1,4 +1,4 @@
-//! Arguments and results of requests for lists, holds and checksums.
+//! Arguments and results of the requests for lists, commit pauses and checksums.
 
 use std::{sync::Arc, time::Duration};
 
@@ -53,14 +53,16 @@ pub struct CountPart {
     pub(super) term: Option<u64>,
 }
 
-/// A step of a cut, for one shard. Each step begins only after all shards have answered the one before.
+/// A step of the commit pause for a backup cut, in one shard. Each step begins only after all shards have answered the
+/// one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldStep {
-    /// Defer commits until `End`, for `max` at most. A shard that is held for another cut stays held for that one.
+    /// Defer commits until `End`, for `max` at most. If the shard is already paused for another cut, that pause
+    /// continues.
     Begin { token: Uuid, max: Duration },
-    /// Propose the row of a cut. Only release 0.4.0 sends this, for a one-time backup.
+    /// Propose the row of a cut. Only release 0.4.0 sends this, for a full backup.
     WriteCut { number: u64 },
-    /// Go on. Succeeds only if the shard is still at `index` and its leader is confirmed.
+    /// Resume commits. Succeeds only if the shard is still at `index` and its leader is confirmed.
     End {
         token: Uuid,
         index: u64,
@@ -69,7 +71,7 @@ pub enum HoldStep {
     },
 }
 
-/// Where a held shard is.
+/// The log position of a shard whose commits are paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldAt {
     /// Index of the last entry that is visible.
@@ -81,7 +83,7 @@ pub struct HeldAt {
 /// The checksum of a range of rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowChecksum {
-    /// Log index of the mark.
+    /// Log index of the entry at which the checksum was computed.
     pub index: u64,
     /// Number of rows.
     pub rows: u64,

@@ -19,7 +19,8 @@ use crate::{
     slots::Ownership,
 };
 
-/// Most bytes of rows in a change that also starts its task. Only staged events are divided into pages by their size.
+/// Most bytes of rows in a change that also starts its task. A larger task would be too large to send, since only
+/// staged events are split into pages by size.
 const CHANGE_BYTES_MAX: usize = 64 << 10;
 
 impl<D: Driver> Replica<D> {
@@ -97,7 +98,7 @@ fn workflow_offer<'o>(run: &Run, outcome: &'o Outcome) -> Option<(usize, &'o Off
     })
 }
 
-/// True if the outcome has a commit that a start can share. An entry carries one note, so it has one such start.
+/// True if a task start can join the outcome's commit. A log entry carries one note, so only one start can.
 fn has_room(outcome: &Outcome) -> bool {
     let rows = outcome.batch.ops.iter().filter_map(|(_, row)| row.as_ref());
     !outcome.batch.is_empty()
@@ -106,8 +107,8 @@ fn has_room(outcome: &Outcome) -> bool {
         && rows.map(|row| row.len()).sum::<usize>() <= CHANGE_BYTES_MAX
 }
 
-/// Removes those of the first `earlier` operations whose rows the others write again. The backlog row of a task that
-/// never waited needs no deletion either.
+/// Removes each of the first `earlier` operations whose row a later operation writes again. If this batch both adds and
+/// deletes a backlog row, neither operation remains.
 fn drop_overwritten(batch: &mut Batch, earlier: usize) {
     for (key, row) in batch.ops.split_off(earlier.min(batch.ops.len())) {
         let is_unstored = row.is_none()

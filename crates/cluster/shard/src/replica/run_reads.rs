@@ -29,8 +29,8 @@ pub(super) fn reads_own_run(input: &RunInput) -> bool {
 }
 
 impl<D: Driver> Replica<D> {
-    /// The proposal that a read of a run must wait for. The rows decide, since resets, slot moves and earlier runs of
-    /// the workflow ID change them too.
+    /// The newest proposal that a read of a run must wait for. It is found from the run's rows, since resets, slot
+    /// moves and earlier runs of the workflow ID change those too.
     pub(super) fn proposal_before_read(
         &self,
         at: &ReplicaContext<'_, D>,

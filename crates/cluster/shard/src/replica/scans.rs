@@ -147,8 +147,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Sticky queues do not read backlogs, so the shard repeats offers that a broker may have lost. A task that this
-    /// misses moves to its normal queue at its timeout.
+    /// Offers the next tasks of sticky queues again. These queues do not read backlogs, so an offer that a broker lost
+    /// would stay lost. A task that this misses moves to its normal queue at its timeout.
     fn offer_sticky_tasks(&mut self) -> Result<Option<ScanStep>> {
         let Some(from) = self.leadership.sticky_scan.take() else { return Ok(None) };
         let (offers, next) = self.shard.store.sticky_tasks(from)?;
@@ -157,13 +157,13 @@ impl<D: Driver> Replica<D> {
         Ok(Some(ScanStep::write(Outcome { effects, ..Outcome::default() })))
     }
 
-    /// Makes sure that brokers learn of all tasks with a row.
+    /// Makes the brokers learn of all stored tasks again.
     pub(super) fn refresh_queues(&mut self, is_adopted: bool) {
         self.act(Action::Refresh { is_adopted });
         self.resume_scan(Sticky);
     }
 
-    /// Reports changed totals to the node.
+    /// Reports the changes of namespace usage to the node.
     pub(super) fn report_usage(&mut self) {
         let changes = self.shard.summaries.usage.take_unreported();
         self.actions.extend(changes.map(|(namespace, change)| Action::Usage(namespace, change)));
@@ -204,7 +204,8 @@ impl<D: Driver> Replica<D> {
         self.scan_for(at, caller, step, |caller| SelfMessage::Stuck(of, requested_at, caller));
     }
 
-    /// Does one step for a caller. It answers without the log, so the request does not wake a sleeping shard.
+    /// Does one step of a scan for a caller, and schedules the next or answers. The answer does not use the log, so the
+    /// request does not wake a sleeping shard.
     fn scan_for(
         &mut self,
         at: &ReplicaContext<'_, D>,

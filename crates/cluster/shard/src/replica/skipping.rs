@@ -26,7 +26,7 @@ impl<D: Driver> Replica<D> {
         self.callers.waiting.get(&call).is_some_and(|caller| !driver.is_gone(caller))
     }
 
-    /// When the next run or gate is due, without the runs left out.
+    /// When the next run or gate is due, ignoring the runs for which `is_left_out` is true.
     pub(crate) fn next_due(&self, is_left_out: impl Fn(&RunId) -> bool) -> Result<Option<Time>> {
         let mut due = self.shard.gates.next_wake();
         for (range, first) in WakeRange::all(&self.shard.store.table)? {

@@ -24,13 +24,13 @@ const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(3);
 const EVICT_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a paused transfer checks whether it may continue.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Longest quiet period before slots are given. Calls wait meanwhile.
+/// Longest time that calls are held back while a transfer waits for the slots' runs and messages to settle.
 const QUIET_MAX: Duration = Duration::from_millis(200);
-/// How long an order is valid unless it is repeated. The receiver may have failed since.
+/// How long an order to transfer slots is valid unless it is repeated. The receiver may have failed since.
 const ORDER_TTL: Duration = Duration::from_secs(3);
 /// Delay before the next try after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often to log that slots wait for messages.
+/// How often to log that undelivered messages block a slot transfer.
 const BLOCKED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The current transfer and the calls that wait for it. All times are from the boot-time clock.
@@ -42,13 +42,13 @@ pub(crate) struct SlotGiver {
     /// Since when messages that go through the receiver block the transfer, or when that was last
     /// logged.
     held_up: Option<Duration>,
-    /// How many runs are being given, and since when their calls wait.
+    /// The number of runs in the current transfer, and since when their calls wait.
     given: Option<(usize, Duration)>,
     waiting: Vec<(CallId, Request)>,
     pub(super) pause: TransferPause,
 }
 
-/// An order to give slots. `at` is when the receiver last responded.
+/// An order to transfer slots to shard `to`. `at` is when the receiver last responded.
 #[derive(Clone, Copy, Debug)]
 struct TransferOrder {
     slots: Slots,
@@ -56,19 +56,20 @@ struct TransferOrder {
     at: Duration,
 }
 
-/// The quiet period of some slots.
+/// The period before a transfer in which the slots' calls are held back, their runs are unloaded, and their messages
+/// drain.
 #[derive(Debug)]
 struct QuietSlots {
     since: Duration,
-    /// The last message sent while one of their runs was in memory.
+    /// The sequence of the last message sent while a run of these slots was loaded.
     sent: u64,
-    /// Time of the last attempt to evict their runs.
+    /// Time of the last attempt to unload the runs of these slots.
     evicted_at: Option<Duration>,
 }
 
 impl SlotGiver {
-    /// Refuses the waiting calls when the leadership is lost. The next leader continues the
-    /// transfer.
+    /// Drops the order and the held-back calls, when the leadership is lost or the shard freezes. The next active
+    /// leader continues the transfer.
     pub(super) fn end(&mut self) {
         self.quiet = None;
         self.held_up = None;
@@ -77,7 +78,7 @@ impl SlotGiver {
         self.waiting.clear();
     }
 
-    /// True if there is nothing to give and no call waits.
+    /// True if no transfer is running and no call is held back.
     pub(super) fn is_idle(&self) -> bool {
         !self.is_running && self.waiting.is_empty()
     }
@@ -89,7 +90,7 @@ impl SlotGiver {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Orders the shard to give another one those of `slots` that it owns.
+    /// Orders the shard to transfer to shard `to` those of `slots` that it owns.
     pub(super) fn order_giving(&mut self, at: &ReplicaContext<'_, D>, slots: Slots, to: ShardId) {
         self.giver.order = Some(TransferOrder { slots, to, at: at.counted });
         self.continue_giving(at);

@@ -50,7 +50,7 @@ impl InputOrigin {
         }
     }
 
-    /// `None` if the run can advance without the input.
+    /// The kind of decision whose retries back off after a panic. `None` if the run can advance without the input.
     fn kind(self) -> Option<DecisionKind> {
         match self {
             Self::Call(_) => Some(DecisionKind::Call),
@@ -63,7 +63,8 @@ impl InputOrigin {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Runs a decision. After a panic, the caller must not use the run that it changed, and must submit an outcome.
+    /// Runs a decision and catches its panic. After a panic, the caller must not use the run that it changed, and must
+    /// submit an outcome.
     pub(super) fn supervise<T>(
         &mut self,
         decide: impl FnOnce(&mut Self) -> T,
@@ -75,7 +76,7 @@ impl<D: Driver> Replica<D> {
         })
     }
 
-    /// Decides on an input of a loaded run.
+    /// Handles an input of a loaded run, and reloads the run if that panics.
     pub(super) fn decide_supervised(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -97,7 +98,7 @@ impl<D: Driver> Replica<D> {
         })
     }
 
-    /// Decides on the next start that has waited for this run.
+    /// Continues the next task start that waited for its permits, and reloads the run if that panics.
     pub(super) fn continue_held_start(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -223,7 +224,7 @@ impl<D: Driver> Replica<D> {
         facts
     }
 
-    /// What holds up one run, including its panics.
+    /// What blocks one run, including its panics.
     pub(super) fn blockers_with_panics(
         &self,
         call: &ObstaclesCall,

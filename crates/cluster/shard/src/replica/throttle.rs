@@ -26,11 +26,11 @@ use crate::{
     store::route::CallRoute,
 };
 
-/// Work of fewer bytes does not count, and never waits.
+/// Work of fewer bytes is not counted against the budget, and never waits.
 const LARGE_WORK_BYTES: usize = 16 << 10;
-/// Bytes in a budget. Its last piece of work may exceed them.
+/// Bytes of work in one budget. Its last piece of work may exceed them.
 const BUDGET_BYTES: usize = 512 << 10;
-/// Shortest time between two budgets.
+/// Shortest time between two renewals of the budget.
 const BUDGET_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -41,7 +41,8 @@ pub(super) enum ThrottledWork {
     Delivery,
 }
 
-/// Who takes turns. Deliveries carry the messages of all namespaces, so they must not wait behind the crowd of one.
+/// A queue of throttled work. The queues are served in rotation. Deliveries carry the messages of all namespaces, so
+/// they have their own queue, and do not wait behind one namespace's backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum BudgetLane {
     Deliveries,
@@ -50,13 +51,13 @@ enum BudgetLane {
 
 #[derive(Debug, Default)]
 pub(super) struct ByteBudget {
-    /// While this is not zero, a [`SelfMessage::RenewBudget`] is on its way.
+    /// Bytes spent of the current budget. While this is not zero, a [`SelfMessage::RenewBudget`] is scheduled.
     spent_bytes: usize,
-    /// The last checkpoint when the budget began.
+    /// The time of the last checkpoint when the current budget began.
     last_checkpoint: Duration,
-    /// Work with its bytes. No queue is empty.
+    /// The throttled work of each lane, with its size in bytes. No queue is empty.
     waiting: BTreeMap<BudgetLane, VecDeque<(usize, ThrottledWork)>>,
-    /// The lane that had the last turn.
+    /// The lane that was served last.
     last: Option<BudgetLane>,
 }
 
@@ -65,7 +66,7 @@ impl ByteBudget {
         !self.waiting.is_empty()
     }
 
-    /// Lets work wait after [`Replica::spend_budget`] has refused it.
+    /// Queues work after [`Replica::spend_budget`] has refused it.
     pub(super) fn defer(&mut self, bytes: usize, work: ThrottledWork) {
         let lane = match &work {
             ThrottledWork::Wake(namespace, _) => BudgetLane::Namespace(*namespace),
@@ -75,7 +76,7 @@ impl ByteBudget {
         self.waiting.entry(lane).or_default().push_back((bytes, work));
     }
 
-    /// The oldest work of the next lane, if the budget has room.
+    /// Removes the oldest work of the next lane, if the budget is not used up.
     fn take_turn(&mut self) -> Option<(usize, ThrottledWork)> {
         if self.spent_bytes >= BUDGET_BYTES {
             return None;
@@ -109,7 +110,8 @@ impl<D: Driver> Replica<D> {
         true
     }
 
-    /// The run that a call terminates or resets, with the bytes that it pays. Routing the call reports any error.
+    /// The run that a call terminates or resets, and the bytes to charge to the budget for that. None on errors, which
+    /// routing the call reports.
     pub(super) fn copied_run(&self, request: &Request) -> Option<(RunId, usize)> {
         let ends_run = match &request.call {
             Call::TerminateWorkflowExecution(_) | Call::ResetWorkflowExecution(_) => true,
@@ -140,7 +142,7 @@ impl<D: Driver> Replica<D> {
         Some((run_id, bytes))
     }
 
-    /// Begins the next budget once the log and the table have room. Each checkpoint grants one in any case, so that
+    /// Renews the budget once the log and the table have room. Each checkpoint allows one renewal in any case, so that
     /// clients who keep them full cannot starve timers.
     pub(super) fn renew_budget(&mut self, at: &ReplicaContext<'_, D>) {
         let is_full = self.pipeline.bytes() >= BUDGET_BYTES || self.awaits_checkpoint(at);

@@ -9,10 +9,10 @@ use std::time::Duration;
 pub(crate) const PAUSE_LEASE: Duration = Duration::from_millis(300);
 /// Longest pause, however often it is requested.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// How many times shorter the transfer's turn is than the pause before it.
+/// After a pause, the transfer runs uninterrupted for the pause's length divided by this.
 const TURN_DIVISOR: u32 = 4;
 
-/// The latest pause. Times are from the boot-time clock.
+/// The latest pause of a shard's slot transfer. Times are from the boot-time clock.
 #[derive(Debug, Default)]
 pub(super) struct TransferPause {
     since: Duration,

@@ -22,7 +22,7 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// Most rows and bytes per mark. The last page may exceed them. No call is answered meanwhile.
+/// Most rows and bytes in one checksum. The last page may exceed them. No call is answered while it is computed.
 const ROWS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
 /// Rows read at a time.
@@ -30,7 +30,7 @@ const PAGE: usize = 50;
 /// Checksums that a replica keeps.
 const CHECKSUMS_MAX: usize = 64;
 
-/// The row of the last mark.
+/// The row that asks each replica to checksum its rows from the key `from` on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Mark {
     id: Uuid,
@@ -40,7 +40,7 @@ pub(crate) struct Mark {
 /// Checksums that this replica computed.
 #[derive(Debug)]
 pub(crate) struct RowChecksums<C> {
-    /// With the log index of each mark, latest last.
+    /// The checksums, each with the log index of its mark, latest last.
     made: VecDeque<(u64, std::result::Result<RowChecksum, String>)>,
     /// Marks written by this leader, with the callers that wait for their checksums.
     waiting: Vec<(Uuid, C)>,
@@ -65,7 +65,7 @@ impl<C> RowChecksums<C> {
     }
 }
 
-/// The mark in a change, if it has one.
+/// The encoded [`Mark`] that a batch writes, if any.
 pub(crate) fn mark_of(batch: &Batch) -> Option<Bytes> {
     let mark = batch.ops.iter().find(|(key, _)| key.as_ref() == keys::MARK);
     mark.and_then(|(_, raw)| raw.clone())

@@ -21,13 +21,13 @@ use crate::{
 
 /// Runs woken in one step. Calls wait meanwhile.
 const WAKES_AT_ONCE: usize = 64;
-/// The same while several namespaces share the node.
+/// Runs woken in one step while several namespaces share the node.
 const WAKES_AT_ONCE_SHARED: usize = 32;
-/// Runs of a namespace that may wake for each checkpoint, while rows wait for checkpoints. Each call adds one, so that
-/// clients who keep the tables full cannot starve timers.
+/// Runs of a namespace that may wake for each checkpoint, while the tables wait for checkpoints. Each call raises this
+/// budget by one, so that clients who keep the tables full cannot starve timers.
 const WAKES_PER_CHECKPOINT: usize = 64;
 
-/// When the present budget of wake-ups began.
+/// The state of the replica when the current budget of wake-ups began.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WakeBudgetStart {
     last_checkpoint: Duration,
@@ -81,14 +81,14 @@ impl<D: Driver> Replica<D> {
         step
     }
 
-    /// Each budget allows one step of the search for overdue runs.
+    /// Returns true if the search for overdue runs may do a step. Each budget of wake-ups allows one.
     pub(super) fn spend_overdue_budget(&mut self, at: &ReplicaContext<'_, D>) -> bool {
         self.throttle_wakes(at);
         let budget = self.wake_budget.as_mut();
         budget.is_none_or(|budget| !std::mem::replace(&mut budget.has_searched_overdue, true))
     }
 
-    /// Keeps wake-ups from filling the tables, which would refuse calls.
+    /// Limits wake-ups while the tables or the log are congested. Full tables would refuse calls.
     fn throttle_wakes(&mut self, at: &ReplicaContext<'_, D>) {
         let (last_checkpoint, last_call) = (self.checkpoints.last_at, self.callers.last_call);
         if !self.awaits_checkpoint(at) && !at.is_congested {
@@ -105,7 +105,7 @@ impl<D: Driver> Replica<D> {
         self.shard.wakes.set_budget(Some(WAKES_PER_CHECKPOINT + calls as usize));
     }
 
-    /// Wakes a run now, or in its turn if it is large.
+    /// Wakes a run now, or queues it if it is large and the byte budget is used up.
     pub(super) fn wake_run(&mut self, at: &ReplicaContext<'_, D>, run: RunId) {
         let loaded = self.runs.find_any(run);
         let (namespace, copied, stored) = match loaded.and_then(|run| self.runs.get(run)) {
@@ -123,7 +123,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Wakes a run whose turn has come.
+    /// Wakes a run that has waited for the byte budget.
     pub(super) fn wake_deferred(&mut self, at: &ReplicaContext<'_, D>, run: RunId) {
         if !self.wakes_runs() {
             // A hand-over may fail, and the run's lane has passed its row.
@@ -158,7 +158,8 @@ impl<D: Driver> Replica<D> {
         Some(loaded)
     }
 
-    /// The first wake-up of a run or a gate. A scan of the gates' timers sets the timer when it ends.
+    /// The time of the first wake-up of a run or a gate. Gates are ignored while their timers are being scanned, since
+    /// that scan sets the timer when it ends.
     pub(super) fn next_wake(&self) -> Time {
         let of_runs = self.shard.wakes.next_wake();
         if self.scheduled_scans.contains(&Rates) {

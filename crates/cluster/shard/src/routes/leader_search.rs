@@ -10,13 +10,14 @@ use crate::routes::Routes;
 
 /// How long to search for a leader, after the last one was lost, before the caller gets an error.
 pub const SEARCH_MAX: Duration = Duration::from_secs(8);
-/// The same limit for reading a backlog. It is enough for a few redirects, but not for an election: the task queue
-/// holds the tasks of all other shards meanwhile. The next leader makes the queue read again.
+/// How long a read of a backlog searches for a leader. It is enough for a few redirects, but not for an election,
+/// because the task queue holds back the tasks of all other shards meanwhile. The next leader makes the queue read
+/// again.
 pub const BACKLOG_SEARCH_MAX: Duration = Duration::from_millis(100);
 /// Shortest and longest delay before a retry.
 const PAUSES: Backoff = Backoff::from_millis(5, 100);
 
-/// What to do after an answer.
+/// What a leader search does after a response.
 #[derive(Debug, PartialEq)]
 pub enum SearchStep<A> {
     /// Return this answer to the caller.
@@ -104,8 +105,8 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
     }
 }
 
-/// Interprets an answer of node `target`. Returns the new leader, 0 for none, if it changed, and
-/// whether the answer is final. `known` is the leader as node `me` knew it.
+/// Interprets a response of node `target`. Returns the leader that it reveals, if any (0 for no leader), and whether
+/// the response is final. `known` is the leader as node `me` knew it.
 fn read<A>(
     answer: &Result<A>,
     target: Option<u64>,

@@ -3,11 +3,11 @@
 use everspan_types::{NamespaceId, RunId, Time, slot};
 use uuid::Uuid;
 
-/// Prefix of the closed runs that the archive may lack.
+/// Key prefix of the closed runs that are waiting to be archived.
 pub(crate) const PENDING: &[u8] = b"a";
-/// Prefix of the runs that the archive has.
+/// Key prefix of the receipts for runs that are archived.
 const RECEIPTS: &[u8] = b"A";
-/// Prefix of the deleted runs that the archive may still have.
+/// Key prefix of the deleted runs that must still be erased from the archive.
 pub(crate) const ERASURES: &[u8] = b"e";
 
 pub(crate) fn pending_key(namespace: NamespaceId, closed: Time, run: RunId) -> Vec<u8> {
@@ -50,7 +50,7 @@ pub(crate) fn parse_erasure(key: &[u8]) -> Option<(String, RunId)> {
     Some((String::from_utf8(workflow_id.to_vec()).ok()?, RunId(Uuid::from_bytes(*run))))
 }
 
-/// The value of a pending run or an erasure: since when it waits.
+/// Encodes the value of a pending run or an erasure: the time since which it waits.
 pub(crate) fn waiting_since(at: Time) -> Vec<u8> {
     at.as_nanos().to_be_bytes().to_vec()
 }

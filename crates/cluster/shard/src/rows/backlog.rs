@@ -1,4 +1,5 @@
-//! Reads the rows of a queue's backlog, lane by lane.
+//! Reads the rows of a task queue's backlog, lane by lane. A task's lane follows from its priority and its fairness
+//! key.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use everspan_types::{PRIORITY_LAST, QueueKey, Result, RunId, Time};
 
 use crate::rows::{ReadRows, keys};
 
-/// Lanes visited by one read. The survey continues after them.
+/// Most lanes visited by one read. The next read continues after them.
 pub(crate) const LANES_MAX: usize = 256;
 /// Rows counted in one step. Calls wait meanwhile.
 pub(crate) const COUNT_STEP: usize = 10_000;
@@ -43,7 +44,7 @@ pub(crate) fn oldest(
     Ok(oldest)
 }
 
-/// The runs of the first tasks in a queue, and how many tasks were read.
+/// Reads at most `limit` tasks of a queue. Returns their runs, and the number of tasks read.
 pub(crate) fn runs_in(
     table: &Table,
     queue: &QueueKey,
@@ -55,7 +56,7 @@ pub(crate) fn runs_in(
     Ok((positions.map(|position| position.run).collect(), rows.len()))
 }
 
-/// The start of the next possible lane.
+/// The first position of the lane after `lane`. None after the last possible lane.
 pub(crate) fn past_lane(lane: Lane) -> Option<BacklogPosition> {
     let next = match lane.lane.checked_add(1) {
         Some(next) => Lane { lane: next, ..lane },

@@ -8,24 +8,24 @@ use bytes::Bytes;
 use everspan_types::{Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
-/// A position alone is version 1 of the token.
+/// The token's version with a bookmark. Version 1 has only the position.
 const VERSION: u8 = 2;
 
-/// A reader's position, and what it has seen.
+/// A reader's position, and the state of the run when it got there.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Bookmark {
-    /// A token of version 1.
+    /// The position, encoded as a token of version 1.
     pub(crate) position: Bytes,
     /// None in tokens from before [`everspan_types::wire::BOOKMARKS`], and for the pages of a workflow task.
     pub(crate) seen: Option<SeenRun>,
 }
 
-/// A run at one moment.
+/// A fingerprint of a run's state at the time of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SeenRun {
     pub(crate) last_event_id: i64,
     pub(crate) last_event_time: Time,
-    /// A checksum of the activity or Nexus operation without a workflow, which also changes without events.
+    /// A checksum of the state of a standalone activity or Nexus operation, which also changes without events.
     pub(crate) standalone: u32,
 }
 
@@ -37,7 +37,7 @@ impl Bookmark {
         }
     }
 
-    /// Any other bytes count as a position, whose reader refuses invalid ones.
+    /// Decodes a bookmark. Any other bytes are treated as a plain position, which is validated when it is decoded.
     pub(crate) fn from_bytes(raw: &[u8]) -> Self {
         decode(VERSION, raw)
             .unwrap_or_else(|_| Self { position: Bytes::copy_from_slice(raw), seen: None })

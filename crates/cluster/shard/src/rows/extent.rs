@@ -1,4 +1,4 @@
-//! The row that records which list records are covered by a shard's totals, or by its extra index.
+//! The row that records which list records a shard's totals, or one of its derived indexes, cover so far.
 
 use everspan_types::{EnvelopeError, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -6,17 +6,17 @@ use uuid::Uuid;
 
 const VERSION: u8 = 1;
 
-/// The records that derived rows include.
+/// The list records that a kind of derived rows covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum IncludedRecords {
-    /// Those up to the one with this key.
+    /// The records up to the one with this key.
     UpTo(Vec<u8>),
     All,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExtentRow {
-    /// See [`crate::Shard::with_list_epochs`]. In a cluster, it is always nil.
+    /// The epoch of the derived rows: see [`crate::Shard::with_list_epochs`]. In a cluster, it is always nil.
     pub(crate) epoch: Uuid,
     pub(crate) records: IncludedRecords,
 }

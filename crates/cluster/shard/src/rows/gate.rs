@@ -35,11 +35,11 @@ const HEAD_WITH_RATE: u8 = 3;
 const GATES: u8 = b'g';
 /// Prefix of the totals of limits.
 pub(crate) const TOTALS: &[u8] = &[GATES, 0];
-/// Prefix of the attempts of deleted runs.
+/// Key prefix of the attempts of deleted runs that still hold permits.
 pub(crate) const ORPHANS: &[u8] = &[GATES, 8];
 /// Prefix of the [`LimitMarks`] of namespaces.
 pub(crate) const MARKS: &[u8] = b"G";
-/// Length of the part of a key that ends with the limit.
+/// Length of the start of a key that holds the row kind, the namespace and the limit number.
 const LIMIT_END: usize = 26;
 
 /// A concurrency limit's namespace and number.
@@ -60,17 +60,17 @@ pub(crate) enum GateRow {
 }
 
 impl GateRow {
-    /// Prefix of all these rows.
+    /// Key prefix of all rows of this kind.
     pub(crate) fn all(self) -> Vec<u8> {
         vec![GATES, self as u8]
     }
 
-    /// Prefix of these rows of a limit.
+    /// Key prefix of a limit's rows of this kind.
     pub(crate) fn of_limit(self, limit: LimitId) -> Vec<u8> {
         limit_key(self as u8, limit)
     }
 
-    /// The first possible key of these rows of a limit in a slot.
+    /// The first possible key of a limit's rows of this kind in a slot.
     pub(crate) fn of_slot(self, limit: LimitId, slot: u16) -> Vec<u8> {
         [&self.of_limit(limit)[..], &slot.to_be_bytes()].concat()
     }
@@ -222,12 +222,13 @@ pub(super) fn add_permit(key: &mut Vec<u8>, permit: PermitId) {
     key.extend(permit.number.to_be_bytes());
 }
 
-/// What a shard has done about the concurrency limits of a namespace.
+/// How far a shard has applied the concurrency limits of a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LimitMarks {
-    /// The newest revision that a leader has seen. A leader whose node has an older one knows nothing.
+    /// The newest revision of the limits that a leader has seen. A leader whose node has an older one treats the limits
+    /// as unknown.
     pub(crate) revision: u64,
-    /// The gates count all of the shard's runs for the limits up to this number.
+    /// The highest limit number for which all of the shard's runs are counted at their gates.
     pub(crate) counted: u64,
 }
 
@@ -237,16 +238,16 @@ pub(crate) struct LimitTotals {
     pub(crate) gates: u64,
     pub(crate) holders: u64,
     pub(crate) waiters: u64,
-    /// All of the gates have granted what this revision of the limit admits.
+    /// The revision of the limit that has been applied to all of these gates, if any.
     pub(crate) swept: Option<u64>,
 }
 
-/// The counts of a gate.
+/// The main row of a gate, with its counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GateHead {
-    /// The permits that are taken. A lender and its borrower count once.
+    /// The number of permits in use. A lender and its borrower count once.
     pub(crate) holders: u64,
-    /// One for each priority with waiters, in the order of service.
+    /// One queue for each priority with waiters, in the order of service.
     pub(crate) queues: Vec<WaiterQueue>,
     #[serde(skip)]
     pub(crate) permit_index: PermitIndexCounts,
@@ -254,10 +255,10 @@ pub(crate) struct GateHead {
     pub(crate) window: RateWindow,
 }
 
-/// What counts against a gate's rate.
+/// The recent and the reserved starts that count against a gate's rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RateWindow {
-    /// Permits that may start at any moment, or whose report of the start is on its way.
+    /// The number of granted permits whose start has not been reported yet.
     pub(crate) reserved: u64,
     /// The sequence of the oldest stored start.
     pub(crate) first: u64,
@@ -273,7 +274,7 @@ pub(crate) struct PermitIndexCounts {
     /// The declared permits, plus one if the gate has debounce candidates.
     pub(crate) entries: u64,
     pub(crate) waiters: u64,
-    /// Holders that have yielded.
+    /// The number of holders that have yielded.
     pub(crate) idle: u64,
     pub(crate) blocked_cohorts: u64,
     pub(crate) due_loans: u64,
@@ -306,12 +307,12 @@ impl GateHead {
         Ok(Self { permit_index, ..head })
     }
 
-    /// Its share of the gates, holders and waiters in [`LimitTotals`].
+    /// This gate's contribution to the numbers of gates, holders and waiters in [`LimitTotals`].
     pub(crate) fn counts(&self) -> [u64; 3] {
         [u64::from(!self.is_empty()), self.holders, self.waiters()]
     }
 
-    /// True if a permit is free, or its holder has yielded.
+    /// True if a permit is free, or can be taken from a holder that has yielded.
     pub(crate) fn has_room(&self, permits: PermitCount) -> bool {
         permits
             .count()
@@ -330,33 +331,33 @@ impl GateHead {
     }
 }
 
-/// The waiters of one priority.
+/// A gate's queue of waiters with one priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaiterQueue {
     pub(crate) waiters: u64,
-    /// No waiter is before this. A search from here passes none of the deleted rows that are still in memory.
+    /// No waiter is before this position. A search from here skips the deleted rows that are still in memory.
     pub(crate) front: QueuePosition,
-    /// The turn of the last grant.
+    /// The fair-queuing turn of the last grant.
     pub(crate) turn: u64,
 }
 
-/// Waiters get their permits in ascending order of this.
+/// A waiter's position in a gate's queue. Waiters get their permits in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct QueuePosition {
     pub(crate) priority: u8,
-    /// 0 unless fairness keys take turns.
+    /// The waiter's turn in fair queuing; 0 if the limit does not rotate among fairness keys.
     pub(crate) turn: u64,
     pub(crate) time: Time,
     pub(crate) permit: PermitId,
 }
 
-/// A holder or a waiter.
+/// Work that holds a permit of a gate, or waits for one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateMember {
     pub owner: PermitOwner,
     /// When a holder got its permit, or a waiter requested one.
     pub since: Time,
-    /// 1 (first) to 5 (last). 0 for a holder that claimed its permit.
+    /// The priority, from 1 (first) to 5 (last). 0 for a holder that claimed its permit without waiting.
     pub priority: u8,
 }
 
@@ -364,7 +365,7 @@ pub struct GateMember {
 pub(crate) struct GateWaiter {
     pub(crate) member: GateMember,
     pub(crate) turn: u64,
-    /// The fairness key, if keys take turns.
+    /// The fairness key, if the limit rotates among fairness keys.
     pub(crate) fairness_key: Option<String>,
 }
 
@@ -379,7 +380,7 @@ impl GateWaiter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyTurns {
     pub(crate) waiters: u64,
-    /// The turn of the latest one.
+    /// The turn of the key's latest waiter.
     pub(crate) last: u64,
 }
 

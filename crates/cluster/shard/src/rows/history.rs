@@ -25,8 +25,8 @@ pub(crate) use self::{
 };
 use crate::rows::{bookmark::Bookmark, keys, unreadable};
 
-/// A row with more bytes than this ends before the next event that schedules a task. So that event
-/// can be read without thousands of others.
+/// A row with more bytes than this is split before the next event that schedules a task. That event can then be read
+/// without thousands of others.
 const ROW_BYTES: usize = 16 << 10;
 /// The first byte of each event in an encoded `History`: its field number and wire type.
 const EVENT_TAG: u8 = 0x0a;
@@ -64,7 +64,7 @@ impl Token {
     }
 }
 
-/// Reads the rows of a run. `pending` are changes that the table does not have yet.
+/// Creates a reader of a run's history rows. `pending` are changes that the table does not have yet.
 pub(crate) fn reader<'a>(
     table: &'a Table,
     pending: &'a [(Bytes, Option<Bytes>)],
@@ -79,7 +79,7 @@ pub(crate) fn reader<'a>(
     })
 }
 
-/// The plain size of a row of any form, without decompressing it.
+/// The uncompressed size of a history row of any form, without decompressing it.
 pub(crate) fn plain_len(row: &[u8]) -> Result<usize> {
     ChainedRow::of(row)?.map_or_else(|| sealed::plain_len(row), |chained| chained.plain_len())
 }
@@ -148,8 +148,8 @@ pub(crate) fn read(
     Ok(events)
 }
 
-/// The rows that have exactly the events `ids`, decompressed, each with its first event ID. `None` if no rows begin and
-/// end there.
+/// The decompressed rows that hold exactly the events `ids`, each with its first event ID. `None` if the range does not
+/// begin and end at row boundaries.
 ///
 /// # Errors
 /// If rows cannot be read.
@@ -203,7 +203,7 @@ pub(crate) fn schedules_task(event: &HistoryEvent) -> bool {
     )
 }
 
-/// One event.
+/// Reads the event with this ID from a run's history.
 ///
 /// # Errors
 /// If it is missing or cannot be read.
@@ -226,7 +226,8 @@ pub(crate) fn event_in_batch(first: i64, raw: &Bytes, id: i64) -> Result<Option<
     Ok(None)
 }
 
-/// The events of a plain row with their IDs, still encoded. Reading a page costs no more than its own events.
+/// Iterates over the events of an uncompressed row with their IDs, without decoding them. So a page decodes only its
+/// own events.
 fn events_in(first: i64, raw: &Bytes) -> impl Iterator<Item = Result<(i64, Bytes)>> + use<> {
     let mut rest = raw.clone();
     (first..).map_while(move |event_id| {
@@ -280,8 +281,8 @@ fn batch_of(table: &Table, run: RunId, id: i64) -> Result<Option<(Bytes, Bytes)>
     Ok(rows.into_iter().next())
 }
 
-/// One sealed row in place of these rows, which come with their keys. None if it gains too little, or if
-/// [`unseal_rows`] would not return the same keys and events.
+/// Compresses consecutive history rows, given with their keys, into one sealed row. None if that saves too little, or
+/// if [`unseal_rows`] would not return the same keys and events.
 pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes> {
     let (mut batches, mut stored_bytes, mut next) = (Vec::new(), 0, None);
     for (key, row) in rows {
@@ -296,7 +297,7 @@ pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes>
     sealed::seal(&batches, stored_bytes)
 }
 
-/// The plain rows that changes wrote, with their keys, from a history row that is not chained.
+/// Restores the original uncompressed rows, with their keys, from a history row that is not chained.
 ///
 /// # Errors
 /// If the row is damaged.
@@ -311,7 +312,7 @@ pub fn unseal_rows(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
     Ok(rows)
 }
 
-/// Like [`unseal_rows`], for a row of any form. `earlier` returns a row of the same run by its key.
+/// Like [`unseal_rows`], but also for a chained row. `earlier` returns a row of the same run by its key.
 ///
 /// # Errors
 /// If the row is damaged, or a row that it needs is missing.
@@ -327,7 +328,7 @@ pub fn unpacked(
     Ok(vec![(key.clone(), reader.plain(first_event(key)?, row)?)])
 }
 
-/// The ID after the last event of a plain row.
+/// The event ID that follows the last event of an uncompressed row.
 fn end_of(first: i64, batch: &Bytes) -> Result<i64> {
     let (last, _) =
         events_in(first, batch).last().ok_or_else(|| decode_error("an empty record"))??;
@@ -343,8 +344,8 @@ pub(crate) fn begins_row(table: &Table, run: RunId, id: i64) -> Result<bool> {
     Ok(unseal_rows(&key, &row)?.iter().any(|(key, _)| keys::first_event(key) == Some(id)))
 }
 
-/// The value of any row of a shard, for a cluster without compression. A sealed row stays as it is: one plain row
-/// would lose its reset points.
+/// Decompresses a row of a shard, for a cluster without compression. Rows other than compressed history are returned
+/// unchanged. That includes sealed rows, since one plain row would lose their reset points.
 ///
 /// # Errors
 /// If it is a compressed row of a history, and damaged.

@@ -54,8 +54,8 @@ use uuid::Uuid;
 
 const VERSION: u8 = 1;
 
-/// First bytes of the keys of rows that a single node stores twice: messages, the rows that make each take effect once,
-/// notifications, and the shard's own records, which all its runs need.
+/// First bytes of the keys of rows that a single node stores twice, to survive damage: messages between shards, the
+/// rows that deduplicate them, notifications, and the shard's own records, which all its runs need.
 pub const SPARE_KINDS: &[u8] = b"oOpiIN\0bdDfFGLmMnsuUwWXY";
 
 /// First byte of the keys of latest runs.
@@ -64,38 +64,38 @@ pub(crate) const CURRENT: u8 = b'c';
 /// Key of the number of open runs.
 pub(crate) const OPEN_RUNS: &[u8] = b"n";
 
-/// Prefix of the totals of namespaces.
+/// Key prefix of the usage totals of namespaces.
 pub(crate) const USAGE: &[u8] = b"u";
 
-/// Key of the extent of these totals; see [`usage_extent`].
+/// Key of the row that records which runs the usage totals include; see [`usage_extent`].
 pub(crate) const COUNTED: &[u8] = b"U";
 
 /// Key of the last mark at which replicas compared their rows.
 pub(crate) const MARK: &[u8] = b"m";
 
-/// Key of the last cut's number.
+/// Key of the number of the last backup cut.
 pub(crate) const CUT: &[u8] = b"b";
 
-/// Key of the progress of filling the shard with a backup.
+/// Key of the progress of restoring the shard from a backup.
 pub(crate) const FILLING: &[u8] = b"f";
 
-/// Key of the record of freezing and following.
+/// Key of the record of whether the shard is frozen, and how far it has followed the primary.
 pub(crate) const FREEZING: &[u8] = b"F";
 
 /// Key of the last rewind.
 pub(crate) const REWIND: &[u8] = b"w";
 
-/// Key of the cause of a due sweep of waits.
+/// Key of the row that says why the shard's runs must check what they wait for.
 pub(crate) const WAIT_SWEEP: &[u8] = b"W";
 
-/// Prefix of the messages that are set aside.
+/// Key prefix of the parked messages, which wait for a retry.
 pub(crate) const PARKED: &[u8] = b"p";
 
 pub(crate) fn parked_message(sequence: u64) -> Vec<u8> {
     [PARKED, &sequence.to_be_bytes()[..]].concat()
 }
 
-/// True for the rows that a cluster writes into any shard, whatever runs it has.
+/// True for the bookkeeping rows that a cluster writes into any shard, even an unused one.
 pub(crate) fn is_of_cluster(key: &[u8]) -> bool {
     [MARK, CUT, FREEZING].contains(&key)
 }
@@ -103,7 +103,7 @@ pub(crate) fn is_of_cluster(key: &[u8]) -> bool {
 /// Key of the shard's slots.
 pub(crate) const SLOT_RECORD: &[u8] = b"s";
 
-/// Key of the map by which messages are posted.
+/// Key of the slot map by which outgoing messages are routed.
 pub(crate) const POSTING: &[u8] = b"M";
 
 /// Prefix of the backlog.
@@ -112,34 +112,34 @@ pub(crate) const BACKLOG: &[u8] = b"q";
 /// Prefix of the list index.
 pub(crate) const VISIBILITY: &[u8] = b"v";
 
-/// Prefix of the totals of lists.
+/// Key prefix of the counts of listed runs.
 pub(crate) const LIST_TOTALS: &[u8] = b"l";
 
-/// Key of the extent of these totals.
+/// Key of the row that records which list records those counts include.
 pub(crate) const TOTALS_EXTENT: &[u8] = b"L";
 
-/// Prefix of the extra index of lists.
+/// Key prefix of the list index of parents, roots and start times.
 pub(crate) const EXTRA_INDEX: &[u8] = b"x";
 
-/// Key of the extent of this index.
+/// Key of the row that records which list records [`EXTRA_INDEX`] includes.
 pub(crate) const INDEXED: &[u8] = b"X";
 
-/// Prefix of the value index of lists.
+/// Key prefix of the list index of task queues, numbers and times.
 pub(crate) const VALUE_INDEX: &[u8] = b"y";
 
-/// Key of the extent of this index.
+/// Key of the row that records which list records [`VALUE_INDEX`] includes.
 pub(crate) const VALUES_INDEXED: &[u8] = b"Y";
 
-/// True for rows of these two indexes. Backups leave them out: an earlier release would restore them, and then
-/// not maintain them.
+/// True for the rows of [`EXTRA_INDEX`] and [`VALUE_INDEX`], and their progress rows. Backups leave them out: an
+/// earlier release would restore them, and then not maintain them.
 pub(crate) fn is_derived_index(key: &[u8]) -> bool {
     key.starts_with(EXTRA_INDEX)
         || key.starts_with(VALUE_INDEX)
         || [INDEXED, VALUES_INDEXED].contains(&key)
 }
 
-/// The length of the part of a key after which newer rows have greater keys: run IDs ascend, and so do the times
-/// of waiting tasks and the sequences of messages. None for other rows.
+/// The length of the key prefix within which newer rows have greater keys: run IDs ascend, and so do the times of
+/// waiting tasks and the sequences of messages. None for other rows.
 pub(crate) fn group_length(key: &[u8]) -> Option<usize> {
     match *key.first()? {
         b'r' | b'h' => Some(1),
@@ -284,7 +284,7 @@ pub(crate) fn run_row(run: RunId, row: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Puts a run before the key of a row within it.
+/// Turns a key within a run into a key of the shard, by prefixing the run's ID.
 pub(crate) fn in_run(run: RunId, mut row: Vec<u8>) -> Vec<u8> {
     let length = row.len();
     row.extend_from_slice(&[0; 17]);
@@ -299,12 +299,12 @@ pub(crate) fn parse_run(key: &[u8]) -> Option<RunId> {
     Some(RunId(Uuid::from_slice(key.get(1..17)?).ok()?))
 }
 
-/// The run of a row of its state or its history.
+/// The run ID in `key`, if it is the key of a run's state or history row.
 pub(crate) fn run_of(key: &[u8]) -> Option<RunId> {
     matches!(key.first(), Some(b'r' | b'h')).then(|| parse_run(key))?
 }
 
-/// The key of a run's row within the run.
+/// The part of a state row's key that follows the run ID.
 pub(crate) fn row_in_run(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(b"r")?.get(16..)
 }
@@ -339,7 +339,7 @@ pub(crate) fn queue(queue: &QueueKey) -> Vec<u8> {
     queue_key(queue.namespace, queue.kind, &queue.name, 0)
 }
 
-/// The prefix of a queue's rows, with room for more bytes.
+/// The key prefix of a queue's backlog rows, with capacity for `room` more bytes.
 fn queue_key(namespace: NamespaceId, kind: TaskKind, name: &str, room: usize) -> Vec<u8> {
     let mut key = Vec::with_capacity(26 + name.len() + room);
     key.push(b'q');
@@ -455,7 +455,7 @@ pub(crate) fn usage(namespace: NamespaceId) -> Vec<u8> {
     [USAGE, namespace.0.as_bytes()].concat()
 }
 
-/// Key of the extent of an epoch's totals. In a cluster, the epoch is always nil.
+/// Key of the row that records which runs the usage totals of an epoch include. In a cluster, the epoch is always nil.
 pub(crate) fn usage_extent(epoch: Uuid) -> Vec<u8> {
     let epoch = if epoch.is_nil() { &[][..] } else { epoch.as_bytes() };
     [COUNTED, epoch].concat()
@@ -496,15 +496,15 @@ pub(crate) fn parse_outbox(key: &[u8]) -> Option<(ShardId, u64)> {
 /// Key of the last sequence sent.
 pub(crate) const SENT: &[u8] = b"O";
 
-/// Prefix of the marks of messages that were taken early.
+/// Key prefix of the records of messages that were applied out of order.
 pub(crate) const TAKEN_EARLY: &[u8] = b"I";
 
-/// Key of such a mark. [`parse_outbox`] reads it.
+/// Key of the record of one message that was applied out of order. [`parse_outbox`] reads it.
 pub(crate) fn taken_early(from: ShardId, sequence: u64) -> Vec<u8> {
     [TAKEN_EARLY, &from.0.to_be_bytes(), &sequence.to_be_bytes()].concat()
 }
 
-/// Key of the last sequence taken from a shard.
+/// Key of the sequence of the last message applied from a shard.
 pub(crate) fn last_taken(from: ShardId) -> Vec<u8> {
     let mut key = vec![b'i'];
     key.extend(from.0.to_be_bytes());

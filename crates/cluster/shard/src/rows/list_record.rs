@@ -20,8 +20,8 @@ pub(crate) fn is_visible(kind: EventType) -> bool {
     )
 }
 
-/// True if the list record changed without such an event. Buffered events take effect at once, and
-/// pausing an activity or failing a workflow task may add no event.
+/// True if the list record is outdated although no event of an [`is_visible`] type was added. Buffered events take
+/// effect at once, and pausing an activity or failing a workflow task may add no event.
 pub(crate) fn is_outdated(record: &Record, state: &State) -> bool {
     let differs = |name: &str| {
         let is_known = record.search_attributes.contains_key(name);
@@ -60,12 +60,12 @@ fn has_other_priority(record: &Record, state: &State) -> bool {
     (priority_key, fairness_key) != state.priority_keys()
 }
 
-/// True if options of a standalone activity changed that lists show.
+/// True if a standalone activity's task queue or execution time differs from its list record.
 fn is_other_activity(record: &Record, info: &Info) -> bool {
     record.task_queue != info.task_queue || record.execution_time != info.execution_time
 }
 
-/// The run's current record.
+/// Builds the list record for the run's current state.
 pub(crate) fn record(state: &State) -> Record {
     let i = &state.info;
     let mut memo = (!i.memo.fields.is_empty()).then(|| Bytes::from(i.memo.encode_to_vec()));

@@ -23,14 +23,15 @@ pub(crate) const JOURNALS: &[u8] = b"Nj";
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct QueueHead {
     pub(crate) waiting: u64,
-    /// It becomes an event once the receiver accepts one, or the queue is empty.
+    /// The events dropped so far. They are reported as one gap event once the receiver accepts an event, or the queue
+    /// is empty.
     pub(crate) gap: Option<NotificationGap>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SubscriptionJournal {
     pub(crate) deliveries: Vec<DeliveryRecord>,
-    /// The causes of stuck executions that have had their event.
+    /// The causes of stuck executions that have been notified already.
     pub(crate) causes: BTreeSet<Uuid>,
 }
 

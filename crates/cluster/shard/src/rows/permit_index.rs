@@ -1,4 +1,4 @@
-//! The permit index of a gate: what its permits have declared, their cohorts, and the indexes that follow from both. A
+//! The permit index of a gate: the declared state of each permit, the cohorts, and the indexes that follow from both. A
 //! permit of protocol 13 has no entry until its run declares it.
 
 use everspan_execution::gate::PermitId;
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::gate::{GateKeys, GateRow, QueuePosition, add_permit, add_position};
 
-/// A kind of row. Its key has a group, which is 0 unless named here. The value of an index is a permit.
+/// A kind of row in a gate's permit index. Its key has a group number, which is 0 unless the variant names one. The
+/// value of an index row is a permit ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PermitIndexRow {
     /// [`PermitEntry`], by permit.
@@ -16,18 +17,18 @@ pub(crate) enum PermitIndexRow {
     Cohort = 1,
     /// The waiters of a cohort, by position.
     ByTurn = 2,
-    /// The same, by time.
+    /// The waiters of a cohort, by time of request.
     ByTime = 3,
     /// The waiters that may be served, by position: those that resume, and the first of each cohort that is not
     /// blocked.
     Eligible = 4,
-    /// The same, for each ancestor.
+    /// The waiters that may be served, grouped by each of their ancestors.
     Borrower = 5,
-    /// The holders of a chain that have not lent their permit.
+    /// The holders that have not lent their permit, grouped by their workflow chain.
     Lender = 6,
-    /// The holders that have not borrowed their permit, for each ancestor.
+    /// The holders that have not borrowed their permit, grouped by each of their ancestors.
     Heir = 7,
-    /// The group, and the value, is a chain that has both a lender and a borrower.
+    /// A workflow chain that has both a lender and a waiting borrower. The chain is the group and the value.
     DueLoan = 8,
     /// The first waiters of blocked cohorts. The group is [`Cohort::admitted`].
     Blocked = 9,
@@ -35,7 +36,7 @@ pub(crate) enum PermitIndexRow {
     Away = 11,
     /// The permits of a cohort that have yielded for lack of a worker. Their entries do not show that.
     Standby = 12,
-    /// The holders that have borrowed their permit and have several ancestors, for each ancestor.
+    /// The holders that have borrowed their permit and have several ancestors, grouped by each ancestor.
     Debtor = 13,
     /// The list of [`everspan_execution::gate::DebounceCandidate`], since protocol 15. Its key has no group.
     Candidates = 20,
@@ -92,10 +93,10 @@ impl PermitIndexKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PermitEntry {
     pub(crate) state: EntryState,
-    /// No other row names the owner of a permit that is away.
+    /// The owner's workflow ID. No other row has it while the state is [`EntryState::Away`].
     pub(crate) workflow_id: String,
     pub(crate) cohort: u64,
-    /// None for an activity.
+    /// Identifies the owner's workflow chain. None for an activity.
     pub(crate) chain: Option<u64>,
     pub(crate) ancestors: Vec<u64>,
 }
@@ -104,33 +105,33 @@ pub(crate) struct PermitEntry {
 pub(crate) enum EntryState {
     Waiting(QueuePosition),
     Holding(LoanLinks),
-    /// It has yielded, and counts as a holder until another permit needs the permit.
+    /// The owner has yielded, but counts as a holder until another request needs the permit.
     Idle,
-    /// It has yielded, and has lost the permit.
+    /// The owner has yielded, and the permit has gone to another request.
     Away,
-    /// It waits after a yield. Its cohort does not block it.
+    /// The owner is queued again after yielding. It is served even if its cohort is blocked.
     Resuming(QueuePosition),
 }
 
-/// A holder's neighbours among those that share its permit.
+/// A holder's lender and borrower, among the holders that share one permit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LoanLinks {
     pub(crate) lender: Option<PermitId>,
     pub(crate) borrower: Option<PermitId>,
 }
 
-/// The permits that the same things hold up.
+/// A group of permit requests that the same causes hold up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cohort {
-    /// Those that have had a grant or claimed a permit.
+    /// The number of requests that were granted a permit or claimed one.
     pub(crate) admitted: u64,
-    /// Those of them that are idle or away.
+    /// The number of admitted requests that have yielded: they are idle or away.
     pub(crate) yielded: u64,
-    /// Its first row in [`PermitIndexRow::ByTurn`].
+    /// The cohort's first waiter in [`PermitIndexRow::ByTurn`].
     pub(crate) first: Option<QueuePosition>,
-    /// Its first row in [`PermitIndexRow::ByTime`].
+    /// The cohort's first waiter in [`PermitIndexRow::ByTime`].
     pub(crate) earliest: Option<QueuePosition>,
-    /// True if its waiters are passed over.
+    /// True if the gate skips the cohort's waiters.
     pub(crate) is_blocked: bool,
     pub(crate) ancestors: Vec<u64>,
 }

@@ -20,7 +20,7 @@ pub(crate) enum RequestKey {
 }
 
 impl RequestKey {
-    /// The requests that a run has taken.
+    /// The keys of all requests that a run has applied.
     pub(crate) fn all(state: &State) -> impl Iterator<Item = Self> {
         let info = &state.info;
         let attached = state.attached_requests.iter().map(|(id, _)| id);
@@ -32,7 +32,8 @@ impl RequestKey {
             .chain(state.updates.iter().map(|(id, _)| Self::Update(id.clone())))
     }
 
-    /// What the rows of this request share in all runs of a workflow ID. Both IDs may be long, so it has their hashes.
+    /// The key prefix of this request's rows, which is the same for all runs of a workflow ID. It has hashes of the two
+    /// IDs, since both may be long.
     pub(crate) fn prefix(&self, run: RunKey<'_>) -> Vec<u8> {
         let (kind, id) = match self {
             Self::Start(id) => (0u8, id),

@@ -9,15 +9,16 @@ use serde::{Deserialize, Serialize};
 const VERSION: u8 = 1;
 /// How far the clock that gave a run its ID may have been ahead of this node's.
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Most caches remembered for a run. A forgotten one gets another eviction.
+/// Most worker caches remembered as clean for a run. A forgotten one gets another eviction task.
 const CACHES_MAX: usize = 256;
-/// From so many caches on, a new connection counts as no new one. A proxy may open a connection for each poll.
+/// Once a run remembers this many caches, workers are no longer distinguished by connection. A proxy may open a
+/// connection for each poll.
 const CONNECTIONS_MAX: usize = 64;
 
-/// The last rewind of a shard, or of one from which it got runs.
+/// The last rewind (rollback) of this shard, or of a shard from which it got runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rewind {
-    /// No affected run began later. It grows with each rewind, and so identifies it.
+    /// All affected runs began at or before this time. It grows with each rewind, and so identifies it.
     pub(crate) until: Time,
     /// When this shard itself last recorded a rewind.
     pub(crate) recorded_at: Time,
@@ -44,7 +45,7 @@ pub(crate) fn time_in(run: RunId) -> Time {
     Time::from_nanos((run.0.as_u64_pair().0 >> 16).saturating_mul(1_000_000))
 }
 
-/// The caches that have dropped a run since a rewind.
+/// The worker caches that have dropped a run since a rewind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CleanCaches {
     /// [`Rewind::until`] of that rewind.
@@ -54,7 +55,7 @@ pub(crate) struct CleanCaches {
 }
 
 impl CleanCaches {
-    /// The cache behind a poll.
+    /// Identifies the cache of the worker that sent a poll.
     pub(crate) fn identify(&self, rewind: Rewind, poller: &Poller) -> CacheId {
         match self.since == rewind.until && self.caches.len() >= CONNECTIONS_MAX {
             true => CacheId::across_connections(poller),
@@ -85,15 +86,15 @@ impl CleanCaches {
     }
 }
 
-/// Why the runs of a shard check their waits. Each includes those before it.
+/// Why the runs of a shard must check what they wait for. Each cause includes the checks of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum SweepCause {
-    /// All shards went back to the same moment.
+    /// All shards went back to the same restore point.
     #[default]
     Restore,
-    /// A shard has lost runs or messages.
+    /// Some shard has lost runs or messages.
     Loss,
-    /// This shard has, and must tell the others.
+    /// This shard has lost runs or messages, and must tell the others.
     OwnLoss,
 }
 

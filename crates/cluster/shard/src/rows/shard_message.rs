@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
 
-/// A row of the outbox.
+/// A message from one shard to another. The sender stores it as a row of its outbox.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ShardMessage {
     /// A message between executions.
@@ -25,16 +25,16 @@ pub enum ShardMessage {
     Slots(Slots),
     /// Runs or messages were lost: the receiver's runs must check their waits. Since protocol 14, like the next.
     CheckWaits,
-    /// Stands for a message whose row is unreadable. It is never stored.
+    /// Replaces a message whose row is unreadable. It is never stored.
     Unreadable,
     /// A copy of a message that overtakes those of other namespaces. It is never stored. Since protocol 14.
     Early {
-        /// The sequence of a message that the receiver must have taken before.
+        /// The sequence of a message that the receiver must have applied before this one.
         after: u64,
         message: Message,
     },
-    /// Answers [`ShardMessage::CheckWaits`]. Its sequence brings the receiver's count past the messages that were lost,
-    /// which the audit of a backup would report. Since protocol 14.
+    /// Answers [`ShardMessage::CheckWaits`]. Applying it moves the receiver's last sequence past the lost messages,
+    /// which the audit of a backup would otherwise report. Since protocol 14.
     LossNoted,
 }
 
@@ -53,7 +53,7 @@ impl ShardMessage {
         decode(VERSION, raw)
     }
 
-    /// The message between executions that the message carries.
+    /// The message between executions that this shard message carries, if any.
     pub(crate) fn message(&self) -> Option<&Message> {
         match self {
             ShardMessage::Message(message)

@@ -14,14 +14,14 @@ use super::{ReadRows, keys};
 const BY_NAMESPACE: u8 = b'T';
 const MIXED: u8 = b't';
 
-/// When a run wakes.
+/// The time at which a run wakes, and that run.
 pub(crate) type Wake = (Time, RunId);
 
-/// Rows of wake-ups that are sorted by time.
+/// A key range of wake-up rows, sorted by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WakeRange {
     Of(NamespaceId),
-    /// The rows that do not name their namespace.
+    /// The rows from before protocol 14, whose keys have no namespace.
     Mixed,
 }
 

@@ -9,7 +9,7 @@ use everspan_types::Time;
 
 use crate::rows::rewind::CleanCaches;
 
-/// How long the tasks of a run wait for one worker's response. A later response still counts.
+/// How long the tasks of a run wait for one worker to confirm an eviction. A later response still counts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The evictions of one run.
@@ -18,7 +18,7 @@ pub(crate) struct Evictions {
     pub(crate) clean: CleanCaches,
     /// True from a worker's response to an eviction until the run's next task.
     pub(crate) is_dropping: bool,
-    /// No worker gets a task until then, or until the awaited response.
+    /// No worker gets a task until this time, or until the pending eviction is confirmed.
     held_until: Option<Time>,
     /// When to repeat the offers, even after a response. A broker ignores an offer while it tries to start that task.
     repeat_at: Option<Time>,
@@ -33,12 +33,12 @@ impl Evictions {
         self.held_until.is_some()
     }
 
-    /// Makes the run's tasks wait for a worker's response.
+    /// Holds back the run's tasks until a worker confirms its eviction.
     pub(crate) fn hold(&mut self, now: Time) {
         self.held_until = Some(now + RESPONSE_TIMEOUT);
     }
 
-    /// Ends that wait. False if there was none.
+    /// Stops holding back the run's tasks. Returns false if they were not held back.
     pub(crate) fn release(&mut self) -> bool {
         self.held_until.take().is_some()
     }

@@ -26,7 +26,8 @@ pub(crate) struct Query {
     pub(crate) call: CallId,
     pub(crate) query: WorkflowQuery,
     pub(crate) stage: QueryStage,
-    /// True if an answer came too late before. The query then carries the history, which cannot get outdated.
+    /// True if an earlier answer was outdated when it arrived. The query is then sent with the history, so that its
+    /// answer stays valid.
     pub(crate) avoids_cache: bool,
 }
 
@@ -36,7 +37,8 @@ impl Query {
     }
 }
 
-/// Changes with each event and each workflow task of a run, including tasks that leave no events.
+/// Identifies a state of a run. It changes with each event and each workflow task, including tasks that leave no
+/// events.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct RunVersion {
     next_event_id: i64,
@@ -49,16 +51,16 @@ impl RunVersion {
     }
 }
 
-/// Where a query is.
+/// The stage of a query on its way to a worker.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum QueryStage {
     /// Waits for the next workflow task.
     Buffered,
     /// Sent with the workflow task that a worker has.
     Attached,
-    /// Offered alone. `sticky_until` is when it leaves the sticky queue.
+    /// Offered as a task of its own. `sticky_until` is when it leaves the sticky queue.
     Direct { sticky_until: Option<Time> },
-    /// With a worker, without a workflow task.
+    /// A worker has taken the query as a task of its own, when the run was at version `at`.
     Taken { at: RunVersion, has_history: bool },
 }
 
@@ -78,7 +80,7 @@ impl Queries {
         self.last_id
     }
 
-    /// Counts every answer, however late. Only a planted bug does that.
+    /// Accepts the answers of all running queries, however outdated. Only a planted bug calls this.
     pub(crate) fn trust_caches(&mut self) {
         for query in self.open.values_mut() {
             if let QueryStage::Taken { has_history, .. } = &mut query.stage {

@@ -11,7 +11,7 @@ use crate::{
     run::{Run, query::QueryStage},
 };
 
-/// How long an update without waiting callers is kept until a worker takes it.
+/// How long an update that no caller waits for is kept for a worker to take.
 pub(crate) const UPDATE_TTL: Duration = Duration::from_secs(60 * 60);
 
 /// A reader that waits for events.
@@ -19,11 +19,11 @@ pub(crate) const UPDATE_TTL: Duration = Duration::from_secs(60 * 60);
 pub(crate) struct HistoryWaiter {
     pub(crate) call: CallId,
     pub(crate) deadline: Time,
-    /// Where it continues reading.
+    /// The position at which the reader continues.
     pub(crate) token: Token,
     /// True if it waits only for the close event.
     pub(crate) close_only: bool,
-    /// True if it gets a token to continue when no event came in time.
+    /// True if a timeout's reply includes a page token, so that the reader can continue.
     pub(crate) continues: bool,
     pub(crate) limit: usize,
 }
@@ -32,7 +32,7 @@ pub(crate) struct HistoryWaiter {
 #[derive(Debug)]
 pub(crate) struct UpdateWaiter {
     pub(crate) call: CallId,
-    /// When it gets a reply with the stage reached so far.
+    /// When the call gets a reply with the stage reached so far.
     pub(crate) until: Time,
     pub(crate) update_id: String,
     /// An `UpdateWorkflowExecutionLifecycleStage`.
@@ -59,18 +59,18 @@ pub(crate) enum UpdateCall {
 pub(crate) struct Describer {
     pub(crate) call: CallId,
     pub(crate) until: Time,
-    /// The last of these actions.
+    /// The number of the last action that the call waits for.
     pub(crate) number: i64,
 }
 
-/// A client that waits.
+/// A long poll that waits for a standalone execution to change, or for a fast-forward to end.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     pub(crate) call: CallId,
     pub(crate) deadline: Time,
     /// When the caller stops waiting.
     pub(crate) caller_deadline: Time,
-    /// Its request.
+    /// The request of the long poll.
     pub(crate) watched_call: Call,
     /// End of the fast-forward when the client began to wait.
     pub(crate) target: Option<Time>,
@@ -113,7 +113,7 @@ impl Run {
     }
 }
 
-/// A worker that waits for the permits that its task has yielded.
+/// A poll that waits while its task gets back the permits that it yielded.
 #[derive(Debug)]
 pub(crate) struct HeldStart {
     pub(crate) call: CallId,

@@ -47,7 +47,7 @@ impl SentCall {
     }
 }
 
-/// A [`ListCall`] in its wire format. The encoding of a query has no order.
+/// A [`ListCall`] in its wire format. The sort order is a field, since the query's encoding omits it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SentList {
     pub(super) namespace: NamespaceId,

@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// The released form of a request to a shard; `None` if the protocol needs none.
+/// Converts a request to a shard into its legacy form. `None` if the protocol uses the current form.
 pub(crate) fn for_shard(
     shard: ShardId,
     request: &New,
@@ -97,7 +97,7 @@ pub(crate) fn for_shard(
     }))
 }
 
-/// The same for a request to a node.
+/// Converts a request to a node into its legacy form. `None` if it is sent in the current form.
 pub(crate) fn for_node(request: &Node, protocol: u8) -> Option<Old> {
     if protocol >= TAGGED_OPTIONS {
         return None;
@@ -122,7 +122,7 @@ pub(crate) fn for_node(request: &Node, protocol: u8) -> Option<Old> {
     })
 }
 
-/// The current form of a released request.
+/// Converts a legacy request into its current form.
 pub(crate) fn upgrade(request: Old, now: Time) -> Result<ReceivedRequest> {
     use ReceivedRequest::{Node as ToNode, Shard as ToShard};
     let call = |sent: SentCall, attempt, principal| -> Result<_> {
@@ -222,7 +222,7 @@ impl LegacyRequest {
         }
     }
 
-    /// Sends one attempt of a call.
+    /// The legacy request for one attempt of a call.
     pub(crate) fn call(
         shard: ShardId,
         request: &Request,
@@ -237,7 +237,7 @@ impl LegacyRequest {
         }
     }
 
-    /// Starts a task for a poll.
+    /// The legacy request that starts a task for a poll.
     pub(crate) fn start(offer: Offer, poller: Poller) -> Self {
         if !poller.control_queue.is_empty() {
             return Self::StartControlled { offer, poller: Box::new(poller.into()) };

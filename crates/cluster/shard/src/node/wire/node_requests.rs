@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// A row of the table.
+/// A request to a node, with the type of its response.
 pub(crate) trait NodeCall: Into<NodeRequest> {
     type Response: Serialize + DeserializeOwned;
 }
@@ -69,9 +69,9 @@ node_requests! {
     MergedList { shards: Vec<ShardId>, list: ListCall } -> (Vec<Slots>, ListPage);
     /// Frees the entries before these indices, and reports the node's logs.
     ReportLogs { kept: Vec<(ShardId, u64)> } -> NodeLogs;
-    /// One step of a cut in each of these shards.
+    /// One step of the commit pause for a backup cut, in each of these shards.
     Hold { steps: Vec<(ShardId, HoldStep)> } -> Vec<HoldResponse>;
-    /// The first entries of `after + 1..=last`.
+    /// The merged rows of the first log entries of `after + 1..=last`.
     LogRows { shard: ShardId, after: u64, last: u64 } -> Result<MergedRows, RangeError>;
     /// Like `Statuses`, with the details.
     DetailedStatuses {} -> Vec<(ReplicaStatus, Tagged<ReplicaDetails>)>;

@@ -17,7 +17,7 @@ pub trait Driver {
     /// A unique ID. Later IDs are greater.
     fn fresh_id(&self) -> Uuid;
 
-    /// How much of its share of the node's memory a pool takes.
+    /// How full a memory pool is, relative to its share of the node's memory.
     #[inline]
     fn fill(&self, _: everspan_memory::Pool) -> everspan_memory::Fill {
         everspan_memory::Fill::Low
@@ -35,7 +35,7 @@ pub trait Driver {
         false
     }
 
-    /// A caller's answer takes so many bytes until it is sent.
+    /// Counts `bytes` of memory for a caller's response until it is sent.
     #[inline]
     fn count_response(&self, _: &mut Self::Caller, _bytes: usize) {}
 
@@ -45,8 +45,8 @@ pub trait Driver {
         false
     }
 
-    /// Takes a waiting poll for a workflow task, if its queue would hand the task out at once. The returned caller must
-    /// get an answer, as if it had requested the task's start.
+    /// Reserves a waiting poll for a workflow task, if its queue would hand the task out at once. The returned caller
+    /// must get an answer, as if it had requested the task's start.
     #[inline]
     fn reserve_poll(&self, _: &Offer) -> Option<(Poller, Self::Caller)> {
         None
@@ -58,7 +58,7 @@ pub trait Driver {
         false
     }
 
-    /// A caller's answer now waits for the log.
+    /// Called when a caller's change is submitted, so that its answer now waits for the log.
     #[inline]
     fn on_submitted(&self, _: &mut Self::Caller) {}
 
@@ -102,7 +102,7 @@ pub enum ReplicaBug {
     TrustOfferedQueues,
     /// After a restart, the shard forgets its undelivered messages to other shards.
     ForgetMessages,
-    /// The sender of messages is not notified that they may be lost.
+    /// A shard that loses its leadership does not answer the deliveries whose receipts were waiting.
     ForgetReceipts,
     /// A shard ignores the cuts of other shards.
     IgnoreCuts,
@@ -120,19 +120,19 @@ pub enum ReplicaBug {
     RepeatOnLatestRun,
     /// A retried termination mistakes another caller's termination for its own.
     AnyTermination,
-    /// A worker's answer to a query without history counts, although the run has changed since.
+    /// A worker's answer to a query without history is accepted, although the run has changed since.
     TrustCaches,
-    /// A held shard replies to calls that its deferred commits complete.
+    /// A shard replies to calls during a commit pause, although their commits are deferred.
     ReplyWhileHeld,
-    /// A deposed leader confirms its hold.
+    /// A deposed leader confirms its commit pause.
     ReleaseWithoutLease,
-    /// A hold counts although it ended early.
+    /// A commit pause counts as successful although it ended early.
     TrustBrokenHolds,
     /// A leader does not notice that concurrency limits have changed.
     IgnoreChangedLimits,
     /// The rows of gates are lost when their slots move.
     ForgetGates,
-    /// A gate ignores the claims of what ran before its limit.
+    /// A gate ignores the permit claims of work that started before its limit existed.
     IgnoreClaims,
     /// A gate ignores releases.
     IgnoreReleases,

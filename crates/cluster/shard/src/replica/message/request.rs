@@ -53,15 +53,15 @@ macros::shard_requests! {
     // `Name(query) -> Response, consistency, since PROTOCOL "what an earlier release lacks";`
     // The handlers are in `replica/reads.rs`.
     reads {
-        /// What holds up one run, if the shard has it.
+        /// What blocks one run, if the shard has the run.
         Blockers(ObstaclesCall) -> Option<RunObstacles>, Latest, since VERDICTS "cannot report why a run is stuck";
         /// What one workflow waits for.
         Dependency(ObstaclesCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
-        /// The run that took a request.
+        /// The run that applied a request.
         FindRequest(RequestQuery) -> Option<RunId>, Latest, since REQUEST_INDEX "has no index of request IDs";
         /// The holders and waiters of a gate, if the shard owns its slot.
         Gate(GateQuery) -> Option<GateReport>, Committed, since CONCURRENCY_LIMITS "does not support concurrency limits";
-        /// The use of a gate's rate, if the shard owns its slot.
+        /// The state of a gate's rate limit, if the shard owns its slot.
         GateRate(RateQuery) -> Option<RateReport>, Committed, since RATE_LIMITS "does not support rate limits";
         /// The totals and the busiest gates of a limit.
         BusiestGates(BusiestQuery) -> (Slots, BusiestGates), Committed,
@@ -75,7 +75,7 @@ macros::shard_requests! {
         /// The keys of the next runs that debounce could replace.
         ReplaceableRuns(ReplaceableQuery) -> ReplaceablePage, Latest,
             since SEVERAL_RATES "cannot count the runs that debounce would replace";
-        /// What the description of a run lacks, if the shard has the run.
+        /// A run's size, earlier activity errors and timers, if the shard has the run.
         RunReport(RunReportQuery) -> Option<RunReport>, Latest, since ATTEMPT_ERRORS "keeps no errors of earlier attempts";
     }
 
@@ -110,7 +110,7 @@ macros::shard_requests! {
         Backlogs(Option<NamespaceId>) -> Backlogs(BacklogSurvey);
         /// Rows from a key on for another replica, as of this log index or a later one.
         Rows { index: u64, from: Bytes } -> Rows(Page);
-        /// Writes a mark into the log, and checksums the rows from a key on there.
+        /// Writes a mark into the log, at which each replica checksums the rows from key `from` on.
         Mark { from: Bytes } -> Sum(RowChecksum);
         /// This replica's checksum at the mark with this log index.
         Sum { index: u64 } -> Sum;
@@ -118,17 +118,17 @@ macros::shard_requests! {
         Repair { reason: String } -> Done;
         /// The shard's slots.
         Slots -> Slots(Slots);
-        /// The entries committed after the last one that a copy has; `None` at its start.
+        /// The log entries committed after index `after`, for a copy of the rows. `None` starts the copy.
         Changes { copy: Uuid, after: Option<u64> } -> Changes(Changes);
-        /// Cuts the shard for a backup.
+        /// Writes a backup cut into the shard's log.
         Cut { number: u64 } -> Done;
-        /// One step of filling the shard from a backup.
+        /// One step of restoring the shard from a backup.
         Fill(Fill) -> Done;
         /// Freezes or thaws the shard.
         Freeze(FreezeOrder) -> Done;
-        /// One step of following another cluster. Later followers have greater numbers.
+        /// One step of applying the primary's backup to a standby. Later followers have greater numbers.
         Follow { follower: u64, step: FollowStep } -> Followed(ShardProgress);
-        /// One step of a cut that holds replies.
+        /// One step of the commit pause for a backup cut.
         Hold(HoldStep) -> Held(HeldAt);
         /// Transfers the leadership. The response comes once this node no longer leads.
         HandOver { to: u64 } -> Done;
@@ -141,10 +141,10 @@ macros::shard_requests! {
     }
 }
 
-/// What the response to a read may show.
+/// Which changes the response to a read may reflect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Consistency {
-    /// Also proposed changes. The response needs no log, so it does not wake a sleeping shard.
+    /// Includes changes that are not committed yet. The response needs no log, so it does not wake a sleeping shard.
     Latest,
     /// Only what is committed under a confirmed leader.
     Committed,
@@ -157,7 +157,7 @@ pub struct TypedRequest<T> {
     pub(crate) unwrap: fn(ShardResponse) -> Result<T>,
 }
 
-/// The type of a response that is no read's, for callers that have only a [`ShardResponse`].
+/// Extracts a typed value from a [`ShardResponse`]. The responses to reads do not implement it.
 pub trait FromResponse: Sized {
     /// Unwraps the response.
     ///

@@ -19,33 +19,33 @@ use super::{EVENT_TAG, compression, decode_error, decode_event, events_in, seale
 const CHAINED: u8 = 4;
 /// Smallest row that is chained, in bytes.
 pub(crate) const CHAINED_BYTES_MIN: usize = 8 << 10;
-/// Largest such row. It bounds what a damaged row can allocate, so it must never shrink.
+/// Largest row that is chained, in bytes. It bounds what a damaged row can allocate, so it must never shrink.
 const CHAINED_BYTES_MAX: usize = 128 << 20;
 const RADIX: u16 = 4;
-/// Rows in one series. The next one has no base again.
+/// Most rows in one series. The next row begins a new series, without a base.
 const SERIES_MAX: u16 = RADIX.pow(5);
 /// Largest row that a [`RowReader`] keeps for the rows after it.
 const CACHED_BYTES_MAX: usize = 2 << 20;
-/// A base must contain half of so many samples of a row.
+/// Number of samples of a row that are looked up in a possible base. The base must contain at least half of them.
 const SAMPLES: usize = 8;
 const SAMPLE_BYTES: usize = 48;
-/// Earlier rows that are compared with a new one. One that has no base itself counts twice, since unrelated payloads
-/// look like that.
+/// Most earlier rows that are compared with a new one. A row without a base counts twice, since unrelated payloads look
+/// like that.
 const COMPARISONS_MAX: usize = 4;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ChainedRow {
-    /// The first event ID of the prefix's row.
+    /// The first event ID of the base row, which serves as the compression prefix.
     base: Option<i64>,
     /// The position in its series.
     number: u16,
-    /// Lets a restore find changed runs without their bases.
+    /// The time of the row's last event. It lets a restore find changed runs without reading the bases.
     pub(super) last_event_time: Option<Time>,
     frame: Bytes,
 }
 
 impl ChainedRow {
-    /// None for a row of another form.
+    /// Decodes a chained row. None for a row of another form.
     pub(super) fn of(row: &[u8]) -> Result<Option<Self>> {
         let chained = is_chained(row).then(|| decode(CHAINED, row));
         chained.transpose().map_err(|e| decode_error(&format!("a chained record: {e}")))
@@ -64,7 +64,7 @@ pub(crate) fn is_chained(row: &[u8]) -> bool {
 pub(crate) struct RowReader<F> {
     /// Returns the stored row that begins with an event.
     stored: F,
-    /// The last chained row and its bases, plain, by ascending event ID.
+    /// A cache of the last chained row and its bases, decompressed, by ascending event ID.
     recent: Vec<(i64, Bytes)>,
 }
 
@@ -115,8 +115,8 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         row.ok_or_else(|| decode_error(&format!("event {id} needs event {base}, which is missing")))
     }
 
-    /// The chained form of a plain row. `earlier` are the run's stored rows, newest first. None if the row should stay
-    /// as it is, such as one of encrypted payloads.
+    /// Compresses a plain row against a similar earlier one. `earlier` are the run's stored rows, newest first. None if
+    /// the row should stay as it is, such as one of encrypted payloads.
     pub(crate) fn chain(
         &mut self,
         row: &Bytes,
@@ -140,7 +140,8 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         Some(encode(CHAINED, &ChainedRow { base, number, last_event_time, frame }).into())
     }
 
-    /// The base's event ID, the new row's number, and the base's plain bytes.
+    /// Finds an earlier row that is similar to `row`. Returns the base's event ID, the new row's number, and the base's
+    /// decompressed bytes.
     fn find_base(
         &mut self,
         row: &[u8],
@@ -168,7 +169,7 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         None
     }
 
-    /// A row or its nearest base that has at most this number.
+    /// Follows the bases of a row, and returns the first row on the way whose number is at most `number_max`.
     fn ancestor(&self, mut id: i64, mut row: Bytes, number_max: u16) -> Result<(i64, Bytes)> {
         while let Some(ChainedRow { base: Some(base), number, .. }) = ChainedRow::of(&row)?
             && number > number_max
@@ -179,7 +180,7 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
     }
 }
 
-/// `number`, which is positive, without its last nonzero digit.
+/// The number of the base of row `number`: `number`, which is positive, without its last nonzero digit.
 fn base_number(number: u16) -> u16 {
     let unit = RADIX.pow(number.trailing_zeros() / RADIX.ilog2() + 1);
     number - number % unit
@@ -195,7 +196,8 @@ fn mostly_repeats(row: &[u8], prefix: &[u8]) -> bool {
     samples.filter(|sample| memmem::find(prefix, sample).is_none()).nth(SAMPLES / 2).is_none()
 }
 
-/// 512 random bytes have about 220 different values, and text has fewer than 100.
+/// True if samples of a row look incompressible. 512 random bytes have about 220 different values, and text has fewer
+/// than 100.
 fn looks_random(row: &[u8]) -> bool {
     samples(row, 4, 512).all(|sample| {
         let mut seen = [false; 256];

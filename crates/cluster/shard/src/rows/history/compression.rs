@@ -23,9 +23,9 @@ const COMPRESSED: u8 = 2;
 const PLAIN_BYTES_MIN: usize = 2 << 10;
 /// Largest row that is compressed, in bytes. It bounds what a damaged row can allocate, so it must never shrink.
 const PLAIN_BYTES_MAX: usize = 16 << 20;
-/// A row stays plain unless it shrinks by one part in this many.
+/// A row stays uncompressed unless compression saves at least its size divided by this.
 const GAIN_MIN: usize = 8;
-/// On English, level 3 saves 4 % more, for a quarter more time.
+/// The Zstandard level. On English text, level 3 saves 4 % more, and takes a quarter more time.
 pub(super) const LEVEL: i32 = 1;
 
 thread_local! {
@@ -59,7 +59,7 @@ pub(super) fn frame(row: &[u8]) -> Option<Vec<u8>> {
     Some(frame)
 }
 
-/// The encoded `History` in a row of either form.
+/// Decompresses a row to its encoded `History`. A plain row is returned unchanged.
 ///
 /// # Errors
 /// If a compressed row is damaged.

@@ -23,7 +23,7 @@ struct SealedRow {
 }
 
 impl SealedRow {
-    /// None for a row of another form.
+    /// Decodes a sealed row. None for a row of another form.
     fn of(row: &[u8]) -> Result<Option<Self>> {
         let sealed = is_sealed(row).then(|| decode(SEALED, row));
         sealed.transpose().map_err(|e| decode_error(&format!("a sealed record: {e}")))
@@ -34,7 +34,7 @@ pub(super) fn is_sealed(row: &[u8]) -> bool {
     row.first() == Some(&SEALED)
 }
 
-/// Seals plain rows that take `stored_bytes` now. None if that gains too little.
+/// Compresses plain rows, which now take `stored_bytes`, into one sealed row. None if that saves too little.
 pub(super) fn seal(rows: &[Bytes], stored_bytes: usize) -> Option<Bytes> {
     let events = compression::compress(&rows.concat())?;
     let row = encode(SEALED, &SealedRow { lengths: rows.iter().map(Bytes::len).collect(), events });

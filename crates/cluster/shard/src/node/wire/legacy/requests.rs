@@ -1,4 +1,5 @@
-//! The released requests. Each response is a `Result`, whose value the request's comment names.
+//! The legacy requests, as earlier releases send them. Each response is a `Result`, whose value the request's comment
+//! names.
 
 use bytes::Bytes;
 use everspan_broker::BacklogRequest;
@@ -33,9 +34,9 @@ use crate::{
 /// A request to another node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum LegacyRequest {
-    /// The bytes of a `Reply`.
+    /// A client's or worker's call. The response has the bytes of a `Reply`.
     Call(SentCall),
-    /// A `StartedTask`, or a `StartError` as the value.
+    /// Starts a task for a poll: a `StartedTask`, or a `StartError` as the value.
     Start {
         offer: Offer,
         #[serde(with = "PlainPoller")]
@@ -48,17 +49,17 @@ pub(crate) enum LegacyRequest {
     StickyUnavailable {
         offer: Offer,
     },
-    /// A `BacklogPage`.
+    /// Reads a page of waiting tasks: a `BacklogPage`.
     Backlog {
         shard: ShardId,
         ask: BacklogRequest,
     },
-    /// `BacklogCounts`.
+    /// Counts the waiting tasks of a queue: `BacklogCounts`.
     CountBacklog {
         shard: ShardId,
         queue: QueueKey,
     },
-    /// A `Receipt`.
+    /// Delivers messages from another shard: a `Receipt`.
     Deliver {
         shard: ShardId,
         delivery: Delivery,
@@ -69,7 +70,7 @@ pub(crate) enum LegacyRequest {
         index: u64,
         from: Bytes,
     },
-    /// A `ListPage`.
+    /// Lists runs: a `ListPage`.
     List {
         shard: ShardId,
         namespace: NamespaceId,
@@ -104,17 +105,17 @@ pub(crate) enum LegacyRequest {
         copy: Uuid,
         after: Option<u64>,
     },
-    /// Cuts the shard. No value.
+    /// Writes a backup cut into the shard's log. No value.
     Cut {
         shard: ShardId,
         number: u64,
     },
-    /// Does a step of filling the shard with a backup. No value.
+    /// Does a step of restoring the shard from a backup. No value.
     Fill {
         shard: ShardId,
         step: Fill,
     },
-    /// `Counts`.
+    /// Counts the runs that match a query: `Counts`.
     Count {
         shard: ShardId,
         namespace: NamespaceId,
@@ -143,7 +144,7 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
-    /// How much the shards that the node leads have to do: `ShardLoad`s. Since `SHARD_LOADS`.
+    /// The load of the shards that the node leads: `ShardLoad`s. Since `SHARD_LOADS`.
     Loads,
     /// The queues of a namespace in which tasks wait: a list of `QueueBacklog`. Since `QUEUE_LISTS`.
     Backlogs {
@@ -157,7 +158,7 @@ pub(crate) enum LegacyRequest {
     },
     /// Like `Call`, for a call that the node repeats if the answer is lost. Since `ATTEMPTS`.
     Attempt(SentCall, CallAttempt),
-    /// Like `Stuck`, with what bounds cut off: a `TruncatedStuckReport`. Since `SURVEYS`.
+    /// Like `Stuck`, with the namespaces whose figures are truncated: a `TruncatedStuckReport`. Since `SURVEYS`.
     ReportStuck {
         shard: ShardId,
         namespace: Option<NamespaceId>,
@@ -178,7 +179,7 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
-    /// What holds up one run: an `Option<RunObstacles>`. Since `VERDICTS`.
+    /// What blocks one run: an `Option<RunObstacles>`. Since `VERDICTS`.
     Blockers {
         shard: ShardId,
         call: ObstaclesCall,
@@ -232,17 +233,17 @@ pub(crate) enum LegacyRequest {
         follower: u64,
         step: FollowStep,
     },
-    /// An `ArchiveResponse`. Since `ARCHIVES`.
+    /// A request of the archive's writer: an `ArchiveResponse`. Since `ARCHIVES`.
     Archive {
         shard: ShardId,
         call: ArchiveCall,
     },
-    /// An `Option<GateReport>`. Since `CONCURRENCY_LIMITS`, like the next two.
+    /// The holders and waiters of a gate: an `Option<GateReport>`. Since `CONCURRENCY_LIMITS`, like the next two.
     Gate {
         shard: ShardId,
         query: GateQuery,
     },
-    /// `BusiestGates`, with the shard's slots.
+    /// The busiest gates of a limit: `BusiestGates`, with the shard's slots.
     BusiestGates {
         shard: ShardId,
         query: BusiestQuery,
@@ -272,17 +273,17 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         call: ObstaclesCall,
     },
-    /// Like `StuckOverlaps`, with the errors: all three. Since `FAILURE_RECORDS`.
+    /// Like `StuckOverlaps`, with the runs grouped by error as a third value. Since `FAILURE_RECORDS`.
     StuckErrors {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
-    /// A `NotificationResponse`. Since `NOTIFICATIONS`.
+    /// A request of the notification sender: a `NotificationResponse`. Since `NOTIFICATIONS`.
     Notifications {
         shard: ShardId,
         call: NotificationCall,
     },
-    /// The run that took a request: an `Option<RunId>`. Since `REQUEST_INDEX`.
+    /// The run that applied a request: an `Option<RunId>`. Since `REQUEST_INDEX`.
     FindRequest {
         shard: ShardId,
         query: RequestQuery,
@@ -297,7 +298,7 @@ pub(crate) enum LegacyRequest {
         shards: Vec<ShardId>,
         list: SentList,
     },
-    /// An `Option<RateReport>`. Since `RATE_LIMITS`.
+    /// The state of a gate's rate limit: an `Option<RateReport>`. Since `RATE_LIMITS`.
     GateRate {
         shard: ShardId,
         query: RateQuery,

@@ -22,11 +22,11 @@ use crate::{
 /// Releases send [`Error::OutcomeUnknown`] as [`Error::Unavailable`] with this text.
 const OUTCOME_UNKNOWN: &str = "the shard's response was lost, and the call may have taken effect";
 
-/// A report, and what it lacks.
+/// A report of stuck runs, with the namespaces for which it is incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TruncatedStuckReport {
     pub(crate) report: StuckReport,
-    /// The namespaces of which a bound cut something off. They may have more stuck runs.
+    /// The namespaces whose figures were truncated by a limit. They may have more stuck runs.
     pub(crate) cut: BTreeSet<NamespaceId>,
 }
 
@@ -46,7 +46,7 @@ impl From<LegacyFacts> for StuckFacts {
     }
 }
 
-/// The response that a released request expects.
+/// The form of the response that a legacy request expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LegacyResponse {
     Unchanged,

@@ -74,7 +74,7 @@ macro_rules! shard_requests {
                 })
             }
 
-            /// The first protocol with this read, and what earlier releases lack.
+            /// The first protocol with this read, and a text for error messages that says what earlier releases lack.
             pub(crate) fn since(&self) -> (u8, &'static str) {
                 match self { $(Self::$read(_) => (wire::$since, $lack),)* }
             }
