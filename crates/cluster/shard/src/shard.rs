@@ -1,4 +1,4 @@
-//! The pure shard: its parts, and the work that spans them. A part gets the others as parameters.
+//! The pure shard: its parts, and the work that spans them. Each part gets the other parts that it needs as parameters.
 
 mod finish;
 pub(crate) mod follow;
@@ -33,7 +33,7 @@ use crate::{
     wakes::Wakes,
 };
 
-/// One shard on its leader.
+/// The state and the logic of one shard, without threads or clocks. Its leader makes decisions with it.
 #[derive(Debug)]
 pub struct Shard {
     pub id: ShardId,
@@ -49,7 +49,7 @@ pub struct Shard {
     pub(crate) endpoints: Endpoints,
     /// The caller of the current decision: see [`Shard::on_behalf_of`].
     pub(crate) principal: Option<Arc<Principal>>,
-    /// No other replica can repair damaged rows.
+    /// True if the shard has no other replica, which could repair damaged rows.
     pub(crate) is_alone: bool,
     /// Memory used by pages of workflow task completions.
     pub(crate) completion_bytes: Budget,
@@ -110,7 +110,7 @@ impl Shard {
         self
     }
 
-    /// The limits of a namespace.
+    /// The limits of a namespace: the server's, with that namespace's overrides of sizes.
     pub(crate) fn limits_of(&self, namespace: NamespaceId) -> Arc<Limits> {
         match self.limits.with_sizes(self.store.view.size_overrides(namespace)) {
             Cow::Borrowed(_) => self.limits.clone(),
@@ -140,7 +140,7 @@ impl Shard {
         }
     }
 
-    /// Decides for an authenticated caller, whom the new events then name.
+    /// Runs `decide` on behalf of an authenticated caller, so that the new events name that caller.
     pub(crate) fn on_behalf_of<T>(
         &mut self,
         principal: Option<Arc<Principal>>,
@@ -152,16 +152,17 @@ impl Shard {
         value
     }
 
-    /// Sets the epochs of derived rows; the shard derives rows of another epoch again. A node without a
-    /// cluster begins a new epoch after an earlier release has used its data, since that release
-    /// changes records but not these rows.
+    /// Sets the epochs of the rows derived from list records. The shard rebuilds rows of another epoch. A node without
+    /// a cluster begins a new epoch after an earlier release has used its data, since that release changes records but
+    /// not these rows.
     #[must_use]
     pub fn with_list_epochs(mut self, list_epochs: ListEras) -> Self {
         self.store.list_epochs = list_epochs;
         self
     }
 
-    /// Sets when `everspan recover` or a renewal last changed this replica. By default, neither did.
+    /// Sets when `everspan recover`, or the recreation of the shard, last changed this replica. By default, neither
+    /// did.
     #[must_use]
     pub fn with_recovery(mut self, recovered_at: Option<Time>) -> Self {
         self.wait_checks.rewinds = Rewinds::new(recovered_at);

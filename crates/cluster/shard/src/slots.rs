@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const VERSION: u8 = 1;
 /// Most shards that a cluster can have. Each owns at least one slot, unless it gave its slots away.
 pub const SHARDS_MAX: u32 = SLOTS;
-/// Most corrections kept until the meta group's map has them.
+/// Most hints about slot owners that are kept until the metadata Raft group's map has them.
 const HINTS_MAX: usize = 64;
 
 /// This node's view of which shard owns which slots. Cloning is cheap.
@@ -23,14 +23,14 @@ pub struct ShardMap {
 
 #[derive(Debug)]
 struct HintedMap {
-    /// The meta group's latest map.
+    /// The latest map from the metadata Raft group.
     map: Arc<SlotMap>,
-    /// Newer owners named by shards, latest last.
+    /// Newer slot owners that shards have reported, latest last.
     hints: Vec<(Slots, ShardId)>,
 }
 
 impl ShardMap {
-    /// The map of a cluster that was founded with `shards` shards.
+    /// The initial map of a cluster that was created with `shards` shards.
     #[must_use]
     pub fn founded(shards: u32) -> Self {
         let founded = Arc::new(SlotMap::founded(shards));
@@ -38,7 +38,7 @@ impl ShardMap {
         Self { founded, known: Arc::new(RwLock::new(known)) }
     }
 
-    /// The slots that a shard owned when the cluster was founded.
+    /// The slots that a shard owned when the cluster was created.
     #[must_use]
     pub fn initial_slots(&self, shard: ShardId) -> Slots {
         self.founded.slots(shard)
@@ -53,13 +53,13 @@ impl ShardMap {
         hint.map_or_else(|| known.map.of(slot), |(_, shard)| *shard)
     }
 
-    /// The meta group's latest map.
+    /// The latest map from the metadata Raft group.
     #[must_use]
     pub fn latest(&self) -> Arc<SlotMap> {
         self.known.read().map.clone()
     }
 
-    /// Sets the meta group's map. An older one is ignored.
+    /// Sets the map from the metadata Raft group. An older map is ignored.
     pub fn set(&self, map: &SlotMap) {
         let mut known = self.known.write();
         if map.version > known.map.version {
@@ -67,7 +67,7 @@ impl ShardMap {
         }
     }
 
-    /// Sets the meta group's map, even an older one.
+    /// Sets the map from the metadata Raft group, even if it is older than the current one.
     pub(crate) fn replace(&self, map: &SlotMap) {
         let mut known = self.known.write();
         if *map != *known.map {
@@ -92,9 +92,9 @@ impl ShardMap {
 pub struct SlotRecord {
     /// Slots that the shard owns.
     pub slots: Slots,
-    /// Slots that it is giving away. It no longer owns them.
+    /// The transfer of slots in progress, if any. The shard no longer owns those slots.
     pub giving: Option<SlotTransfer>,
-    /// Slots that it gave away, with their receivers, latest last.
+    /// Slots that the shard has transferred, with their receivers, latest last.
     pub(crate) given: Vec<(Slots, ShardId)>,
 }
 
@@ -144,8 +144,8 @@ pub enum Ownership {
     Elsewhere(Slots, ShardId),
 }
 
-/// The slot map by which a shard posts messages. All leaders of the shard use the same one. So
-/// messages between two executions take one path at a time, and none overtakes another.
+/// The slot map by which a shard routes its outgoing messages. All leaders of the shard use the same one. So messages
+/// between two executions take one path at a time, and none overtakes another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PostingMap {
     pub(crate) map: SlotMap,
@@ -171,7 +171,7 @@ impl PostingMap {
         draining.map_or_else(|| self.map.of(slot), |(_, receiver, _)| *receiver)
     }
 
-    /// True if messages still go through a shard that gave their slots away.
+    /// True if some messages are still routed through `receiver`, which no longer owns their slots.
     pub(crate) fn routes_through(&self, receiver: ShardId) -> bool {
         self.draining.iter().any(|(_, old, _)| *old == receiver)
     }

@@ -111,12 +111,12 @@ impl ShardStore {
         self.view.protocol() >= everspan_types::wire::PRINCIPALS
     }
 
-    /// True if all nodes know the messages and rows about waits.
+    /// True if all nodes support the messages and rows for checking what runs wait for.
     pub(crate) fn checks_waits(&self) -> bool {
         self.view.protocol() >= WAIT_CHECKS
     }
 
-    /// True if all nodes know the rows about rewinds.
+    /// True if all nodes support the rows that record rewinds.
     pub(crate) fn stores_rewinds(&self) -> bool {
         self.view.protocol() >= CACHE_EVICTIONS
     }

@@ -39,7 +39,8 @@ impl Summaries {
         self.usage.write_changes(table, batch);
     }
 
-    /// Subtracts rows that go to another shard. Returns how many of their `runs` are open.
+    /// Subtracts the `rows` and `runs` that move to another shard from the totals. Returns how many of the runs are
+    /// open.
     pub(crate) fn rows_left(&mut self, rows: &Batch, runs: &[Info]) -> i64 {
         let mut open_runs = 0;
         for info in runs {
@@ -53,7 +54,7 @@ impl Summaries {
         open_runs
     }
 
-    /// Adds rows that come from another shard.
+    /// Adds the rows that arrive from another shard to the totals.
     pub(crate) fn rows_arrived(&mut self, rows: &Batch, open_runs: i64) -> Result<()> {
         self.usage.record_rows(rows)?;
         self.open_runs.delta += open_runs;
@@ -93,7 +94,8 @@ impl Summaries {
         }
     }
 
-    /// Drops all that the leader knows of waiting tasks and stuck runs, since rows changed without notice.
+    /// Drops the in-memory state of waiting tasks and stuck runs. Call it after rows changed without updating that
+    /// state.
     pub(crate) fn forget_waiting(&mut self) {
         self.backlog = TaskBacklog::default();
         self.stuck.clear();

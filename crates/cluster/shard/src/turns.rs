@@ -31,22 +31,22 @@ use crate::metrics;
 /// Bytes of a request that cost as much as a call.
 const BYTES_PER_COST: usize = 16 << 10;
 
-/// The turns of calls at a node's shards. Cloning is cheap.
+/// The fair scheduler of calls to a node's shards. A call holds a *turn* while it is in progress. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Turns(Arc<Mutex<CallTurns<NamespaceId, oneshot::Sender<CallTurn>>>>);
 
 impl Turns {
-    /// Each namespace may always have `floor` small calls in progress.
+    /// Creates a scheduler in which each namespace may always have `floor` small calls in progress.
     pub(crate) fn new(floor: NonZeroUsize) -> Self {
         Self(Arc::new(Mutex::new(CallTurns::new(floor.get()))))
     }
 
-    /// The default for a node with so many threads for shards.
+    /// The default scheduler for a node with `threads` shard threads.
     pub(crate) fn for_threads(threads: usize) -> Self {
         Self(Arc::new(Mutex::new(CallTurns::new(2 * threads.max(2)).with_batching())))
     }
 
-    /// Records a request of a namespace. Returns true if it has to take turns with another namespace.
+    /// Records a request of a namespace. Returns true if it needs fair scheduling, because another namespace is active.
     pub(crate) fn record_request(&self, now: Duration, namespace: NamespaceId) -> bool {
         self.0.lock().record_request(now, namespace)
     }
@@ -56,7 +56,7 @@ impl Turns {
         self.0.lock().is_shared(now)
     }
 
-    /// Waits until a call with a request of so many bytes may go to its shard.
+    /// Waits until a call with a request of `bytes` bytes may go to its shard.
     ///
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if too many calls of the namespace wait.
@@ -85,7 +85,7 @@ impl Turns {
         CallTurn { turns: Some(self.clone()), namespace, cost, delay: None }
     }
 
-    /// Ends a turn, and gives turns to the calls that may go now.
+    /// Ends a call's turn, and admits the waiting calls that may go now.
     fn end(&self, namespace: NamespaceId, cost: usize, delay: Option<CallDelay>) {
         let now = counted();
         let mut ended = Some((namespace, cost, delay));
@@ -107,7 +107,7 @@ impl Turns {
     }
 }
 
-/// A call's place among those in progress. Dropping it lets the next call go.
+/// A call's admission by the scheduler. Dropping it lets the next call go.
 pub(crate) struct CallTurn {
     turns: Option<Turns>,
     namespace: NamespaceId,
@@ -144,9 +144,9 @@ pub(crate) struct CallTimes {
     answered: AtomicU64,
 }
 
-/// What a call in its turn takes along to its shard.
+/// What an admitted call carries to its shard, to time its turn or to end it.
 pub(crate) enum TurnTicket {
-    /// The caller has the turn, and needs these times.
+    /// The caller holds the turn, and the shard records here when it received and answered the call.
     Timed(Arc<CallTimes>),
     /// The call may wait for another call, so its turn ends as soon as the shard has it.
     UntilReceived(Option<Box<CallTurn>>),

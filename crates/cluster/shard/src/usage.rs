@@ -30,7 +30,7 @@ fn of(status: i32, bytes: i64) -> Usage {
     Usage { open: i64::from(is_open), bytes }
 }
 
-/// The runs that the totals include.
+/// The runs that a shard's usage totals include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CountedRuns {
     /// Runs up to this one, in row order.

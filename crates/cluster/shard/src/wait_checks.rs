@@ -25,15 +25,15 @@ use crate::{
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = 64;
 
-/// A sweep in progress.
+/// A pass in progress that makes all open runs check what they wait for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitSweep {
     cause: SweepCause,
     /// True once the gates have begun their audit.
     has_audit: bool,
-    /// The last namespace that is done.
+    /// The last namespace whose runs are all checked.
     done: Option<NamespaceId>,
-    /// The position in the next one.
+    /// The position within the namespace that is being checked.
     after: Option<(NamespaceId, Cursor)>,
 }
 
@@ -43,7 +43,7 @@ impl WaitSweep {
     }
 }
 
-/// The shard's losses and rewinds, and the sweep that follows them.
+/// The shard's rewinds, and the check of waiting runs that follows a rewind or a loss of messages.
 #[derive(Debug, Default)]
 pub struct WaitChecks {
     pub(crate) sweep: Option<WaitSweep>,
@@ -91,7 +91,7 @@ impl WaitChecks {
         out
     }
 
-    /// Has the receiver of slots sweep them, if this shard may not have reached them.
+    /// Tells the receiver of slots to check its runs too, if this shard's sweep after a loss is unfinished.
     pub(crate) fn pass_on_sweep(
         &mut self,
         messages: &mut MessageState,
@@ -151,7 +151,8 @@ impl WaitChecks {
     }
 }
 
-/// Posts a message to those of the next open runs that wait. Returns the position after them, if there are more.
+/// Reads the next open runs, and posts a check to each that waits for something. Returns the position after them, if
+/// there are more.
 fn sweep_page(
     store: &ShardStore,
     messages: &mut MessageState,

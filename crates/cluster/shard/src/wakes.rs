@@ -30,31 +30,31 @@ use crate::{
     store::ShardStore,
 };
 
-/// Later wake-ups stay in the store until they are this close.
+/// Wake-ups further ahead than this are not loaded into memory.
 const HORIZON: Duration = Duration::from_secs(60);
 /// Delay before unreadable rows are read again.
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Delay before a lane that has used up its budget looks for a new one.
+/// Delay before a lane that has used up its budget checks for a new one.
 const BUDGET_CHECK_DELAY: Duration = Duration::from_millis(20);
 
-/// What a leader knows of the rows of wake-ups.
+/// Where a leader finds the shard's wake-ups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum WakeRows {
     #[default]
     Unread,
     ByNamespace,
-    /// Some may be in [`WakeRange::Mixed`].
+    /// Some wake-ups may be in [`WakeRange::Mixed`].
     Mixed,
-    /// Until the horizon, the wake-ups come from the head rows of runs.
+    /// The wake-up rows are damaged. Until the horizon, the wake-ups come from the head rows of runs.
     Damaged,
 }
 
-/// The wake-ups in memory.
+/// Tracks when a shard's runs must wake. Only the earliest wake-ups are in memory.
 #[derive(Debug, Default)]
 pub struct Wakes {
     rows: WakeRows,
     lanes: BTreeMap<WakeSource, WakeLane>,
-    /// The lane that had the last turn.
+    /// The lane that was served last.
     last: Option<WakeSource>,
     /// No lane is due before this time.
     earliest: Option<Time>,
@@ -65,7 +65,7 @@ pub struct Wakes {
     /// After a read error: when to look for the lanes again.
     refill_from: Time,
     overdue: OverdueSearch,
-    /// The namespaces with skipped work, each with the time of its next check.
+    /// The suspended namespaces whose wake-ups or tasks were skipped, each with the time of its next check.
     skipped: BTreeMap<NamespaceId, Time>,
 }
 
@@ -116,7 +116,7 @@ impl Wakes {
         }
     }
 
-    /// Adds a wake-up that no lane reads from its row.
+    /// Adds a wake-up that is only kept in memory, such as a retry.
     pub(crate) fn remember(&mut self, wake: Wake) {
         self.lanes.entry(WakeSource::Memory).or_default().near.insert(wake);
         self.wake_by(wake.0);
@@ -126,7 +126,8 @@ impl Wakes {
         self.earliest = Some(self.earliest.map_or(at, |earliest| earliest.min(at)));
     }
 
-    /// Finds the first wake-up of each namespace, unless they are known, and moves the horizon.
+    /// Loads the first wake-up of each namespace, unless that is done already, and advances the horizon up to which
+    /// wake-ups are kept in memory.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -179,7 +180,7 @@ impl Wakes {
         is_done.map(drop)
     }
 
-    /// Takes up to `limit` runs that are due at `now`, one of each lane in turn.
+    /// Takes up to `limit` runs that are due at `now`, rotating among the lanes.
     ///
     /// # Errors
     /// If wake-ups cannot be read, and none in memory is due.
@@ -216,7 +217,7 @@ impl Wakes {
         if due.is_empty() { read.map(|()| due) } else { Ok(due) }
     }
 
-    /// The lanes that may have due runs, in the order of their turns. Drops those of namespaces that stand still.
+    /// The lanes that may have due runs, in the order in which to serve them. Drops the lanes of suspended namespaces.
     fn due_lanes(&mut self, store: &ShardStore, now: Time) -> VecDeque<WakeSource> {
         let due = self.lanes.iter().filter(|(_, lane)| lane.due_at().is_some_and(|at| at <= now));
         let mut turns: VecDeque<_> = due.map(|(source, _)| *source).collect();
@@ -231,7 +232,7 @@ impl Wakes {
         turns
     }
 
-    /// Limits the wake-ups of each lane since [`Self::renew_budgets`].
+    /// Sets how many wake-ups each lane may fire between calls of [`Self::renew_budgets`]. None for no limit.
     pub(crate) fn set_budget(&mut self, budget: Option<usize>) {
         self.budget = budget;
     }
@@ -269,12 +270,13 @@ impl Wakes {
         self.skipped = skipped;
     }
 
-    /// Drops all that a leader has read or skipped.
+    /// Drops all wake-ups that the leader has loaded, and its record of skipped namespaces.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// True if the caller must skip a wake-up or a task of a namespace. It comes again when the namespace goes on.
+    /// True if a namespace is suspended, so that the caller must skip its wake-up or task. Skipped work is repeated
+    /// when the namespace resumes.
     pub(crate) fn postpones(
         &mut self,
         store: &ShardStore,
@@ -288,8 +290,8 @@ impl Wakes {
         is_suspended
     }
 
-    /// Reads the wake-ups again if a namespace with skipped work goes on. Returns true then: its tasks must be offered
-    /// again.
+    /// Reloads the wake-ups if a namespace with skipped work has resumed. Returns true then, and its tasks must be
+    /// offered again.
     pub(crate) fn resume_namespaces(&mut self, store: &ShardStore, now: Time) -> bool {
         let skipped = &mut self.skipped;
         let before = skipped.len();
@@ -307,7 +309,7 @@ impl Wakes {
         has_resumed
     }
 
-    /// Records that a closed run of a namespace gets its wake-up by the current retention.
+    /// Records that a closed run of a namespace has scheduled its deletion by the current retention.
     pub(crate) fn record_retention(&mut self, store: &ShardStore, namespace: NamespaceId) {
         self.overdue().record(namespace, store.view.retention(namespace));
     }

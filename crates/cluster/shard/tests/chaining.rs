@@ -24,13 +24,13 @@ fn key(first_event_id: i64) -> Bytes {
     [&b"h"[..], RUN.0.as_bytes(), &first_event_id.to_be_bytes()].concat().into()
 }
 
-/// Random bytes with so many different values.
+/// Pseudo-random bytes with `values` different values.
 fn data(seed: u64, bytes: usize, values: u64) -> Vec<u8> {
     let byte = |n: usize| u8::try_from(mix((seed << 32) + n as u64) % values).unwrap();
     (0..bytes).map(byte).collect()
 }
 
-/// It compresses to half alone.
+/// Pseudo-random bytes that compress to half their size on their own.
 fn text(seed: u64, bytes: usize) -> Vec<u8> {
     data(seed, bytes, 16)
 }

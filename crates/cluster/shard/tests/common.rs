@@ -51,7 +51,7 @@ pub(crate) fn empty_shard() -> Shard {
     shard_on(Arc::<MemStore>::default())
 }
 
-/// Proposal numbers only have to ascend, so all shards share one counter.
+/// The next proposal number. They only have to ascend, so all shards share one counter.
 pub(crate) fn next_proposal() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)

@@ -105,7 +105,7 @@ fn closed_run_is_deleted_after_its_retention() {
     goes_when_its_retention_has_passed(api::StartWorkflowExecutionRequest::default());
 }
 
-/// By its own clock it closed a year later, but its retention is in real time.
+/// By its own clock the run closed a year later, but its retention is in real time.
 #[test]
 fn run_that_skipped_time_is_deleted_after_retention_in_real_time() {
     goes_when_its_retention_has_passed(skipping_a_year());
@@ -193,7 +193,7 @@ fn runs(shard: &Shard, namespace: NamespaceId) -> usize {
     shard.store.list(namespace, &Query::everything(), None, 1_000).unwrap().records.len()
 }
 
-/// All namespaces keep runs for a month, but [`NAMESPACE`] for as many seconds as the result says.
+/// A shard that keeps closed runs for a month. For [`NAMESPACE`], the returned value sets the retention in seconds.
 fn with_changing_retention() -> (Shard, Arc<AtomicU64>) {
     let seconds = Arc::new(AtomicU64::new(MONTH.as_secs()));
     let own = seconds.clone();

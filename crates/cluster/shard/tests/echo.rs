@@ -43,14 +43,14 @@ const LOGGED: &[(char, usize)] = &[
     ('x', 1),
     ('y', 3),
 ];
-/// Rows that the database writes or deletes for it, if it ends between two checkpoints.
+/// Rows that the database writes or deletes for one workflow, if it ends between two checkpoints.
 const STORED: usize = 28;
-/// Allocations of its shard, and of this test for the calls.
+/// Most allocations for one workflow: those of its shard, and those of this test for the calls.
 const ALLOCATIONS: u64 = 465;
 /// Ticks after which an open run leaves memory.
 const IDLE_TICKS: u64 = 10;
 
-/// A store that notes what it is asked.
+/// A store that records its reads and writes.
 #[derive(Debug, Default)]
 struct WatchedStore {
     rows: MemStore,

@@ -45,7 +45,7 @@ fn ship(primary: &mut Leader, standby: &mut Leader, manifest: u64) -> Vec<Follow
     parts
 }
 
-/// All rows but the record of freezing.
+/// All rows except the shard's freeze state.
 fn rows(shard: &Leader) -> Vec<(Bytes, Bytes)> {
     let all = shard.replica.shard.store.table.scan(&[1], &[u8::MAX], usize::MAX, false).unwrap();
     all.into_iter().filter(|(key, _)| key != "F").collect()

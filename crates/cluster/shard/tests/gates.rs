@@ -97,7 +97,7 @@ impl Gated {
         gated
     }
 
-    /// The node learns of a revision. Without permits, the limit is removed.
+    /// Updates the node's copy of the limit to a revision. With `permits` of `None`, the limit is removed.
     fn learn(&mut self, revision: u64, permits: Option<u32>) {
         let scope = ConcurrencyScope::ActivitiesByFairnessKey { task_queue: "q".into() };
         let limit = permits.map(|permits| ConcurrencyLimit {
@@ -169,7 +169,7 @@ impl Gated {
         self.call(key, &GateCall::Release(permit(number)));
     }
 
-    /// Releases the last grant, so many times.
+    /// Releases the most recently granted permit, `times` times in a row.
     fn serve(&mut self, key: &str, times: usize) {
         for _ in 0..times {
             self.release(key, *self.grants.last().unwrap());
@@ -182,7 +182,7 @@ impl Gated {
         self.shard.gate_report(&GateQuery { gate, rows: 2, position_of }).unwrap()
     }
 
-    /// Gates, holders and waiters.
+    /// The numbers of gates, holders and waiters.
     fn totals(&self) -> (u64, u64, u64) {
         let all = self
             .shard

@@ -60,7 +60,7 @@ impl One {
     }
 }
 
-/// Gives slots, and lets the other shard take all messages.
+/// Transfers slots to another shard, and applies all messages there.
 fn give(from: &mut One, to: &mut One, slots: Slots) {
     for _ in 0..10_000 {
         match from.shard.give(slots, to.shard.id).unwrap() {

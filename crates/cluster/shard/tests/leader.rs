@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use crate::common::{BEGIN, NAMESPACE, shard_on, workflow};
 
-/// Callers are numbers, and never go away. New IDs ascend.
+/// A test driver whose callers are numbers that never disconnect. New IDs ascend.
 pub(crate) struct Numbers {
     /// How full the node's memory for tables is.
     pub(crate) tables: Fill,

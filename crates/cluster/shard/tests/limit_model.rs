@@ -31,12 +31,12 @@ use crate::{
 const ACTIVITY: &str = "activity";
 const TYPES: [&str; 2] = ["Order", "Sync"];
 const KEYS: [&str; 3] = ["a", "b", "c"];
-/// A key with eight times the weight of the others.
+/// A fairness key with eight times the weight of the others.
 const HEAVY: &str = "heavy";
 /// A task queue without workers, and the prefix of the keys of its workflows.
 const UNPOLLED: &str = "unpolled";
 const PERMITS_MAX: usize = 3;
-/// No timeout of the program is this near.
+/// The model fires timers up to this far ahead. Every timeout of the test workflows is longer.
 const HORIZON: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +70,7 @@ struct Work {
     stage: Stage,
     /// The run and the token of an attempt.
     attempt: Option<(usize, Bytes)>,
-    /// How often later work of its own kind and key has passed it.
+    /// How often later work of the same kind and key has overtaken this work.
     passed: usize,
 }
 
@@ -82,9 +82,9 @@ struct Model {
     work: Vec<Work>,
     /// Workers take no first task and no activity of this key.
     throttled: Option<&'static str>,
-    /// What has started since the last rest.
+    /// The work that has started since the model was last idle.
     started: Vec<usize>,
-    /// What workers have asked for since then. Several workers race for the permits.
+    /// The work that workers have tried to start since then. Several workers race for the permits.
     asked: Vec<usize>,
 }
 
@@ -115,7 +115,7 @@ impl Model {
         model
     }
 
-    /// Has a limit on all work of the first type, and any others.
+    /// A model with one limit on all workflows of the first type, plus random limits by key.
     fn with_whole_limit(seed: u64, permits: usize) -> Self {
         let mut model = Self::new(seed);
         model.limits.retain(|limit| limit.is_by_key);
@@ -352,7 +352,7 @@ impl Model {
         }
     }
 
-    /// Lets one thing happen. Returns false if nothing can.
+    /// Performs one event: a timer, a task start or a delivery of messages. Returns false if none is possible.
     fn advance(&mut self) -> bool {
         if self.server.wake_next(Duration::ZERO) {
             return true;
@@ -388,7 +388,8 @@ impl Model {
         true
     }
 
-    /// Runs until nothing happens, checks who is left waiting, and returns what has started.
+    /// Runs until the model is idle, checks that all waiting work is rightly held back, and returns the work that has
+    /// started.
     fn rest(&mut self) -> Vec<usize> {
         assert!((0..20_000).any(|_| !self.advance()), "no rest under {:?}", self.limits);
         self.server.now = self.server.now + Duration::from_secs(2);
@@ -448,7 +449,7 @@ impl Drop for Model {
     }
 }
 
-/// `EVERSPAN_LIMIT_SEEDS=100..5000` runs others.
+/// The seeds to test. Set `EVERSPAN_LIMIT_SEEDS=100..5000` to run others.
 fn seeds() -> std::ops::Range<u64> {
     let range = std::env::var("EVERSPAN_LIMIT_SEEDS").unwrap_or_else(|_| "0..100".into());
     let (first, end) = range.split_once("..").unwrap();

@@ -39,7 +39,7 @@ use crate::common::{NAMESPACE, command, commit, empty_shard, queue, seconds};
 
 const NOW: Time = Time::from_millis(1_700_000_000_000);
 pub(crate) const CALL: CallId = CallId(1);
-/// The workflow type that has one permit.
+/// The workflow type that is limited to one permit.
 const LIMITED: &str = "Limited";
 
 struct NodeLimits(Mutex<KnownLimits>);
@@ -149,7 +149,8 @@ impl Family {
         }
     }
 
-    /// Advances the clock to the next deadline of a permit or a first task. Returns false if there is none so soon.
+    /// Advances the clock to the next deadline of a permit or a first task. Returns false if none is due `within` that
+    /// time.
     pub(crate) fn wake_next(&mut self, within: Duration) -> bool {
         let wakes = self.runs.iter().enumerate().filter_map(|(at, run)| {
             Some((
@@ -253,7 +254,7 @@ impl Family {
         }
     }
 
-    /// Starts a workflow task, for which a signal provides, and returns its token.
+    /// Signals a workflow to get a workflow task, starts that task, and returns its token.
     fn take_task(&mut self, id: &str) -> bytes::Bytes {
         let signal_name = "go".into();
         self.call(id, api::SignalWorkflowExecutionRequest { signal_name, ..Default::default() });
@@ -272,7 +273,7 @@ impl Family {
         token.unwrap()
     }
 
-    /// Completes a workflow task. Its messages wait.
+    /// Completes a workflow task with these commands. The resulting messages stay undelivered.
     pub(crate) fn work(&mut self, id: &str, commands: Vec<Command>) {
         let task_token = self.take_task(id);
         let request =

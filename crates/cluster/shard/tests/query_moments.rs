@@ -27,7 +27,7 @@ fn text(text: &str) -> Option<Payloads> {
 }
 
 impl Leader {
-    /// With a workflow that waits, in the cache of a worker.
+    /// A leader with one waiting workflow that a worker has cached.
     fn with_cached_run() -> Self {
         let mut leader = Self::new();
         leader.call(start("open")).unwrap();
@@ -78,7 +78,7 @@ impl Leader {
         .unwrap();
     }
 
-    /// None while the caller waits.
+    /// The result of a caller's query. None while the caller waits.
     fn result(&mut self, caller: u64) -> Option<Payloads> {
         let reply: Reply = self.answer(caller)?.unwrap();
         api::QueryWorkflowRequest::from_reply(reply).unwrap().query_result

@@ -94,7 +94,7 @@ fn update(id: &str) -> api::UpdateWorkflowExecutionRequest {
     }
 }
 
-/// A call, and the calls that it needs before it.
+/// The test cases: the calls that prepare each, and the call to retry.
 fn cases() -> Vec<(Vec<Call>, Call)> {
     use RpcSubject::{Activity, Operation as Nexus, Schedule, Workflow};
     let open = |subject| vec![create(subject, "open")];
@@ -218,7 +218,7 @@ fn leader_after(before: Vec<Call>) -> Leader {
     leader
 }
 
-/// Without links, which the gateway fills in.
+/// Removes the links from a reply, since the gateway fills them in.
 fn comparable(mut reply: Reply) -> Reply {
     use api::execute_multi_operation_response::response::Response;
     match &mut reply {

@@ -40,19 +40,19 @@ enum Step {
     Delete(u8),
     /// The node restarts, or another one leads.
     Restart,
-    /// The leadership is lost together with an uncommitted change.
+    /// A start whose change is lost together with the leadership.
     Lose(u8),
     /// The next step of counting.
     Count,
 }
 
-/// A shard, and the usage that its node has been told.
+/// A shard, and the usage that it has reported to its node.
 struct UsageModel {
     shard: Shard,
     runs: u128,
     /// The total of all changes reported to the node.
     reported: Usage,
-    /// False for earlier releases.
+    /// False to imitate an earlier release, which keeps no totals.
     keeps_totals: bool,
 }
 
@@ -78,7 +78,7 @@ impl UsageModel {
         Self { shard, runs: 0, reported: Usage::default(), keeps_totals: true }
     }
 
-    /// Another release uses the data from now on.
+    /// Switches to another release on the same data, with this epoch of totals.
     fn change_release(self, epoch: u128, keeps_totals: bool) -> Self {
         let admission = Admission::default().since(Uuid::from_u128(epoch));
         let epoch = Uuid::from_u128(epoch);
@@ -192,7 +192,7 @@ impl UsageModel {
         }
     }
 
-    /// A count is right after one step, although that may read only one row of the index.
+    /// Checks that a count is complete after one step, although that may read only one row of the index.
     fn check_count(&self, namespace: NamespaceId) {
         let query = Query::parse("GROUP BY ExecutionStatus", &|_| None).unwrap();
         let (from, mut counts) = ((CountCursor::default(), 1), Counts::new());
@@ -202,7 +202,7 @@ impl UsageModel {
         assert_eq!(counts, self.shard.store.count(namespace, &query).unwrap());
     }
 
-    /// Filters on the start are right, however much of their index is there.
+    /// Checks that filters on the start time are correct, however much of their index is built.
     fn check_starts(&self, namespace: NamespaceId) {
         let [all, early] = ["", "StartTime < '2000-01-01T00:00:00Z'"].map(|filter| {
             let query = Query::parse(filter, &|_| None).unwrap();

@@ -19,8 +19,8 @@ use crate::{
     slots::Ownership,
 };
 
-/// Most bytes of rows in a change that also starts its task. A larger task would be too large to send, since only
-/// staged events are split into pages by size.
+/// Most bytes of rows in a change that also starts its task. It bounds the task's size, since only staged events are
+/// split into pages by size.
 const CHANGE_BYTES_MAX: usize = 64 << 10;
 
 impl<D: Driver> Replica<D> {

@@ -6,8 +6,8 @@ use everspan_storage::Batch;
 use crate::shard::Shard;
 
 impl Shard {
-    /// Adds totals and indexes to the batch of a decision, and packs its histories. Call it once, before staging the
-    /// batch.
+    /// Adds totals and indexes to the batch of a decision, and compresses its history rows. Call it once, before
+    /// staging the batch.
     pub fn finish(&mut self, batch: &mut Batch) {
         self.summaries.write(&self.store.table, batch);
         self.store.add_derived_rows(batch);

@@ -1,4 +1,5 @@
-//! Freezes and thaws a shard, and writes the rows of another cluster into a frozen one.
+//! Freezes and thaws a shard, and writes the rows of the primary cluster into a frozen one. A *follower* is the node
+//! that sends those rows.
 //!
 //! Each batch of a follower has whole entries of the other cluster's log, and is one entry here. So reads between two
 //! batches see whole runs. The shard derives its totals and its extra index from the batch, as it does from a decision.
@@ -25,34 +26,34 @@ const WIPE_STEP: usize = 4_096;
 /// Above all keys.
 const END: &[u8] = &[u8::MAX];
 
-/// A step of following another cluster. Every step is idempotent.
+/// A step of applying the primary's backup to a shard of a standby. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum FollowStep {
-    /// Changes no row of a run.
+    /// Only reports the shard's progress, and changes no row of a run.
     Position,
-    /// Begins to delete all rows. The shard is unreadable until the next mark.
+    /// Begins to delete all rows. The shard is unreadable until the next [`FollowStep::Mark`].
     BeginWipe,
-    /// Deletes the next rows. The step that deletes the last one then writes this encoded batch.
+    /// Deletes the next rows. The step that deletes the last row also writes `first_rows`, an encoded batch.
     Wipe { first_rows: Bytes },
     Rows {
-        /// 0 for a snapshot.
+        /// The number of the manifest that the rows belong to; 0 for a snapshot.
         manifest: u64,
-        /// Counts from 0 within the manifest.
+        /// The number of this part within the manifest, from 0.
         part: u64,
         /// An encoded batch.
         rows: Bytes,
     },
-    /// The shard has all rows of this manifest.
+    /// Records that the shard has all rows of this manifest.
     Mark { manifest: u64 },
     /// The standby is about to be promoted, and may lack the primary's last changes. The sender need not be the latest
     /// follower. Since protocol 14.
     Rewind,
 }
 
-/// How far a shard has followed.
+/// How far a standby's shard has applied the primary's backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardProgress {
-    /// The last mark. None if the shard has never followed, or is not refilled yet.
+    /// The last completely applied manifest. None if the shard has never followed a primary, or is not refilled yet.
     pub manifest: Option<u64>,
     /// The last committed entry of the shard's own log, before this step.
     pub index: u64,
@@ -60,8 +61,8 @@ pub struct ShardProgress {
     pub is_wiping: bool,
 }
 
-/// The rows that give a shard the slots and the routes of messages that it had in a cluster that was founded with
-/// `founded` shards. Its rows from there may replace them.
+/// The rows that give a shard the initial slots and message routes that it had in a cluster created with `founded`
+/// shards. Rows from that cluster's backup may replace them.
 #[must_use]
 pub fn founding_rows(shard: ShardId, founded: u32) -> Batch {
     let map = SlotMap::founded(founded);
@@ -137,14 +138,14 @@ impl Shard {
         Ok(self.mode.record_following(next, batch))
     }
 
-    /// How far the shard has followed, with its proposed changes.
+    /// How far the shard has applied the primary's backup, including uncommitted changes.
     pub(crate) fn progress(&self) -> ShardProgress {
         let (manifest, is_wiping) =
             (self.mode.freezing.marked, self.mode.freezing.wiping.is_some());
         ShardProgress { manifest, index: self.store.table.applied(), is_wiping }
     }
 
-    /// The next deletions, and where to continue.
+    /// Returns a batch that deletes the next rows of a wipe, and the key at which the wipe continues.
     fn wipe_some(&self, from: &[u8], first_rows: &Bytes) -> Result<(Batch, Option<Bytes>)> {
         let is_refillable = self.store.is_refillable();
         let (found, mut next) = match self.store.scan_part(from, END, WIPE_STEP) {
@@ -167,7 +168,8 @@ impl Shard {
         Ok((batch, next))
     }
 
-    /// The next keys, and where to continue. Rebuilds the database if a key or a page is damaged.
+    /// Reads the next keys for a wipe, and the key at which it continues. Rebuilds the database if a key or a page is
+    /// damaged.
     fn keys_despite_damage(&self, from: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
         let (mut found, mut from) = (Vec::new(), from.to_vec());
         while found.len() < WIPE_STEP {

@@ -12,13 +12,13 @@ use crate::{
     store::derived::DerivedRows,
 };
 
-/// State that wrongly outlives a leadership. Only the simulator's planted bugs keep any.
+/// Which state wrongly survives the end of a leadership. Only the simulator's planted bugs keep any.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeptState {
     pub usage: bool,
-    /// The wake-ups, and all other state that is based on proposed rows.
+    /// Keeps the wake-ups, and all other state that is based on uncommitted rows.
     pub wakes: bool,
-    /// The proposed rows, and the state that is based on them.
+    /// Keeps the uncommitted rows, and the state that is based on them.
     pub staged: bool,
 }
 
@@ -70,7 +70,7 @@ impl Shard {
         wait_checks.load_rewind(store, mode, now)
     }
 
-    /// Loads the totals and the extents of indexes. A shard leads even if they cannot be read.
+    /// Loads the totals, and the build progress of the derived indexes. A shard leads even if they cannot be read.
     pub fn load_totals(&mut self) {
         if let Err(error) = self.summaries.load_open_runs(&self.store) {
             // Only metrics need this number.
@@ -116,7 +116,7 @@ impl Shard {
         summaries.forget_waiting();
     }
 
-    /// Loads the shard's slots and its posting map.
+    /// Loads the shard's slots, and the slot map by which it routes messages.
     ///
     /// # Errors
     /// If a row cannot be read.
@@ -137,8 +137,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Gives up the messages whose keys are damaged. Nobody knows their receivers, so all shards check their waits.
-    /// Only for a shard without other replicas.
+    /// Drops the outgoing messages whose keys are damaged. Their receivers are unknown, so all shards must then check
+    /// what their runs wait for. Only for a shard without other replicas.
     pub(crate) fn salvage_outbox(&mut self) -> Result<()> {
         if self.mail.has_gap {
             return Ok(());

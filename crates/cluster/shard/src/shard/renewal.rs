@@ -11,8 +11,8 @@ use everspan_types::Renewal;
 
 use crate::{rows::keys, slots::SlotRecord};
 
-/// True if a node must start the renewed shard. `trace` is what the node has of the shard's log. A
-/// node that had a replica since the renewal and lost it joins like any other node.
+/// True if a node must initialize its replica of the recreated shard. `trace` is what the node has of the shard's log.
+/// A node that had a replica since the renewal and lost it joins like any other node.
 pub(crate) fn is_new(renewal: &Renewal, trace: Trace, node: u64) -> bool {
     let (index, _) = renewal.log();
     let was_there = match trace {
@@ -23,7 +23,7 @@ pub(crate) fn is_new(renewal: &Renewal, trace: Trace, node: u64) -> bool {
     renewal.nodes.contains(&node) && !was_there
 }
 
-/// The first rows of the renewed shard. They are the same on all of its nodes.
+/// The first rows of a recreated shard. They are the same on all of its nodes.
 pub(crate) fn first_rows(renewal: &Renewal) -> Batch {
     let mut slot_record = SlotRecord { slots: renewal.slots, ..SlotRecord::default() };
     for (slots, shard) in &renewal.others {

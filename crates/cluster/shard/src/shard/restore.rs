@@ -1,5 +1,5 @@
-//! Fills a new shard with the rows of a backup. Until all shards are full, the shard accepts no calls, wakes
-//! no runs and sends no messages. A stored row marks this state for every leader.
+//! Restores a new shard from the rows of a backup, which is called *filling*. Until all shards are full, the shard
+//! accepts no calls, wakes no runs and sends no messages. A stored row marks this state for every leader.
 
 use bytes::Bytes;
 use everspan_storage::Batch;
@@ -14,7 +14,7 @@ use crate::{
     shard::Shard,
 };
 
-/// Most rows of a shard that was never used.
+/// Most rows that a shard can have and still count as unused.
 const NEW_ROWS_MAX: usize = 9;
 
 /// True for the rows that record which runs the totals and the indexes include. A new shard writes them if it leads
@@ -24,14 +24,14 @@ fn is_extent(key: &[u8]) -> bool {
         || key.starts_with(keys::COUNTED)
 }
 
-/// A step of filling a shard. Every step is idempotent.
+/// A step of restoring a shard from a backup. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fill {
-    /// Checks that the shard is new, or partly filled with this same backup.
+    /// Checks that the shard is unused, or partly restored from this same backup.
     Check { backup: Uuid },
     Begin {
         backup: Uuid,
-        /// Identifies the client that fills the shard.
+        /// Identifies the client that restores the shard.
         attempt: Uuid,
     },
     Rows {
@@ -77,7 +77,7 @@ impl Shard {
         }
     }
 
-    /// The progress of this attempt.
+    /// The progress of the restore. Fails unless `attempt` is the client that is restoring the shard.
     fn filling_by(&self, attempt: Uuid) -> Result<FillProgress> {
         let filling = self.mode.filling.clone().filter(|filling| filling.attempt == attempt);
         filling.ok_or_else(|| {
@@ -85,7 +85,7 @@ impl Shard {
         })
     }
 
-    /// Handles a step of filling the shard.
+    /// Handles a step of restoring the shard from a backup.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard is not new, another client fills it, or it should start
@@ -151,7 +151,7 @@ impl Shard {
         Ok(out)
     }
 
-    /// The rows of an encoded batch of another cluster that this shard stores.
+    /// Decodes a batch of another cluster, and returns the rows that this shard should store.
     pub(super) fn restored_rows(&self, raw: &Bytes) -> Result<Batch> {
         let batch = rows_of(raw)?;
         self.store.check_compressed(&batch)?;

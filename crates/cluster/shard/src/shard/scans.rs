@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Shard {
-    /// True if all totals are read and all runs are counted, also those in lists.
+    /// True if the usage totals are loaded and include all runs, and the derived list rows include all records.
     #[must_use]
     pub fn has_counted_all(&self) -> bool {
         self.summaries.usage.is_complete() && self.store.lists.are_complete()
@@ -36,7 +36,8 @@ impl Shard {
         })
     }
 
-    /// The next parked message of the first receiver from `start` on. `batch` drops those that stay unreadable.
+    /// The next parked message of the first receiver from `start` on, with its sequence. Permanently unreadable
+    /// messages are deleted in `batch`.
     pub(crate) fn next_parked(
         &mut self,
         start: &(NamespaceId, String),

@@ -29,7 +29,7 @@ use crate::{
     wait_checks::unchecked_runs::check_arriving_runs,
 };
 
-/// Messages with rows that may be in flight at a time.
+/// Most messages with transferred rows that may be in flight at a time.
 const ROW_MESSAGES_MAX: usize = 4;
 
 impl Shard {
@@ -71,7 +71,7 @@ impl Shard {
         self.store.choose_quiet_slots(left, is_from_end)
     }
 
-    /// Ends the quiet period without giving the slots.
+    /// Cancels a transfer whose slots are still quiet, so that this shard serves them again.
     pub fn end_quiet(&mut self) {
         self.store.slots.quiet = Slots::default();
         self.wakes.read_again();
@@ -145,8 +145,8 @@ impl Shard {
         Ok(TransferStep::Write(Box::new(out)))
     }
 
-    /// Applies a message from another shard. Returns none for a message to a run on this shard,
-    /// since the run itself takes it.
+    /// Applies a message from another shard. Returns none for a message to a run on this shard, which the run itself
+    /// must apply.
     ///
     /// # Errors
     /// `UNAVAILABLE` for a message whose slot is moving to or from this shard. The sender must
@@ -197,7 +197,7 @@ impl Shard {
         }
     }
 
-    /// Takes over rows of runs whose slots are moving here.
+    /// Stores the rows of runs whose slots are moving to this shard.
     fn take_rows_of(&mut self, rows: &Bytes, open_runs: i64) -> Result<Outcome> {
         let mut batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
         self.store.check_run_ids(&batch)?;

@@ -28,8 +28,8 @@ const MARKS_AT_ONCE: usize = 64;
 /// Most erasures in one message to another shard.
 const ERASURES_PER_MESSAGE: usize = 256;
 
-/// The key that marks a run as pending. None for what no archive takes: open runs, copies that stand still, schedules,
-/// and executions without a workflow.
+/// The key that marks a run as waiting to be archived. None for executions that are never archived: open runs, inactive
+/// imports, schedules, and standalone executions.
 fn mark_of(state: &State) -> Option<Vec<u8>> {
     let Info { namespace, close_time, run_id, .. } = state.info;
     let is_taken =
@@ -40,15 +40,16 @@ fn mark_of(state: &State) -> Option<Vec<u8>> {
 /// The result of an [`ArchiveCall`].
 #[derive(Debug)]
 pub struct ArchiveStep {
-    /// Send it once the rows are committed.
+    /// The response. Send it once `batch` is committed.
     pub answer: ArchiveResponse,
     pub batch: Batch,
-    /// Runs whose retention may be over. Each checks that by its outcome when it wakes.
+    /// Newly archived runs whose retention may be over. Each checks that when it wakes, since retention depends on its
+    /// close status.
     pub released: Vec<RunId>,
 }
 
 impl ShardStore {
-    /// Marks a run that has just closed, if its namespace has archival on.
+    /// Marks a run that has just closed as waiting to be archived, if its namespace has archival on.
     pub(crate) fn mark_pending(&self, state: &State, batch: &mut Batch) {
         if let Archival::On(_) = self.view.archival(state.info.namespace)
             && let (Some(mark), Some(since)) = (mark_of(state), state.retained_since())
@@ -57,7 +58,8 @@ impl ShardStore {
         }
     }
 
-    /// True if retention may not delete a closed run yet. Marks the run if it has no mark.
+    /// True if a closed run must be archived before retention may delete it. Marks the run as pending if it is not
+    /// marked yet.
     pub(crate) fn waits_for_archive(
         &self,
         state: &State,
@@ -84,7 +86,8 @@ impl ShardStore {
         Ok(receipt.and_then(|row| archive::parse_generation(&row)) >= Some(generation))
     }
 
-    /// Deletes a run's mark and receipt, including a mark that `batch` is about to write. Returns true if it had one.
+    /// Deletes a run's pending mark and archive receipt, including a mark that `batch` is about to write. Returns true
+    /// if it had either.
     pub(crate) fn forget_archive_rows(&self, state: &State, batch: &mut Batch) -> Result<bool> {
         let mut had_row = false;
         for key in archive_keys(state) {
@@ -97,7 +100,8 @@ impl ShardStore {
         Ok(had_row)
     }
 
-    /// Records that a caller deletes a run, which the archive may have or be about to get.
+    /// Queues the erasure from the archive of a run that a caller deletes, if the archive may have it or be about to
+    /// get it.
     pub(crate) fn record_erasure(&self, state: &State, now: Time, batch: &mut Batch) -> Result<()> {
         let Info { namespace, workflow_id, run_id, .. } = &state.info;
         let had_row = self.forget_archive_rows(state, batch)?;
@@ -113,7 +117,7 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Adds erasures of slots that move to another shard. Returns true if none is left.
+    /// Adds to `rows` the pending erasures of slots that move to another shard. Returns true if all of them fit.
     pub(crate) fn take_erasures(&self, slots: Slots, rows: &mut Batch) -> Result<bool> {
         let (mut left, mut last) = (ERASURES_PER_MESSAGE, None);
         while let Some(namespace) = self.next_namespace_with(archive::ERASURES, last)? {
@@ -131,7 +135,7 @@ impl ShardStore {
         Ok(true)
     }
 
-    /// The next namespace that has rows with a prefix.
+    /// The first namespace after `after` that has rows with this key prefix.
     fn next_namespace_with(
         &self,
         prefix: &[u8],
@@ -142,8 +146,8 @@ impl ShardStore {
         Ok(first.and_then(|(key, _)| keys::parse_namespace(&key)))
     }
 
-    /// Handles a request about archives. It passes over runs whose slots are moving: their rows move too, and the
-    /// writer finds them there.
+    /// Handles a request of the archive's writer. It skips runs whose slots are moving: their rows move too, and the
+    /// writer finds them on the new shard.
     ///
     /// # Errors
     /// If rows cannot be read. For a single erasure, `UNAVAILABLE` or a redirection if its slot is not here.
@@ -263,7 +267,7 @@ impl ShardStore {
     }
 }
 
-/// The keys that a run may have for the archive.
+/// The keys of a run's pending mark and archive receipt. Empty if such a run is never archived.
 pub(crate) fn archive_keys(state: &State) -> impl Iterator<Item = Bytes> + use<> {
     let both = mark_of(state).map(|mark| [mark, archive::receipt(state.info.run_id)]);
     both.into_iter().flatten().map(Bytes::from)

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{run_key::RunKey, store::ShardStore};
 
-/// Names the run whose blockers a node requests.
+/// Identifies the run whose blockers a node requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ObstaclesCall {
     pub namespace: NamespaceId,
@@ -19,7 +19,7 @@ pub struct ObstaclesCall {
 }
 
 impl ShardStore {
-    /// What holds up one run; none if there is no such run.
+    /// What blocks one run. None if there is no such run.
     ///
     /// # Errors
     /// If rows cannot be read.

@@ -1,5 +1,5 @@
-//! Chains the large history rows of a change to similar earlier ones. Keeps no state between changes, so it works as
-//! well after a restart or a long wait.
+//! Compresses the large history rows of a change against similar earlier ones (*chaining*). Keeps no state between
+//! changes, so it works as well after a restart or a long wait.
 
 use bytes::Bytes;
 use everspan_storage::Batch;
@@ -10,15 +10,15 @@ use crate::{
     store::ShardStore,
 };
 
-/// Stored rows that the search for a base reads. Each batch of streamed tokens adds three.
+/// Most stored rows that the search for a base row reads. Each batch of streamed tokens adds three rows to a history.
 const SEARCHED_ROWS_MAX: usize = 4_096;
-/// It ends at this many times the new row's size, plus [`SEARCHED_BYTES_MIN`].
+/// The search for a base row ends after reading this many times the new row's size, plus [`SEARCHED_BYTES_MIN`].
 const SEARCHED_SIZES_MAX: usize = 4;
 const SEARCHED_BYTES_MIN: usize = 2 << 20;
 
 impl ShardStore {
-    /// Notes that the current decision adds so many bytes to a run's history. A restore does not call this, so its
-    /// rows stay those of the backup.
+    /// Records that the current decision adds `bytes` to a run's history, so that large rows are chained when it is
+    /// finished. A restore does not call this, so its rows stay those of the backup.
     pub fn chain_later(&mut self, run: RunId, bytes: usize) {
         if bytes >= history::CHAINED_BYTES_MIN
             && !self.runs_to_chain.contains(&run)
@@ -40,7 +40,7 @@ impl ShardStore {
         }
     }
 
-    /// The chained form of the last of these rows, if it is a large one of this run.
+    /// The chained form of the last of `rows`. None unless that is a large history row of this run that gains by it.
     fn chained_row(&self, run: RunId, rows: &[(Bytes, Option<Bytes>)]) -> Option<Bytes> {
         let ((key, row), pending) = rows.split_last()?;
         let row = row.as_ref().filter(|row| row.len() >= history::CHAINED_BYTES_MIN)?;
@@ -60,7 +60,7 @@ impl ShardStore {
         history::reader(&self.table, pending, run).chain(row, earlier)
     }
 
-    /// Rows in descending order, up to the first one that cannot be read.
+    /// The rows from `start` up to `end`, in descending order. Stops at the first read error.
     fn rows_before(&self, start: &[u8], mut end: Bytes) -> impl Iterator<Item = (Bytes, Bytes)> {
         // The base is usually among the last few.
         let limits = std::iter::once(8).chain(std::iter::repeat(128));

@@ -31,7 +31,7 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Compresses the history rows of `batch` that gain by it, if all nodes can read them.
+    /// Compresses the history rows of `batch` that become smaller, if all nodes can read compressed rows.
     pub fn compress_histories(&self, batch: &mut Batch) {
         for (key, value) in &mut batch.ops {
             if let Some(row) = value

@@ -1,5 +1,5 @@
-//! Remembers the requests that created schedules which were deleted soon after. A late copy of such a request would
-//! revive its schedule, which would then act without anybody knowing.
+//! Remembers the requests that created schedules which were deleted soon after. A delayed retry of such a request would
+//! otherwise recreate its schedule, which would then run unnoticed.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use uuid::Uuid;
 use crate::{rows::keys, store::ShardStore};
 
 const VERSION: u8 = 1;
-/// How long after a schedule's creation its request is known. SDKs give up their retries much sooner.
+/// How long after a schedule's creation its request is remembered. SDKs give up their retries much sooner.
 const REQUEST_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// Most requests in the row of a slot. The oldest is forgotten first.
 const REQUESTS_MAX: usize = 8;
 
-/// The hashes of requests, each with the time until which it is known.
+/// The hashes of requests that created schedules, each with the time until which it is remembered.
 pub(crate) type CreationRequests = Vec<(Uuid, Time)>;
 
 fn hash(schedule: &Info) -> Uuid {
@@ -37,7 +37,7 @@ impl ShardStore {
         Ok(requests)
     }
 
-    /// The row that a schedule's deletion leaves, if it needs one.
+    /// The batch that remembers the creation request of a schedule that is being deleted. Empty if that is not needed.
     pub(crate) fn deleted_schedule_rows(&self, now: Time, schedule: &Info) -> Result<Batch> {
         let (until, mut batch) = (schedule.start_time + REQUEST_RETENTION, Batch::default());
         if now < until
@@ -52,7 +52,8 @@ impl ShardStore {
         Ok(batch)
     }
 
-    /// Refuses a new schedule whose request has created it before. Success would mislead a caller who reuses the ID.
+    /// Refuses to create a schedule if the same request created it before, and it was deleted since. Reporting success
+    /// would mislead a caller who reuses the request ID.
     pub(crate) fn check_not_revived(&self, now: Time, schedule: &Info) -> Result<()> {
         if self.creation_requests(now, schedule)?.iter().any(|(known, _)| *known == hash(schedule))
         {
@@ -63,7 +64,7 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Adds the rows of slots that move to `rows`.
+    /// Adds to `rows` the records of deleted schedules in slots that move to another shard.
     pub(crate) fn take_deleted_schedules(&self, slots: Slots, rows: &mut Batch) -> Result<()> {
         let (start, end) =
             (keys::deleted_schedules(slots.start), keys::deleted_schedules(slots.end));

@@ -82,12 +82,12 @@ impl DerivedKind {
     }
 }
 
-/// The records that one kind of rows includes.
+/// How far one kind of derived rows is built.
 #[derive(Debug, Default)]
 pub(super) struct Extent {
-    /// None if the rows are invalid.
+    /// The list records that the rows include. None if the rows are invalid.
     records: Option<IncludedRecords>,
-    /// True if the next change of a record must write the extent.
+    /// True if the next change of a record must also store this progress.
     is_due: bool,
 }
 
@@ -125,7 +125,8 @@ pub(crate) struct DerivedRows {
 }
 
 impl DerivedRows {
-    /// Counts a record that replaces another one. [`crate::ShardStore::add_derived_rows`] then writes the changes.
+    /// Updates the derived rows for a list record that changes from `old` to `new`.
+    /// [`crate::ShardStore::add_derived_rows`] then writes the changes.
     pub(crate) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         let _fatal = FatalSection::changing();
         self.has_changes = true;
@@ -156,8 +157,9 @@ impl DerivedRows {
         }
     }
 
-    /// Leaves a check of waits to the scan of the value index: see [`crate::wait_checks::unchecked_runs`]. That scan
-    /// starts again if an earlier leader, whose node knew of the upgrade already, has begun it.
+    /// Defers a check of runs' waits to the scan that builds the value index: see
+    /// [`crate::wait_checks::unchecked_runs`]. That scan starts again if an earlier leader, whose node already knew of
+    /// the upgrade, has begun it.
     pub(crate) fn defer_wait_check(&mut self) {
         let _fatal = FatalSection::changing();
         if self.values_indexed.is_valid() {
@@ -180,7 +182,7 @@ pub(crate) fn records_in(rows: &Batch) -> Result<Vec<Record>> {
 }
 
 impl ShardStore {
-    /// Finds out which records the derived rows include. Call it when the shard becomes leader.
+    /// Loads which list records the derived rows include. Call it when the shard becomes leader.
     pub(crate) fn load_derived_rows(&mut self) {
         self.lists = DerivedRows::default();
         DerivedKind::ALL.into_iter().for_each(|kind| self.load_extent(kind));
@@ -210,8 +212,8 @@ impl ShardStore {
         Ok(Extent { records: is_new.then_some(IncludedRecords::All), is_due: is_new })
     }
 
-    /// Drops rows that cannot be read. The next change records that, and the shard derives them
-    /// again.
+    /// Marks a kind of derived rows as invalid after a read error. The next change stores that, and the shard rebuilds
+    /// them.
     fn discard_derived_rows(&mut self, kind: DerivedKind, error: &Error) {
         match kind {
             DerivedKind::Sums => {

@@ -28,7 +28,7 @@ use crate::{
 };
 
 impl ShardStore {
-    /// Puts a run's new ID into a call that follows a link to its old one.
+    /// If a call names a run by the ID that it had before a file import, replaces that with the run's new ID.
     pub(crate) fn follow_renamed_run(
         &self,
         request: &mut Request,
@@ -64,7 +64,8 @@ impl ShardStore {
         Ok(())
     }
 
-    /// The run that an import has made from the file of `old`. One that has begun comes before a copy.
+    /// Finds the run that was imported from the history file of `old`. A run that has begun here is preferred to a
+    /// read-only import.
     fn run_from_file(&self, old: RunKey<'_>, namespace_name: &str) -> Result<Option<Run>> {
         // Older servers do not write the workflow ID.
         for usual in [old.run_id, old.run_id.copy_id(old.workflow_id), old.run_id.copy_id("")] {
@@ -81,7 +82,8 @@ impl ShardStore {
         Ok(None)
     }
 
-    /// The messages for those of these runs whose records lack the list in a Keyword attribute. It skips damaged runs.
+    /// Builds the messages that reindex those of these runs whose list records lack a Keyword attribute that holds a
+    /// list. Skips damaged runs.
     pub(crate) fn keyword_list_messages(&self, records: &[Record]) -> Vec<Message> {
         let message = |record: &Record| {
             self.any_head(record.run_id).ok()?.filter(Info::has_mistyped_list)?;
@@ -91,7 +93,7 @@ impl ShardStore {
     }
 }
 
-/// The message at which a run completes its list record. It need not be the latest run.
+/// The message that makes a run update its list record. The run need not be the latest.
 pub(crate) fn index_message(state: &State) -> Message {
     Message { run_id: Some(state.info.run_id), ..check_message(state.at_event(0), false) }
 }

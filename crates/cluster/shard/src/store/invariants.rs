@@ -1,4 +1,4 @@
-//! States the invariants between the rows of a shard.
+//! Checks the invariants between the rows of a shard.
 
 use everspan_execution::{State, invariants::EntryScope, next_deadline, soft_task, waiting_tasks};
 use everspan_types::{Result, RunId};
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl ShardStore {
-    /// The invariants that a stored run breaks, alone or with the other rows of its shard. This reads rows, so a
+    /// The invariants that a stored run breaks, alone or together with other rows of its shard. This reads rows, so a
     /// server does not check them for each change.
     ///
     /// # Errors

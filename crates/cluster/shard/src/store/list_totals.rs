@@ -11,10 +11,10 @@ use foldhash::HashMap;
 
 use crate::rows::{ReadRows, keys};
 
-/// Most totals in memory. With more, all are read again.
+/// Most totals cached in memory. Beyond that, the cache is cleared.
 const CACHED_MAX: usize = 10_000;
 
-/// The totals of a shard's lists, on its leader.
+/// The numbers of a shard's listed runs by type and status, on its leader.
 #[derive(Debug, Default)]
 pub(super) struct ListTotals {
     cached: HashMap<Vec<u8>, Sum>,
@@ -23,7 +23,7 @@ pub(super) struct ListTotals {
 }
 
 impl ListTotals {
-    /// Counts a record that replaces another one.
+    /// Updates the totals for a list record that changes from `old` to `new`.
     pub(super) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         for (record, change) in [(old, -1), (new, 1)] {
             if let Some(record) = record {

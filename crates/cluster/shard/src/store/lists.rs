@@ -40,7 +40,7 @@ impl ShardStore {
         visibility::list_part(search(&Rows(self), namespace, query), from, limit, found)
     }
 
-    /// Continues a count: see [`visibility::count_part`]. It reads only totals if there are some for the query.
+    /// Continues a count: see [`visibility::count_part`]. If stored totals can answer the query, it reads only those.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -65,7 +65,7 @@ impl ShardStore {
         visibility::count_part(search(&Rows(self), namespace, query), from, counts)
     }
 
-    /// The query with conditions on waiting tasks resolved; none if it has no such conditions.
+    /// Resolves a query's conditions on waiting tasks to the matching runs. None if it has no such conditions.
     fn with_waiting_runs(
         &self,
         namespace: NamespaceId,

@@ -1,7 +1,7 @@
 //! A shard's queues of events, one for each subscription.
 //!
-//! An event has all that its receiver gets, so it needs neither its run nor its slot. It stays in its shard through
-//! splits and merges: a shard without slots lives on.
+//! An event contains everything that its receiver gets, so it needs neither its run nor its slot. It stays in its shard
+//! through splits and merges, since a shard continues to exist without slots.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ use crate::{
 /// Most events of a removed subscription that one call deletes.
 const CLEARED_AT_ONCE: usize = 512;
 
-/// Replaces what will never be readable, so that one row blocks no queue.
+/// Returns `substitute()` if `read` failed permanently, so that one unreadable row does not block a queue.
 fn or_if_lost<T>(read: Result<T>, is_alone: bool, substitute: impl FnOnce() -> T) -> Result<T> {
     match read {
         Err(error) if is_lasting(&error, is_alone) => Ok(substitute()),
@@ -135,7 +135,7 @@ impl ShardStore {
         Ok(or_if_lost(read, is_alone, || None)?.unwrap_or_default())
     }
 
-    /// A lost event reads as a gap of one.
+    /// Reads a queued event. One that is permanently unreadable is returned as a gap of one event.
     fn queued_event(
         &self,
         id: Uuid,
@@ -148,7 +148,7 @@ impl ShardStore {
         })
     }
 
-    /// Unlike a scan, this gets past damaged values.
+    /// The keys from `start` up to `end`. Unlike a scan, this does not fail on damaged values.
     fn keys_between(&self, mut start: Vec<u8>, end: &[u8], limit: usize) -> Result<Vec<Bytes>> {
         let mut found = Vec::new();
         while found.len() < limit && start.as_slice() < end {
@@ -166,7 +166,7 @@ impl ShardStore {
     /// Handles a request about notifications. Send the answer once the rows are committed.
     ///
     /// # Errors
-    /// If keys cannot be read, or rows that time or another replica may bring back.
+    /// If keys cannot be read, or if rows cannot be read now but a retry or another replica may succeed.
     pub fn notifications(
         &self,
         now: Time,

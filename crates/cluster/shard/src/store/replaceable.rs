@@ -9,7 +9,7 @@ use crate::store::ShardStore;
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = 128;
 
-/// Asks for the open runs of a scope that follow a position in the list.
+/// A request for the next page of open runs in a limit's scope, after the cursor `after`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReplaceableQuery {
     pub namespace: NamespaceId,
@@ -20,9 +20,9 @@ pub struct ReplaceableQuery {
 /// The response to a [`ReplaceableQuery`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ReplaceablePage {
-    /// The key of each run that has not begun.
+    /// The limit key of each run in the page that has not begun.
     pub keys: Vec<String>,
-    /// None after the last open run.
+    /// The cursor for the next page. None after the last open run.
     pub next: Option<Cursor>,
 }
 

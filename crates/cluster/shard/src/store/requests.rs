@@ -1,5 +1,5 @@
-//! The rule for repeated requests: one without a run ID takes effect once for its workflow ID, as long as the run that
-//! took it is stored.
+//! Deduplicates requests. One without a run ID takes effect once for its workflow ID, as long as the run that applied
+//! it is stored.
 //!
 //! Each run knows its own requests. They enter an index when another run becomes the latest, so a workflow with one run
 //! writes nothing for it. The rows of the index move and vanish with their run.
@@ -30,7 +30,7 @@ use crate::{
 /// Most runs that are searched because they may have been replaced before the cluster had the index.
 const UNINDEXED_RUNS_MAX: usize = 16;
 
-/// Asks which run of a workflow ID took a signal, a cancel request or a reset.
+/// Asks which run of a workflow ID applied a signal, a cancel request or a reset.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RequestQuery {
     pub namespace: NamespaceId,
@@ -38,7 +38,7 @@ pub struct RequestQuery {
     pub request_id: String,
 }
 
-/// The key by which a repetition of a call is recognized, if it has one.
+/// The key by which a call is deduplicated, if it has one.
 pub(crate) fn key_of(call: &Call) -> Option<RequestKey> {
     let id = match call {
         Call::ExecuteMultiOperation(r) => multi_operation::start_of(r).ok()?.request_id.as_str(),
@@ -77,7 +77,8 @@ impl ShardStore {
         }
     }
 
-    /// Indexes the requests of the closed run that a new one follows. The change that closes an open one does that itself.
+    /// Indexes the requests of the closed run that the run `new` follows. If the previous run is still open, the change
+    /// that closes it does this.
     pub(crate) fn index_predecessor(&self, new: &Info, batch: &mut Batch) {
         // An unreadable run could answer no repetition, and must not block its workflow ID.
         if let Ok(Some(current)) = self.current(new.namespace, &new.workflow_id)
@@ -88,7 +89,7 @@ impl ShardStore {
         }
     }
 
-    /// The keys of a run's rows in the index.
+    /// The keys of a run's rows in the index of requests.
     pub(crate) fn indexed_requests(&self, state: &State) -> Result<Vec<Vec<u8>>> {
         let run = RunKey::of(&state.info);
         let start = RequestKey::Start(state.info.start_request_id.clone());
@@ -113,7 +114,8 @@ impl ShardStore {
         keys.iter().find_map(find).transpose()
     }
 
-    /// The run that took a request: `latest` if it has it, and otherwise the oldest. `first` begins its chain.
+    /// Finds the run that applied a request: `latest` if it did, and otherwise the oldest that did. `first` is the
+    /// first run of the latest chain.
     pub(crate) fn find_request(
         &self,
         latest: RunKey<'_>,
@@ -143,7 +145,8 @@ impl ShardStore {
         Ok(None)
     }
 
-    /// The runs that an earlier protocol would search. Frequent requests search the fewest.
+    /// The runs to search for a request in addition to the index, as an earlier protocol would. Frequent kinds of
+    /// requests search the fewest.
     fn unindexed_runs(
         &self,
         latest: RunKey<'_>,
@@ -166,7 +169,8 @@ impl ShardStore {
         Ok(page.records.iter().rev().map(|record| record.run_id).collect())
     }
 
-    /// Searches as many runs from before the index as a start does.
+    /// Searches the newest runs for a request that the index may lack. It covers as many runs as the search for a start
+    /// does.
     pub(crate) fn find_unindexed_request(
         &self,
         latest: RunKey<'_>,
@@ -180,7 +184,7 @@ impl ShardStore {
         Ok(None)
     }
 
-    /// True if a run's rows have a request.
+    /// True if a run's stored rows show that it applied a request.
     pub(crate) fn has_taken(&self, run: RunKey<'_>, key: &RequestKey) -> Result<bool> {
         let has_row = |row: Vec<u8>| self.run_row(run, &row).map(|raw| raw.is_some());
         Ok(match key {

@@ -16,7 +16,7 @@ use crate::{
     store::{ShardStore, requests::key_of},
 };
 
-/// Where a call goes.
+/// Which run handles a call.
 #[derive(Debug, PartialEq)]
 pub enum CallRoute {
     /// An existing run.
@@ -106,7 +106,7 @@ impl ShardStore {
         }
     }
 
-    /// The run that answers a call because it has taken it before.
+    /// The run that has already applied this same request, and so must answer its retry.
     fn taken_by(
         &self,
         latest: RunKey<'_>,
@@ -138,14 +138,14 @@ impl ShardStore {
         Ok(self.update_record(run, update_id)?.is_some_and(|u| u.completed_event_id > 0))
     }
 
-    /// What a run has stored of an update.
+    /// A run's stored record of an update, if any.
     pub(crate) fn update_record(&self, run: RunKey<'_>, id: &str) -> Result<Option<UpdateRecord>> {
         let raw = self.run_row(run, &State::update_row(id))?;
         let record = raw.map(|raw| UpdateRecord::from_bytes(&raw)).transpose();
         record.map_err(|e| Error::internal(format!("update of run {}: {e}", run.run_id)))
     }
 
-    /// Finds the run for a message; none if no run takes it.
+    /// Finds the run that should receive a message. None if no run accepts it.
     ///
     /// # Errors
     /// If rows cannot be read.

@@ -1,4 +1,5 @@
-//! Keeps the errors of activities' earlier attempts, and reports them with the other facts that a description lacks.
+//! Stores the errors of activities' earlier attempts, and reports them together with a run's size and timers, which its
+//! API description lacks.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ const REPORTED_MAX: usize = 10;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunReportQuery {
     pub run: ObstaclesCall,
-    /// The scheduled event of the only activity whose errors are wanted.
+    /// If set, only this activity's errors are reported. It is the ID of the activity's scheduled event.
     pub activity: Option<i64>,
 }
 
@@ -74,7 +75,7 @@ impl ShardStore {
         batch.put(errors_key(run, id), errors.to_bytes());
     }
 
-    /// None if there is no such run.
+    /// Reports a run's size, earlier activity errors and timers. None if there is no such run.
     pub(crate) fn run_report(&self, query: &RunReportQuery) -> Result<Option<RunReport>> {
         let report = |state: &State| {
             let (run, size) = (state.info.run_id, state.is_running().then(|| run_size(state)));

@@ -79,8 +79,8 @@ impl ShardStore {
         Ok(self.any_head(key.run_id)?.filter(|head| RunKey::of(head) == key))
     }
 
-    /// True if a run of another namespace or workflow ID has the run ID of this key. A shard has room for only one
-    /// of the two.
+    /// True if a run of another namespace or workflow ID has the run ID of this key. A shard can store only one of the
+    /// two.
     pub(crate) fn is_run_id_taken(&self, key: RunKey<'_>) -> Result<bool> {
         Ok(self.any_head(key.run_id)?.is_some_and(|head| RunKey::of(&head) != key))
     }
@@ -118,8 +118,9 @@ impl ShardStore {
         Ok(Some(run))
     }
 
-    /// Releases up to 0.5 indexed some Doubles under a neighbouring number. The record's next change must delete those
-    /// rows. An unreadable record must not stop the run.
+    /// Replaces a list record's Double attributes with those of the stored record. Releases up to 0.5 indexed some
+    /// under a neighbouring number, and the record's next change must delete those rows. An unreadable record must not
+    /// stop the run.
     fn use_stored_doubles(&self, record: &mut Record) {
         let is_double = |value: &Value| matches!(value, Value::Double(_));
         if record.search_attributes.values().any(is_double)

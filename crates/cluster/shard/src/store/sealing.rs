@@ -1,4 +1,5 @@
-//! Seals the history of a run in the change that closes it. Most rows are too small to compress alone.
+//! Compresses the history rows of a run together (*sealing*), in the change that closes it. Most rows are too small to
+//! compress alone.
 
 use std::ops::RangeInclusive;
 
@@ -15,11 +16,12 @@ use crate::{
 /// Sizes of the histories that are sealed, in bytes. Smaller ones gain too little for the time. Calls wait while the
 /// shard seals one, and each read decompresses all of it.
 const HISTORY_BYTES: RangeInclusive<i64> = 2 << 10..=128 << 10;
-/// Largest mean size of their events, in bytes. Larger ones are mostly payloads, whose rows are compressed already.
+/// Largest mean event size of a history that is sealed, in bytes. Larger events are mostly payloads, whose rows are
+/// compressed already.
 const EVENT_BYTES_MAX: i64 = 1 << 10;
 
 impl ShardStore {
-    /// Notes a run that the current decision closes. The decision may still read its rows, or delete them.
+    /// Queues a closing run's history for sealing at the end of the decision, which may still read or delete its rows.
     pub(crate) fn seal_later(&mut self, info: &Info) {
         let _fatal = FatalSection::changing();
         if HISTORY_BYTES.contains(&info.history_bytes)
@@ -37,7 +39,8 @@ impl ShardStore {
         }
     }
 
-    /// Changes nothing and returns none if the rows are unreadable, or not worth it.
+    /// Seals a run's history in `batch`. Changes nothing and returns none if the rows are unreadable, or would shrink
+    /// too little.
     fn seal(&self, run: RunId, batch: &mut Batch) -> Option<()> {
         // The first row stays. Many calls read only that, and in the log it marks the start of a run.
         let (start, end) = (keys::history(run, 2), keys::past(&keys::histories(run)));

@@ -10,7 +10,7 @@ use crate::{rows::keys, store::ShardStore};
 pub(crate) const DELIVERY_MAX: usize = 256;
 
 impl ShardStore {
-    /// Reads all undelivered messages.
+    /// True if an outbox row is damaged. It reads all undelivered messages.
     pub(crate) fn has_damaged_outbox(&self) -> bool {
         let mut next = Some(Bytes::from_static(b"o"));
         while let Some(start) = next {
@@ -39,7 +39,7 @@ impl ShardStore {
         }
     }
 
-    /// Sequence of the last message taken from a shard.
+    /// Sequence of the last message applied from a shard.
     ///
     /// # Errors
     /// If it cannot be read.
@@ -58,7 +58,7 @@ impl ShardStore {
         }
     }
 
-    /// None if it was taken.
+    /// Reads a parked message. None if it has been applied since.
     pub(crate) fn parked_message(&self, sequence: u64) -> Result<Option<Message>> {
         let message =
             self.get(&keys::parked_message(sequence))?.map(|raw| Message::from_bytes(&raw));

@@ -18,13 +18,13 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct OwnSlots {
     pub(crate) slot_record: SlotRecord,
-    /// Slots that are about to be given away. Calls for them wait.
+    /// Slots that are about to be transferred. Calls for them wait.
     pub(crate) quiet: Slots,
-    /// How many runs to give at a time.
+    /// How many runs to transfer at a time.
     pub(crate) pace: TransferPace,
-    /// Runs of the slots to be given away.
+    /// The runs in the slots that are to be transferred.
     pub(crate) index: Option<RunIndex>,
-    /// Sequences of messages with rows of the current transfer, latest last.
+    /// Sequences of the messages that carry the rows of the current transfer, latest last.
     pub(crate) row_messages: VecDeque<u64>,
 }
 
@@ -34,8 +34,8 @@ impl OwnSlots {
         Self { slot_record: SlotRecord { slots, ..SlotRecord::default() }, ..Self::default() }
     }
 
-    /// The owner of a workflow ID, for a message. The shard takes messages for slots that it is
-    /// about to give away. Messages for slots that are on their way here wait.
+    /// The owner of a workflow ID, for a message. Unlike calls, messages are still accepted for slots that are about to
+    /// be transferred. Messages for slots that are on their way here wait.
     pub(crate) fn ownership_of_message(
         &self,
         namespace: NamespaceId,

@@ -195,13 +195,14 @@ impl BacklogReader<'_> {
     }
 }
 
-/// Tasks of a queue from which on a list reads the runs instead of the backlog.
+/// If a queue has this many waiting tasks, a list query reads the runs instead of the backlog.
 const TASKS_LISTED: usize = 1_024;
 /// Rows that one step of the search for sticky tasks reads.
 const STICKY_STEP: usize = 64;
 
 impl ShardStore {
-    /// The broker's queue for a task of a workflow.
+    /// The broker queue for a task of a workflow: the queue of the worker version that the task is routed to, or else
+    /// `queue`.
     pub(crate) fn broker_queue(&self, queue: QueueKey, workflow_id: &str, ramps: bool) -> QueueKey {
         let Some(route) = self.routing.of(&queue) else { return queue };
         match &route.target(workflow_id, ramps).version {
@@ -238,8 +239,8 @@ impl ShardStore {
         Ok((offers, Some(from)))
     }
 
-    /// The runs with a task that waits in a queue, whatever its kind and its version of workers. None if
-    /// they are many.
+    /// The runs with a task waiting in the queues of this name, of any kind and worker version. None if a queue has
+    /// [`TASKS_LISTED`] tasks or more.
     pub(crate) fn runs_in_queue(
         &self,
         namespace: NamespaceId,

@@ -19,16 +19,16 @@ use crate::{
     store::{ShardStore, archive::archive_keys},
 };
 
-/// Most runs in the index, at about 40 bytes each. If the slots have more, they are indexed in
-/// turn.
+/// Most runs in the index of a transfer, at about 40 bytes each. If the slots have more, they are indexed in several
+/// passes.
 const INDEX_MAX: usize = 1_000_000;
 
 /// Runs read in one step of the index. Calls wait meanwhile.
 const INDEX_STEP: usize = 32;
-/// Most slots given at a time.
+/// Most slots transferred at a time.
 const SLOTS_MAX: u16 = 1_024;
 
-/// Fewest and most runs given at a time. A single slot may have more.
+/// Fewest and most runs transferred at a time. A single slot may have more.
 const RUNS: (usize, usize) = (32, 256);
 
 /// Target for how long calls for leaving slots wait.
@@ -76,8 +76,8 @@ impl RunIndex {
     }
 }
 
-/// How many runs to give at a time. Adapts to how long the last runs took, so that calls wait no
-/// longer than [`QUIET_TARGET`].
+/// How many runs to transfer at a time. Adapts to how long the last runs took, so that calls wait no longer than
+/// [`QUIET_TARGET`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TransferPace {
     runs: usize,
@@ -90,7 +90,7 @@ impl Default for TransferPace {
 }
 
 impl TransferPace {
-    /// Records how long giving some runs took, from when their calls began to wait.
+    /// Records how long the transfer of `runs` runs took, from when their calls began to wait.
     pub(crate) fn record(&mut self, runs: usize, took: Duration) {
         let target = runs as f64 * QUIET_TARGET.as_secs_f64() / took.as_secs_f64().max(1e-3);
         let target = (target as usize).min(self.runs * 2);
@@ -101,17 +101,17 @@ impl TransferPace {
     }
 }
 
-/// The result of one step of giving slots.
+/// What the caller must do after one step of a slot transfer.
 #[derive(Debug)]
 pub enum TransferStep {
-    /// Nothing is left to give.
+    /// Nothing is left to transfer.
     Done,
     /// Call again at once.
     Again,
     /// Call again when messages were acknowledged, or after a while.
     Wait,
-    /// The slots are quiet now. Unload their runs, which [`crate::ShardStore::quiet_runs`] lists, then call
-    /// [`crate::ShardStore::begin_giving`].
+    /// Calls for the next slots are held back now. Unload their runs, which [`crate::ShardStore::quiet_runs`] lists,
+    /// then call [`crate::ShardStore::begin_giving`].
     Quiet,
     /// Commit these rows, then call again.
     Write(Box<Outcome>),
@@ -120,7 +120,8 @@ pub enum TransferStep {
 }
 
 impl ShardStore {
-    /// Makes the next slots at one end of `left` quiet, once their runs are indexed.
+    /// Chooses the next slots to transfer at one end of `left`, and holds back their calls. Until their runs are
+    /// indexed, does a step of that instead.
     pub(crate) fn choose_quiet_slots(
         &mut self,
         left: Slots,
@@ -177,14 +178,14 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Adds a run to the index.
+    /// Adds a run to the index of a slot transfer, if one is in progress.
     pub(crate) fn index_run(&mut self, info: &Info) {
         if let Some(index) = &mut self.slots.index {
             index.record(slot(info.namespace, &info.workflow_id), info.run_id);
         }
     }
 
-    /// Runs of the quiet slots.
+    /// The runs in the slots that are about to be transferred.
     #[must_use]
     pub fn quiet_runs(&self) -> Vec<RunId> {
         let Some(index) = self.slots.index.as_ref().filter(|_| !self.slots.quiet.is_empty()) else {
@@ -198,7 +199,7 @@ impl ShardStore {
             .collect()
     }
 
-    /// Begins to give the quiet slots. None of their runs may be in memory, and none of their
+    /// Begins to transfer the slots whose calls are held back. None of their runs may be in memory, and none of their
     /// messages in flight.
     ///
     /// # Errors
@@ -250,7 +251,7 @@ impl ShardStore {
         }
     }
 
-    /// Adds the other rows of a run to `rows` and returns the run's info.
+    /// Adds all rows of a run except its history to `rows`, and returns the run's info.
     pub(crate) fn take_rows(
         &self,
         id: RunId,
@@ -296,7 +297,8 @@ impl ShardStore {
         Ok(found)
     }
 
-    /// Checks that arriving rows replace no run. Earlier releases imported one run ID into several namespaces.
+    /// Checks that arriving rows overwrite no run of this shard. Earlier releases imported one run ID into several
+    /// namespaces.
     pub(crate) fn check_run_ids(&self, rows: &Batch) -> Result<()> {
         let of_runs = rows.ops.iter().filter(|(key, _)| matches!(key.first(), Some(b'r' | b'h')));
         let runs: BTreeSet<RunId> = of_runs.filter_map(|(key, _)| keys::parse_run(key)).collect();

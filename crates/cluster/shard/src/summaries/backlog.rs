@@ -19,7 +19,8 @@ use crate::{
 /// Most queues with a maintained count.
 const COUNTED_QUEUES_MAX: usize = 1_000;
 
-/// The count of one queue. It includes the rows before `upto`, or all rows.
+/// The number of waiting tasks in one queue, by priority. Until it is complete, it includes only the rows before
+/// `upto`.
 #[derive(Debug, Default)]
 struct Count {
     counts: [u64; PRIORITY_LAST as usize],
@@ -46,7 +47,7 @@ pub(crate) struct TaskBacklog {
 }
 
 impl TaskBacklog {
-    /// The count that includes a row, if its queue is counted.
+    /// The counter that includes the backlog row with this key, if its queue is counted that far.
     fn slot_of(&mut self, key: &[u8]) -> Option<&mut u64> {
         if self.queues.is_empty() {
             return None;
@@ -57,8 +58,8 @@ impl TaskBacklog {
         count.has(&position).then(|| count.slot(position.lane.priority))
     }
 
-    /// Drops the half of the counts that is cheapest to make again. So requests about many short queues do not undo the
-    /// count of a long one.
+    /// Drops the half of the cached counts that is cheapest to recompute. So requests about many short queues do not
+    /// evict the count of a long one.
     fn make_room(&mut self) {
         let mut all: Vec<(Vec<u8>, Count)> = self.queues.drain().collect();
         all.sort_by_key(|(_, count)| count.counts.iter().sum::<u64>());
@@ -84,7 +85,8 @@ impl TaskBacklog {
         batch.set(key, None);
     }
 
-    /// Like [`Self::delete_task`], for a task that may be speculative. That one has no row, and was never counted.
+    /// Like [`Self::delete_task`], for a task that may be speculative. A speculative task has no row, and was never
+    /// counted.
     pub(crate) fn delete_task_if_stored(
         &mut self,
         table: &Table,

@@ -1,11 +1,12 @@
-//! The runs that a report of stuck runs counts more than once. Only the gateway knows which of its entries are stuck.
+//! Finds the runs that several entries of a stuck report count. Only the gateway knows which entries are stuck, and so
+//! can remove the duplicates.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use everspan_types::{NamespaceId, RunId};
 use serde::{Deserialize, Serialize};
 
-/// Most runs of a namespace's entries that are compared. Calls wait meanwhile.
+/// Most runs of a namespace that are compared for overlaps. Calls wait meanwhile.
 const COMPARED_MAX: u64 = 10_000;
 /// Most overlaps of a namespace.
 const OVERLAPS_MAX: usize = 1_000;
@@ -18,24 +19,25 @@ pub enum FactIndex {
     Waiting(usize),
 }
 
-/// Runs that each of several entries counts.
+/// A set of entries of a stuck report that count the same runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunOverlap {
     pub namespace: NamespaceId,
     pub entries: Vec<FactIndex>,
-    /// How many there are. Of a long backlog, only the runs of the first tasks are compared.
+    /// The number of runs that all these entries count. Of a long backlog, only the runs of the first tasks are
+    /// compared.
     pub runs: u64,
 }
 
-/// The overlaps of a shard's facts. Since [`everspan_types::wire::STUCK_OVERLAPS`].
+/// The overlaps between the entries of a shard's [`crate::StuckFacts`]. Since [`everspan_types::wire::STUCK_OVERLAPS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunOverlaps {
     pub known: Vec<RunOverlap>,
-    /// The namespaces whose overlaps exceed a bound.
+    /// The namespaces whose overlaps are unknown, because they exceed a limit.
     pub cut: BTreeSet<NamespaceId>,
 }
 
-/// The runs of an entry.
+/// The runs that one entry of a stuck report counts.
 pub(super) struct EntryRuns<'a> {
     pub(super) namespace: NamespaceId,
     pub(super) index: FactIndex,
@@ -63,7 +65,7 @@ impl RunOverlaps {
     }
 }
 
-/// The number of runs for each set of entries that shares some. None beyond a bound.
+/// For each set of entries that count the same runs, the number of those runs. None if a limit is exceeded.
 fn shared_runs(entries: Vec<EntryRuns<'_>>) -> Option<BTreeMap<Vec<FactIndex>, u64>> {
     if entries.iter().map(|entry| entry.count).sum::<u64>() > COMPARED_MAX {
         return None;

@@ -29,29 +29,29 @@ const REPORTED_MAX: usize = 10_000;
 const LISTED_MAX: usize = 2_000;
 /// Most queues in a report of stuck runs.
 const LATE_MAX: usize = 1_000;
-/// Tasks of a queue whose runs are counted one by one. The count of a longer backlog is an estimate.
+/// Most tasks of a queue that are read to count its runs exactly. For a longer backlog, the count is an estimate.
 pub const TASKS_READ: usize = 256;
 /// Changed queues that one step reads. Calls wait meanwhile.
 const QUEUES_STEP: usize = 32;
-/// How long reports name a queue after its last task. Most tasks come and go between two reports.
+/// How long reports still list a queue after it became empty. Most tasks come and go between two reports.
 const EMPTY_QUEUE_RETENTION: Duration = Duration::from_secs(60);
 
 /// The tasks of a shard that wait in one queue.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QueueBacklog {
     pub queue: QueueKey,
-    /// How many there are.
+    /// The number of waiting tasks.
     pub tasks: u64,
-    /// When the oldest one was scheduled.
+    /// When the oldest waiting task was scheduled.
     pub oldest: Option<Time>,
 }
 
 /// The waiting tasks of a shard by queue, without sticky queues.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BacklogSurvey {
-    /// The longest backlogs first.
+    /// The queues, longest backlog first.
     pub queues: Vec<QueueBacklog>,
-    /// The tasks of the queues that the limit excluded from the list.
+    /// The numbers of tasks in the queues that did not fit into `queues`, by namespace and kind.
     pub others: BTreeMap<(NamespaceId, TaskKind), u64>,
 }
 
@@ -65,7 +65,7 @@ impl From<Vec<QueueBacklog>> for BacklogSurvey {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WaitingRuns {
     pub queue: QueueKey,
-    /// How many there are.
+    /// The number of such runs.
     pub runs: u64,
     /// When the first task began to wait.
     pub since: Time,
@@ -74,7 +74,7 @@ pub struct WaitingRuns {
 /// When rows of a queue were last read.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reading {
-    /// The queue's `changes` then; 0 if they were never read.
+    /// The queue's change counter at that read; 0 if the rows were never read.
     changes: u64,
     /// The time of the request that they were read for.
     requested_at: Time,
@@ -84,12 +84,12 @@ struct Reading {
 struct QueueTotal {
     queue: QueueKey,
     tasks: u64,
-    /// Counts the rows that came and went.
+    /// The number of tasks added to the queue or removed from it so far.
     changes: u64,
-    /// No task is older. The task of this time may be gone, unless the rows were read since.
+    /// A lower bound for the time of the oldest task. It is exact if the rows were read since the last change.
     oldest: Time,
     oldest_read: Reading,
-    /// The runs of the first tasks, and the number of these tasks.
+    /// The runs of the queue's first tasks, and the number of those tasks.
     sample: (Vec<RunId>, u64),
     sample_read: Reading,
     /// When a report first found the queue empty.
@@ -110,7 +110,8 @@ impl QueueTotal {
         }
     }
 
-    /// True if the rows must be read again. A request reads each queue once at most, so it ends on a busy shard, too.
+    /// True if the queue's rows must be read again. One request reads each queue at most once, so it also finishes on a
+    /// busy shard.
     fn is_outdated(&self, read: Reading, requested_at: Time) -> bool {
         read.changes != self.changes && read.requested_at < requested_at
     }
@@ -125,14 +126,14 @@ impl QueueTotal {
 
 #[derive(Debug, Default)]
 struct NamespaceTotals {
-    /// By the prefix of their rows.
+    /// The totals of individual queues, by the key prefix of their rows.
     named: BTreeMap<Vec<u8>, QueueTotal>,
-    /// The tasks of all other queues. No total here is 0.
+    /// The numbers of tasks in all other queues, by kind. None of them is 0.
     others: BTreeMap<TaskKind, u64>,
 }
 
 impl NamespaceTotals {
-    /// The total of the queue with this prefix, if it has one or can get one.
+    /// The total of the queue with this key prefix. When a task is added, creates it if there is room.
     fn queue_total(&mut self, prefix: &[u8], is_added: bool) -> Option<&mut QueueTotal> {
         // While there are others, some of them may be of this queue, and its own total would lack them.
         if is_added && self.others.is_empty() && !self.named.contains_key(prefix) {
@@ -146,7 +147,7 @@ impl NamespaceTotals {
         self.named.get_mut(prefix)
     }
 
-    /// True if queues lack a total although many places are free again.
+    /// True if some queues have no total of their own although there is room again, so that a recount would help.
     fn has_room_again(&self) -> bool {
         !self.others.is_empty()
             && self.named.values().filter(|total| total.tasks > 0).count() < NAMED_MAX / 2
@@ -156,7 +157,7 @@ impl NamespaceTotals {
 /// Which rows the totals include.
 #[derive(Debug, Default)]
 enum CountedRows {
-    /// No request has come yet.
+    /// Nothing is counted, since no request has come yet.
     #[default]
     None,
     Before(Vec<u8>),
@@ -171,7 +172,7 @@ pub(crate) struct QueueTotals {
 }
 
 impl QueueTotals {
-    /// Follows a row that comes or goes. It must not be of a sticky queue.
+    /// Updates the totals for a backlog row that is added or deleted. The row must not be of a sticky queue.
     pub(super) fn record(&mut self, key: &[u8], is_added: bool) {
         match &self.counted {
             CountedRows::None => {}
@@ -180,7 +181,7 @@ impl QueueTotals {
         }
     }
 
-    /// None if the key is damaged.
+    /// Adds or subtracts one task in its queue's total. None if the key is damaged.
     fn count(&mut self, key: &[u8], is_added: bool) -> Option<()> {
         let prefix = keys::queue_prefix(key)?;
         let position = keys::parse_backlog(prefix, key)?;
@@ -220,7 +221,7 @@ impl QueueTotals {
             .map_or(0, |total| total.tasks)
     }
 
-    /// The runs that each entry of [`Self::long_waits`] has counted one by one.
+    /// For each entry from [`Self::long_waits`], the runs that were counted exactly.
     pub(super) fn counted_runs(&self, waiting: &[WaitingRuns]) -> Vec<Vec<RunId>> {
         let total = |queue: &QueueKey| {
             self.namespaces.get(&queue.namespace)?.named.get(&keys::queue(queue))
@@ -366,13 +367,13 @@ impl QueueTotals {
     }
 }
 
-/// The queues of the next step.
+/// The outdated queues that the next step reads.
 fn next_step<'a>(outdated: impl Iterator<Item = &'a &'a QueueTotal>) -> Vec<QueueKey> {
     outdated.take(QUEUES_STEP).map(|total| total.queue.clone()).collect()
 }
 
-/// The runs of each queue's sample. A run that waits for a workflow task and for an activity in queues of one name is
-/// only among those of the first.
+/// The runs of each queue's sample, without duplicates: a run that waits in both the workflow queue and the activity
+/// queue of one name counts only for the first.
 fn first_counted<'a>(
     samples: impl Iterator<Item = (&'a QueueKey, &'a [RunId])>,
 ) -> Vec<Vec<RunId>> {
@@ -384,7 +385,7 @@ fn first_counted<'a>(
     counted.collect()
 }
 
-/// Counts the runs of each queue.
+/// Counts the waiting runs of each queue, or estimates them for a long backlog.
 fn waiting_runs(queues: &[&QueueTotal]) -> Vec<WaitingRuns> {
     let counted = first_counted(queues.iter().map(|total| (&total.queue, &total.sample.0[..])));
     let waiting = queues.iter().zip(counted).map(|(total, counted)| {

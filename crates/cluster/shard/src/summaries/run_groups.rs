@@ -1,4 +1,4 @@
-//! Runs in groups by a key, in bounded memory. A run may be in several groups.
+//! Groups runs by a key, in bounded memory. A run may be in several groups.
 
 use std::{
     cmp::Reverse,
@@ -9,18 +9,18 @@ use everspan_types::{FairShare, NamespaceId, RunId, Time};
 
 /// Most runs in memory, at some 200 bytes each. Further ones are not counted.
 const RUNS_MAX: usize = 100_000;
-/// Runs of each namespace that are counted even beyond that bound.
+/// Number of runs of each namespace that are counted even beyond [`RUNS_MAX`].
 const RUNS_OF_EACH: usize = 1_000;
 
-/// The runs with one key.
+/// The runs of one group.
 #[derive(Debug)]
 struct Members<V> {
     runs: BTreeSet<(Time, RunId)>,
-    /// The merged values of its runs, also of those that have left.
+    /// The merged values of the group's runs, including runs that have left it.
     value: V,
 }
 
-/// A group, as reports see it.
+/// A summary of one group, for reports.
 pub(super) struct GroupSummary<'a, K, V> {
     pub(super) namespace: NamespaceId,
     pub(super) key: &'a K,
@@ -30,14 +30,14 @@ pub(super) struct GroupSummary<'a, K, V> {
     pub(super) first: Time,
 }
 
-/// Runs by namespace and key. Each run brings a time and a value to each of its groups.
+/// Groups of runs by namespace and key. A run contributes a time and a value to each of its groups.
 #[derive(Debug)]
 pub(super) struct RunGroups<K, V> {
     runs: HashMap<RunId, Vec<(Time, K)>>,
     groups: BTreeMap<NamespaceId, BTreeMap<K, Members<V>>>,
-    /// How many of the runs each namespace has.
+    /// The number of tracked runs in each namespace.
     counts: HashMap<NamespaceId, usize>,
-    /// The namespaces with runs that found no room.
+    /// The namespaces with runs that were not counted because of the limits.
     cut: BTreeSet<NamespaceId>,
 }
 
@@ -123,18 +123,19 @@ impl<K: Ord + Clone, V> RunGroups<K, V> {
         groups.flat_map(move |groups| groups.range::<K, _>(first..)).map(|(key, _)| key)
     }
 
-    /// True if a run of this namespace found no room.
+    /// True if a run of this namespace was not counted because of the limits.
     pub(super) fn is_cut(&self, namespace: NamespaceId) -> bool {
         self.cut.contains(&namespace)
     }
 
-    /// True if a namespace lacks runs although many of its others have left.
+    /// True if some runs were not counted although there is room again, so that a recount would help.
     pub(super) fn has_room_again(&self) -> bool {
         let has_few = |id| self.counts.get(id).is_none_or(|count| *count < RUNS_OF_EACH / 2);
         !self.cut.is_empty() && self.runs.len() < RUNS_MAX / 2 || self.cut.iter().any(has_few)
     }
 
-    /// Up to `limit` groups of a namespace or of all, and the namespaces that have more. The heaviest groups stay.
+    /// The `limit` groups with the highest `weight`, shared fairly between namespaces, and the namespaces whose results
+    /// are truncated.
     pub(super) fn heaviest(
         &self,
         namespace: Option<NamespaceId>,

@@ -1,9 +1,8 @@
-//! What holds up the runs of a shard: failures, attempts that have run for long, and tasks that wait in a queue for
-//! long.
+//! What blocks the runs of a shard: failures, long-running attempts, and tasks that wait in a queue for long.
 //!
 //! The leader keeps the runs with failures and long attempts in memory, and follows their changes. A new leader finds
-//! them in the list index when it is first asked, without a look at the others. [`super::queue_totals`] knows the tasks
-//! that wait. Only the gateway knows the workers, so it decides what is stuck.
+//! them through the list index at the first request, without reading other runs. [`super::queue_totals`] tracks the
+//! waiting tasks. Only the gateway knows the workers, so it decides what is stuck.
 //!
 //! Each namespace gets an equal share of each reporting limit, and others may use what it leaves. `everspan_cut_off`
 //! names the namespaces whose figures are truncated.
@@ -33,16 +32,17 @@ use crate::{
 const RUNS_STEP: usize = 64;
 /// Most reasons for failures in a report.
 const REASONS_MAX: usize = 1_000;
-/// Most errors of one step that a shard tells apart. Messages with names in them would each be a group.
+/// Most distinct errors that a shard tracks for one activity or workflow type. Error messages that contain names would
+/// each form a group.
 const ERRORS_MAX: usize = 200;
 /// Most pairs of a worker and a queue with long attempts in a report.
 const WORKERS_MAX: usize = 20_000;
 /// Most schedules in a report.
 const SCHEDULES_MAX: usize = 100;
-/// Most runs near a limit in a report.
+/// Most runs in a report that are near a size limit.
 const LARGE_RUNS_MAX: usize = 20;
 
-/// Finds the runs that [`StuckRuns`] keeps, also those without a workflow.
+/// The list filter for the runs that [`StuckRuns`] tracks, including executions that are not workflows.
 fn marked_runs() -> String {
     use failing::{
         ATTRIBUTE, CATEGORY, CODE, LONG_ATTEMPTS, NEAR_LIMIT, OPERATIONS, SKIPS, UPDATES,
@@ -64,15 +64,15 @@ pub struct FailingRuns {
     pub part: FailingPart,
     /// Type of the activity or of the workflow.
     pub name: String,
-    /// What one of the last failures said; may be empty.
+    /// The message of a recent failure; may be empty.
     pub detail: String,
-    /// How many there are.
+    /// The number of failing runs.
     pub runs: u64,
-    /// Since when the first of them fails.
+    /// When the earliest of these runs began to fail.
     pub since: Time,
 }
 
-/// Those of some [`FailingRuns`] that have the same error. Since [`everspan_types::wire::FAILURE_RECORDS`].
+/// The runs of a [`FailingRuns`] entry that fail with the same error. Since [`everspan_types::wire::FAILURE_RECORDS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ErrorRuns {
     pub runs: FailingRuns,
@@ -80,46 +80,46 @@ pub struct ErrorRuns {
     pub cause: String,
 }
 
-/// What a shard knows of its stuck runs.
+/// The failing runs and the long-waiting tasks of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StuckReport {
     pub failing: Vec<FailingRuns>,
-    /// Whether somebody polls these queues is for the reader to find out.
+    /// The queues in which tasks have waited for long. The reader must check whether any worker polls them.
     pub waiting: Vec<WaitingRuns>,
 }
 
-/// Runs for which one worker of one queue has worked for long.
+/// Runs with long-running attempts on one worker and queue.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerRuns {
     pub namespace: NamespaceId,
-    /// How many there are.
+    /// The number of such runs.
     pub runs: u64,
-    /// Stands for all their attempts: it has the latest sign, and the first deadline.
+    /// Represents all their attempts: it has the latest sign of life, and the earliest deadline.
     pub attempt: LongAttempt,
 }
 
-/// All that a shard knows of what holds its runs up. Since [`everspan_types::wire::VERDICTS`].
+/// Everything that a shard knows about what blocks its runs. Since [`everspan_types::wire::VERDICTS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StuckFacts {
     pub report: StuckReport,
-    /// The namespaces of which a bound cut something off.
+    /// The namespaces whose figures were truncated by a limit.
     pub cut: BTreeSet<NamespaceId>,
     /// The number of tasks for each entry of `report.waiting`. Empty from nodes of earlier releases.
     pub tasks: Vec<u64>,
     pub workers: Vec<WorkerRuns>,
-    /// Only in the facts of a single namespace. Those with most skipped starts first.
+    /// The schedules that skip starts, most skips first. Only set if a single namespace was requested.
     pub schedules: Vec<SkippingSchedule>,
-    /// None from nodes of earlier releases.
+    /// The runs that several entries count. None from nodes of earlier releases.
     pub overlaps: Option<RunOverlaps>,
-    /// Only in the facts of a single namespace.
+    /// The failing runs grouped by error. Only set if a single namespace was requested.
     pub errors: Vec<ErrorRuns>,
     pub extensions: Tagged<StuckExtensions>,
 }
 
-/// The part of [`StuckFacts`] that can grow. Give a new field the next tag.
+/// The part of [`StuckFacts`] that may gain fields. Give a new field the next tag.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StuckExtensions {
-    /// The largest runs that were near a limit at their last change. Only in the facts of a single namespace.
+    /// The largest runs that were near a size limit at their last change. Only set if a single namespace was requested.
     #[prost(message, repeated, tag = "1")]
     pub large_runs: Vec<RunSize>,
 }
@@ -130,13 +130,13 @@ impl From<StuckReport> for StuckFacts {
     }
 }
 
-/// How far the failing runs of an earlier leader are found.
+/// The progress of a new leader's search for the runs that were already failing.
 #[derive(Clone, Copy, Debug, Default)]
 enum StuckSearch {
-    /// Nobody has asked yet.
+    /// No report has been requested yet.
     #[default]
     NotBegun,
-    /// Those up to this position are.
+    /// The search continues in this namespace, after this cursor.
     At(NamespaceId, Option<visibility::Cursor>),
     Done,
 }
@@ -144,15 +144,16 @@ enum StuckSearch {
 /// The runs of a shard that may be stuck, on its leader.
 #[derive(Debug, Default)]
 pub(crate) struct StuckRuns {
-    /// By what fails, with the time of the first failure, and one of the last failures.
+    /// The failing runs by what fails, with the time of the first failure and the message of a recent one.
     failing: RunGroups<(FailingPart, String), String>,
-    /// The same runs, also by the cause of their error.
+    /// The failing runs, further grouped by the cause of their error.
     errors: RunGroups<(FailingPart, String, String), String>,
-    /// By worker and queue, with the deadline, and the attempt that had the latest sign.
+    /// The runs with long attempts by worker and queue, with the deadline, and the attempt with the latest sign of
+    /// life.
     workers: RunGroups<(String, String), LongAttempt>,
-    /// Each schedule is a group of its own.
+    /// The schedules that skip starts. Each is a group of its own.
     schedules: RunGroups<RunId, SkippingSchedule>,
-    /// So is each run near a limit.
+    /// The runs near a size limit. Each is a group of its own.
     large_runs: RunGroups<RunId, RunSize>,
     search: StuckSearch,
 }
@@ -188,7 +189,8 @@ impl StuckRuns {
         });
     }
 
-    /// True if an error has a group, or its step has fewer than [`ERRORS_MAX`].
+    /// True if an error can be tracked: it has a group already, or its activity or workflow type has fewer than
+    /// [`ERRORS_MAX`].
     fn has_room_for(&self, namespace: NamespaceId, error: &(FailingPart, String, String)) -> bool {
         if self.errors.members(namespace, error).next().is_some() {
             return true;
@@ -198,7 +200,8 @@ impl StuckRuns {
         last.is_none_or(|(part, name, _)| *part != error.0 || *name != error.1)
     }
 
-    /// The largest errors of a namespace. Each step keeps its largest before any keeps a second.
+    /// The most frequent errors of a namespace. Every activity or workflow type gets its most frequent error listed
+    /// before any gets a second.
     fn errors(&self, namespace: NamespaceId) -> Vec<ErrorRuns> {
         let (all, _) = self.errors.heaviest(Some(namespace), usize::MAX, |group| group.runs);
         let mut steps = BTreeSet::new();
@@ -212,7 +215,7 @@ impl StuckRuns {
         kept.collect()
     }
 
-    /// Drops everything, since runs changed without notice. The next request begins a new search.
+    /// Drops all tracked runs, as after runs changed without being recorded here. The next request begins a new search.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
@@ -221,7 +224,7 @@ impl StuckRuns {
         self.failing.has_room_again() || self.workers.has_room_again()
     }
 
-    /// The facts, without the tasks that wait.
+    /// The facts about failures, long attempts, schedules and large runs. The caller adds the waiting tasks.
     fn facts(&self, namespace: Option<NamespaceId>) -> StuckFacts {
         let (failing, mut cut) = self.failing.heaviest(namespace, REASONS_MAX, |group| group.runs);
         let failing = failing.into_iter().map(|group| FailingRuns {
@@ -289,7 +292,7 @@ impl StuckRuns {
 }
 
 impl Summaries {
-    /// What holds up the runs of a namespace, or of all. Returns none while rows remain to be read: call it again with
+    /// What blocks the runs of a namespace, or of all. Returns none while rows remain to be read: call it again with
     /// the same time `asked`. Each call does one step.
     ///
     /// # Errors

@@ -31,14 +31,14 @@ const TOTALS_STEP: usize = 1_000;
 /// Runs counted in one step. Calls wait meanwhile.
 const RUNS_STEP: usize = 64;
 
-/// The totals of a shard, on its leader.
+/// The usage totals of a shard's namespaces, on its leader.
 #[derive(Debug)]
 pub struct Ledger {
     shard: ShardId,
     admission: Admission,
     /// The runs that the totals include; none if the totals are invalid.
     extent: Option<CountedRuns>,
-    /// True if the stored row has the same `extent`.
+    /// True if `extent` need not be written, because the stored row has the same value.
     is_written: bool,
     /// By namespace, without empty totals.
     totals: HashMap<NamespaceId, Usage>,
@@ -91,7 +91,7 @@ impl Ledger {
         }
     }
 
-    /// Drops all totals, and subtracts them from the node's.
+    /// Drops all totals, and queues their subtraction from the node's totals.
     pub(crate) fn clear(&mut self) {
         self.unreported.extend(self.totals.drain().map(|(namespace, total)| (namespace, -total)));
         self.changes.clear();
@@ -118,7 +118,7 @@ impl Ledger {
         keys::usage_extent(self.admission.epoch())
     }
 
-    /// The stored extent, and whether its row exists.
+    /// Reads which runs the stored totals include, and whether that needs no write.
     fn read_extent(&self, table: &Table) -> Result<(Option<CountedRuns>, bool)> {
         if let Some(raw) = table.row(&self.counted_key())? {
             let damaged =
@@ -133,8 +133,7 @@ impl Ledger {
         Ok(if is_new { (Some(CountedRuns::All), false) } else { (None, true) })
     }
 
-    /// Drops totals that cannot be read. The next change records that, and the shard counts all runs
-    /// again.
+    /// Discards the totals after a read error. The next change stores that, and the shard counts all runs again.
     fn give_up(&mut self, error: &Error) {
         error!(shard = %self.shard, %error, "cannot read namespace usage; the shard is recounting its executions");
         self.clear();
@@ -150,7 +149,7 @@ impl Ledger {
         }
     }
 
-    /// Records the usage of runs that another shard gave, from their head rows.
+    /// Adds the usage of runs that arrived from another shard, from their head rows.
     pub(crate) fn record_rows(&mut self, rows: &Batch) -> Result<()> {
         let head = State::head_row();
         let mut heads = Vec::new();

@@ -13,37 +13,40 @@ use std::{
     time::Duration,
 };
 
-/// How long a namespace is active after a request.
+/// How long a namespace counts as active after a request.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
-/// How long the window stays narrow after a call of a quiet namespace.
+/// How long the narrow window applies after a call of a quiet namespace.
 const PROTECTION_PERIOD: Duration = Duration::from_secs(2);
-/// A namespace with more than this many times the floor in progress or waiting is busy, for [`BUSY_PERIOD`].
+/// A namespace counts as busy for [`BUSY_PERIOD`] once its calls in progress or waiting reach this many times the
+/// floor.
 const BUSY_FLOORS: usize = 2;
 const BUSY_PERIOD: Duration = Duration::from_secs(1);
-/// Smallest window beside a quiet namespace, as a multiple of the default floor. A batch of the log costs about as much
-/// as six calls, so a narrower one would cost a busy namespace over a tenth of its rate.
+/// Smallest window while a quiet namespace is active, as a multiple of the default floor. A batch of the log costs
+/// about as much as six calls, so a narrower window would cost a busy namespace over a tenth of its throughput.
 const BATCHING_FLOORS: usize = 12;
-/// Smallest window among busy namespaces, as a multiple of the floor. It keeps the batches of the log large.
+/// Smallest window while all active namespaces are busy, as a multiple of the floor. It keeps the batches of the log
+/// large.
 const WIDE_FLOORS: usize = 32;
-/// Share of their time that calls may wait for threads, in percent: beside a quiet namespace, and among busy ones.
+/// Percentage of their time that calls may wait for threads before the window shrinks. This applies while a quiet
+/// namespace is active, and `QUEUED_WIDE` otherwise.
 const QUEUED_NARROW: u32 = 25;
 const QUEUED_WIDE: u32 = 75;
-/// Fewest calls between two changes of a window.
+/// Fewest calls between two changes of a window's size.
 const SAMPLES_MIN: usize = 16;
 /// Most waiting calls of a namespace.
 const WAITING_MAX: usize = 100_000;
 
-/// When a call may go.
+/// The scheduler's decision on when a call may go to its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TurnOffer {
     Now,
-    /// Once [`CallTurns::next`] returns its waiter.
+    /// The call is queued until [`CallTurns::next`] returns its waiter.
     Later,
     /// Too many calls of its namespace wait.
     Refused,
 }
 
-/// Where a call spent its turn.
+/// How long a call was in progress, and how much of that it waited for threads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CallDelay {
     /// The part in which the call or its reply waited for a thread.
@@ -58,7 +61,7 @@ struct CallWindow {
     size: usize,
     size_min: usize,
     queued_percent_max: u32,
-    /// The calls since the last change.
+    /// The summed delays of the calls since the size last changed.
     sum: CallDelay,
     samples: usize,
 }
@@ -94,14 +97,14 @@ struct CallLane<W> {
     busy_until: Duration,
 }
 
-/// The calls of namespaces `N` on a node. `W` stands for a waiting call. A small call costs 1.
+/// Schedules the calls of namespaces `N` on a node. `W` represents a waiting call. A small call has cost 1.
 #[derive(Debug)]
 pub(super) struct CallTurns<N, W> {
     /// The cost that a namespace may have in progress, whatever the window.
     floor: usize,
     /// The namespace of the last request, and until when it is active.
     latest: Option<(N, Duration)>,
-    /// Until when another namespace than the latest is active.
+    /// Until when a namespace other than the latest counts as active.
     shared_until: Duration,
     narrow_until: Duration,
     narrow: CallWindow,
@@ -130,12 +133,13 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         }
     }
 
-    /// Keeps the batches of a busy namespace large beside a quiet one, whose calls then wait behind one such batch.
+    /// Widens the narrow window, so that a busy namespace still writes large log batches beside a quiet one. The quiet
+    /// one's calls then wait behind one such batch.
     pub(super) fn with_batching(self) -> Self {
         Self { narrow: CallWindow::new(self.floor * BATCHING_FLOORS, QUEUED_NARROW), ..self }
     }
 
-    /// Records a request. Returns false if its namespace is alone, so that a call needs no turn.
+    /// Records a request. Returns false if its namespace is the only active one, so that calls bypass the scheduler.
     pub(super) fn record_request(&mut self, now: Duration, namespace: N) -> bool {
         if let Some((other, until)) = self.latest.replace((namespace, now + ACTIVE_PERIOD))
             && other != namespace
@@ -149,7 +153,8 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         now < self.shared_until
     }
 
-    /// Takes a call. After [`TurnOffer::Now`] or [`Self::next`], the call is in progress until [`Self::finish`].
+    /// Admits, queues or refuses a call. After [`TurnOffer::Now`] or [`Self::next`], the call is in progress until
+    /// [`Self::finish`].
     pub(super) fn arrive(
         &mut self,
         now: Duration,

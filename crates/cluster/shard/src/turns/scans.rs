@@ -2,12 +2,12 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-/// Scans keep a thread for this fraction of the time that other work just had it. So they never starve.
+/// Scans may keep a thread for the time that other work just had it, divided by this. So they never starve.
 const BURST_DIVISOR: u32 = 4;
 const BURST_MIN: Duration = Duration::from_micros(50);
 const BURST_MAX: Duration = Duration::from_millis(2);
 
-/// How long scans may begin further steps, after they left the thread to other work for this long.
+/// How long scans may keep starting steps, after other work has had the thread for `away`.
 pub(crate) fn burst(away: Duration) -> Duration {
     (away / BURST_DIVISOR).clamp(BURST_MIN, BURST_MAX)
 }
@@ -16,7 +16,7 @@ pub(crate) fn burst(away: Duration) -> Duration {
 #[derive(Debug)]
 struct ScanLane<N, S> {
     namespace: N,
-    /// The time of its steps, counted on from the others' at its arrival.
+    /// The time spent on the namespace's steps. A new lane starts at the lowest value among the others.
     spent: Duration,
     steps: VecDeque<S>,
 }

@@ -11,7 +11,7 @@ type Check = dyn Fn(Time, NamespaceId, StartEffect) -> Result<()> + Send + Sync;
 /// The effect of a start on the number of open executions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartEffect {
-    /// One more is open.
+    /// The start adds an open execution.
     Another,
     /// The new execution replaces one that it ends.
     Replacement,
@@ -27,8 +27,8 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Calls `check` at each start. Shards keep no totals of namespaces until `is_on`, since other
-    /// nodes could not read them.
+    /// Calls `check` at each start. Shards store no usage totals until `is_on` returns true, since other nodes could
+    /// not read them.
     #[must_use]
     pub fn new(
         is_on: impl Fn() -> bool + Send + Sync + 'static,

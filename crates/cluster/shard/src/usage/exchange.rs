@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The state of one node's exchanges with the others.
+/// The state of one node's usage exchanges with the other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct TotalsExchange {
-    /// Nodes that this one does not poll.
+    /// The nodes whose usage is unchanged, and which this node therefore does not poll.
     unchanged: BTreeSet<u64>,
     /// The number of the latest poll of each node, unless the node has reported a change since that began.
     latest_polls: BTreeMap<u64, u64>,
@@ -22,7 +22,7 @@ pub(crate) struct TotalsExchange {
 }
 
 impl TotalsExchange {
-    /// Returns the number of a new poll of a node, unless its totals are known.
+    /// Begins a poll of a node, and returns its number. None if the node's totals are known to be unchanged.
     pub(crate) fn begin_poll(&mut self, node: u64) -> Option<u64> {
         if self.unchanged.contains(&node) {
             return None;
@@ -32,7 +32,8 @@ impl TotalsExchange {
         Some(self.polls)
     }
 
-    /// Records a reply. `is_last` if it has no changes, and the node will report the next one.
+    /// Records the reply to a poll. `is_last` is true if it has no changes, and the node will report its next change
+    /// itself.
     pub(crate) fn end_poll(&mut self, node: u64, poll: u64, is_last: bool) {
         // A report, or the reply to a later poll, may have overtaken this reply.
         if is_last && self.latest_polls.get(&node) == Some(&poll) {
@@ -65,7 +66,7 @@ impl TotalsExchange {
         self.reported.insert(node, change);
     }
 
-    /// Forgets the nodes that are gone. Both exchanges start over when such a node returns.
+    /// Keeps only the nodes for which `is_there` is true. Polling and reporting start over when a removed node returns.
     pub(crate) fn keep(&mut self, is_there: impl Fn(u64) -> bool) {
         self.unchanged.retain(|node| is_there(*node));
         self.latest_polls.retain(|node, _| is_there(*node));

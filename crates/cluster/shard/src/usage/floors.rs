@@ -8,26 +8,26 @@ use std::time::Duration;
 use everspan_types::{NamespaceId, Usage};
 use foldhash::HashMap;
 
-/// How long floors stay after a change of a leader: enough for an election, and for hearing its
-/// winner.
+/// How long floors last after a leader change: enough for an election, and for the new leader's first report.
 const FLOOR_DURATION: Duration = Duration::from_secs(5);
-/// How long they stay if leaders keep changing. Floors also hide that executions have closed.
+/// Longest time that floors last if leaders keep changing. It is limited because floors also hide that executions have
+/// closed.
 const FLOOR_DURATION_MAX: Duration = Duration::from_secs(15);
 
-/// The totals of namespaces from before a change of leaders.
+/// Lower bounds (*floors*) for the usage of namespaces: their totals from before a leader change.
 #[derive(Debug, Default)]
 pub(super) struct Floors {
-    /// When the last exchange of totals ended; none if a leader has changed since. Until the next
-    /// exchange, a total may then have a shard twice. A node without a cluster has no exchanges.
+    /// When the last exchange of usage between nodes ended; none if a leader has changed since. Until the next
+    /// exchange, a total may then count a shard twice. A node without a cluster has no exchanges.
     exchanged: Option<Duration>,
     /// When the floors began, and when they end.
     span: Option<(Duration, Duration)>,
-    /// Only of the namespaces whose totals have changed since they began.
+    /// The floors, only for the namespaces whose totals have changed since the floors began.
     totals: HashMap<NamespaceId, Usage>,
 }
 
 impl Floors {
-    /// Begins floors, or prolongs them and raises them to the totals.
+    /// Begins the floors after a leader change, or extends them and raises them to the current `totals`.
     pub(super) fn on_leader_change(&mut self, totals: &HashMap<NamespaceId, Usage>) {
         let Some(now) = self.exchanged.take() else { return };
         let began = self.span.map_or(now, |(began, _)| began);
@@ -37,7 +37,7 @@ impl Floors {
         }
     }
 
-    /// Ends the floors if their time is over.
+    /// Records an exchange of usage between nodes, and ends the floors if their time is over.
     pub(super) fn on_exchange(&mut self, now: Duration) {
         self.exchanged = Some(now);
         if self.span.take_if(|(_, end)| *end <= now).is_some() {
@@ -45,7 +45,8 @@ impl Floors {
         }
     }
 
-    /// Call it with a namespace's total before each change of it.
+    /// Sets a namespace's floor, if floors are active and it has none. Call it with the namespace's total before each
+    /// change.
     pub(super) fn record_total(&mut self, namespace: NamespaceId, total: Usage) {
         if self.span.is_some() {
             self.totals.entry(namespace).or_insert(total);
@@ -103,7 +104,7 @@ mod tests {
         assert!(has_floor(&floors));
     }
 
-    /// No exchange would ever end them.
+    /// Without a cluster, no exchange would ever end the floors.
     #[test]
     fn single_node_sets_no_usage_floors() {
         let mut floors = Floors::default();

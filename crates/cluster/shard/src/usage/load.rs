@@ -37,7 +37,7 @@ pub struct NodeSizes {
     pub release: String,
 }
 
-/// Calls in this window of time, and in the one before.
+/// The numbers of calls in the current time window, and in the previous one.
 #[derive(Debug, Default)]
 struct CallCounts {
     /// Number of the window since the clock's start.
@@ -57,7 +57,8 @@ impl CallCounts {
         (self.window, self.now) = (window, 0);
     }
 
-    /// The rate over the length of a window that ends now. Of the window before, the part counts that it covers.
+    /// The calls per second over a sliding window that ends at `at`. The previous fixed window counts in proportion to
+    /// its overlap.
     fn per_second(&mut self, at: Duration) -> f64 {
         self.advance_to(at);
         let length = WINDOW as f64;
@@ -101,7 +102,8 @@ impl LoadMeter {
         self.open.store(open, Ordering::Relaxed);
     }
 
-    /// Records a change of the bytes of history. A leader adds all when it begins, and subtracts all when it ends.
+    /// Records a change of the bytes of history. A new leader adds the shard's whole size, and subtracts it when it
+    /// stops leading.
     pub(crate) fn record_bytes(&self, change: i64) {
         self.bytes.fetch_add(change, Ordering::Relaxed);
     }

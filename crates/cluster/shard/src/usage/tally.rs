@@ -15,11 +15,11 @@ use crate::usage::totals::{TotalsPage, TotalsPosition, UsageTotals};
 #[derive(Clone, Debug)]
 pub struct Tally {
     pub(crate) totals: Arc<Mutex<UsageTotals>>,
-    /// Millionths of all starts that this node decides on.
+    /// The fraction of all starts that this node admits or refuses, in millionths.
     share: Arc<AtomicU32>,
 }
 
-/// The whole of [`Tally::share`], in millionths.
+/// The value of a [`Tally::share`] of 100 %, in millionths.
 const WHOLE: u32 = 1_000_000;
 
 impl Default for Tally {

@@ -17,10 +17,10 @@ const PAGE: usize = 10_000;
 /// Most namespaces that are kept after their usage has become zero.
 const EMPTY_MAX: usize = 10_000;
 
-/// A reader's position in a node's totals. The reader has all changes up to here.
+/// A reader's position in the changes of a node's usage totals. The reader has all changes up to here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TotalsPosition {
-    /// Identifies the totals. A restarted node has new ones.
+    /// Identifies one set of totals. It changes when the node restarts, or drops its empty namespaces.
     generation: u64,
     /// Round and namespace of the last change.
     round: u64,
@@ -33,30 +33,30 @@ pub(crate) struct TotalsPage {
     /// True if the reader must drop all earlier totals of this node.
     pub(crate) is_new: bool,
     pub(crate) totals: Vec<(NamespaceId, Usage)>,
-    /// Where to continue.
+    /// The position for the next request.
     pub(crate) position: TotalsPosition,
     /// True if more totals are available now.
     pub(crate) has_more: bool,
 }
 
-/// A total with the round of its last change.
+/// A namespace's usage on this node, with the round in which it last changed.
 #[derive(Debug, Default)]
 struct NodeTotal {
     usage: Usage,
     round: u64,
 }
 
-/// The totals that one node knows.
+/// The usage totals that one node knows: its own, those of the other nodes, and those of the whole cluster.
 #[derive(Debug)]
 pub(crate) struct UsageTotals {
     /// Totals over the shards that this node leads.
     own: HashMap<NamespaceId, NodeTotal>,
-    /// The same namespaces, ordered by round.
+    /// The namespaces of `own`, ordered by the round of their last change.
     changes: BTreeSet<(u64, NamespaceId)>,
-    /// How many of them are zero.
+    /// The number of namespaces in `own` whose usage is zero.
     empty: usize,
     generation: u64,
-    /// Grows with each reply. So a namespace that changes constantly is reported once per reply.
+    /// Grows with each reply to another node. So a namespace that changes constantly is reported once per reply.
     round: u64,
     others: BTreeMap<u64, (TotalsPosition, HashMap<NamespaceId, Usage>)>,
     totals: ClusterTotals,
@@ -82,7 +82,7 @@ impl ClusterTotals {
 }
 
 impl UsageTotals {
-    /// `generation` must be unique among all starts of this node.
+    /// Creates empty totals. `generation` must be unique among all starts of this node.
     pub(crate) fn new(generation: u64) -> Self {
         Self {
             own: HashMap::default(),
@@ -177,7 +177,7 @@ impl UsageTotals {
         self.others.get(&node).map(|(position, _)| *position).unwrap_or_default()
     }
 
-    /// Applies totals from another node.
+    /// Applies a page of changed totals from another node.
     pub(crate) fn take(&mut self, node: u64, page: TotalsPage) {
         if page.is_new {
             self.forget(node);
@@ -201,7 +201,7 @@ impl UsageTotals {
         self.totals.floors.on_exchange(now);
     }
 
-    /// Drops the totals of nodes that are gone.
+    /// Drops the totals of the nodes for which `is_there` is false.
     pub(crate) fn keep(&mut self, is_there: impl Fn(u64) -> bool) {
         self.exchange.keep(&is_there);
         let gone: Vec<u64> = self.others.keys().copied().filter(|node| !is_there(*node)).collect();

@@ -20,9 +20,9 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Rewinds {
     pub(crate) last: Option<Rewind>,
-    /// True while the row waits for the cluster's protocol.
+    /// True while the last rewind is only in memory, such as until all nodes support its row.
     is_unwritten: bool,
-    /// For the sweep that begins with that row.
+    /// The cause of the sweep that begins when the rewind's row is written.
     cause: SweepCause,
     /// When `everspan recover` last changed this replica.
     recovered_at: Option<Time>,
@@ -40,7 +40,7 @@ fn decode_rewind(raw: &[u8]) -> Result<Rewind> {
 }
 
 impl WaitChecks {
-    /// Loads the last rewind for a new leader. The first leader after a recovery begins another.
+    /// Loads the last rewind for a new leader. The first leader after a recovery records a new one.
     pub(crate) fn load_rewind(
         &mut self,
         store: &ShardStore,
@@ -58,7 +58,8 @@ impl WaitChecks {
         }
     }
 
-    /// Reads the row, since a restore or a follower may have written it.
+    /// The later of the stored rewind and an unwritten one. It reads the row, since a restore or a standby's step may
+    /// have written it.
     fn latest_rewind(&self, store: &ShardStore) -> Result<Option<Rewind>> {
         let stored = store.get(keys::REWIND)?.as_deref().map(decode_rewind).transpose()?;
         let unwritten = self.rewinds.last.filter(|_| self.rewinds.is_unwritten);

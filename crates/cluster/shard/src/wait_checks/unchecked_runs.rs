@@ -19,7 +19,7 @@ use crate::{
     store::{ShardStore, imported::index_message},
 };
 
-/// The open runs among these that need a check.
+/// Selects from these records the open runs that need a check of their waits after the upgrade.
 fn unchecked_runs(store: &ShardStore, records: &[Record]) -> Result<Vec<Parent>> {
     let mut found = Vec::new();
     for record in records.iter().filter(|record| may_be_unchecked(record)) {
@@ -33,7 +33,8 @@ fn unchecked_runs(store: &ShardStore, records: &[Record]) -> Result<Vec<Parent>>
     Ok(found)
 }
 
-/// A halted shard sends no messages, and leaves the checks to a sweep after its thaw.
+/// Makes these runs check their waits. A frozen or restoring shard sends no messages, so it leaves the checks to a
+/// sweep after its thaw.
 fn check_runs(
     store: &mut ShardStore,
     mode: &ShardMode,
@@ -68,7 +69,7 @@ pub(crate) fn check_arriving_runs(
     }
 }
 
-/// Has a workflow check the wait of an event, or all waits for event 0.
+/// Makes a workflow check what it waits for at event `of.initiated_event_id`, or all its waits if that is 0.
 pub(crate) fn request_check(
     store: &mut ShardStore,
     messages: &mut MessageState,
@@ -82,8 +83,8 @@ pub(crate) fn request_check(
     }
 }
 
-/// Has the inactive copies among these runs put their mode into lists. A halted shard leaves that to its sweep of
-/// waits.
+/// Makes the read-only imports among these runs add their mode to their list records. A frozen or restoring shard
+/// leaves that to its sweep of waits.
 fn index_modes(
     store: &ShardStore,
     mode: &ShardMode,

@@ -1,4 +1,4 @@
-//! Wake-ups that fire in the order of their times. Only the first ones are in memory.
+//! A lane: a queue of wake-ups that fire in the order of their times. Only the earliest are in memory.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +9,16 @@ use crate::rows::wake::{Wake, WakeRange};
 
 /// Wake-ups read from the store at a time.
 const PAGE: usize = 128;
-/// Most wake-ups of a lane in memory, if it can read the others again.
+/// Most wake-ups of a lane in memory, if it can read the others from its rows again.
 const NEAR_MAX: usize = 1_024;
 
-/// Names a lane.
+/// Identifies a lane by where its wake-ups come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WakeSource {
     Rows(WakeRange),
     /// The rows before this time, which were long overdue when the shard began to read. They must not delay new timers.
     OldRows(WakeRange, Time),
-    /// Retries, and the wake-ups of a shard whose rows of them are damaged.
+    /// Wake-ups without a readable row: retries, and those recovered from runs after damage.
     Memory,
 }
 
@@ -33,12 +33,12 @@ impl WakeSource {
 
 #[derive(Debug, Default)]
 pub(super) struct WakeLane {
-    /// All wake-ups before `unread` that were not taken.
+    /// The wake-ups before `unread` that have not fired yet.
     pub(super) near: BTreeSet<Wake>,
-    /// Where the rows begin that are only in the store.
+    /// The first wake-up that is only in the database, not in `near`.
     pub(super) unread: Option<Wake>,
     pub(super) paused_until: Time,
-    /// Wake-ups taken of the present budget.
+    /// The number of wake-ups fired under the current budget.
     pub(super) budget_used: usize,
 }
 

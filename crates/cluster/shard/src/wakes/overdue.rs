@@ -28,7 +28,7 @@ use crate::{
 
 /// Rows read in one step, and about the most runs that it wakes.
 const STEP_ROWS: usize = 64;
-/// Rows of a key range that are read in one turn of its namespace.
+/// Rows of a key range that are read before the search moves to the next namespace.
 const TURN_ROWS: usize = 16;
 
 /// The search for overdue runs, on a shard's leader.
@@ -36,20 +36,20 @@ const TURN_ROWS: usize = 16;
 pub(super) struct OverdueSearch {
     /// The namespaces that may have closed runs here.
     namespaces: BTreeMap<NamespaceId, ClosedRuns>,
-    /// True once `namespaces` has all of them.
+    /// True once `namespaces` has every namespace with closed runs.
     has_all: bool,
-    /// None before the shard first wakes.
+    /// When the next round of the search begins. None before the shard first wakes.
     next_round: Option<Time>,
-    /// The namespace that had the last turn; none between rounds.
+    /// The namespace that was searched last; none between rounds.
     last: Option<NamespaceId>,
-    /// True if a namespace had more overdue runs than its turn took.
+    /// True if a namespace had more overdue runs than one visit could take.
     has_more: bool,
 }
 
 /// What the search knows of a namespace's closed runs.
 #[derive(Clone, Debug, Default)]
 struct ClosedRuns {
-    /// The retention for which the rest holds.
+    /// The retention for which the cursors are valid.
     retention: Option<Retention>,
     all: ExpiryCursor,
     completed: [ExpiryCursor; COMPLETED_STATUSES.len()],
@@ -58,15 +58,15 @@ struct ClosedRuns {
 /// The position in a range of keys that are ordered by close time.
 #[derive(Clone, Debug, Default)]
 struct ExpiryCursor {
-    /// The key of the last run that was woken. Older runs that are still here came by an import,
-    /// and their wake-ups are right now.
+    /// The key of the last run that was woken. Older runs that are still here were imported since, and their wake-ups
+    /// are correct.
     passed: Option<Bytes>,
     /// No other run is overdue before this time.
     due: Time,
 }
 
 impl OverdueSearch {
-    /// Records that a closed run of a namespace got its wake-up by this retention.
+    /// Records that a closed run of a namespace has scheduled its deletion by this retention.
     pub(super) fn record(&mut self, namespace: NamespaceId, retention: Option<Retention>) {
         self.closed_runs(namespace, retention);
     }
@@ -84,7 +84,7 @@ impl OverdueSearch {
         now >= *self.next_round.get_or_insert(now + ScanPace::OVERDUE.wait)
     }
 
-    /// Gives namespaces their turns. Returns true if more is left to do now.
+    /// Searches the next namespaces, and adds their overdue runs to `runs`. Returns true if more is left to do now.
     pub(super) fn step(
         &mut self,
         table: &Table,
@@ -116,7 +116,7 @@ impl OverdueSearch {
         Ok(true)
     }
 
-    /// The turn of one namespace. Returns the number of rows that it cost.
+    /// Adds the next overdue runs of one namespace to `runs`. Returns the cost in rows.
     fn find_overdue_of(
         &mut self,
         table: &Table,

@@ -8,14 +8,14 @@ use everspan_types::{Error, Result, RunId, Time};
 
 use crate::rows::{ReadRows, keys};
 
-/// How far ahead one search looks. It reads every run of the shard.
+/// How far into the future one search collects wake-ups. Each search reads every run of the shard.
 pub(super) const HORIZON: Duration = Duration::from_secs(3_600);
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = 256;
 /// Delay between two steps.
 const STEP_DELAY: Duration = Duration::from_millis(10);
 
-/// A search in progress.
+/// A search in progress for the wake-ups in the head rows of runs.
 #[derive(Debug)]
 pub(super) struct WakeSalvage {
     start: Vec<u8>,

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::{history, list_record};
 
-/// A request about archives. Each may be repeated without harm.
+/// A request of the archive's writer to a shard. Every request is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveCall {
-    /// What waits in one namespace, or in all: [`ArchiveResponse::Backlogs`].
+    /// Counts the pending runs and erasures of one namespace, or of all: [`ArchiveResponse::Backlogs`].
     Report(Option<NamespaceId>),
-    /// The pending runs that closed first: [`ArchiveResponse::Runs`].
+    /// Reads a page of the runs that wait to be archived, earliest close first: [`ArchiveResponse::Runs`].
     Fetch {
         namespace: NamespaceId,
         /// The `next` of the last page.
@@ -22,17 +22,19 @@ pub enum ArchiveCall {
     },
     /// More rows of a closed run's history: [`ArchiveResponse::History`].
     History { namespace: NamespaceId, run: RunName, first_event_id: i64 },
-    /// This generation of the archive has these runs, which closed at these times.
+    /// Records that this generation of the archive has stored these runs, each given with its close time.
     Acknowledge(NamespaceId, u32, Vec<(RunName, Time)>),
-    /// Marks some closed runs that this generation may lack, from a `next` on: [`ArchiveResponse::Marked`].
+    /// Marks as pending the next closed runs that this generation of the archive may lack, from the given key on:
+    /// [`ArchiveResponse::Marked`].
     Mark(NamespaceId, u32, Option<Bytes>),
-    /// Records that the archive must lose a run that is no longer here.
+    /// Queues the erasure from the archive of a run that is no longer on the shard.
     Erase(NamespaceId, RunName),
-    /// Some runs that the archive must lose, after the last of a page: [`ArchiveResponse::Erasures`].
+    /// Reads a page of the runs that must be erased from the archive, after the given one:
+    /// [`ArchiveResponse::Erasures`].
     Erasures(NamespaceId, Option<RunName>),
-    /// The archive no longer has these runs.
+    /// Records that these runs are erased from the archive.
     Erased(NamespaceId, Vec<RunName>),
-    /// This run if its erasure waits, or none: [`ArchiveResponse::Erasures`].
+    /// Returns this run if its erasure is pending, and nothing otherwise: [`ArchiveResponse::Erasures`].
     FindErasure(NamespaceId, RunName),
 }
 
@@ -47,40 +49,40 @@ impl ArchiveCall {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveResponse {
     Done,
-    /// Only namespaces in which something waits.
+    /// The pending work by namespace. Namespaces without any are left out.
     Backlogs(Vec<(NamespaceId, ArchiveBacklog)>),
     Runs {
         runs: Vec<PendingRun>,
-        /// None after the last page.
+        /// The key at which the next page begins. None after the last page.
         next: Option<Bytes>,
     },
-    /// None if the run is no longer here.
+    /// The next rows of a history. None if the run is no longer on this shard.
     History(Option<HistoryRows>),
-    /// Where to go on; none at the end.
+    /// The key at which marking continues. None after the last run.
     Marked(Option<Bytes>),
     Erasures(Vec<RunName>),
 }
 
-/// A run within its namespace.
+/// Identifies a run within its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RunName {
     pub workflow_id: String,
     pub run_id: RunId,
 }
 
-/// What waits for the archive of a namespace.
+/// The numbers of a namespace's runs that wait to be archived, and to be erased from the archive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveBacklog {
     pub runs: u64,
     pub erasures: u64,
-    /// True if there are more than were counted.
+    /// True if counting stopped at a limit, so that there may be more.
     pub is_cut_off: bool,
-    /// Since when the oldest of those waits.
+    /// Since when the oldest counted run or erasure waits.
     pub oldest: Option<Time>,
 }
 
 impl ArchiveBacklog {
-    /// Adds what waits in another shard.
+    /// Adds the backlog of another shard.
     pub fn add(&mut self, other: Self) {
         self.runs += other.runs;
         self.erasures += other.erasures;
@@ -104,13 +106,13 @@ impl HistoryRows {
         self.next_event_id = more.next_event_id;
     }
 
-    /// Their size once they are decompressed.
+    /// The decompressed size of the rows, in bytes.
     #[must_use]
     pub fn plain_bytes(&self) -> usize {
         self.rows.iter().map(|row| history::plain_len(row).unwrap_or(row.len())).sum()
     }
 
-    /// Each row that a change wrote, as an encoded `History`.
+    /// Decompresses the rows to the original batches of events, each an encoded `History`.
     ///
     /// # Errors
     /// If a row is damaged.
@@ -120,7 +122,7 @@ impl HistoryRows {
     }
 }
 
-/// A closed run that the archive may lack. Its rows are not decoded, so that the shard's thread does little.
+/// A closed run that waits to be archived. Its rows are not decoded, to keep that work off the shard's thread.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PendingRun {
     pub name: RunName,
@@ -131,13 +133,13 @@ pub struct PendingRun {
 }
 
 impl PendingRun {
-    /// The size of its rows.
+    /// The size of the run's state and decompressed history, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.state.iter().map(|(_, row)| row.len()).sum::<usize>() + self.history.plain_bytes()
     }
 
-    /// What lists and a description show of the run.
+    /// Decodes the run's list record and its API description.
     ///
     /// # Errors
     /// If its rows are damaged.

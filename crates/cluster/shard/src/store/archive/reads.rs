@@ -1,4 +1,4 @@
-//! Reads what waits for the archive.
+//! Reads the runs and the erasures that are pending for the archive.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const HISTORY_ROWS: usize = 32;
 const PAGE_ERASURES: usize = 512;
 /// Most rows of one kind that a report counts in a namespace.
 const COUNTED_MAX: usize = 2_048;
-/// After so many rows, a report reads only the first row of each further namespace.
+/// Once a report has read this many rows, it reads only the first row of each further namespace.
 const REPORTED_MAX: usize = 8_192;
 
 fn bad_key() -> Error {

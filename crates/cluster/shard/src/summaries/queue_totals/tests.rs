@@ -42,7 +42,7 @@ fn rows(of: u128, tasks: Range<usize>, queues: usize) -> Batch {
     batch
 }
 
-/// Writes or deletes rows without notice.
+/// Writes or deletes rows without updating the totals.
 fn write(shard: &mut Shard, mut rows: Batch, is_added: bool) {
     if !is_added {
         rows.ops.iter_mut().for_each(|(_, value)| *value = None);

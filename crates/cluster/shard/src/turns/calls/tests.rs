@@ -1,4 +1,4 @@
-//! The scheduler on virtual time, alone and in front of a model of a node.
+//! Tests the call scheduler on virtual time, alone and in front of a model of a node.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
