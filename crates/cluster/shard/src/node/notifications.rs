@@ -13,7 +13,8 @@ impl Shards {
     /// Sends a request to one shard. All nodes must speak `wire::NOTIFICATIONS`.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the shard cannot write, or does not answer within `wait`. `INTERNAL` if it cannot read its rows.
+    /// `UNAVAILABLE` if the shard cannot write, or does not answer within `wait`. `INTERNAL` if it cannot read its
+    /// rows.
     pub async fn notifications(
         &self,
         shard: ShardId,

@@ -1,8 +1,9 @@
 //! Offers tasks while the change that schedules them is being committed.
 //!
-//! The task's start then follows that change in the log, often within the same sync. The worker still gets the task only
-//! after its start is committed. But if the change is lost, brokers have an offer of a task that never existed, and the
-//! next leader may give the same event or stamp to another task. So each start is compared with the task that really waits.
+//! The task's start then follows that change in the log, often within the same sync. The worker still gets the task
+//! only after its start is committed. But if the change is lost, brokers have an offer of a task that never existed,
+//! and the next leader may give the same event or stamp to another task. So each start is compared with the task that
+//! really waits.
 
 use everspan_execution::soft_task;
 use everspan_types::{Error, Offer, TaskRef, plain_queue, wire};
@@ -37,8 +38,8 @@ impl<D: Driver> Replica<D> {
             .collect()
     }
 
-    /// Rejects a start whose queue, event or stamp is not that of the waiting task. It offers that task again, since the wrong
-    /// offer may have replaced the right one in its broker.
+    /// Rejects a start whose queue, event or stamp is not that of the waiting task. It offers that task again, since
+    /// the wrong offer may have replaced the right one in its broker.
     pub(super) fn correct_offer(
         &self,
         at: &ReplicaContext<'_, D>,

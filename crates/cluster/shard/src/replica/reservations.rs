@@ -63,8 +63,8 @@ impl<D: Driver> Replica<D> {
         if run.state.is_running() {
             drop_overwritten(&mut outcome.batch, earlier_rows);
         } else {
-            // The start took the run over a limit. If it is a new run, the staged rows still name its predecessor as the
-            // latest one, so the close has left that record alone.
+            // The start took the run over a limit. If it is a new run, the staged rows still name its predecessor as
+            // the latest one, so the close has left that record alone.
             self.shard.store.record_current(&run.state, &mut outcome.batch);
             run.release_queries(&self.shard, at.now, outcome);
         }

@@ -120,7 +120,7 @@ fn damaged_key() -> Error {
     Error::internal("the key of a concurrency limit's record is damaged")
 }
 
-/// The limit in the key of a sum or of a gate's row.
+/// The limit in the key of a totals row or of a gate's row.
 pub(crate) fn parse_limit(key: &[u8]) -> Result<LimitId> {
     let parse = || {
         let namespace = NamespaceId(Uuid::from_slice(key.get(2..18)?).ok()?);

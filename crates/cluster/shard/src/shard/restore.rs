@@ -176,7 +176,7 @@ fn rows_of(raw: &Bytes) -> Result<Batch> {
 pub fn is_local_row(key: &[u8]) -> bool {
     // Rows derived from lists belong to an epoch of the old cluster, and may be outdated: the shard derives them again.
     let own = [keys::CUT, keys::MARK, keys::FILLING, keys::FREEZING, keys::TOTALS_EXTENT];
-    // So do the marks of concurrency limits, which are about the old cluster's meta group.
+    // So do the marks of concurrency limits, which are about the old cluster's metadata Raft group.
     let is_of_limits = key.starts_with(gate::MARKS);
     own.contains(&key)
         || key.starts_with(keys::LIST_TOTALS)
