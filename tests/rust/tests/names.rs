@@ -97,7 +97,7 @@ const SHARD_PARTS: [&str; 10] = [
     "alarm",
     "cluster_view",
     "gates",
-    "mail",
+    "messages",
     "mode",
     "scans",
     "store",
