@@ -51,7 +51,7 @@ pub enum BrokerMessage<C> {
 #[derive(Clone, Debug)]
 pub struct OutgoingRequest {
     pub node: u64,
-    pub question: BrokerRequest,
+    pub request: BrokerRequest,
     /// Attempts left.
     pub attempts: u32,
 }
@@ -158,7 +158,7 @@ impl<N: Nodes> Owners<N> {
             if matches!(message, PartitionMessage::Refresh { .. }) { ATTEMPTS } else { 1 };
         BrokerMessage::Remote(OutgoingRequest {
             node,
-            question: BrokerRequest::ToPartition { to, message },
+            request: BrokerRequest::ToPartition { to, message },
             attempts,
         })
     }
@@ -204,10 +204,10 @@ impl<N: Nodes> Owners<N> {
 
     /// A request did not arrive. Returns what to send after [`RETRY_PAUSE`].
     pub fn retry<C>(&self, outgoing: OutgoingRequest) -> Vec<BrokerMessage<C>> {
-        let OutgoingRequest { node, question: request, attempts } = outgoing;
+        let OutgoingRequest { node, request, attempts } = outgoing;
         let attempts = attempts.saturating_sub(1);
         let BrokerRequest::Offers { offers, .. } = request else {
-            let outgoing = OutgoingRequest { node, question: request, attempts };
+            let outgoing = OutgoingRequest { node, request, attempts };
             return if attempts > 0 { vec![BrokerMessage::Remote(outgoing)] } else { Vec::new() };
         };
         if attempts == 0 {
@@ -306,7 +306,7 @@ impl OutgoingRequest {
     /// A request that is sent again until it arrives.
     #[must_use]
     pub fn to(node: u64, request: BrokerRequest) -> Self {
-        Self { node, question: request, attempts: ATTEMPTS }
+        Self { node, request, attempts: ATTEMPTS }
     }
 
     /// Offers several tasks to a node in one message.
@@ -395,7 +395,7 @@ mod tests {
         let is_refresh = |node: u64, message: &BrokerMessage<()>| match message {
             BrokerMessage::Remote(OutgoingRequest {
                 node: to,
-                question: BrokerRequest::Refresh { shard },
+                request: BrokerRequest::Refresh { shard },
                 ..
             }) => (*to, *shard) == (node, ShardId(7)),
             _ => false,

@@ -99,7 +99,7 @@ pub struct ConnectionRuntimes {
     /// For the log's messages.
     pub log: Handle,
     /// For requests and answers.
-    pub questions: Handle,
+    pub requests: Handle,
 }
 
 /// The connections to the other nodes. Cloning is cheap; any thread may call.
@@ -428,7 +428,7 @@ impl Peers {
     pub(crate) fn runtime_of(&self, kind: ConnectionKind) -> Handle {
         match (&self.inner.line_runtimes, kind) {
             (Some(runtimes), ConnectionKind::Log) => runtimes.log.clone(),
-            (Some(runtimes), ConnectionKind::Requests) => runtimes.questions.clone(),
+            (Some(runtimes), ConnectionKind::Requests) => runtimes.requests.clone(),
             (None, _) => Handle::current(),
         }
     }

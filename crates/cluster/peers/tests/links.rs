@@ -197,7 +197,7 @@ async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
 #[tokio::test]
 async fn log_messages_are_delivered_while_other_threads_are_blocked() {
     let [links, log, requests] = [(); 3].map(|()| thread());
-    let runtimes = ConnectionRuntimes { log: log.0.clone(), questions: requests.0.clone() };
+    let runtimes = ConnectionRuntimes { log: log.0.clone(), requests: requests.0.clone() };
     let start = |me| links.0.spawn(node_on(me, LINES, Some(runtimes.clone())));
     let (one, mut two) = (start(1).await.unwrap(), start(2).await.unwrap());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
@@ -214,7 +214,7 @@ async fn log_messages_are_delivered_while_other_threads_are_blocked() {
 async fn blocked_log_thread_does_not_block_requests_and_receives_messages_later() {
     let (log, _alive) = thread();
     let held = block(&log).await;
-    let runtimes = ConnectionRuntimes { log, questions: Handle::current() };
+    let runtimes = ConnectionRuntimes { log, requests: Handle::current() };
     let (one, mut two) = (node(1, LINES).await, node_on(2, LINES, Some(runtimes)).await);
     let (address, connections) = relay(two.listener.address()).await;
     two.peers.know(1, &one.listener.address().to_string()).unwrap();

@@ -63,7 +63,7 @@ mod tests {
 
     /// The encoding that all releases use.
     #[test]
-    fn golden_frontend_questions() {
+    fn golden_frontend_requests() {
         let namespace = NamespaceId(uuid::Uuid::from_u128(1));
         let (id, raw) = (RunId(uuid::Uuid::from_u128(2)), Bytes::from_static(b"message"));
         MessageSamples::default()

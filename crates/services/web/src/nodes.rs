@@ -115,7 +115,7 @@ mod tests {
 
     /// The encoding that all releases use.
     #[test]
-    fn golden_page_questions() {
+    fn golden_web_ui_requests() {
         let requests =
             [WebPeerRequest::Renew("r".into()), WebPeerRequest::Step(Uuid::from_u128(1), 2)];
         MessageSamples::default().and(requests).check(env!("CARGO_MANIFEST_DIR"), "page-questions");

@@ -189,7 +189,7 @@ pub enum LenderSearch {
     /// From the gate: the receiver is still queued after its declaration with this cohort, so it should start a search.
     Due { gate: GateId, cohort: u64 },
     /// The waiter's request, which each ancestor forwards to its parent.
-    Question(Box<LenderRequest>),
+    Request(Box<LenderRequest>),
     /// The result for the waiter: the chain fingerprints of ancestors that may lend a permit.
     Answer(Vec<u64>),
 }

@@ -505,7 +505,7 @@ impl Message {
             self.body,
             Body::Complete(_)
                 | Body::TraceLineage { .. }
-                | Body::LenderSearch(LenderSearch::Question(_))
+                | Body::LenderSearch(LenderSearch::Request(_))
         ) && self.run_id.is_some();
         is_lost.then(|| Message { run_id: None, ..self.clone() })
     }
@@ -608,7 +608,7 @@ impl Message {
                 answer.sender.workflow_id.clone_from(parent_workflow_id);
                 Some(Message { run_id: None, ..answer })
             }
-            Body::LenderSearch(LenderSearch::Question(ref request)) => {
+            Body::LenderSearch(LenderSearch::Request(ref request)) => {
                 let chains = [request.lenders.as_slice(), &request.remembered].concat();
                 Some(self.answer(Body::LenderSearch(LenderSearch::Answer(chains))))
             }

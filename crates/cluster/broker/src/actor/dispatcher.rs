@@ -122,7 +122,7 @@ impl Dispatcher {
                 let this = self.clone();
                 tokio::spawn(async move {
                     if this
-                        .request::<()>(outgoing.node, &outgoing.question, REQUEST_TIMEOUT)
+                        .request::<()>(outgoing.node, &outgoing.request, REQUEST_TIMEOUT)
                         .await
                         .is_err()
                     {
@@ -193,7 +193,7 @@ impl Dispatcher {
                 self.send(BrokerMessage::Remote(OutgoingRequest::to(node, request)));
             }
             let outgoing = OutgoingRequest::offers(node, std::mem::take(&mut batch));
-            if self.request::<()>(node, &outgoing.question, REQUEST_TIMEOUT).await.is_err() {
+            if self.request::<()>(node, &outgoing.request, REQUEST_TIMEOUT).await.is_err() {
                 // Retry in the background: the next tasks must not wait for a node that may be gone.
                 let this = self.clone();
                 tokio::spawn(async move { this.retry(outgoing).await });

@@ -259,7 +259,7 @@ impl Run {
                     }
                 }
             }
-            LenderSearch::Question(_) => self.state.pass_lender_request(message.clone()),
+            LenderSearch::Request(_) => self.state.pass_lender_request(message.clone()),
             LenderSearch::Answer(chains) if self.state.lacks_lenders(chains) => {
                 return self.change_permits(shard, now, |tx| tx.take_lenders(chains));
             }

@@ -53,14 +53,14 @@ impl State {
             workflow_id: parent.workflow_id.clone(),
             run_id: Some(parent.run_id),
             sender: self.at_event(0),
-            body: Body::LenderSearch(LenderSearch::Question(Box::new(request))),
+            body: Body::LenderSearch(LenderSearch::Request(Box::new(request))),
         })
     }
 
     /// Adds this run to a [`LenderRequest`]. Returns the request to forward to the next run, or the final answer.
     #[must_use]
     pub fn pass_lender_request(&self, mut message: Message) -> Option<Message> {
-        let Body::LenderSearch(LenderSearch::Question(request)) = &mut message.body else {
+        let Body::LenderSearch(LenderSearch::Request(request)) = &mut message.body else {
             return None;
         };
         let is_stranger = message.run_id.is_none() && !self.may_follow(request.asked);

@@ -73,8 +73,8 @@ impl StartContext<'_> {
             // Like a new node, it must accept a leader that its settings do not name.
             options.founded = None;
         }
-        let questions = self.threads.calls.clone();
-        options.line_runtimes = Some(ConnectionRuntimes { log: log.runtime(), questions });
+        let requests = self.threads.calls.clone();
+        options.line_runtimes = Some(ConnectionRuntimes { log: log.runtime(), requests });
         let (address, service) = (config.cluster.address.clone(), self.parts.clone());
         let started = run_on(&self.threads.peers, async move {
             let peers = Peers::start(options)?;

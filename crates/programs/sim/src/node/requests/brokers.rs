@@ -73,11 +73,11 @@ impl Mailboxes {
     fn post(&mut self, cx: &mut NodeContext<'_>, outgoing: OutgoingRequest) {
         // The node that had the queue meanwhile notifies its owner too.
         if cx.has_mutation(Mutation::ForgetAbsence)
-            && matches!(outgoing.question, BrokerRequest::ToPartition { .. })
+            && matches!(outgoing.request, BrokerRequest::ToPartition { .. })
         {
             return;
         }
-        let (node, peer_request) = (outgoing.node, PeerRequest::Broker(outgoing.question.clone()));
+        let (node, peer_request) = (outgoing.node, PeerRequest::Broker(outgoing.request.clone()));
         let peer_request_id = self.open(cx, PendingRequest::OutgoingRequest(outgoing), None);
         self.request_node(cx, node, peer_request_id, peer_request, ANSWER_TIMEOUT);
     }
