@@ -237,11 +237,11 @@ fn shard_rows(key: &[u8], value: &[u8]) {
         lane_limit: 5,
     };
     let _ = shard.store.backlog(&ask);
-    let _ = shard.mail.load_sent(&shard.store, Time::ZERO);
+    let _ = shard.messages.load_sent(&shard.store, Time::ZERO);
     let _ = shard.store.taken(ShardId(1));
     if let Ok(mut outbox) = Outbox::load(&shard.store) {
         for to in outbox.lanes() {
-            let _ = outbox.next(&shard.store, &shard.mail, to);
+            let _ = outbox.next(&shard.store, &shard.messages, to);
         }
     }
     let _ = shard.wakes.load(&shard.store.table, NOW);

@@ -119,7 +119,13 @@ impl Gated {
         let step = self
             .shard
             .gates
-            .step(&self.shard.store, &mut self.shard.mail, &mut self.shard.alarm, self.now, true)
+            .step(
+                &self.shard.store,
+                &mut self.shard.messages,
+                &mut self.shard.alarm,
+                self.now,
+                true,
+            )
             .unwrap();
         step.map(|step| self.commit(step.outcome.unwrap())).is_some()
     }
@@ -150,7 +156,7 @@ impl Gated {
             .gates
             .receive(
                 &self.shard.store,
-                &mut self.shard.mail,
+                &mut self.shard.messages,
                 &mut self.shard.alarm,
                 self.now,
                 NAMESPACE,
@@ -342,8 +348,13 @@ fn gate_sweep_pauses_until_grants_and_resulting_messages_are_delivered() {
     fn sweep(gated: &mut Gated) -> usize {
         for _ in 0..100 {
             let shard = &mut gated.shard;
-            let step =
-                shard.gates.step(&shard.store, &mut shard.mail, &mut shard.alarm, gated.now, true);
+            let step = shard.gates.step(
+                &shard.store,
+                &mut shard.messages,
+                &mut shard.alarm,
+                gated.now,
+                true,
+            );
             commit(shard, step.unwrap().unwrap().outcome.unwrap().batch);
         }
         gated.rows(b'o').len()

@@ -175,7 +175,7 @@ impl Family {
         let out = match &message.body {
             Body::ToGate { gate, call } => self.shard.gates.receive(
                 &self.shard.store,
-                &mut self.shard.mail,
+                &mut self.shard.messages,
                 &mut self.shard.alarm,
                 self.now,
                 NAMESPACE,
@@ -206,7 +206,13 @@ impl Family {
         while let Some(step) = self
             .shard
             .gates
-            .step(&self.shard.store, &mut self.shard.mail, &mut self.shard.alarm, self.now, true)
+            .step(
+                &self.shard.store,
+                &mut self.shard.messages,
+                &mut self.shard.alarm,
+                self.now,
+                true,
+            )
             .unwrap()
         {
             self.commit(step.outcome.unwrap());
@@ -216,7 +222,7 @@ impl Family {
 
     fn finish_audit(&mut self) {
         while let Some(step) =
-            self.shard.gates.continue_audit(&self.shard.store, &mut self.shard.mail).unwrap()
+            self.shard.gates.continue_audit(&self.shard.store, &mut self.shard.messages).unwrap()
         {
             self.commit(step.outcome.unwrap_or_default());
         }

@@ -149,16 +149,23 @@ fn corruption_is_reported_as_damaged_and_io_error_as_unavailable() {
 fn message_counts_as_applied_once_staged_and_not_after_discard() {
     let (_, mut shard) = shard();
     let from = ShardId(7);
-    assert_eq!(shard.mail.is_taken(&shard.store, from, 1), Ok(false));
+    assert_eq!(shard.messages.is_taken(&shard.store, from, 1), Ok(false));
     let mut batch = Batch::default();
     mark_taken(from, 3, &mut batch);
     stage(&mut shard, batch);
     assert_eq!(
-        (shard.mail.is_taken(&shard.store, from, 3), shard.mail.is_taken(&shard.store, from, 4)),
+        (
+            shard.messages.is_taken(&shard.store, from, 3),
+            shard.messages.is_taken(&shard.store, from, 4)
+        ),
         (Ok(true), Ok(false))
     );
     shard.store.table.discard_staged();
-    assert_eq!(shard.mail.is_taken(&shard.store, from, 3), Ok(false), "its change came to nothing");
+    assert_eq!(
+        shard.messages.is_taken(&shard.store, from, 3),
+        Ok(false),
+        "its change came to nothing"
+    );
 }
 
 #[test]

@@ -181,19 +181,19 @@ mod tests {
                         let node = nodes.get_mut(&from).unwrap();
                         let mut out = Outcome::default();
                         let message = ShardMessage::Slots(everspan_types::Slots::default());
-                        let n = node.shard.mail.send_shard_message(ShardId(to), &message, &mut out);
+                        let n = node.shard.messages.send_shard_message(ShardId(to), &message, &mut out);
                         node.submit(Some(out));
                         sent.entry((from, to)).or_default().push(n);
                     }
                     CutStep::Deliver(from, to) => {
                         let CutNode { shard, outbox, .. } = nodes.get_mut(&from).unwrap();
-                        let delivery = outbox.next(&shard.store, &shard.mail, ShardId(to)).unwrap();
+                        let delivery = outbox.next(&shard.store, &shard.messages, ShardId(to)).unwrap();
                         deliveries.extend(delivery.map(|delivery| (to, delivery)));
                     }
                     CutStep::Take(which) if !deliveries.is_empty() => {
                         let (to, delivery) = deliveries.swap_remove(which % deliveries.len());
                         let node = nodes.get_mut(&to).unwrap();
-                        let cut = node.shard.mail.cut_at(delivery.cut);
+                        let cut = node.shard.messages.cut_at(delivery.cut);
                         node.submit(cut);
                         let mut last = 0;
                         for (n, _) in delivery.messages {
@@ -202,12 +202,12 @@ mod tests {
                             node.submit(Some(out));
                             last = n;
                         }
-                        answers.push((delivery.from.0, to, Receipt { last, cut: node.shard.mail.cut() }));
+                        answers.push((delivery.from.0, to, Receipt { last, cut: node.shard.messages.cut() }));
                     }
                     CutStep::Answer(which) if !answers.is_empty() => {
                         let (from, to, taken) = answers.swap_remove(which % answers.len());
                         let node = nodes.get_mut(&from).unwrap();
-                        let cut = node.shard.mail.cut_at(taken.cut);
+                        let cut = node.shard.messages.cut_at(taken.cut);
                         node.submit(cut);
                         let CutNode { shard, outbox, .. } = &mut *node;
                         let out = outbox.end_delivery(&shard.store, ShardId(to), Some(taken.last)).unwrap();
@@ -215,7 +215,7 @@ mod tests {
                     }
                     CutStep::Cut(first) => {
                         let node = nodes.get_mut(&first).unwrap();
-                        let cut = node.shard.mail.cut_at(1);
+                        let cut = node.shard.messages.cut_at(1);
                         node.submit(cut);
                     }
                     CutStep::Take(_) | CutStep::Answer(_) => {}

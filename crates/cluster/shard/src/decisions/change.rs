@@ -126,7 +126,7 @@ impl Run {
         }
         self.record_tasks(shard, &t.tasks, t.had_speculative_task, out);
         for message in &t.messages {
-            shard.mail.post(&shard.store, message, out);
+            shard.messages.post(&shard.store, message, out);
         }
         out.effects.extend(t.cancel_commands.iter().cloned().map(Effect::CancelAttempt));
         self.record_wake(shard, t.next_worker_check, &mut out.batch);

@@ -82,7 +82,11 @@ impl Run {
         match (taken, &self.state().info.reset_to) {
             (Err(Error::NotFound(_)), Some(to)) if id < to.from_event_id => {
                 // A reset has moved the operation to the new run.
-                shard.mail.post(&shard.store, &Message { run_id: Some(to.run_id), ..message }, out);
+                shard.messages.post(
+                    &shard.store,
+                    &Message { run_id: Some(to.run_id), ..message },
+                    out,
+                );
                 Ok(())
             }
             (taken, _) => taken,

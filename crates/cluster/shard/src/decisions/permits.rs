@@ -126,7 +126,7 @@ impl Run {
             Body::TraceLineage { .. } => {
                 let mut out = Outcome::default();
                 if let Some(next) = self.state.trace_lineage(message.clone()) {
-                    shard.mail.post(&shard.store, &next, &mut out);
+                    shard.messages.post(&shard.store, &next, &mut out);
                 }
                 Ok(out)
             }
@@ -166,7 +166,7 @@ impl Run {
                 let (requests, mut out) =
                     (self.state.requests_for_children(ancestors), Outcome::default());
                 for answer in requests.iter().filter_map(Message::not_found) {
-                    shard.mail.post(&shard.store, &answer, &mut out);
+                    shard.messages.post(&shard.store, &answer, &mut out);
                 }
                 Ok(out)
             }
@@ -224,7 +224,7 @@ impl Run {
             {
                 let mut out = Outcome::default();
                 for message in self.state.divide_permit(gate, *part) {
-                    shard.mail.post(&shard.store, &message, &mut out);
+                    shard.messages.post(&shard.store, &message, &mut out);
                 }
                 Ok(out)
             }
@@ -266,7 +266,7 @@ impl Run {
             LenderSearch::Due { .. } | LenderSearch::Answer(_) => None,
         };
         if let Some(next) = next {
-            shard.mail.post(&shard.store, &next, &mut out);
+            shard.messages.post(&shard.store, &next, &mut out);
         }
         Ok(out)
     }
@@ -274,7 +274,7 @@ impl Run {
     /// Makes a child workflow find its ancestors, which may lend it a permit.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         for request in shard.gates.lineage_requests(&shard.store, &self.state) {
-            shard.mail.post(&shard.store, &request, out);
+            shard.messages.post(&shard.store, &request, out);
         }
     }
 
@@ -282,7 +282,7 @@ impl Run {
     pub(crate) fn hand_down_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         if shard.store.view.protocol() >= ANCESTRIES {
             for request in self.state.requests_for_children(&[]) {
-                shard.mail.post(&shard.store, &request, out);
+                shard.messages.post(&shard.store, &request, out);
             }
         }
     }
@@ -325,14 +325,14 @@ impl Run {
     ) {
         let limits = shard.gates.limits(self.state.info.namespace);
         for message in self.state.claim_imported_permits(&limits, keys) {
-            shard.mail.post(&shard.store, &message, out);
+            shard.messages.post(&shard.store, &message, out);
         }
     }
 
     /// See [`everspan_execution::State::release_all_permits`]. The caller writes or deletes the run's rows.
     pub(crate) fn release_all_permits(&mut self, shard: &mut Shard, out: &mut Outcome) {
         for message in self.state.release_all_permits() {
-            shard.mail.post(&shard.store, &message, out);
+            shard.messages.post(&shard.store, &message, out);
         }
     }
 

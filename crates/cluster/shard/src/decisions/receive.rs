@@ -28,7 +28,7 @@ pub fn start_child(
     let mut out = Outcome::default();
     let run = begin_child(shard, now, new_run, message, &mut out)?;
     out.runs.push(run);
-    shard.mail.post(&shard.store, &message.started(new_run), &mut out);
+    shard.messages.post(&shard.store, &message.started(new_run), &mut out);
     Ok(out)
 }
 
@@ -97,7 +97,7 @@ pub fn receive_without_run(shard: &mut Shard, message: &Message) -> Outcome {
         message.to_latest_run().or_else(|| message.not_found())
     };
     if let Some(answer) = answer {
-        shard.mail.post(&shard.store, &answer, &mut out);
+        shard.messages.post(&shard.store, &answer, &mut out);
     }
     out
 }
@@ -142,7 +142,7 @@ impl Run {
             })
         {
             // The run that continued this one has the related events.
-            shard.mail.post(
+            shard.messages.post(
                 &shard.store,
                 &Message { run_id: Some(to.run_id), ..message.clone() },
                 &mut out,
@@ -194,7 +194,7 @@ impl Run {
                 if makes_room && self.state.is_running() {
                     return self.make_room(shard, now, message);
                 }
-                shard.mail.post(&shard.store, &message.not_started(), &mut out);
+                shard.messages.post(&shard.store, &message.not_started(), &mut out);
                 return Ok(out);
             }
             Body::CompleteAnswer { callback, is_taken } => {
@@ -230,7 +230,7 @@ impl Run {
         if self.received_earlier(shard, message)?
             && let Some(answer) = message.done()
         {
-            shard.mail.post(&shard.store, &answer, &mut out);
+            shard.messages.post(&shard.store, &answer, &mut out);
             return Ok(out);
         }
         let sender = &message.sender;
@@ -266,7 +266,7 @@ impl Run {
             Err(_) => message.to_latest_run().or_else(|| message.not_found()),
         };
         if let Some(answer) = answer {
-            shard.mail.post(&shard.store, &answer, &mut out);
+            shard.messages.post(&shard.store, &answer, &mut out);
         }
         Ok(out)
     }
@@ -287,7 +287,7 @@ impl Run {
         // after them, since messages are numbered in batch order.
         out.append_earlier(begun);
         out.runs.push(child);
-        shard.mail.post(&shard.store, &message.started(new_run), &mut out);
+        shard.messages.post(&shard.store, &message.started(new_run), &mut out);
         Ok(out)
     }
 

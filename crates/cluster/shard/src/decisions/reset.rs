@@ -151,7 +151,7 @@ impl Run {
         // Nothing fails from here on.
         if shard.store.checks_waits() {
             // The new run adopts its children before this run's close policies reach them.
-            child_checks.iter().for_each(|check| shard.mail.post(&shard.store, check, out));
+            child_checks.iter().for_each(|check| shard.messages.post(&shard.store, check, out));
         } else if !child_checks.is_empty() {
             shard.store.lists.defer_wait_check();
         }
@@ -190,7 +190,7 @@ impl Run {
         shard.record_start(&run.state, &mut out.batch);
         run.record(shard, &transition, out);
         for id in run.state.started_operations() {
-            request_check(&mut shard.store, &mut shard.mail, run.state.at_event(id), out);
+            request_check(&mut shard.store, &mut shard.messages, run.state.at_event(id), out);
         }
         run.request_lineage(shard, out);
         out.runs.push(run);

@@ -253,7 +253,7 @@ impl Run {
             &mut done.messages,
         );
         for message in &done.messages {
-            shard.mail.post(&shard.store, message, out);
+            shard.messages.post(&shard.store, message, out);
         }
         // Nodes of earlier releases would show the search attribute to clients.
         if shard.store.view.protocol() >= VERDICTS {

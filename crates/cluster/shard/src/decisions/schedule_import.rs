@@ -100,7 +100,7 @@ impl Run {
         } else {
             let event = Box::new(self.event(shard, self.state.info.next_event_id - 1)?);
             let closed = Body::ChildClosed { first_run_id, run_id: self.id(), event };
-            shard.mail.post(&shard.store, &message.answer(closed), &mut out);
+            shard.messages.post(&shard.store, &message.answer(closed), &mut out);
         }
         Ok(out)
     }

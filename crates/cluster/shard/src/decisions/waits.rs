@@ -99,7 +99,7 @@ impl Run {
         if has_child && state.mode() == RunMode::Live && !state.is_running() {
             let last = self.event(shard, state.info.next_event_id - 1)?;
             if let Some(policy) = state.repeat_close_policy(check, &last) {
-                shard.mail.post(&shard.store, &policy, &mut out);
+                shard.messages.post(&shard.store, &policy, &mut out);
             }
         }
         Ok(out)
@@ -136,7 +136,7 @@ impl Run {
             Transaction::new(&mut self.state, shard.ctx(now, namespace, &limits, &concurrency));
         let mut checks = tx.into_checks(&waits, &events, is_after_loss);
         checks.extend(self.state.schedule_checks());
-        checks.iter().for_each(|check| shard.mail.post(&shard.store, check, &mut out));
+        checks.iter().for_each(|check| shard.messages.post(&shard.store, check, &mut out));
         Ok(out)
     }
 
@@ -251,9 +251,9 @@ impl Run {
                 self.request_lineage(shard, &mut out);
             }
         }
-        reports
-            .into_iter()
-            .for_each(|report| shard.mail.post(&shard.store, &message.answer(report), &mut out));
+        reports.into_iter().for_each(|report| {
+            shard.messages.post(&shard.store, &message.answer(report), &mut out)
+        });
         Ok(out)
     }
 
@@ -285,7 +285,7 @@ impl Run {
                 let event = shard.store.event(run.id(), event_id)?;
                 if let Some(completion) = run.state.completion(number, &event) {
                     let to_run = Message { run_id: Some(run.id()), ..message.clone() };
-                    shard.mail.post(
+                    shard.messages.post(
                         &shard.store,
                         &to_run.answer(Body::Complete(Box::new(completion))),
                         &mut out,
@@ -319,7 +319,7 @@ impl Run {
         let may_repeat = self.state.info.original_start_time.is_some()
             || shard.wait_checks.rewinds.last.is_some_and(|rewind| rewind.affects(now, self.id()));
         if may_repeat && self.state.started_operations().any(|started| started == id) {
-            request_check(&mut shard.store, &mut shard.mail, self.state.at_event(id), out);
+            request_check(&mut shard.store, &mut shard.messages, self.state.at_event(id), out);
         }
     }
 
@@ -328,7 +328,7 @@ impl Run {
         // The import itself repeats the requests.
         let waits = self.state.waits().into_iter().filter(|id| !self.state.is_unanswered(*id));
         for id in waits.filter(|_| self.state.is_running()) {
-            request_check(&mut shard.store, &mut shard.mail, self.state.at_event(id), out);
+            request_check(&mut shard.store, &mut shard.messages, self.state.at_event(id), out);
         }
         // Only the event names a parent whose namespace had another name.
         let started = self.event(shard, 1).ok().and_then(|event| event.attributes);
@@ -338,7 +338,7 @@ impl Run {
             let at = self.state.at_event(a.parent_initiated_event_id);
             request_check(
                 &mut shard.store,
-                &mut shard.mail,
+                &mut shard.messages,
                 Parent { workflow_id: parent.workflow_id.clone(), ..at },
                 out,
             );

@@ -128,8 +128,11 @@ mod tests {
     /// Drains the old routes through shard 1, as a slot transfer to it does. Returns true if none is left.
     fn has_no_routes_left(shard: &mut Shard) -> bool {
         loop {
-            match shard.mail.stop_routing_through(&shard.store.table, &shard.store.map, ShardId(1))
-            {
+            match shard.messages.stop_routing_through(
+                &shard.store.table,
+                &shard.store.map,
+                ShardId(1),
+            ) {
                 Some(TransferStep::Write(outcome)) => shard.store.table.apply(1, outcome.batch),
                 other => return other.is_none(),
             }
@@ -152,20 +155,20 @@ mod tests {
 
         // An execution gets messages all the time, at first through its slot's former shard.
         let mut posting = PostingMap::new(SlotMap::founded(1));
-        posting.follow(&newer, shard.mail.sent);
-        shard.mail.posting = Some(posting);
+        posting.follow(&newer, shard.messages.sent);
+        shard.messages.posting = Some(posting);
         let send = |shard: &mut Shard, receiver| {
             let mut out = Outcome::default();
-            shard.mail.send_shard_message(
+            shard.messages.send_shard_message(
                 receiver,
                 &ShardMessage::Slots(Slots::default()),
                 &mut out,
             );
             shard.store.table.apply(1, out.batch);
-            shard.mail.sent
+            shard.messages.sent
         };
         let receiver_of_a = |shard: &mut Shard| {
-            shard.mail.receiver_for(
+            shard.messages.receiver_for(
                 &shard.store.table,
                 &map,
                 namespace,
@@ -174,7 +177,7 @@ mod tests {
             )
         };
         let mut now = send(&mut shard, ShardId(1));
-        shard.mail.posting.as_mut().expect("posting").draining[0].2 = now;
+        shard.messages.posting.as_mut().expect("posting").draining[0].2 = now;
         for _ in 0..16 {
             assert!(!has_no_routes_left(&mut shard));
             let receiver = receiver_of_a(&mut shard);
@@ -186,7 +189,7 @@ mod tests {
         }
         let of_a = Slots::one(slot(namespace, "a"));
         assert_eq!(
-            shard.mail.posting.as_ref().expect("posting").draining,
+            shard.messages.posting.as_ref().expect("posting").draining,
             [(of_a, ShardId(1), now)]
         );
         let mut taken = Batch::default();

@@ -45,7 +45,7 @@ impl<D: Driver> Replica<D> {
     }
 
     pub(super) fn cut_at(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
-        if let Some(outcome) = self.shard.mail.cut_at(number) {
+        if let Some(outcome) = self.shard.messages.cut_at(number) {
             self.submit(at, outcome);
         }
     }

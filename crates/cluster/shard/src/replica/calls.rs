@@ -116,7 +116,7 @@ impl<D: Driver> Replica<D> {
         if let Some(outcome) = self.shard.gates.take_orphan_report(
             &self.shard.store,
             &self.shard.mode,
-            &mut self.shard.mail,
+            &mut self.shard.messages,
             at.now,
             &request,
         ) {

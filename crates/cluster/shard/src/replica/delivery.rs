@@ -110,7 +110,7 @@ impl<D: Driver> Replica<D> {
     /// Sends the waiting messages for a shard, unless a delivery is in flight.
     pub(super) fn send_messages(&mut self, to: ShardId) {
         let Some(term) = self.term().filter(|_| !self.shard.mode.is_halted()) else { return };
-        let next = match self.outbox.next(&self.shard.store, &self.shard.mail, to) {
+        let next = match self.outbox.next(&self.shard.store, &self.shard.messages, to) {
             Err(error)
                 if is_lasting(&error, self.options.is_alone) && self.shard.store.checks_waits() =>
             {
@@ -121,7 +121,7 @@ impl<D: Driver> Replica<D> {
                 };
                 self.resume_scan(BackgroundScan::Waits);
                 salvaged.and_then(|()| {
-                    self.outbox.next_past_damage(&self.shard.store, &self.shard.mail, to)
+                    self.outbox.next_past_damage(&self.shard.store, &self.shard.messages, to)
                 })
             }
             next => next,
@@ -138,7 +138,9 @@ impl<D: Driver> Replica<D> {
 
     /// Begins a round of retries, in which each receiver of parked messages applies as many as it can.
     pub(super) fn retry_parked(&mut self, at: &ReplicaContext<'_, D>) -> Result<Option<ScanStep>> {
-        let Some(first) = self.shard.mail.parked.keys().next().cloned() else { return Ok(None) };
+        let Some(first) = self.shard.messages.parked.keys().next().cloned() else {
+            return Ok(None);
+        };
         let has_advanced = !std::mem::take(&mut self.inbox.has_unreadable_receiver);
         if self.inbox.retried.is_none() {
             self.inbox.retried = Some(first);
@@ -177,7 +179,7 @@ impl<D: Driver> Replica<D> {
             return false;
         };
         let (sequence, Some(outcome)) =
-            (*sequence, self.shard.mail.park(&self.shard.store, message))
+            (*sequence, self.shard.messages.park(&self.shard.store, message))
         else {
             return false;
         };
@@ -259,7 +261,7 @@ impl<D: Driver> Replica<D> {
     fn end_deliveries(&mut self, at: &ReplicaContext<'_, D>) {
         for (from, last, caller) in std::mem::take(&mut self.inbox.forwarded) {
             if !matches!(
-                self.shard.mail.has_forwarded_in_flight(&self.shard.store, from),
+                self.shard.messages.has_forwarded_in_flight(&self.shard.store, from),
                 Ok(false)
             ) {
                 self.inbox.forwarded.push((from, last, caller));
@@ -267,7 +269,7 @@ impl<D: Driver> Replica<D> {
             }
             // The sender deletes its messages once they are committed here. If it never gets the
             // receipt, it sends them again.
-            let taken = Receipt { last, cut: self.shard.mail.cut() };
+            let taken = Receipt { last, cut: self.shard.messages.cut() };
             self.answer_after_pending(at, caller, ShardResponse::Taken(taken));
         }
     }
@@ -282,10 +284,10 @@ impl<D: Driver> Replica<D> {
             shard_message
         };
         // The same delivery may arrive twice, and both copies wait.
-        let is_taken = self.shard.mail.is_taken(&self.shard.store, from, sequence);
+        let is_taken = self.shard.messages.is_taken(&self.shard.store, from, sequence);
         if let Ok(true) = is_taken {
             let ends_mark =
-                !shard_message.is_early() && self.shard.mail.early.contains(&(from, sequence));
+                !shard_message.is_early() && self.shard.messages.early.contains(&(from, sequence));
             return self.finish_message(at, from, sequence, ends_mark.then(Outcome::default));
         }
         let taken = is_taken.and_then(|_| self.shard.take_shard_message(from, &shard_message));
@@ -326,7 +328,7 @@ impl<D: Driver> Replica<D> {
             let outcome = receive_without_run(&mut self.shard, &message);
             return self.finish_message(at, from, sequence, Some(outcome));
         }
-        if from != PARKING && self.shard.mail.is_behind_parked(&message) {
+        if from != PARKING && self.shard.messages.is_behind_parked(&message) {
             if !self.park(at, from) {
                 self.refuse_message(
                     from,
@@ -393,7 +395,7 @@ impl<D: Driver> Replica<D> {
         outcome: Option<Outcome>,
     ) {
         if let Some(mut outcome) = outcome {
-            self.shard.mail.record_taken(
+            self.shard.messages.record_taken(
                 (from, sequence),
                 self.inbox.is_early(),
                 &mut outcome.batch,
@@ -490,7 +492,7 @@ impl<D: Driver> Replica<D> {
     /// True if some work, such as a slot transfer, relies on the deletion of outbox rows to learn that its messages
     /// have arrived.
     fn awaits_deletions(&self) -> bool {
-        let messages = &self.shard.mail;
+        let messages = &self.shard.messages;
         !messages.forwarded.is_empty()
             || messages.posting.as_ref().is_some_and(|posting| !posting.draining.is_empty())
             || self.shard.gates.has_work()

@@ -197,7 +197,7 @@ impl<D: Driver> Replica<D> {
         if let Some(mut outcome) = self.decide_supervised(at, &mut execution.run, input) {
             if at.driver.has(ReplicaBug::ReleaseAtClose) && !execution.run.state.is_running() {
                 for message in execution.run.state.clone().release_all_permits() {
-                    self.shard.mail.post(&self.shard.store, &message, &mut outcome);
+                    self.shard.messages.post(&self.shard.store, &message, &mut outcome);
                 }
             }
             if may_start {
@@ -391,7 +391,7 @@ impl<D: Driver> Replica<D> {
     ) -> Option<Outcome> {
         let is_for_latest = message.run_id.is_none();
         // If the sender's leader changed, the same delivery may arrive twice, and both copies wait.
-        let is_taken = self.shard.mail.is_taken(&self.shard.store, from, sequence);
+        let is_taken = self.shard.messages.is_taken(&self.shard.store, from, sequence);
         let (received, outcome) = if let Ok(true) = is_taken {
             (ReceiveOutcome::Taken { from, sequence }, None)
         } else if is_for_latest && run.is_replaced(&self.shard) {
@@ -399,7 +399,11 @@ impl<D: Driver> Replica<D> {
         } else {
             match is_taken.and_then(|_| run.receive(&mut self.shard, now, message)) {
                 Ok(mut outcome) => {
-                    self.shard.mail.record_taken((from, sequence), is_early, &mut outcome.batch);
+                    self.shard.messages.record_taken(
+                        (from, sequence),
+                        is_early,
+                        &mut outcome.batch,
+                    );
                     self.inbox.count_written(&outcome);
                     (ReceiveOutcome::Taken { from, sequence }, Some(outcome))
                 }

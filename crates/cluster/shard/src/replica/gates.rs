@@ -63,7 +63,7 @@ impl<D: Driver> Replica<D> {
             if at.driver.has(ReplicaBug::LendToNone) {
                 return self.shard.gates.receive(
                     &self.shard.store,
-                    &mut self.shard.mail,
+                    &mut self.shard.messages,
                     &mut self.shard.alarm,
                     at.now,
                     namespace,
@@ -74,7 +74,7 @@ impl<D: Driver> Replica<D> {
             if declared.intent == PermitIntent::Wait && at.driver.has(ReplicaBug::LendToAll) {
                 let mut out = self.shard.gates.receive(
                     &self.shard.store,
-                    &mut self.shard.mail,
+                    &mut self.shard.messages,
                     &mut self.shard.alarm,
                     at.now,
                     namespace,
@@ -82,7 +82,7 @@ impl<D: Driver> Replica<D> {
                     &changed(PermitIntent::Hold),
                 )?;
                 let owner = &declared.request.owner;
-                self.shard.mail.post(
+                self.shard.messages.post(
                     &self.shard.store,
                     &Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit),
                     &mut out,
@@ -92,7 +92,7 @@ impl<D: Driver> Replica<D> {
         }
         self.shard.gates.receive(
             &self.shard.store,
-            &mut self.shard.mail,
+            &mut self.shard.messages,
             &mut self.shard.alarm,
             at.now,
             namespace,

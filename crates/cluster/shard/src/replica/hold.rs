@@ -30,7 +30,8 @@ pub(crate) struct Hold {
 
 impl<D: Driver> Replica<D> {
     pub(super) fn hold(&mut self, at: &ReplicaContext<'_, D>, step: HoldStep, caller: D::Caller) {
-        let held = HeldAt { index: self.shard.store.table.applied(), cut: self.shard.mail.cut() };
+        let held =
+            HeldAt { index: self.shard.store.table.applied(), cut: self.shard.messages.cut() };
         if let HoldStep::End { token, .. } = step {
             self.end_hold(at, token);
         }

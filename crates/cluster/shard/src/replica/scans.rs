@@ -34,7 +34,7 @@ impl<D: Driver> Replica<D> {
             Rates => self.schedule_scan(scan, ScanPace::RATES.next),
             Waits if self.shard.wait_checks.sweep.is_none() && !self.shard.gates.needs_audit() => {}
             Waits => self.schedule_scan(scan, ScanPace::WAITS.next),
-            Parked if self.shard.mail.parked.is_empty() => {}
+            Parked if self.shard.messages.parked.is_empty() => {}
             Parked => self.schedule_scan(scan, ScanPace::PARKED.next),
             Orphans if !self.shard.gates.may_have_orphans() => {}
             Orphans => self.schedule_scan(scan, ScanPace::ORPHANS.wait),
@@ -80,7 +80,7 @@ impl<D: Driver> Replica<D> {
                 ScanPace::GATES,
                 self.shard.gates.step(
                     &self.shard.store,
-                    &mut self.shard.mail,
+                    &mut self.shard.messages,
                     &mut self.shard.alarm,
                     at.now,
                     self.options.is_alone,
@@ -90,7 +90,7 @@ impl<D: Driver> Replica<D> {
                 ScanPace::WAITS,
                 self.shard.wait_checks.step(
                     &self.shard.store,
-                    &mut self.shard.mail,
+                    &mut self.shard.messages,
                     &mut self.shard.gates,
                 ),
             ),
@@ -98,7 +98,7 @@ impl<D: Driver> Replica<D> {
                 ScanPace::RATES,
                 self.shard.gates.fire_timers(
                     &self.shard.store,
-                    &mut self.shard.mail,
+                    &mut self.shard.messages,
                     &mut self.shard.alarm,
                     at.now,
                 ),
@@ -106,7 +106,11 @@ impl<D: Driver> Replica<D> {
             Parked => (ScanPace::PARKED, self.retry_parked(at)),
             Orphans => (
                 ScanPace::ORPHANS,
-                self.shard.gates.expire_orphans(&self.shard.store, &mut self.shard.mail, at.now),
+                self.shard.gates.expire_orphans(
+                    &self.shard.store,
+                    &mut self.shard.messages,
+                    at.now,
+                ),
             ),
             Overdue => (ScanPace::OVERDUE, self.wake_overdue(at)),
             Sticky => (ScanPace::STICKY, self.offer_sticky_tasks()),

@@ -174,7 +174,7 @@ impl<D: Driver> Replica<D> {
     fn continue_quiet_period(&mut self, at: &ReplicaContext<'_, D>) -> Duration {
         let begin = QuietSlots {
             since: at.counted,
-            sent: self.shard.mail.last_sent_sequence(),
+            sent: self.shard.messages.last_sent_sequence(),
             evicted_at: None,
         };
         let mut quiet = self.giver.quiet.take().unwrap_or(begin);
@@ -221,7 +221,7 @@ impl<D: Driver> Replica<D> {
                     self.act(Action::SendToRun { run, number, input: RunInput::Evict });
                 }
             }
-            quiet.sent = self.shard.mail.last_sent_sequence();
+            quiet.sent = self.shard.messages.last_sent_sequence();
             return false;
         }
         match self.shard.store.has_shard_messages_up_to(quiet.sent) {

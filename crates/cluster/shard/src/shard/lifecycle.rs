@@ -33,7 +33,7 @@ impl Shard {
         self.gates.load(&self.store.table)?;
         self.wakes.load(&self.store.table, now)?;
         self.wait_checks.load_sweep(&self.store)?;
-        self.mail.has_gap = false;
+        self.messages.has_gap = false;
         if self.is_alone
             && self.store.checks_waits()
             && !self.store.is_refillable()
@@ -45,7 +45,7 @@ impl Shard {
         let Self {
             store,
             mode,
-            mail,
+            messages,
             wait_checks,
             is_alone,
             // Loaded above, or by `load_totals`.
@@ -60,13 +60,13 @@ impl Shard {
             principal: _,
             completion_bytes: _,
         } = self;
-        mail.load_sent(store, now)?;
+        messages.load_sent(store, now)?;
         mode.load_filling(store)?;
         mode.load_freezing(store)?;
-        mail.load_forwarded(store)?;
+        messages.load_forwarded(store)?;
         on_outbox(Outbox::load(store)?);
-        mail.load_early(&store.table, *is_alone)?;
-        mail.load_parked(store, *is_alone)?;
+        messages.load_early(&store.table, *is_alone)?;
+        messages.load_parked(store, *is_alone)?;
         wait_checks.load_rewind(store, mode, now)
     }
 
@@ -91,7 +91,7 @@ impl Shard {
             alarm,
             // They stay until `load_to_lead` replaces them.
             mode: _,
-            mail: _,
+            messages: _,
             wait_checks: _,
             // Independent of the leadership.
             id: _,
@@ -128,7 +128,7 @@ impl Shard {
                 SlotRecord { slots: self.store.map.initial_slots(self.id), ..SlotRecord::default() }
             }
         };
-        self.mail.posting = match self.store.get(keys::POSTING)? {
+        self.messages.posting = match self.store.get(keys::POSTING)? {
             Some(raw) => Some(PostingMap::from_bytes(&raw).map_err(damaged)?),
             None => None,
         };
@@ -140,7 +140,7 @@ impl Shard {
     /// Drops the outgoing messages whose keys are damaged. Their receivers are unknown, so all shards must then check
     /// what their runs wait for. Only for a shard without other replicas.
     pub(crate) fn salvage_outbox(&mut self) -> Result<()> {
-        if self.mail.has_gap {
+        if self.messages.has_gap {
             return Ok(());
         }
         if self.store.slots.slot_record.giving.is_some() {
@@ -150,7 +150,7 @@ impl Shard {
         }
         self.store.table.drop_damaged_keys(b"o", &keys::past(b"o")).map_err(unreadable)?;
         error!(shard = %self.id, "undelivered messages between shards may be lost: the damaged records have no intact copy");
-        self.mail.has_gap = true;
+        self.messages.has_gap = true;
         // The sweep's first step writes its row.
         self.wait_checks.begin(&mut self.gates, SweepCause::OwnLoss, &mut Batch::default());
         Ok(())

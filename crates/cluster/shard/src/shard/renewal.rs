@@ -80,8 +80,8 @@ mod tests {
         let limits = Arc::new(Limits::default());
         let mut shard = Shard::new(ShardId(1), table, limits, ShardMap::founded(2));
         shard.load_slots().expect("slots");
-        shard.mail.load_sent(&shard.store, Time::ZERO).expect("sent");
-        assert_eq!(shard.mail.last_sent_sequence(), 1_700_000_000_000_000_000);
+        shard.messages.load_sent(&shard.store, Time::ZERO).expect("sent");
+        assert_eq!(shard.messages.last_sent_sequence(), 1_700_000_000_000_000_000);
         let namespace = NamespaceId(Uuid::from_u128(1));
         let found =
             (0..99).map(|n| shard.store.slots.ownership_of_message(namespace, &n.to_string()));

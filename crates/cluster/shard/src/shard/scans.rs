@@ -32,7 +32,7 @@ impl Shard {
             return Ok(Some(step));
         }
         self.store.continue_deriving(|store, records, out| {
-            check_records(store, &self.mode, &mut self.mail, records, out)
+            check_records(store, &self.mode, &mut self.messages, records, out)
         })
     }
 
@@ -44,10 +44,10 @@ impl Shard {
         is_alone: bool,
         batch: &mut Batch,
     ) -> Result<Option<(u64, Message)>> {
-        while let Some((to, sequences)) = self.mail.parked.range(start.clone()..).next() {
+        while let Some((to, sequences)) = self.messages.parked.range(start.clone()..).next() {
             let to = to.clone();
             let Some(sequence) = sequences.front().copied() else {
-                self.mail.parked.remove(&to);
+                self.messages.parked.remove(&to);
                 continue;
             };
             match self.store.parked_message(sequence) {
@@ -61,7 +61,7 @@ impl Shard {
                 }
                 Err(error) => return Err(error),
             }
-            self.mail.parked.entry(to).or_default().pop_front();
+            self.messages.parked.entry(to).or_default().pop_front();
         }
         Ok(None)
     }

@@ -62,10 +62,12 @@ impl Shard {
                 self.id
             )));
         }
-        if self.mail.has_parked(left) {
+        if self.messages.has_parked(left) {
             return Ok(TransferStep::Wait);
         }
-        if let Some(step) = self.mail.stop_routing_through(&self.store.table, &self.store.map, to) {
+        if let Some(step) =
+            self.messages.stop_routing_through(&self.store.table, &self.store.map, to)
+        {
             return Ok(step);
         }
         self.store.choose_quiet_slots(left, is_from_end)
@@ -129,16 +131,16 @@ impl Shard {
         if !rows.is_empty() {
             self.wait_checks.attach_rewind(&self.store, &mut rows);
             let shard_message = ShardMessage::Rows { rows: rows.encode(), open_runs };
-            let sequence = self.mail.send_shard_message(to, &shard_message, &mut out);
+            let sequence = self.messages.send_shard_message(to, &shard_message, &mut out);
             self.store.slots.row_messages.push_back(sequence);
         }
         if !has_erasures && !has_gates && giving.runs.is_empty() {
-            giving.last = Some(self.mail.send_shard_message(
+            giving.last = Some(self.messages.send_shard_message(
                 to,
                 &ShardMessage::Slots(giving.slots),
                 &mut out,
             ));
-            self.wait_checks.pass_on_sweep(&mut self.mail, to, &mut out);
+            self.wait_checks.pass_on_sweep(&mut self.messages, to, &mut out);
         }
         self.store.slots.slot_record.giving = Some(giving);
         self.store.put_slot_record(&mut out);
@@ -157,8 +159,8 @@ impl Shard {
         shard_message: &ShardMessage,
     ) -> Result<Option<Outcome>> {
         if let ShardMessage::Early { after, .. } = shard_message
-            && (!self.mail.has_room_for_early()
-                || !self.mail.is_taken(&self.store, from, *after)?)
+            && (!self.messages.has_room_for_early()
+                || !self.messages.is_taken(&self.store, from, *after)?)
         {
             return Err(Error::unavailable(
                 "this message between shards cannot be applied until earlier ones have arrived",
@@ -170,7 +172,7 @@ impl Shard {
             ShardMessage::LossNoted => Ok(Some(Outcome::default())),
             ShardMessage::CheckWaits | ShardMessage::Unreadable => {
                 Ok(Some(self.wait_checks.take_report_of_loss(
-                    &mut self.mail,
+                    &mut self.messages,
                     &mut self.gates,
                     from,
                     shard_message,
@@ -181,7 +183,7 @@ impl Shard {
             | ShardMessage::Early { message, .. } => {
                 match self.store.slots.ownership_of_message(message.namespace, &message.workflow_id)
                 {
-                    Ownership::Owned if self.mail.is_behind(&self.store, from, message)? => {
+                    Ownership::Owned if self.messages.is_behind(&self.store, from, message)? => {
                         Err(Error::unavailable(
                             "this message between shards must wait for an earlier one that was forwarded during \
                              a split or merge",
@@ -191,7 +193,9 @@ impl Shard {
                     Ownership::Leaving => Err(Error::unavailable(
                         "the target is moving to another shard in a split or merge",
                     )),
-                    Ownership::Elsewhere(_, to) => Ok(Some(self.mail.forward(from, to, message))),
+                    Ownership::Elsewhere(_, to) => {
+                        Ok(Some(self.messages.forward(from, to, message)))
+                    }
                 }
             }
         }
@@ -210,7 +214,7 @@ impl Shard {
         // The index lacks these runs.
         self.store.slots.index = None;
         let mut out = Outcome { batch, ..Outcome::default() };
-        check_arriving_runs(&mut self.store, &mut self.mail, &records, &mut out);
+        check_arriving_runs(&mut self.store, &mut self.messages, &records, &mut out);
         Ok(out)
     }
 

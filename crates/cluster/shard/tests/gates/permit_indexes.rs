@@ -62,7 +62,7 @@ fn gate_inconsistent_with_limit_totals_rejects_changes() {
             .gates
             .receive(
                 &gated.shard.store,
-                &mut gated.shard.mail,
+                &mut gated.shard.messages,
                 &mut gated.shard.alarm,
                 NOW,
                 NAMESPACE,
@@ -161,7 +161,7 @@ fn golden_orphaned_attempt_moves_with_its_slot_and_expires() {
     assert!(
         one.shard
             .gates
-            .expire_orphans(&one.shard.store, &mut one.shard.mail, until)
+            .expire_orphans(&one.shard.store, &mut one.shard.messages, until)
             .unwrap()
             .is_none()
     );
@@ -170,7 +170,7 @@ fn golden_orphaned_attempt_moves_with_its_slot_and_expires() {
     assert!(
         two.shard
             .gates
-            .expire_orphans(&two.shard.store, &mut two.shard.mail, NOW)
+            .expire_orphans(&two.shard.store, &mut two.shard.messages, NOW)
             .unwrap()
             .unwrap()
             .outcome
@@ -179,7 +179,7 @@ fn golden_orphaned_attempt_moves_with_its_slot_and_expires() {
     let ops = two
         .shard
         .gates
-        .expire_orphans(&two.shard.store, &mut two.shard.mail, until)
+        .expire_orphans(&two.shard.store, &mut two.shard.messages, until)
         .unwrap()
         .unwrap()
         .outcome

@@ -33,8 +33,12 @@ impl Gated {
         self.now = after(seconds);
         while self.shard.gates.next_wake() <= self.now {
             let shard = &mut self.shard;
-            let step =
-                shard.gates.fire_timers(&shard.store, &mut shard.mail, &mut shard.alarm, self.now);
+            let step = shard.gates.fire_timers(
+                &shard.store,
+                &mut shard.messages,
+                &mut shard.alarm,
+                self.now,
+            );
             if let Some(outcome) = step.unwrap().unwrap().outcome {
                 self.commit(outcome);
             }

@@ -74,7 +74,7 @@ impl TwoLimits {
             let (shard, now) = (&mut family.shard, family.now.since(NOW).as_secs());
             let step = shard.gates.fire_timers(
                 &shard.store,
-                &mut shard.mail,
+                &mut shard.messages,
                 &mut shard.alarm,
                 family.now,
             );
