@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use everspan_base::{
     Time,
-    wire::{LINES, PROTOCOL, PROTOCOL_OLDEST},
+    wire::{PEER_CONNECTIONS, PROTOCOL, PROTOCOL_OLDEST},
 };
 use everspan_listen::Tls;
 use everspan_memory::budget;
@@ -89,7 +89,7 @@ pub struct PeerOptions {
     /// Injects network partitions, if the node allows fault injection.
     pub cuts: Option<CutSwitch>,
     /// Where open raw connections run. If `None`, they stay on the runtime that opened them.
-    pub line_runtimes: Option<ConnectionRuntimes>,
+    pub connection_runtimes: Option<ConnectionRuntimes>,
 }
 
 /// The runtimes of the threads that consume the connections' messages. Running a connection there saves a thread
@@ -127,7 +127,7 @@ struct PeersInner {
     links: RwLock<BTreeMap<u64, Link>>,
     /// The runtime of the links; `None` if this node is alone.
     runtime: Option<Handle>,
-    line_runtimes: Option<ConnectionRuntimes>,
+    connection_runtimes: Option<ConnectionRuntimes>,
     /// See [`Peers::open`].
     is_open: AtomicBool,
     own: Mutex<OwnReport>,
@@ -258,7 +258,7 @@ impl Peers {
             configured: Mutex::default(),
             links: RwLock::default(),
             runtime: None,
-            line_runtimes: None,
+            connection_runtimes: None,
             is_open: AtomicBool::new(true),
             own: Mutex::default(),
             other_caller: Mutex::default(),
@@ -294,7 +294,7 @@ impl Peers {
             is_open,
             tls,
             cuts,
-            line_runtimes,
+            connection_runtimes,
         } = options;
         metrics::register();
         let head = CallHeader {
@@ -311,7 +311,7 @@ impl Peers {
             ),
             links: RwLock::default(),
             runtime: Some(Handle::current()),
-            line_runtimes,
+            connection_runtimes,
             is_open: AtomicBool::new(false),
             own: Mutex::new(OwnReport {
                 founded: founded.unwrap_or_default(),
@@ -426,7 +426,7 @@ impl Peers {
 
     /// The runtime for an open connection.
     pub(crate) fn runtime_of(&self, kind: ConnectionKind) -> Handle {
-        match (&self.inner.line_runtimes, kind) {
+        match (&self.inner.connection_runtimes, kind) {
             (Some(runtimes), ConnectionKind::Log) => runtimes.log.clone(),
             (Some(runtimes), ConnectionKind::Requests) => runtimes.requests.clone(),
             (None, _) => Handle::current(),
@@ -528,7 +528,7 @@ impl Peers {
 
     /// False if this node acts like a release without raw connections.
     pub(crate) fn has_connections(&self) -> bool {
-        self.speaks() >= LINES
+        self.speaks() >= PEER_CONNECTIONS
     }
 
     fn introduction(&self) -> Introduction {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_base::wire::LINES;
+use everspan_base::wire::PEER_CONNECTIONS;
 use everspan_peers::{
     ConnectionRuntimes, PeerListener, PeerOptions, PeerRequestError, Peers, RawResponse, Service,
     Topic,
@@ -60,7 +60,7 @@ async fn node(me: u64, speaks: u8) -> TestNode {
     node_on(me, speaks, None).await
 }
 
-async fn node_on(me: u64, speaks: u8, line_runtimes: Option<ConnectionRuntimes>) -> TestNode {
+async fn node_on(me: u64, speaks: u8, connection_runtimes: Option<ConnectionRuntimes>) -> TestNode {
     let options = PeerOptions {
         me,
         address: String::new(),
@@ -73,7 +73,7 @@ async fn node_on(me: u64, speaks: u8, line_runtimes: Option<ConnectionRuntimes>)
         is_open: false,
         tls: None,
         cuts: None,
-        line_runtimes,
+        connection_runtimes,
     };
     let (peers, (tx, batches)) = (Peers::start(options).unwrap(), mpsc::unbounded_channel());
     let address = "127.0.0.1:0".parse().unwrap();
@@ -124,7 +124,11 @@ async fn exchange(from: &Peers, to: &mut TestNode) {
 
 #[tokio::test]
 async fn nodes_use_raw_connections_only_if_both_support_them() {
-    for (near, far) in [(LINES, LINES), (LINES, LINES - 1), (LINES - 1, LINES)] {
+    for (near, far) in [
+        (PEER_CONNECTIONS, PEER_CONNECTIONS),
+        (PEER_CONNECTIONS, PEER_CONNECTIONS - 1),
+        (PEER_CONNECTIONS - 1, PEER_CONNECTIONS),
+    ] {
         let (mut one, mut two) = (node(1, near).await, node(2, far).await);
         let (address, connections) = relay(two.listener.address()).await;
         two.peers.know(1, &one.listener.address().to_string()).unwrap();
@@ -137,7 +141,7 @@ async fn nodes_use_raw_connections_only_if_both_support_them() {
 
 #[tokio::test]
 async fn raw_connection_opens_only_for_a_cluster_member() {
-    let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
+    let (one, mut two) = (node(1, PEER_CONNECTIONS).await, node(2, PEER_CONNECTIONS).await);
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
     // Node 1 of the cluster `test`, which speaks protocol 8, asks for a connection for the log.
     let opening = b"\0\0\0\x0e\x0a\x0c\x08\x01\x12\x04test\x20\x08\x28\x08";
@@ -158,7 +162,7 @@ async fn raw_connection_opens_only_for_a_cluster_member() {
 #[tokio::test]
 async fn bulk_request_timeout_grows_until_the_response_arrives() {
     for topic in [Topic::Shards, Topic::Meta] {
-        let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
+        let (one, mut two) = (node(1, PEER_CONNECTIONS).await, node(2, PEER_CONNECTIONS).await);
         let (address, connections) = relay(two.listener.address()).await;
         two.peers.know(1, &one.listener.address().to_string()).unwrap();
         one.peers.know(2, &address).unwrap();
@@ -198,7 +202,7 @@ async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
 async fn log_messages_are_delivered_while_other_threads_are_blocked() {
     let [links, log, requests] = [(); 3].map(|()| thread());
     let runtimes = ConnectionRuntimes { log: log.0.clone(), requests: requests.0.clone() };
-    let start = |me| links.0.spawn(node_on(me, LINES, Some(runtimes.clone())));
+    let start = |me| links.0.spawn(node_on(me, PEER_CONNECTIONS, Some(runtimes.clone())));
     let (one, mut two) = (start(1).await.unwrap(), start(2).await.unwrap());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
@@ -215,7 +219,8 @@ async fn blocked_log_thread_does_not_block_requests_and_receives_messages_later(
     let (log, _alive) = thread();
     let held = block(&log).await;
     let runtimes = ConnectionRuntimes { log, requests: Handle::current() };
-    let (one, mut two) = (node(1, LINES).await, node_on(2, LINES, Some(runtimes)).await);
+    let (one, mut two) =
+        (node(1, PEER_CONNECTIONS).await, node_on(2, PEER_CONNECTIONS, Some(runtimes)).await);
     let (address, connections) = relay(two.listener.address()).await;
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     one.peers.know(2, &address).unwrap();

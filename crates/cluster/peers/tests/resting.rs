@@ -62,7 +62,7 @@ async fn node(me: u64) -> RingNode {
         is_open: false,
         tls: None,
         cuts: Some(cuts.clone()),
-        line_runtimes: None,
+        connection_runtimes: None,
     };
     let (peers, (tx, batches)) = (Peers::start(options).unwrap(), mpsc::unbounded_channel());
     let address = "127.0.0.1:0".parse().unwrap();

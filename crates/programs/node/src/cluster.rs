@@ -99,7 +99,7 @@ pub(crate) fn options(
         is_open: !config.open_ports().is_empty(),
         tls: tls.map(|tls| tls.optional(cluster.tls_optional).reached_at(&cluster.own_address())),
         cuts: faults::switches().map(|switches| switches.cuts.clone()),
-        line_runtimes: None,
+        connection_runtimes: None,
     })
 }
 

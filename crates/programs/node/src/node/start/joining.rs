@@ -74,7 +74,7 @@ impl StartContext<'_> {
             options.founded = None;
         }
         let requests = self.threads.calls.clone();
-        options.line_runtimes = Some(ConnectionRuntimes { log: log.runtime(), requests });
+        options.connection_runtimes = Some(ConnectionRuntimes { log: log.runtime(), requests });
         let (address, service) = (config.cluster.address.clone(), self.parts.clone());
         let started = run_on(&self.threads.peers, async move {
             let peers = Peers::start(options)?;
