@@ -106,7 +106,7 @@ impl Config {
             stored_bytes_max: from.stored_bytes_max,
             queue_tasks_per_second_max: from.queue_tasks_per_second_max,
             unpolled_task_wait_max: from.unpolled_task_wait_ms_max,
-            line_stall_max: from.line_stall_ms_max,
+            queue_stall_max: from.line_stall_ms_max,
             batches_max: from.batch_operations_max,
             batch_executions_per_second_max: from.batch_executions_per_second_max,
             batch_executions_at_once_max: from.batch_executions_at_once_max,

@@ -728,7 +728,7 @@ settings! {
         /// How long a concurrency limit may have queued work without starting any, in milliseconds. After that,
         /// `everspan stuck` shows the queued executions. Set it above the longest time for which your work holds a
         /// permit.
-        line_stall_ms_max: Duration = Limits::default().line_stall_max, in 0..=365 * 24 * HOUR_MS;
+        line_stall_ms_max: Duration = Limits::default().queue_stall_max, in 0..=365 * 24 * HOUR_MS;
         /// Batch operations of each namespace that run at the same time. The server rejects more with
         /// RESOURCE_EXHAUSTED.
         batch_operations_max: usize = Limits::default().batches_max, in 1..=1_000;

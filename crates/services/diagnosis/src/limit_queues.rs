@@ -118,7 +118,7 @@ pub(crate) fn judge(
             cause: if deadlocked.contains(&queue.gate) {
                 StuckCause::Deadlock
             } else if now.since(queue.since) >= stall_max {
-                StuckCause::LineStalled
+                StuckCause::QueueStalled
             } else {
                 StuckCause::PlacesHeld
             },

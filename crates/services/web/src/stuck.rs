@@ -43,7 +43,7 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
         StuckCause::UpdatesBlocked => {
             "Let their handlers finish, or raise limits.updates_in_flight_max"
         }
-        StuckCause::Deadlock | StuckCause::LineStalled => {
+        StuckCause::Deadlock | StuckCause::QueueStalled => {
             "End an execution that holds a permit, or raise the limit"
         }
         StuckCause::WorkersBusy => "Start more workers, or let each take more tasks at a time",

@@ -94,7 +94,7 @@ pub struct Limits {
     /// stuck.
     pub unpolled_task_wait_max: Duration,
     /// How long the queue of a concurrency limit may stall before its waiters count as stuck.
-    pub line_stall_max: Duration,
+    pub queue_stall_max: Duration,
     /// Batch operations of a namespace that run at once.
     pub batches_max: usize,
     /// Executions a second of one batch operation.
@@ -159,7 +159,7 @@ impl Default for Limits {
             // The Temporal server allows 1,000 for each partition of a queue.
             queue_tasks_per_second_max: 100_000,
             unpolled_task_wait_max: Duration::from_secs(30),
-            line_stall_max: Duration::from_secs(3_600),
+            queue_stall_max: Duration::from_secs(3_600),
             // The Temporal server allows 1.
             batches_max: 5,
             batch_executions_per_second_max: 50,

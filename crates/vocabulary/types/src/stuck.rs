@@ -31,7 +31,7 @@ pub enum StuckCause {
     /// The concurrency limit that the subject names has granted no permit for long. The executions are not stuck.
     PlacesHeld,
     /// It has granted none for so long that somebody should look, whatever its holders wait for.
-    LineStalled,
+    QueueStalled,
     /// Workflows of the type that the subject names refuse updates, since too many of theirs do not complete.
     UpdatesBlocked,
     /// The concurrency limit that the subject names has used up its rate. The executions are not stuck.
@@ -56,7 +56,7 @@ impl StuckCause {
             Self::WorkersBusy => "workers_busy",
             Self::Deadlock => "deadlock",
             Self::PlacesHeld => "places_held",
-            Self::LineStalled => "line_stalled",
+            Self::QueueStalled => "line_stalled",
             Self::UpdatesBlocked => "updates_blocked",
             Self::RateLimited => "rate_limited",
             Self::ServerError => "server_error",
@@ -219,7 +219,7 @@ impl StuckGroup {
                      limit on the parents' type (--workflow-type)"
                 ),
             ),
-            StuckCause::PlacesHeld | StuckCause::LineStalled => (
+            StuckCause::PlacesHeld | StuckCause::QueueStalled => (
                 "The queue of concurrency limit ".to_owned(),
                 format!(" is stalled; the executions that hold its permits{detail}"),
             ),

@@ -68,7 +68,7 @@ impl Diagnosis {
                 waits.insert(id, dependency);
             }
         }
-        let mut groups = limit_queues::judge(&standing, waits, now(), self.limits.line_stall_max);
+        let mut groups = limit_queues::judge(&standing, waits, now(), self.limits.queue_stall_max);
         groups.extend(delays);
         LimitVerdicts { groups, is_partial }
     }

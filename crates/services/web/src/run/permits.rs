@@ -115,7 +115,7 @@ impl PermitWait {
     /// True if `group` reports that this wait's queue is stalled or deadlocked.
     pub(crate) fn is_in(&self, group: &StuckGroup) -> bool {
         let (limit, key) = group.subject.split_once('/').unwrap_or((&group.subject, ""));
-        matches!(group.cause, StuckCause::Deadlock | StuckCause::LineStalled)
+        matches!(group.cause, StuckCause::Deadlock | StuckCause::QueueStalled)
             && limit.parse::<u64>() == Ok(self.limit)
             && key == self.key
     }

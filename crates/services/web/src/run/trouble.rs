@@ -195,7 +195,7 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         StuckCause::ActivityFails
         | StuckCause::NoLeader
         | StuckCause::Deadlock
-        | StuckCause::LineStalled
+        | StuckCause::QueueStalled
         | StuckCause::RateLimited
         | StuckCause::NearLimit
         | StuckCause::PlacesHeld => return None,
