@@ -29,7 +29,7 @@ fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 4] {
     };
     let overrides = vec![("a".into(), Some(PermitCount::Unlimited)), ("b".into(), None)];
     [
-        change(ConcurrencyAction::Set { places: Some(PermitCount::AtMost(3)), overrides }),
+        change(ConcurrencyAction::Set { permits: Some(PermitCount::AtMost(3)), overrides }),
         change(ConcurrencyAction::Remove),
         Change::ActivateConcurrencyLimit(id, 7),
         Change::RecountConcurrency(Some(now)),

@@ -33,7 +33,7 @@ impl QueueName {
 
 /// The concurrency limit on a whole queue in the API's form.
 pub(crate) fn concurrency_to_proto(limit: &ConcurrencyLimit) -> taskqueue::ConcurrencyLimitConfig {
-    let tasks = limit.places.count().and_then(|permits| i32::try_from(permits).ok());
+    let tasks = limit.permits.count().and_then(|permits| i32::try_from(permits).ok());
     taskqueue::ConcurrencyLimitConfig {
         concurrency_limit: tasks
             .map(|concurrent_tasks| taskqueue::ConcurrencyLimit { concurrent_tasks }),

@@ -118,7 +118,7 @@ fn override_action(
     permits: PermitCount,
 ) -> ConcurrencyAction {
     let overrides = keys.into_iter().map(|key| (key, Some(permits))).collect();
-    ConcurrencyAction::Set { places: None, overrides }
+    ConcurrencyAction::Set { permits: None, overrides }
 }
 
 #[test]
@@ -126,12 +126,12 @@ fn concurrency_limits_are_renumbered_and_recounted_after_data_loss() {
     let mut stored = Stored::new();
     stored.set(queue("mail"), 3).unwrap();
     let overrides = vec![("a".into(), Some(PermitCount::AtMost(9)))];
-    stored.change(by_key(), ConcurrencyAction::Set { places: None, overrides }).unwrap();
+    stored.change(by_key(), ConcurrencyAction::Set { permits: None, overrides }).unwrap();
     stored.activate(2);
     stored.apply(|meta| meta.renew(NOW, 4, ShardId(1), &[1, 2, 3], &[4])).unwrap();
     let all = stored.limits();
     assert_eq!(
-        (all.status(2), all.limits[&3].places),
+        (all.status(2), all.limits[&3].permits),
         (LimitStatus::Removed, PermitCount::AtMost(3))
     );
     let limit = &all.limits[&4];

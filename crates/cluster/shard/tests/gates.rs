@@ -527,7 +527,7 @@ fn golden_gates() {
         calls.map(|call| Message::to_gate(NAMESPACE, "order", gate("a"), call)).to_vec();
     messages.push(Message::grant(NAMESPACE, "order", gate("a"), permit(1)));
     messages.push(Message::review_permits(NAMESPACE, "order", permit(1).run_id));
-    let body = Body::PassPlace { gate: gate("a"), part, first_run_id: "first".into() };
+    let body = Body::PassPermit { gate: gate("a"), part, first_run_id: "first".into() };
     messages
         .push(Message { body, ..Message::review_permits(NAMESPACE, "order", permit(1).run_id) });
     let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();

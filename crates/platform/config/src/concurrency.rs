@@ -12,7 +12,7 @@ use everspan_types::{
 pub struct DeclaredLimit {
     pub scope: ConcurrencyScope,
     /// None if unlimited.
-    pub places: Option<u32>,
+    pub permits: Option<u32>,
     pub rates: StartRates,
     pub keeps_newest: bool,
 }
@@ -82,7 +82,7 @@ impl DeclaredLimit {
                 })?)
             }
         };
-        Ok(Self { scope, places: permits, rates, keeps_newest })
+        Ok(Self { scope, permits, rates, keeps_newest })
     }
 }
 
@@ -100,7 +100,7 @@ impl fmt::Display for DeclaredLimit {
         if scope.is_by_key() && scope.attribute().is_none() {
             f.write_str("by-fairness-key ")?;
         }
-        let permits = self.places.map(|permits| format!("places={permits}"));
+        let permits = self.permits.map(|permits| format!("places={permits}"));
         let rates = self.rates.iter().map(|rate| format!("rate={rate}"));
         let keep = self.keeps_newest.then(|| "keep=newest".to_owned());
         f.write_str(&permits.into_iter().chain(rates).chain(keep).collect::<Vec<_>>().join(" "))

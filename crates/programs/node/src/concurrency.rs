@@ -104,10 +104,10 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
     let (mut first_error, mut unsupported) = (None, None);
     for name in namespaces {
         let Ok(namespace) = meta.snapshot().namespace(name) else { continue };
-        for DeclaredLimit { scope, places, rates, keeps_newest } in limits {
+        for DeclaredLimit { scope, permits, rates, keeps_newest } in limits {
             if meta.snapshot().concurrency_limit(namespace.id, scope).is_none() {
                 let action = ConcurrencyAction::from(LimitSettings {
-                    places: Some(PermitCount::from(*places)),
+                    permits: Some(PermitCount::from(*permits)),
                     rates: Some(rates.clone()).filter(|rates| !rates.is_empty()),
                     keeps_newest: keeps_newest.then_some(true),
                     ..LimitSettings::default()

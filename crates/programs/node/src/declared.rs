@@ -33,15 +33,15 @@ fn warn_of_differences(snapshot: &Snapshot, config: &Config, names: &[String]) {
                 period(retention)
             ));
         }
-        for DeclaredLimit { scope, places, rates, keeps_newest } in
+        for DeclaredLimit { scope, permits, rates, keeps_newest } in
             &config.concurrency_limits.create
         {
             let Some(limit) = snapshot.concurrency_limit(namespace.id, scope) else { continue };
-            if (limit.places.count(), &limit.rates, limit.keeps_newest)
-                != (*places, rates, *keeps_newest)
+            if (limit.permits.count(), &limit.rates, limit.keeps_newest)
+                != (*permits, rates, *keeps_newest)
             {
                 let keep = if limit.keeps_newest { "newest" } else { "all" };
-                let (permits, rates) = (limit.places, &limit.rates);
+                let (permits, rates) = (limit.permits, &limit.rates);
                 differences.push(format!(
                     "the limit on {scope} has permits={permits} rate={rates} keep={keep}"
                 ));

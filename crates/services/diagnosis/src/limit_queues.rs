@@ -69,7 +69,7 @@ fn families_of_waiters(waits: &BTreeMap<String, RunDependency>) -> BTreeSet<&Str
     let (mut relatives, mut next) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for (id, dependency) in waits {
         match dependency {
-            RunDependency::Place(_) => next.push(id),
+            RunDependency::Permit(_) => next.push(id),
             RunDependency::Children(children) => {
                 relatives.entry(id).or_default().extend(children);
                 children.iter().for_each(|child| relatives.entry(child).or_default().push(id));
@@ -100,7 +100,7 @@ pub(crate) fn judge(
         let gates: BTreeSet<&GateId> = gates.collect();
         let related = families_of_waiters(&waits);
         let free = waits.iter().filter(|(id, dependency)| match dependency {
-            RunDependency::Place(gate) => !gates.contains(gate),
+            RunDependency::Permit(gate) => !gates.contains(gate),
             // Its parent may signal it once another child has run.
             RunDependency::Children(ids) if ids.is_empty() => !related.contains(id),
             RunDependency::Children(ids) => !all_wait(ids),
@@ -120,7 +120,7 @@ pub(crate) fn judge(
             } else if now.since(queue.since) >= stall_max {
                 StuckCause::QueueStalled
             } else {
-                StuckCause::PlacesHeld
+                StuckCause::PermitsHeld
             },
             detail: queue.holders[..named].join(", ") + others,
             count: queue.waiters,

@@ -286,7 +286,7 @@ pub struct ConcurrencyLimit {
     /// Never changes.
     pub scope: ConcurrencyScope,
     /// The permits of each gate without an override.
-    pub places: PermitCount,
+    pub permits: PermitCount,
     /// The permits of single keys. Empty unless the limit is by key.
     pub overrides: BTreeMap<String, PermitCount>,
     pub state: ConcurrencyState,
@@ -316,7 +316,7 @@ impl ConcurrencyLimit {
         Self {
             number,
             scope,
-            places: permits,
+            permits,
             overrides: BTreeMap::new(),
             state: ConcurrencyState::Counting,
             revision: 0,
@@ -338,7 +338,7 @@ impl ConcurrencyLimit {
     /// The permits of the gate with this key, whatever the limit's state.
     #[must_use]
     pub fn permits_of(&self, key: &str) -> PermitCount {
-        self.overrides.get(key).copied().unwrap_or(self.places)
+        self.overrides.get(key).copied().unwrap_or(self.permits)
     }
 
     /// The rates of the gate with this key.

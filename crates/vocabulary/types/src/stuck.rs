@@ -29,7 +29,7 @@ pub enum StuckCause {
     /// Each holder of the concurrency limit that the subject names waits for workflows that cannot get a permit.
     Deadlock,
     /// The concurrency limit that the subject names has granted no permit for long. The executions are not stuck.
-    PlacesHeld,
+    PermitsHeld,
     /// It has granted none for so long that somebody should look, whatever its holders wait for.
     QueueStalled,
     /// Workflows of the type that the subject names refuse updates, since too many of theirs do not complete.
@@ -55,7 +55,7 @@ impl StuckCause {
             Self::NoLeader => "no_leader",
             Self::WorkersBusy => "workers_busy",
             Self::Deadlock => "deadlock",
-            Self::PlacesHeld => "places_held",
+            Self::PermitsHeld => "places_held",
             Self::QueueStalled => "line_stalled",
             Self::UpdatesBlocked => "updates_blocked",
             Self::RateLimited => "rate_limited",
@@ -67,7 +67,7 @@ impl StuckCause {
     /// True if somebody has to act.
     #[must_use]
     pub fn is_stuck(self) -> bool {
-        !matches!(self, Self::WorkersBusy | Self::PlacesHeld | Self::RateLimited | Self::NearLimit)
+        !matches!(self, Self::WorkersBusy | Self::PermitsHeld | Self::RateLimited | Self::NearLimit)
     }
 }
 
@@ -219,7 +219,7 @@ impl StuckGroup {
                      limit on the parents' type (--workflow-type)"
                 ),
             ),
-            StuckCause::PlacesHeld | StuckCause::QueueStalled => (
+            StuckCause::PermitsHeld | StuckCause::QueueStalled => (
                 "The queue of concurrency limit ".to_owned(),
                 format!(" is stalled; the executions that hold its permits{detail}"),
             ),

@@ -214,14 +214,14 @@ pub enum Body {
     ReviewPermits,
     /// The sender, a parent, or its ancestors now hold permits at these gates. The child runs under those permits
     /// instead of requesting its own. Sent since protocol 13.
-    SharePlaces {
+    SharePermits {
         gates: Vec<GateId>,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
     /// A share of a closed ancestor's permit. The receiver divides it among its children, or releases it if it has
     /// none. Sent since protocol 13.
-    PassPlace {
+    PassPermit {
         gate: GateId,
         part: PermitPart,
         /// First run of the child; empty if the parent has not learned it yet.
@@ -467,8 +467,8 @@ impl Message {
             Body::CheckOperation { .. } => "CheckOperation",
             Body::Missing { .. } => "Missing",
             Body::ReviewPermits => "ReviewPermits",
-            Body::SharePlaces { .. } => "SharePlaces",
-            Body::PassPlace { .. } => "PassPlace",
+            Body::SharePermits { .. } => "SharePlaces",
+            Body::PassPermit { .. } => "PassPlace",
             Body::Queued { .. } => "Queued",
             Body::Lineage { .. } => "Lineage",
             Body::Ticket { .. } => "Ticket",
@@ -622,7 +622,7 @@ impl Message {
                 let (gate, call) = (relay.stops.first()?.0.clone(), GateCall::Relay(relay.clone()));
                 Some(Self::to_gate(self.namespace, &self.workflow_id, gate, call))
             }
-            Body::PassPlace { ref gate, part, .. } => {
+            Body::PassPermit { ref gate, part, .. } => {
                 let release = GateCall::ReleasePart(part);
                 Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))
             }

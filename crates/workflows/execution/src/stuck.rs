@@ -113,7 +113,7 @@ impl RunObstacles {
 /// The only thing that a workflow waits for, apart from calls by its clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunDependency {
-    Place(GateId),
+    Permit(GateId),
     /// The workflow IDs of its pending children. If there are none, only a signal or an update lets it continue.
     Children(Vec<String>),
 }
@@ -123,7 +123,7 @@ impl RunDependency {
     #[must_use]
     pub fn of(state: &State) -> Option<Self> {
         if let Some(permit) = state.awaited_permit(WORKFLOW) {
-            return Some(Self::Place(permit.gate.clone()));
+            return Some(Self::Permit(permit.gate.clone()));
         }
         let has_only_children = state.is_active()
             && state.info.workflow_task.is_none()

@@ -489,7 +489,7 @@ fn golden_shared_permits() {
         workflow_id: "order".into(),
         run_id: None,
         sender: parent(),
-        body: Body::SharePlaces { gates, first_run_id: "first".into() },
+        body: Body::SharePermits { gates, first_run_id: "first".into() },
     };
     let rows = vec![(Vec::new(), sample.to_bytes())];
     let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);

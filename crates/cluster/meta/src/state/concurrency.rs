@@ -48,7 +48,7 @@ pub enum ConcurrencyAction {
     /// Creates or changes the limit. Absent fields keep their values.
     Set {
         /// The number of permits, for each key without an override. If absent, a new per-key limit is unlimited.
-        places: Option<PermitCount>,
+        permits: Option<PermitCount>,
         /// Per-key overrides of the number of permits. `None` removes the key's override.
         overrides: Vec<(String, Option<PermitCount>)>,
     },
@@ -56,7 +56,7 @@ pub enum ConcurrencyAction {
     Remove,
     /// Like `Set`, with the fields of protocol 15. Absent fields keep their values.
     Configure {
-        places: Option<PermitCount>,
+        permits: Option<PermitCount>,
         overrides: Vec<(String, Option<PermitCount>)>,
         /// `Some(None)` removes the rate.
         rate: Option<Option<StartRate>>,
@@ -69,7 +69,7 @@ pub enum ConcurrencyAction {
 /// New settings of a limit. Absent ones keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitSettings {
-    pub places: Option<PermitCount>,
+    pub permits: Option<PermitCount>,
     /// Per-key overrides of the number of permits. `None` removes the key's override.
     pub overrides: Vec<(String, Option<PermitCount>)>,
     /// Replaces all rates.
@@ -86,7 +86,7 @@ impl From<LimitSettings> for ConcurrencyAction {
             return Self::Change(new);
         }
         let rate = new.rates.map(|rates| rates.first().copied());
-        Self::of(new.places, new.overrides, rate, new.keeps_newest)
+        Self::of(new.permits, new.overrides, rate, new.keeps_newest)
     }
 }
 
@@ -96,12 +96,12 @@ impl ConcurrencyAction {
     pub fn into_settings(self) -> Option<LimitSettings> {
         let unchanged = LimitSettings::default();
         match self {
-            Self::Set { places, overrides } => {
-                Some(LimitSettings { places, overrides, ..unchanged })
+            Self::Set { permits, overrides } => {
+                Some(LimitSettings { permits, overrides, ..unchanged })
             }
-            Self::Configure { places, overrides, rate, keeps_newest } => {
+            Self::Configure { permits, overrides, rate, keeps_newest } => {
                 let rates = rate.map(StartRates::from);
-                Some(LimitSettings { places, overrides, rates, keeps_newest, ..unchanged })
+                Some(LimitSettings { permits, overrides, rates, keeps_newest, ..unchanged })
             }
             Self::Change(settings) => Some(settings),
             Self::Remove => None,
@@ -111,20 +111,20 @@ impl ConcurrencyAction {
     /// An action that sets only the number of permits, for each key without an override.
     #[must_use]
     pub fn set(permits: PermitCount) -> Self {
-        Self::Set { places: Some(permits), overrides: Vec::new() }
+        Self::Set { permits: Some(permits), overrides: Vec::new() }
     }
 
     /// An action that sets the given fields, in the form of the oldest protocol that can express them.
     #[must_use]
     pub fn of(
-        places: Option<PermitCount>,
+        permits: Option<PermitCount>,
         overrides: Vec<(String, Option<PermitCount>)>,
         rate: Option<Option<StartRate>>,
         keeps_newest: Option<bool>,
     ) -> Self {
         match (rate, keeps_newest) {
-            (None, None) => Self::Set { places, overrides },
-            _ => Self::Configure { places, overrides, rate, keeps_newest },
+            (None, None) => Self::Set { permits, overrides },
+            _ => Self::Configure { permits, overrides, rate, keeps_newest },
         }
     }
 }
@@ -365,14 +365,14 @@ impl Meta {
             let removed = old.map(|old| self.put_concurrency_limit(id, old.number, None));
             return Ok(removed.unwrap_or_default());
         };
-        let LimitSettings { places, overrides, rates, rate_overrides, keeps_newest } = settings;
+        let LimitSettings { permits, overrides, rates, rate_overrides, keeps_newest } = settings;
         check_length("the reason", &change.reason)?;
         check_length("the identity", &change.identity)?;
         let mut new = match &old {
             Some(old) => (**old).clone(),
             None => self.new_concurrency_limit(namespace, &change.scope)?,
         };
-        new.places = places.map_or(Ok(new.places), checked_permits)?;
+        new.permits = permits.map_or(Ok(new.permits), checked_permits)?;
         if let Some(rates) = &rates {
             new.rates = checked_rates(rates)?;
         }
@@ -386,11 +386,11 @@ impl Meta {
             checked_permits(*permits)
         })?;
         set_overrides(&new.scope, &mut new.rate_overrides, &rate_overrides, checked_rates)?;
-        let has_effect = new.places != PermitCount::Unlimited
+        let has_effect = new.permits != PermitCount::Unlimited
             || new.override_count() > 0
             || !new.rates.is_empty()
             || new.keeps_newest;
-        if old.is_none() && places.is_none() && !has_effect {
+        if old.is_none() && permits.is_none() && !has_effect {
             return Err(Error::not_found(format!(
                 "there is no concurrency limit on {}",
                 new.scope
@@ -411,7 +411,7 @@ impl Meta {
             )));
         }
         // An override leaves the reason for the limit, unless it gives another.
-        if places.is_some()
+        if permits.is_some()
             || rates.is_some()
             || keeps_newest.is_some()
             || !change.reason.is_empty()

@@ -27,7 +27,7 @@ impl Snapshot {
         let scope = queue.concurrency_scope();
         let limit = scope.and_then(|scope| self.concurrency_limit(queue.namespace, &scope));
         let config = self.queue_configs.get(queue).map(|config| config.to_proto());
-        let Some(limit) = limit.filter(|limit| limit.places.count().is_some()) else {
+        let Some(limit) = limit.filter(|limit| limit.permits.count().is_some()) else {
             return config;
         };
         let queue_concurrency_limit = Some(queue_config::concurrency_to_proto(limit));

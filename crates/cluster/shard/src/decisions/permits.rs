@@ -176,7 +176,7 @@ impl Run {
             | Body::Lineage { .. }
             | Body::CheckPermit { .. } => Ok(Outcome::default()),
             // An imported parent may begin before its child.
-            Body::SharePlaces { gates, first_run_id }
+            Body::SharePermits { gates, first_run_id }
                 if !self.state.mode().rules().advances
                     && self.state.info.close_time.is_none()
                     && self.state.is_child_of(&message.sender, first_run_id) =>
@@ -194,7 +194,7 @@ impl Run {
                     out
                 })
             }
-            Body::ReviewPermits | Body::SharePlaces { .. }
+            Body::ReviewPermits | Body::SharePermits { .. }
                 if !self.state.is_running() && !self.state.is_ready_to_begin() =>
             {
                 Ok(Outcome::default())
@@ -208,7 +208,7 @@ impl Run {
             Body::ReviewPermits if self.lacks_permits(shard, now) => {
                 self.change_permits(shard, now, |tx| tx.review_permits())
             }
-            Body::SharePlaces { gates, first_run_id }
+            Body::SharePermits { gates, first_run_id }
                 if self.state.is_child_of(&message.sender, first_run_id) =>
             {
                 let changed = self.change_permits(shard, now, |tx| tx.inherit_permits(gates));
@@ -219,7 +219,7 @@ impl Run {
                     out
                 })
             }
-            Body::PassPlace { gate, part, first_run_id }
+            Body::PassPermit { gate, part, first_run_id }
                 if self.state.is_child_of(&message.sender, first_run_id) =>
             {
                 let mut out = Outcome::default();
@@ -228,8 +228,8 @@ impl Run {
                 }
                 Ok(out)
             }
-            Body::PassPlace { .. } | Body::Relay(_) => Ok(receive_without_run(shard, message)),
-            Body::ReviewPermits | Body::SharePlaces { .. } => Ok(Outcome::default()),
+            Body::PassPermit { .. } | Body::Relay(_) => Ok(receive_without_run(shard, message)),
+            Body::ReviewPermits | Body::SharePermits { .. } => Ok(Outcome::default()),
             _ => return None,
         })
     }

@@ -214,8 +214,8 @@ impl Run {
             | Body::ToGate { .. }
             | Body::Grant { .. }
             | Body::RatedGrant { .. }
-            | Body::SharePlaces { .. }
-            | Body::PassPlace { .. }
+            | Body::SharePermits { .. }
+            | Body::PassPermit { .. }
             | Body::Queued { .. }
             | Body::Hurry { .. }
             | Body::LenderSearch(_)

@@ -40,14 +40,14 @@ impl Simulation {
 
     fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, action: ConcurrencyAction) {
         let action = match action {
-            ConcurrencyAction::Set { places, overrides } if self.setup.has_rates => {
-                let places = if self.sched.rng.chance(50) || self.setup.limits_only_workflows {
+            ConcurrencyAction::Set { permits, overrides } if self.setup.has_rates => {
+                let permits = if self.sched.rng.chance(50) || self.setup.limits_only_workflows {
                     Some(PermitCount::Unlimited)
                 } else {
-                    places
+                    permits
                 };
                 ConcurrencyAction::Configure {
-                    places,
+                    permits,
                     overrides,
                     rate: Some(Some(RATE)),
                     keeps_newest: None,
@@ -69,14 +69,14 @@ impl Simulation {
         if !self.setup.debounces || self.setup.upgrade.is_some() || scope.counts_activities() {
             return action;
         }
-        let (places, overrides, rate) = match action {
-            ConcurrencyAction::Set { places, overrides } => (places, overrides, None),
-            ConcurrencyAction::Configure { places, overrides, rate, .. } => {
-                (places, overrides, rate)
+        let (permits, overrides, rate) = match action {
+            ConcurrencyAction::Set { permits, overrides } => (permits, overrides, None),
+            ConcurrencyAction::Configure { permits, overrides, rate, .. } => {
+                (permits, overrides, rate)
             }
             ConcurrencyAction::Remove | ConcurrencyAction::Change(_) => return action,
         };
-        ConcurrencyAction::of(places, overrides, rate, Some(self.sched.rng.chance(80)))
+        ConcurrencyAction::of(permits, overrides, rate, Some(self.sched.rng.chance(80)))
     }
 
     /// Creates, changes or removes a limit.
@@ -117,16 +117,16 @@ impl Simulation {
             4..=5 => ConcurrencyScope::Workflows { workflow_type },
             _ => ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: Some(workflow_type) },
         };
-        let places = PermitCount::AtMost([0, 1, 1, 1, 1, 2, 2, 3][rng.below(8)]);
+        let permits = PermitCount::AtMost([0, 1, 1, 1, 1, 2, 2, 3][rng.below(8)]);
         let action = if rng.chance(20) {
             ConcurrencyAction::Remove
         } else if scope.is_by_key() && rng.chance(30) {
             let key = FAIRNESS_KEYS[rng.below(FAIRNESS_KEYS.len())].to_owned();
-            let places =
-                [None, Some(PermitCount::Unlimited), Some(places), Some(places)][rng.below(4)];
-            ConcurrencyAction::Set { places: None, overrides: vec![(key, places)] }
+            let permits =
+                [None, Some(PermitCount::Unlimited), Some(permits), Some(permits)][rng.below(4)];
+            ConcurrencyAction::Set { permits: None, overrides: vec![(key, permits)] }
         } else {
-            ConcurrencyAction::set(places)
+            ConcurrencyAction::set(permits)
         };
         self.change_limit(node, scope, action);
     }
@@ -216,7 +216,8 @@ impl Simulation {
         let Some(limits) = self.concurrency_limits() else { return true };
         for limit in limits.limits.values().filter(|limit| is_closed(limit)) {
             let overrides = limit.overrides.keys().map(|key| (key.clone(), None)).collect();
-            let action = ConcurrencyAction::Set { places: Some(PermitCount::AtMost(2)), overrides };
+            let action =
+                ConcurrencyAction::Set { permits: Some(PermitCount::AtMost(2)), overrides };
             let node = self.pick_node();
             self.change_limit(node, limit.scope.clone(), action);
         }
@@ -298,7 +299,7 @@ impl Simulation {
 }
 
 fn is_closed(limit: &ConcurrencyLimit) -> bool {
-    limit.overrides.values().chain([&limit.places]).any(|permits| !permits.admits(0))
+    limit.overrides.values().chain([&limit.permits]).any(|permits| !permits.admits(0))
 }
 
 fn permits_at_gates(shard: &Shard, limit: u64) -> Result<Vec<PermitFact>> {

@@ -319,13 +319,8 @@ fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
             ));
         }
     };
-    let settings = LimitSettings {
-        places: permits,
-        overrides,
-        rates,
-        rate_overrides,
-        keeps_newest: r.keep_newest,
-    };
+    let settings =
+        LimitSettings { permits, overrides, rates, rate_overrides, keeps_newest: r.keep_newest };
     if settings == LimitSettings::default() {
         return Err(Error::invalid(
             "the request sets none of `places` (the number of permits), `overrides`, `rate` and `keep_newest`",
@@ -371,7 +366,7 @@ fn message(
         number: limit.number,
         scope: Some((&limit.scope).into()),
         description: limit.scope.to_string(),
-        places: limit.places.count(),
+        places: limit.permits.count(),
         overrides: limit.overrides.iter().map(own).collect(),
         is_counting: limit.state == ConcurrencyState::Counting,
         reason: limit.reason.clone(),

@@ -198,7 +198,7 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         | StuckCause::QueueStalled
         | StuckCause::RateLimited
         | StuckCause::NearLimit
-        | StuckCause::PlacesHeld => return None,
+        | StuckCause::PermitsHeld => return None,
         StuckCause::CodeFails => {
             // The history may end with an earlier failure than the verdict has.
             let is_same = |failure: &&Failure| {

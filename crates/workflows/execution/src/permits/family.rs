@@ -101,7 +101,7 @@ impl State {
                 run_id: info.run_id,
                 initiated_event_id: *id,
             },
-            body: Body::PassPlace {
+            body: Body::PassPermit {
                 gate: gate.clone(),
                 part: PermitPart { size: size + std::mem::take(&mut rest), ..part },
                 first_run_id: child.run_id.clone(),
@@ -202,7 +202,7 @@ impl Transaction<'_> {
         let own = self.state.permits.get(&WORKFLOW).filter(|own| !own.shared.is_empty());
         if let Some(own) = own.filter(|_| self.state.info.original_start_time.is_some()) {
             let body =
-                Body::SharePlaces { gates: own.shared.clone(), first_run_id: run_id.to_string() };
+                Body::SharePermits { gates: own.shared.clone(), first_run_id: run_id.to_string() };
             self.messages.push(self.message(child, event_id, body));
         }
     }
@@ -224,7 +224,7 @@ impl Transaction<'_> {
         let first = if is_changed { 0 } else { self.first_event_id };
         let messages = state.children.iter_from(&first).map(|(id, child)| {
             let body =
-                Body::SharePlaces { gates: gates.clone(), first_run_id: child.run_id.clone() };
+                Body::SharePermits { gates: gates.clone(), first_run_id: child.run_id.clone() };
             self.message(&child.workflow_id, *id, body)
         });
         let messages: Vec<_> = messages.collect();

@@ -90,7 +90,7 @@ impl Model {
         tx.return_import().unwrap();
         let mut back = tx.finish();
         self.gates.clone().take(&mut back.messages);
-        back.messages.retain(|m| !matches!(m.body, Body::SharePlaces { .. }));
+        back.messages.retain(|m| !matches!(m.body, Body::SharePermits { .. }));
         assert!(!back.closed && back.messages.is_empty() && back.events.is_empty());
         assert!(!returned.mode().rules().advances);
     }

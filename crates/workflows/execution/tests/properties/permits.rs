@@ -39,7 +39,7 @@ impl Gates {
             matches!(
                 m.body,
                 Body::ToGate { .. }
-                    | Body::PassPlace { .. }
+                    | Body::PassPermit { .. }
                     | Body::Lineage { .. }
                     | Body::Ticket { .. }
             )
