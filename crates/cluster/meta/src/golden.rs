@@ -288,6 +288,6 @@ fn erasure_changes(namespace: everspan_types::NamespaceId) -> [crate::ArchiveCha
         ArchiveChange::Order(order(ArchiveOrderKind::Undelete)),
         ArchiveChange::OrderDone(id),
         ArchiveChange::Move(location.clone()),
-        ArchiveChange::Attach { place: location, retention, former: vec![namespace] },
+        ArchiveChange::Attach { location, retention, former: vec![namespace] },
     ]
 }

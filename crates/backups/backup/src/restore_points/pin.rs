@@ -32,7 +32,7 @@ impl RestorePointPin {
     ///
     /// # Errors
     /// If the storage rejects the write.
-    pub async fn place(store: ObjectStore, restore_point: u64) -> Result<Self, StoreError> {
+    pub async fn create(store: ObjectStore, restore_point: u64) -> Result<Self, StoreError> {
         let mut written = vec![write(&store, restore_point).await?];
         let (release, mut released) = oneshot::channel();
         let task = tokio::spawn(async move {

@@ -219,7 +219,7 @@ pub enum ArchiveChange {
     Move(ArchiveLocation),
     /// Attaches the existing archive at a location to the namespace, and requests its takeover.
     Attach {
-        place: ArchiveLocation,
+        location: ArchiveLocation,
         /// The archive's retention, used only if the namespace had no archive before.
         retention: Option<Duration>,
         /// Deleted namespaces whose archives were at this location. Those archives are abandoned.
@@ -402,7 +402,7 @@ impl Meta {
                 return Err(Error::invalid("the archive has changed meanwhile: copy it again"));
             }
             ArchiveChange::Move(location) => Some(known(self)?.at(location)),
-            ArchiveChange::Attach { place: location, retention, former } => {
+            ArchiveChange::Attach { location, retention, former } => {
                 self.attach_archive(id, location, *retention, former, &mut batch)?
             }
             ArchiveChange::Forget => {

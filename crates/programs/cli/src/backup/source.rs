@@ -122,8 +122,8 @@ fn info_of(manifest: &Manifest) -> BackupInfo {
     }
 }
 
-async fn place_pin(store: ObjectStore, restore_point: u64) -> Option<RestorePointPin> {
-    let pin = RestorePointPin::place(store, restore_point).await.ok();
+async fn create_pin(store: ObjectStore, restore_point: u64) -> Option<RestorePointPin> {
+    let pin = RestorePointPin::create(store, restore_point).await.ok();
     if pin.is_none() {
         inform(&format!(
             "warning: this command cannot write to the backup storage, so a cluster that still writes there may \
@@ -183,7 +183,7 @@ impl BackupSource {
                 let choice = RestorePointChoice { timeline: &timeline, zone: &zone, is_json };
                 let restore_point = choice.choose(args.at.as_deref()).await?;
                 let mut pin =
-                    if pins { place_pin(store, restore_point.number).await } else { None };
+                    if pins { create_pin(store, restore_point.number).await } else { None };
                 let checked = choice.verified_plan(restore_point).await;
                 if let Some(pin) = pin.take_if(|_| checked.is_err()) {
                     pin.release().await;

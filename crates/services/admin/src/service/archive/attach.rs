@@ -77,7 +77,7 @@ pub(in crate::service) async fn attach(
         root: root.number,
     };
     let retention = root.settings.and_then(|stored| stored.retention());
-    meta.change_archive(namespace.id, ArchiveChange::Attach { place: location, retention, former })
+    meta.change_archive(namespace.id, ArchiveChange::Attach { location, retention, former })
         .await?;
     let before = own.map_or(0, |own| own.generation);
     let late = |_| {
