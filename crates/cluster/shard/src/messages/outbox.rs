@@ -94,7 +94,7 @@ impl Outbox {
 
     /// The receiving shards with undelivered messages.
     #[must_use]
-    pub fn lanes(&self) -> Vec<ShardId> {
+    pub fn receivers(&self) -> Vec<ShardId> {
         self.queues.keys().copied().collect()
     }
 

@@ -162,7 +162,7 @@ impl<D: Driver> Replica<D> {
     fn load_to_lead(&mut self, at: &ReplicaContext<'_, D>) -> Result<()> {
         self.shard.load_to_lead(at.now, |outbox| {
             self.outbox = outbox;
-            let receivers = self.outbox.lanes();
+            let receivers = self.outbox.receivers();
             if !receivers.is_empty() && !at.driver.has(ReplicaBug::ForgetMessages) {
                 self.actions.push(Action::SendToSelf(SelfMessage::Send(receivers)));
             }

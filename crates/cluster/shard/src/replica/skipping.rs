@@ -17,7 +17,7 @@ impl<D: Driver> Replica<D> {
         self.is_active_leader()
             && self.is_settled()
             && !self.budget.has_waiting()
-            && self.outbox.lanes().is_empty()
+            && self.outbox.receivers().is_empty()
             && self.runs.iter().all(|(_, loaded)| loaded.pending == 0)
     }
 
