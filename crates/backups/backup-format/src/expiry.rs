@@ -36,7 +36,7 @@ impl Expiry {
                 this.named.insert(snapshot.name.clone());
             }
         }
-        oldest.is_moment().then_some(this)
+        oldest.is_restore_point().then_some(this)
     }
 
     /// No manifest, segment or meta object with this number or a later one is expired.

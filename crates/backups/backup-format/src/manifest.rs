@@ -106,7 +106,7 @@ pub struct ShardSnapshot {
 impl Manifest {
     /// True if a cluster can be restored to this manifest.
     #[must_use]
-    pub fn is_moment(&self) -> bool {
+    pub fn is_restore_point(&self) -> bool {
         self.shards.iter().all(|shard| shard.base.is_some())
     }
 

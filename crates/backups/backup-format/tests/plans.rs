@@ -180,7 +180,7 @@ proptest! {
                     prop_assert_eq!(&model.apply(&plan, Vec::new())?, &model.truth[number]);
                     prop_assert!(plan.steps.iter().all(|s| s.number > manifest.first_needed()));
                 }
-                Err(PlanError::NoSnapshot { .. }) => prop_assert!(!manifest.is_moment()),
+                Err(PlanError::NoSnapshot { .. }) => prop_assert!(!manifest.is_restore_point()),
                 Err(other) => prop_assert!(false, "{other}"),
             }
         }

@@ -210,7 +210,7 @@ impl World {
         let epoch = self.progress.last().map_or(0, |last| last.epoch);
         let skipped = self.below(12);
         let restore_points =
-            self.kept_manifests().rev().filter(|m| m.is_moment() && m.epoch == epoch);
+            self.kept_manifests().rev().filter(|m| m.is_restore_point() && m.epoch == epoch);
         let Some(applied) = restore_points.take(skipped + 1).last().cloned() else { return };
         let rows = self.cuts[&applied.number].clone();
         let log = |start: &Rows| Log { start: *start, entries: vec![(None, 7)], first: 1 };
@@ -231,7 +231,7 @@ impl World {
     }
 
     fn expire(&mut self) {
-        let is_due = |m: &&Manifest| m.is_moment() && m.taken_at <= self.now - KEEP;
+        let is_due = |m: &&Manifest| m.is_restore_point() && m.taken_at <= self.now - KEEP;
         let Some(oldest) = self.kept_manifests().rfind(is_due) else { return };
         let is_later = |m: &&Manifest| m.number > oldest.number && m.kind == ManifestKind::TakeOver;
         let take_overs: Vec<Manifest> = self.kept_manifests().filter(is_later).cloned().collect();
@@ -273,7 +273,7 @@ impl World {
     }
 
     fn check(&self) -> usize {
-        let restore_points = self.kept_manifests().filter(|manifest| manifest.is_moment());
+        let restore_points = self.kept_manifests().filter(|manifest| manifest.is_restore_point());
         let check = |m: &&Manifest| assert_eq!(self.restore(m), self.cuts[&m.number], "{m:?}");
         restore_points.inspect(check).count()
     }
@@ -340,7 +340,7 @@ fn every_retained_restore_point_restores_correct_rows() {
         checked += world.check();
         let before: Vec<String> = world.store.keys().cloned().collect();
         world.settle();
-        assert!(world.progress.last().unwrap().is_moment());
+        assert!(world.progress.last().unwrap().is_restore_point());
         assert!(world.kept_manifests().next().unwrap().taken_at <= world.now - KEEP);
         assert!(world.check() > 0);
         let left: Vec<_> = before.iter().filter(|name| world.store.contains_key(*name)).collect();
@@ -358,7 +358,7 @@ fn an_idle_shard_needs_no_new_snapshot_and_no_old_manifest() {
         progress.commit(progress.manifest(ManifestKind::Cut, &cut));
         progress.last().unwrap().clone()
     };
-    assert!(!write(&mut progress, Time::ZERO).is_moment());
+    assert!(!write(&mut progress, Time::ZERO).is_restore_point());
     let order = progress.begin_snapshot(ShardId(1), Uuid::nil(), Time::ZERO).unwrap();
     progress.finish_snapshot(&order.name, CopiedSnapshot { parts: 1, bytes: 9, applied: 5 });
     for days in 1..10 {

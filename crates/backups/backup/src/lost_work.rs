@@ -86,7 +86,8 @@ impl LossSearch {
                 while newest.writer.cluster_id == me && newest.taken_at > *time && newest.number > 1
                 {
                     // A recovered cluster has taken the store over from its own past.
-                    let is_new_start = newest.kind == ManifestKind::TakeOver && !newest.is_moment();
+                    let is_new_start =
+                        newest.kind == ManifestKind::TakeOver && !newest.is_restore_point();
                     newest = timeline.manifest(newest.number - 1).await?;
                     if is_new_start {
                         break;

@@ -149,14 +149,15 @@ async fn restore_point_search_uses_few_requests_and_reports_unreadable_manifests
         assert!(timeline.requests() < 50);
     }
     let timeline = store.timeline();
-    assert_eq!(timeline.oldest_moment().await.unwrap().manifest.number, 300);
+    assert_eq!(timeline.oldest_restore_point().await.unwrap().manifest.number, 300);
     assert!(timeline.requests() < 50);
     let early = timeline.restore_point_at(time(299)).await.unwrap_err();
-    assert_eq!(early, RestorePointError::NoMoment { unreadable: Vec::new() });
+    assert_eq!(early, RestorePointError::NoRestorePoint { unreadable: Vec::new() });
 
     let timeline = store.timeline();
     let survey = timeline.survey().await.unwrap();
-    let found: Vec<_> = survey.stretches.iter().map(|s| (s.first, s.last, s.are_moments)).collect();
+    let found: Vec<_> =
+        survey.stretches.iter().map(|s| (s.first, s.last, s.are_restore_points)).collect();
     assert_eq!(
         found,
         [(1, 299, false), (300, 1_499, true), (1_500, 2_099, false), (2_100, last, true)]
@@ -176,7 +177,7 @@ async fn restore_point_search_uses_few_requests_and_reports_unreadable_manifests
     assert_eq!(numbers(&survey.unreadable), [(899, 0), (999, 99), (1_099, 99)]);
 
     store.put(names::OLDEST, "1400").await;
-    assert_eq!(timeline.oldest_moment().await.unwrap().manifest.number, 1_400);
+    assert_eq!(timeline.oldest_restore_point().await.unwrap().manifest.number, 1_400);
     assert!(timeline.restore_point_up_to(1_399).await.is_err());
 }
 

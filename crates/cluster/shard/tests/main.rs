@@ -18,7 +18,7 @@ mod open_runs;
 mod overload;
 mod permits;
 mod queries;
-mod query_moments;
+mod query_consistency;
 mod repair;
 mod repetitions;
 mod resting;

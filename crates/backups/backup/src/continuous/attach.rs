@@ -47,7 +47,7 @@ pub(super) async fn attach(
     };
     let newest = match timeline.newest_manifest().await {
         Ok(found) => found.manifest,
-        Err(RestorePointError::NoMoment { .. }) => unreadable(writes),
+        Err(RestorePointError::NoRestorePoint { .. }) => unreadable(writes),
         Err(error) => return Err(error.into()),
     };
     // Standbys may have applied a manifest that is gone now, so no other gets its number.

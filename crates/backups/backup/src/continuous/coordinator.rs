@@ -129,7 +129,7 @@ impl Coordinator {
                     let Some(progress) = &mut self.progress else { continue };
                     self.snapshots.record(&self.context, progress, ended);
                     self.snapshots.reconcile(&self.context, progress);
-                    let lacks_restore_point = progress.last().is_some_and(|last| !last.is_moment());
+                    let lacks_restore_point = progress.last().is_some_and(|last| !last.is_restore_point());
                     if lacks_restore_point && self.snapshots.is_idle() && self.snapshots.has_copied() {
                         next = Instant::now();
                     }
@@ -315,8 +315,8 @@ impl Coordinator {
     /// If the newest manifest is no restore point, looks up the last one that is, so that the status can show it.
     async fn find_newest_restore_point(&self, timeline: &Timeline) {
         let last = self.progress.as_ref().and_then(Progress::continued_manifest);
-        if last.is_some_and(|last| !last.is_moment())
-            && let Ok(found) = timeline.newest_moment().await
+        if last.is_some_and(|last| !last.is_restore_point())
+            && let Ok(found) = timeline.newest_restore_point().await
             && found.manifest.writer.cluster_id == self.context.writer().cluster_id
         {
             self.context.view.lock().newest_restore_point = Some(found.manifest.taken_at);
@@ -331,7 +331,7 @@ impl Coordinator {
         };
         let mut view = self.context.view.lock();
         view.last = Some(Arc::new(last.clone()));
-        if last.is_moment() {
+        if last.is_restore_point() {
             view.newest_restore_point = Some(last.taken_at);
             self.context.record_whole(last.taken_at);
         }
@@ -407,7 +407,7 @@ impl Coordinator {
             && cut.taken_at.since(last.taken_at) < IDLE_INTERVAL
             && !is_in_future(last.taken_at, cut.taken_at)
         {
-            if last.is_moment() {
+            if last.is_restore_point() {
                 context.record_whole(cut.taken_at);
             }
             return Ok(());
@@ -433,7 +433,7 @@ impl Coordinator {
             shards: cut.shards.iter().map(position).collect(),
         };
         let manifest = progress.manifest(kind, &summary);
-        if number.is_some() && !manifest.is_moment() {
+        if number.is_some() && !manifest.is_restore_point() {
             return Err(RoundError::Store(
                 "a shard has no snapshot in the backup storage yet".into(),
             ));
@@ -624,7 +624,7 @@ impl Coordinator {
                 other => other?,
             }
             let Some(progress) = &mut self.progress else { break };
-            if self.snapshots.is_idle() || progress.last().is_some_and(Manifest::is_moment) {
+            if self.snapshots.is_idle() || progress.last().is_some_and(Manifest::is_restore_point) {
                 break;
             }
             while !self.snapshots.is_idle() {

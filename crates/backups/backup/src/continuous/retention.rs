@@ -72,11 +72,11 @@ async fn inherited_retention(
     store: &ObjectStore,
     owner: Uuid,
 ) -> Result<Duration, RestorePointError> {
-    match Timeline::new(store.clone()).oldest_moment().await {
+    match Timeline::new(store.clone()).oldest_restore_point().await {
         Ok(oldest) if oldest.manifest.writer.cluster_id != owner => {
             Ok(everspan_clock::now().since(oldest.manifest.taken_at))
         }
-        Ok(_) | Err(RestorePointError::NoMoment { .. }) => Ok(Duration::ZERO),
+        Ok(_) | Err(RestorePointError::NoRestorePoint { .. }) => Ok(Duration::ZERO),
         Err(error) => Err(error),
     }
 }

@@ -31,7 +31,7 @@ pub struct BackupTakeOver {
     /// The newest epoch when the checks ran. The writer of a later epoch has not been checked.
     epoch: Option<u64>,
     /// The time of the restore point to which the cluster was restored or recovered, if this storage has it.
-    pub restored_moment: Option<Time>,
+    pub restore_point_time: Option<Time>,
 }
 
 fn refuse<T, E: From<Error>>(what: String) -> Result<T, E> {
@@ -117,9 +117,11 @@ impl ContinuousBackup {
                     Err(GuardError::Overridable(EMPTY_STORE.into()))
                 }
                 true if !claim.has_backup && claim.block.is_none() => Ok(None),
-                _ => {
-                    Ok(Some(BackupTakeOver { is_store_empty, epoch: None, restored_moment: None }))
-                }
+                _ => Ok(Some(BackupTakeOver {
+                    is_store_empty,
+                    epoch: None,
+                    restore_point_time: None,
+                })),
             };
         };
         let Some((owner, writer)) = self.other_owner(owner) else { return Ok(None) };
@@ -175,7 +177,7 @@ impl ContinuousBackup {
                 )));
             }
         }
-        let restored_moment = match restored {
+        let restore_point_time = match restored {
             _ if claim.is_forced && other.cluster_id == snapshot.cluster_id => {
                 let search = last_common_restore_point(&self.context, &timeline, newest);
                 timeout(STATUS_MAX, search).await.ok().flatten()
@@ -188,7 +190,7 @@ impl ContinuousBackup {
         Ok(Some(BackupTakeOver {
             is_store_empty: false,
             epoch: Some(newest.epoch),
-            restored_moment,
+            restore_point_time,
         }))
     }
 

@@ -157,7 +157,7 @@ impl Upkeep {
     async fn read_back(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let snapshots: Vec<_> = last.shards.iter().filter_map(|at| at.base.as_ref()).collect();
         self.read_back_pause = self.read_back_pause.saturating_sub(1);
-        if self.unread.is_empty() && self.read_back_pause == 0 && last.is_moment() {
+        if self.unread.is_empty() && self.read_back_pause == 0 && last.is_restore_point() {
             for snapshot in &snapshots {
                 self.unread.extend((0..snapshot.parts).map(|part| (snapshot.name.clone(), part)));
             }
@@ -279,7 +279,7 @@ impl Upkeep {
         let mut found = self.timeline.restore_point_at(now - keep).await;
         // A clock that was behind makes a later restore point look older than the first.
         if found.is_ok() {
-            let first = self.timeline.oldest_moment().await?;
+            let first = self.timeline.oldest_restore_point().await?;
             if first.manifest.taken_at > now - keep && first.manifest.taken_at <= now {
                 found = Ok(first);
             }
@@ -295,11 +295,13 @@ impl Upkeep {
                 self.delete_before(&found.manifest, last).await?;
                 Ok(found)
             }
-            Err(RestorePointError::NoMoment { .. }) => self.timeline.oldest_moment().await,
+            Err(RestorePointError::NoRestorePoint { .. }) => {
+                self.timeline.oldest_restore_point().await
+            }
             Err(error) => Err(error),
         };
         self.context.view.lock().oldest_restore_point = match oldest {
-            Err(RestorePointError::NoMoment { .. }) => None,
+            Err(RestorePointError::NoRestorePoint { .. }) => None,
             other => Some(other?.manifest.taken_at),
         };
         Ok(())

@@ -107,7 +107,7 @@ impl BackupOwner {
     pub(crate) async fn read(store: &ObjectStore, interval: Duration) -> Result<Option<Self>> {
         match list_head(&Timeline::new(store.clone())).await {
             Ok(Some(head)) => Self::of(store, head, interval).await.map(Some),
-            Ok(None) | Err(RestorePointError::NoMoment { .. }) => Ok(None),
+            Ok(None) | Err(RestorePointError::NoRestorePoint { .. }) => Ok(None),
             Err(error) => Err(failure(error)),
         }
     }

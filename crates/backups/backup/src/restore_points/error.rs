@@ -58,7 +58,7 @@ pub enum RestorePointError {
     Empty,
     /// No readable manifest in the searched range is a restore point.
     #[error("the backup storage has no such restore point{}", format_faults(.unreadable))]
-    NoMoment { unreadable: Vec<Fault> },
+    NoRestorePoint { unreadable: Vec<Fault> },
     /// The manifest is not a restore point, and a shard that must be loaded has no snapshot.
     #[error("manifest {number} is not a restore point: shard {shard} has no snapshot yet")]
     NoSnapshot { number: u64, shard: u32 },

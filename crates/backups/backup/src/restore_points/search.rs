@@ -25,7 +25,7 @@ fn search_result(
 ) -> Result<FoundManifest, RestorePointError> {
     match manifest {
         Some(manifest) => Ok(FoundManifest { manifest, unreadable }),
-        None => Err(RestorePointError::NoMoment { unreadable }),
+        None => Err(RestorePointError::NoRestorePoint { unreadable }),
     }
 }
 
@@ -143,7 +143,8 @@ impl Timeline {
     /// The newest readable manifest, which need not be a restore point.
     ///
     /// # Errors
-    /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`] if none is readable, [`RestorePointError::Store`].
+    /// [`RestorePointError::Empty`], [`RestorePointError::NoRestorePoint`] if none is readable,
+    /// [`RestorePointError::Store`].
     pub async fn newest_manifest(&self) -> Result<FoundManifest, RestorePointError> {
         let newest = self.newest_number().await?.ok_or(RestorePointError::Empty)?;
         let mut faults = Vec::new();
@@ -153,15 +154,15 @@ impl Timeline {
     /// The newest restore point.
     ///
     /// # Errors
-    /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
-    pub async fn newest_moment(&self) -> Result<FoundManifest, RestorePointError> {
+    /// [`RestorePointError::Empty`], [`RestorePointError::NoRestorePoint`], [`RestorePointError::Store`].
+    pub async fn newest_restore_point(&self) -> Result<FoundManifest, RestorePointError> {
         self.restore_point_up_to(u64::MAX).await
     }
 
     /// The newest restore point whose number is at most `number`.
     ///
     /// # Errors
-    /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
+    /// [`RestorePointError::Empty`], [`RestorePointError::NoRestorePoint`], [`RestorePointError::Store`].
     pub async fn restore_point_up_to(
         &self,
         number: u64,
@@ -175,7 +176,7 @@ impl Timeline {
     /// The newest restore point that was taken at or before `time`.
     ///
     /// # Errors
-    /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
+    /// [`RestorePointError::Empty`], [`RestorePointError::NoRestorePoint`], [`RestorePointError::Store`].
     pub async fn restore_point_at(&self, time: Time) -> Result<FoundManifest, RestorePointError> {
         let (oldest, newest) = self.kept_range().await?;
         let mut resets = self.numbers(names::CLOCK_RESETS).await?;
@@ -218,12 +219,12 @@ impl Timeline {
     /// The oldest unexpired restore point.
     ///
     /// # Errors
-    /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
-    pub async fn oldest_moment(&self) -> Result<FoundManifest, RestorePointError> {
+    /// [`RestorePointError::Empty`], [`RestorePointError::NoRestorePoint`], [`RestorePointError::Store`].
+    pub async fn oldest_restore_point(&self) -> Result<FoundManifest, RestorePointError> {
         let (mut low, newest) = self.kept_range().await?;
         let mut faults = Vec::new();
         while let Some(first) = self.first_readable(low, newest, &mut faults).await? {
-            if first.is_moment() {
+            if first.is_restore_point() {
                 return search_result(Some(first), faults);
             }
             let is_same_gap = |later: &Manifest| shares_a_gap(&first, later);

@@ -25,7 +25,7 @@ pub struct Stretch {
     pub to: Time,
     pub epoch: u64,
     pub writer: Writer,
-    pub are_moments: bool,
+    pub are_restore_points: bool,
 }
 
 /// A range of manifests that cannot be read for the same reason, usually a missing encryption key.
@@ -94,7 +94,8 @@ impl TimelineReport {
         match self.stretches.last_mut() {
             Some(last)
                 if !is_interrupted
-                    && (last.epoch, last.are_moments) == (next.epoch, next.are_moments)
+                    && (last.epoch, last.are_restore_points)
+                        == (next.epoch, next.are_restore_points)
                     && next.from.since(last.to) <= GAP_MIN =>
             {
                 (last.last, last.to, last.writer) = (next.last, next.to, next.writer);
@@ -107,7 +108,7 @@ impl TimelineReport {
 /// A stretch that consists of this one manifest.
 fn stretch_of(manifest: &Manifest) -> Stretch {
     let Manifest { number, taken_at, epoch, .. } = *manifest;
-    let (writer, are_moments) = (manifest.writer.clone(), manifest.is_moment());
+    let (writer, are_restore_points) = (manifest.writer.clone(), manifest.is_restore_point());
     Stretch {
         first: number,
         last: number,
@@ -115,7 +116,7 @@ fn stretch_of(manifest: &Manifest) -> Stretch {
         to: taken_at,
         epoch,
         writer,
-        are_moments,
+        are_restore_points,
     }
 }
 
@@ -123,8 +124,8 @@ fn stretch_of(manifest: &Manifest) -> Stretch {
 fn is_uniform(first: &Manifest, last: &Manifest) -> bool {
     let kept_its_snapshots = || {
         let is_continuous = last.shards.iter().all(|s| s.continuous_since <= first.number);
-        first.is_moment()
-            && last.is_moment()
+        first.is_restore_point()
+            && last.is_restore_point()
             && first.shards.len() == last.shards.len()
             && is_continuous
     };
@@ -192,8 +193,8 @@ impl Timeline {
         let Some(cut) = cut else { return Ok(()) };
         // The manifests that wait for the new snapshots are no restore points, and the samples may have missed them.
         let mut low = number + 1;
-        if cut.are_moments {
-            let (waiting, _) = self.last_where(low, cut.last, |m| !m.is_moment()).await?;
+        if cut.are_restore_points {
+            let (waiting, _) = self.last_where(low, cut.last, |m| !m.is_restore_point()).await?;
             low = waiting.map_or(low, |waiting| waiting.number + 1);
         }
         if let Some(next) = self.first_readable(low, cut.last, &mut Vec::new()).await? {

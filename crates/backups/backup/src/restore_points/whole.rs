@@ -84,7 +84,7 @@ impl Timeline {
         }
         match self.restore_point_up_to(last).await {
             Ok(found) => Ok(Some(found.manifest)),
-            Err(RestorePointError::NoMoment { .. } | RestorePointError::Empty) => Ok(None),
+            Err(RestorePointError::NoRestorePoint { .. } | RestorePointError::Empty) => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -33,7 +33,7 @@ impl Succession {
     /// The takeover manifest, if a standby wrote it. Any other cluster has different rows, so its takeover has no
     /// snapshots.
     pub(super) fn standby_take_over(&self) -> Option<&Manifest> {
-        self.take_over.as_ref().filter(|take_over| take_over.is_moment())
+        self.take_over.as_ref().filter(|take_over| take_over.is_restore_point())
     }
 }
 

@@ -24,11 +24,11 @@ pub(super) async fn newest_restore_point(
     timeline: &Timeline,
     head: &StoreHead,
 ) -> Result<Option<Manifest>, RestorePointError> {
-    if head.newest.is_moment() {
+    if head.newest.is_restore_point() {
         return Ok(Some(head.newest.clone()));
     }
     match timeline.restore_point_up_to(head.newest.number).await {
-        Err(RestorePointError::NoMoment { .. }) => Ok(None),
+        Err(RestorePointError::NoRestorePoint { .. }) => Ok(None),
         found => Ok(Some(found?.manifest)),
     }
 }
@@ -97,7 +97,7 @@ impl HeadReader {
                 match timeline.try_manifest(known.number + 1).await {
                     Ok(Some(newest)) => {
                         restore_point =
-                            newest.is_moment().then(|| newest.clone()).or(restore_point);
+                            newest.is_restore_point().then(|| newest.clone()).or(restore_point);
                         *known = StoreHead { number: newest.number, newest, fault: String::new() };
                     }
                     Ok(None) => {

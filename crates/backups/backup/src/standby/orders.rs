@@ -230,7 +230,7 @@ impl SwitchOverOrder<'_> {
                 standby.problem
             ));
         }
-        if !newest.is_moment() {
+        if !newest.is_restore_point() {
             return wait(
                 "the backup is still copying snapshots: see `everspan backup status`".into(),
             );

@@ -104,8 +104,9 @@ impl StandbyService {
         {
             // The store may have failed when this cluster was fenced.
             let ended = succession(&timeline, &head, writes.epoch).await.map_err(failed)?;
-            last =
-                ended.previous.filter(|_| ended.take_over.is_some_and(|first| first.is_moment()));
+            last = ended
+                .previous
+                .filter(|_| ended.take_over.is_some_and(|first| first.is_restore_point()));
         }
         match last {
             Some(last) if last.timeline == writes.timeline => Ok(last),

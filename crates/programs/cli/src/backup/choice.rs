@@ -97,7 +97,7 @@ impl RestorePointChoice<'_> {
             None => {
                 let problem =
                     "the backup has no restore point yet: its first snapshots are not copied";
-                (self.timeline.newest_moment().await, problem.to_owned())
+                (self.timeline.newest_restore_point().await, problem.to_owned())
             }
             Some(When::Number(number)) => {
                 let found = self.timeline.restore_point_up_to(number).await;
@@ -128,10 +128,10 @@ impl RestorePointChoice<'_> {
             }
         };
         match found {
-            Err(RestorePointError::NoMoment { unreadable }) if unreadable.is_empty() => {
+            Err(RestorePointError::NoRestorePoint { unreadable }) if unreadable.is_empty() => {
                 Err(if when.is_some() { self.out_of_range(&problem).await } else { problem })
             }
-            Err(RestorePointError::NoMoment { unreadable }) => {
+            Err(RestorePointError::NoRestorePoint { unreadable }) => {
                 Err(self.offer(&unreadable, None).await)
             }
             other => other.map_err(|e| self.failure(e)),
@@ -139,7 +139,10 @@ impl RestorePointChoice<'_> {
     }
 
     async fn out_of_range(&self, problem: &str) -> String {
-        match (self.timeline.oldest_moment().await, self.timeline.newest_moment().await) {
+        match (
+            self.timeline.oldest_restore_point().await,
+            self.timeline.newest_restore_point().await,
+        ) {
             (Ok(oldest), Ok(newest)) => format!(
                 "{problem}. The backup has restore points from {} to {}; `everspan backup list` shows them",
                 self.label(&oldest.manifest),
@@ -157,7 +160,7 @@ impl RestorePointChoice<'_> {
         };
         let early = time.since(restore_point.taken_at);
         let reason = match next {
-            Some(next) if !next.is_moment() => "it needed new snapshots",
+            Some(next) if !next.is_restore_point() => "it needed new snapshots",
             Some(next) if next.epoch != restore_point.epoch && early.as_secs() > 15 => {
                 "another cluster took it over"
             }

@@ -144,7 +144,7 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
     let options = args.store.options().map_err(|e| e.to_string())?;
     let encrypted =
         Some(options.key_file.is_some()).filter(|is| !(*is && options.allows_unencrypted));
-    let newest = report.stretches.iter().rfind(|stretch| stretch.are_moments);
+    let newest = report.stretches.iter().rfind(|stretch| stretch.are_restore_points);
     let age = newest.map(|newest| everspan_clock::now().since(newest.to));
     let mut listing = BackupListing {
         from: timeline.url().into(),
@@ -160,7 +160,7 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
     // The times of refused manifests are unknown, so they are no gap.
     let is_known = |last: &Stretch, next: u64| !report.has_refused_between(last.last, next);
     for stretch in &report.stretches {
-        if !stretch.are_moments {
+        if !stretch.are_restore_points {
             has_manifests = true;
             continue;
         }

@@ -15,14 +15,15 @@ pub(super) async fn restore_point_near(
     timeline: &Timeline,
     number: u64,
 ) -> Result<Option<Manifest>, RestorePointError> {
-    let oldest = timeline.oldest_moment().await?.manifest.number;
-    let newest = timeline.newest_moment().await?.manifest.number;
+    let oldest = timeline.oldest_restore_point().await?.manifest.number;
+    let newest = timeline.newest_restore_point().await?.manifest.number;
     let distances = || (0..u64::BITS).map(|power| 1_u64 << power);
     let earlier = distances().map(|d| number.saturating_sub(d)).take_while(|n| *n > oldest);
     let later = distances().map(|d| number.saturating_add(d)).take_while(|n| *n < newest);
     for near in earlier.chain([oldest]).chain(later).chain([newest]).filter(|n| *n != number) {
         match settled_restore_point(timeline, near).await {
-            Ok(None) | Err(RestorePointError::Fault(_) | RestorePointError::NoMoment { .. }) => {}
+            Ok(None)
+            | Err(RestorePointError::Fault(_) | RestorePointError::NoRestorePoint { .. }) => {}
             found => return found,
         }
     }

@@ -159,7 +159,9 @@ impl Simulation {
         timeline.progress.commit(manifest.clone());
         timeline.manifests.push(manifest.clone());
         self.begin_snapshots();
-        if manifest.is_moment() && self.sched.rng.chance(if has_new_snapshot { 50 } else { 5 }) {
+        if manifest.is_restore_point()
+            && self.sched.rng.chance(if has_new_snapshot { 50 } else { 5 })
+        {
             self.compare_restore_point(&manifest)?;
         }
         Ok(())

@@ -109,7 +109,7 @@ async fn take_stores(
         }
         everspan_backup::thaw(&service.placement).await?;
         let took_backup = backup.is_some();
-        let restore_point = backup.as_ref().and_then(|checked| checked.restored_moment);
+        let restore_point = backup.as_ref().and_then(|checked| checked.restore_point_time);
         let restore_point =
             restore_point.map(|time| time.to_proto().to_string()).unwrap_or_default();
         if let Some(checked) = backup {
