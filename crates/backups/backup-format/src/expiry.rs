@@ -28,7 +28,7 @@ impl Expiry {
         for manifest in take_overs.iter().chain([oldest]) {
             this.named.insert(manifest.meta.clone());
             for at in &manifest.shards {
-                let Some(snapshot) = &at.base else { continue };
+                let Some(snapshot) = &at.snapshot else { continue };
                 let number = names::number(&snapshot.name).unwrap_or(0);
                 let known = this.snapshots.entry(at.shard.0).or_insert(oldest.number);
                 *known = number.min(*known);

@@ -83,7 +83,7 @@ pub struct ShardPosition {
     /// snapshot.
     pub continuous_since: u64,
     /// None until a snapshot is whole, at the start and after a gap.
-    pub base: Option<ShardSnapshot>,
+    pub snapshot: Option<ShardSnapshot>,
     /// Bytes of changes that a restore applies to the snapshot.
     pub changed_bytes: u64,
 }
@@ -107,7 +107,7 @@ impl Manifest {
     /// True if a cluster can be restored to this manifest.
     #[must_use]
     pub fn is_restore_point(&self) -> bool {
-        self.shards.iter().all(|shard| shard.base.is_some())
+        self.shards.iter().all(|shard| shard.snapshot.is_some())
     }
 
     /// The ID by which a restore names this restore point.

@@ -71,16 +71,16 @@ pub struct PlanStep {
 
 impl RestorePlan {
     /// The snapshots of the refilled shards.
-    pub fn bases(&self) -> impl Iterator<Item = (ShardId, &ShardSnapshot)> {
+    pub fn snapshots(&self) -> impl Iterator<Item = (ShardId, &ShardSnapshot)> {
         let snapshot =
-            |shard: &ShardId| Some((*shard, position(&self.target, *shard)?.base.as_ref()?));
+            |shard: &ShardId| Some((*shard, position(&self.target, *shard)?.snapshot.as_ref()?));
         self.refilled.iter().filter_map(snapshot)
     }
 
     /// The number of snapshot parts and segments.
     #[must_use]
     pub fn objects(&self) -> u64 {
-        let parts: u64 = self.bases().map(|(_, snapshot)| u64::from(snapshot.parts)).sum();
+        let parts: u64 = self.snapshots().map(|(_, snapshot)| u64::from(snapshot.parts)).sum();
         parts + self.steps.iter().map(|step| step.segments.len() as u64).sum::<u64>()
     }
 }
@@ -89,7 +89,7 @@ impl Manifest {
     /// The lowest number of a manifest that a restore of this one reads; 0 if it goes back to the beginning.
     #[must_use]
     pub fn first_needed(&self) -> u64 {
-        let snapshots = self.shards.iter().filter_map(|shard| shard.base.as_ref());
+        let snapshots = self.shards.iter().filter_map(|shard| shard.snapshot.as_ref());
         snapshots.map(|snapshot| snapshot.after).fold(self.number, u64::min)
     }
 }
@@ -123,7 +123,7 @@ fn validate(manifest: &Manifest) -> Result<(), PlanError> {
     if manifest
         .shards
         .iter()
-        .filter_map(|s| s.base.as_ref())
+        .filter_map(|s| s.snapshot.as_ref())
         .any(|snapshot| snapshot.after > number)
     {
         return fail("a snapshot is newer than the manifest");
@@ -157,7 +157,7 @@ impl Planner {
         let (mut after, mut refilled) = (Vec::new(), Vec::new());
         for shard in &target.shards {
             let kept = applied.filter(|applied| shard.continuous_since <= *applied);
-            match (kept, &shard.base) {
+            match (kept, &shard.snapshot) {
                 (Some(applied), _) => after.push(applied),
                 (None, Some(snapshot)) => {
                     after.push(snapshot.after);

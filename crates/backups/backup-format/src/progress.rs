@@ -222,7 +222,7 @@ impl Progress {
             index: at.index,
             fingerprint: at.fingerprint,
             continuous_since: number,
-            base: None,
+            snapshot: None,
             changed_bytes: 0,
         };
         let Some(shipped) = self.position(shard).filter(|shipped| shipped.is_same_entry(at)) else {
@@ -233,22 +233,23 @@ impl Progress {
         }
         if let Some(before) = self.before(shard) {
             next.continuous_since = before.continuous_since;
-            next.base = before.base.clone().filter(|snapshot| !self.lost.contains(&snapshot.name));
+            next.snapshot =
+                before.snapshot.clone().filter(|snapshot| !self.lost.contains(&snapshot.name));
             next.changed_bytes = before.changed_bytes;
         } else {
             let name = names::snapshot(number, shard, Uuid::nil());
             next.continuous_since = number - 1;
-            next.base =
+            next.snapshot =
                 Some(ShardSnapshot { name, parts: 0, bytes: 0, began_at: now, after: number - 1 });
         }
         if let Some(pending) = self.pending.get(&shard)
             && pending.applied.is_some_and(|applied| applied <= at.index)
         {
-            next.base = Some(pending.snapshot.clone());
+            next.snapshot = Some(pending.snapshot.clone());
             next.changed_bytes = pending.changed_bytes;
         }
         next.changed_bytes += self.shipped.get(&shard).map_or(0, |range| range.bytes);
-        if let Some(snapshot) = next.base.as_mut().filter(|_| next.changed_bytes == 0) {
+        if let Some(snapshot) = next.snapshot.as_mut().filter(|_| next.changed_bytes == 0) {
             snapshot.after = number;
         }
         next
@@ -259,7 +260,7 @@ impl Progress {
         let shipped = std::mem::take(&mut self.shipped);
         let mut named = BTreeSet::new();
         for at in &manifest.shards {
-            let name = at.base.as_ref().map(|snapshot| &snapshot.name);
+            let name = at.snapshot.as_ref().map(|snapshot| &snapshot.name);
             named.extend(name);
             let Some(pending) = self.pending.get_mut(&at.shard) else { continue };
             pending.changed_bytes += shipped.get(&at.shard).map_or(0, |range| range.bytes);
@@ -285,11 +286,11 @@ impl Progress {
                     || (at.changed_bytes > 0 && now.since(snapshot.began_at) >= age_max)
                     || is_in_future(snapshot.began_at, now)
             };
-            self.can_copy(at.shard) && at.base.as_ref().is_none_or(is_outdated)
+            self.can_copy(at.shard) && at.snapshot.as_ref().is_none_or(is_outdated)
         };
         let shards = self.continued_manifest().into_iter().flat_map(|last| &last.shards);
         let mut due: Vec<&ShardPosition> = shards.filter(is_due).collect();
-        due.sort_by_key(|at| at.base.as_ref().map(|snapshot| snapshot.began_at));
+        due.sort_by_key(|at| at.snapshot.as_ref().map(|snapshot| snapshot.began_at));
         due.into_iter().map(|at| at.shard).collect()
     }
 
@@ -300,7 +301,7 @@ impl Progress {
     /// Begins a snapshot of a shard from [`Self::wanted_snapshots`]. `None` if the shard can have none now.
     pub fn begin_snapshot(&mut self, shard: ShardId, id: Uuid, now: Time) -> Option<SnapshotOrder> {
         // Expiry relies on it: a new snapshot never needs older changes than the snapshot that it replaces.
-        let has_use = |at: &&ShardPosition| at.base.is_none() || at.changed_bytes > 0;
+        let has_use = |at: &&ShardPosition| at.snapshot.is_none() || at.changed_bytes > 0;
         let index = self.before(shard).filter(has_use).filter(|_| self.can_copy(shard))?.index;
         let (name, after) = (names::snapshot(self.number(), shard, id), self.number() - 1);
         let snapshot =

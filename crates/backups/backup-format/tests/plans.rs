@@ -80,11 +80,12 @@ impl Model {
                     change += 1;
                     rows[at % count].push(change);
                     let shard = &mut next.shards[at % count];
-                    (shard.index, shard.continuous_since, shard.base) = (change % 7, number, None);
+                    (shard.index, shard.continuous_since, shard.snapshot) =
+                        (change % 7, number, None);
                 }
                 Event::NewSnapshot(at) => {
                     model.snapshots.insert(number.to_string(), rows[at % count].clone());
-                    next.shards[at % count].base = snapshot(number.to_string(), 1, number - 1);
+                    next.shards[at % count].snapshot = snapshot(number.to_string(), 1, number - 1);
                     changed.push(at % count);
                 }
                 Event::AddShard => {
@@ -94,7 +95,7 @@ impl Model {
                         index: 0,
                         fingerprint: 0,
                         continuous_since: number - 1,
-                        base: snapshot(String::new(), 0, number - 1),
+                        snapshot: snapshot(String::new(), 0, number - 1),
                         changed_bytes: 0,
                     });
                     changed.push(count);
@@ -138,7 +139,7 @@ impl Model {
 
     fn apply(&self, plan: &RestorePlan, mut shards: Vec<Rows>) -> Result<Vec<Rows>, PlanError> {
         shards.resize(plan.target.shards.len(), Rows::new());
-        for (shard, snapshot) in plan.bases() {
+        for (shard, snapshot) in plan.snapshots() {
             shards[shard.0 as usize - 1] =
                 self.snapshots.get(&snapshot.name).cloned().unwrap_or_default();
         }
@@ -198,7 +199,7 @@ proptest! {
                         prop_assert_eq!(&rows, &model.truth[&number]);
                         prop_assert_eq!(plan.refilled, gaps().map(|s| s.shard).collect::<Vec<_>>());
                     }
-                    Err(PlanError::NoSnapshot { .. }) => prop_assert!(gaps().any(|s| s.base.is_none())),
+                    Err(PlanError::NoSnapshot { .. }) => prop_assert!(gaps().any(|s| s.snapshot.is_none())),
                     Err(PlanError::NotAnAncestor { .. }) => prop_assert!(!model.descends(number, applied)),
                     Err(other) => prop_assert!(false, "{other}"),
                 }

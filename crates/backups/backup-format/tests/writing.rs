@@ -253,7 +253,7 @@ impl World {
                 _ if snapshot.parts == 0 => Rows::default(),
                 _ => panic!("{} is missing", snapshot.name),
             };
-        let mut shards: Vec<Rows> = plan.bases().map(snapshot).collect();
+        let mut shards: Vec<Rows> = plan.snapshots().map(snapshot).collect();
         let mut check = RangeCheck::new(&plan);
         for step in &plan.steps {
             check.begin(step);
@@ -296,7 +296,7 @@ impl World {
             (4, Some(_)) if self.progress.continued_manifest().is_some() => self.promote(),
             (5, Some(last)) => self.progress = Progress::take_over(last, writer()),
             (6, Some(last)) => {
-                let snapshot = last.shards.get(shard).and_then(|at| at.base.as_ref());
+                let snapshot = last.shards.get(shard).and_then(|at| at.snapshot.as_ref());
                 snapshot
                     .into_iter()
                     .for_each(|snapshot| self.progress.lose_snapshot(&snapshot.name));
@@ -385,7 +385,7 @@ fn golden_manifest() {
         index: 77,
         fingerprint: 0xfeed,
         continuous_since: 3,
-        base: snapshot,
+        snapshot,
         changed_bytes: 1_000,
     };
     let manifest = |kind| Manifest {

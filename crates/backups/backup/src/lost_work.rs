@@ -51,7 +51,7 @@ impl Loss {
             }
             Self::Shard(shard) => {
                 let at = newest.shards.iter().find(|at| at.shard == *shard);
-                at.and_then(|at| at.base.as_ref())
+                at.and_then(|at| at.snapshot.as_ref())
                     .is_none_or(|snapshot| manifest.number <= snapshot.after)
             }
         }
@@ -105,8 +105,11 @@ impl LossSearch {
             rows.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
         self.meta = Meta::load(&rows)?;
         if let Loss::Shard(shard) = loss {
-            let snapshot =
-                newest.shards.iter().find(|at| at.shard == *shard).and_then(|at| at.base.as_ref());
+            let snapshot = newest
+                .shards
+                .iter()
+                .find(|at| at.shard == *shard)
+                .and_then(|at| at.snapshot.as_ref());
             let snapshot = snapshot.ok_or("the backup has no copy of the shard")?;
             for part in 0..snapshot.parts {
                 let rows = timeline.get(&names::snapshot_part(&snapshot.name, part)).await?;

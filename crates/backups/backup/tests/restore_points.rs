@@ -50,7 +50,7 @@ fn manifest(number: u64, after: u64) -> Manifest {
             index,
             fingerprint,
             continuous_since,
-            base: snapshot,
+            snapshot,
             changed_bytes,
         }],
         segments: vec![names::segment(number, Uuid::nil())],
@@ -132,7 +132,7 @@ async fn restore_point_search_uses_few_requests_and_reports_unreadable_manifests
         let mut manifest = manifest(number, number);
         let shard = &mut manifest.shards[0];
         shard.continuous_since = if number < 1_500 { 1 } else { 1_500 };
-        shard.base.take_if(|_| number < 300 || (1_500..2_100).contains(&number));
+        shard.snapshot.take_if(|_| number < 300 || (1_500..2_100).contains(&number));
         manifest
     };
     store.put_manifests((1..=last).map(with_gaps)).await;

@@ -102,7 +102,7 @@ fn first_manifest(taken_at: Time) -> Manifest {
         index: 0,
         fingerprint: 0,
         continuous_since: 1,
-        base: Some(ShardSnapshot {
+        snapshot: Some(ShardSnapshot {
             name: String::new(),
             parts: 0,
             bytes: 0,

@@ -488,7 +488,8 @@ impl Coordinator {
     fn record_loss(&mut self, loss: Loss) {
         let Some(progress) = &mut self.progress else { return };
         let last = progress.continued_manifest();
-        let snapshots = last.iter().flat_map(|last| &last.shards).filter_map(|at| at.base.clone());
+        let snapshots =
+            last.iter().flat_map(|last| &last.shards).filter_map(|at| at.snapshot.clone());
         let (object, lost): (_, Vec<_>) = match loss {
             Loss::Meta(name) => {
                 if self.meta.take_if(|(stored, _)| *stored == name).is_some() {

@@ -95,7 +95,8 @@ pub(super) async fn describe(context: &Context) -> BackupStatus {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         (status.manifest, status.epoch) = (last.number, last.epoch);
         status.shards = count(last.shards.len());
-        status.shards_with_base = count(last.shards.iter().filter(|at| at.base.is_some()).count());
+        status.shards_with_base =
+            count(last.shards.iter().filter(|at| at.snapshot.is_some()).count());
     }
     let (state, detail) = state(context, &view, &status, age);
     let text = |time: Option<Time>| time.map(|t| t.to_proto().to_string()).unwrap_or_default();

@@ -155,7 +155,7 @@ impl Upkeep {
 
     /// Verifies one snapshot part by reading it. Successive calls cover all parts.
     async fn read_back(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
-        let snapshots: Vec<_> = last.shards.iter().filter_map(|at| at.base.as_ref()).collect();
+        let snapshots: Vec<_> = last.shards.iter().filter_map(|at| at.snapshot.as_ref()).collect();
         self.read_back_pause = self.read_back_pause.saturating_sub(1);
         if self.unread.is_empty() && self.read_back_pause == 0 && last.is_restore_point() {
             for snapshot in &snapshots {
@@ -183,7 +183,7 @@ impl Upkeep {
         if keys == self.checked_keys {
             return Ok(());
         }
-        let snapshots = last.shards.iter().filter_map(|at| at.base.as_ref());
+        let snapshots = last.shards.iter().filter_map(|at| at.snapshot.as_ref());
         let mut snapshots: Vec<_> = snapshots.filter(|snapshot| snapshot.parts > 0).collect();
         snapshots.sort_by_key(|snapshot| snapshot.began_at);
         for snapshot in snapshots {
@@ -197,7 +197,7 @@ impl Upkeep {
     }
 
     async fn check_snapshots(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
-        let snapshots = last.shards.iter().filter_map(|at| at.base.as_ref());
+        let snapshots = last.shards.iter().filter_map(|at| at.snapshot.as_ref());
         let snapshots: Vec<_> = snapshots.filter(|snapshot| snapshot.parts > 0).collect();
         let folders = self.list(names::SNAPSHOTS).await?;
         let first = if self.next_snapshot < snapshots.len() { self.next_snapshot } else { 0 };

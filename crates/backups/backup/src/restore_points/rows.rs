@@ -54,7 +54,7 @@ pub(super) struct ObjectRows {
 
 fn snapshot_parts(plan: &RestorePlan) -> impl Iterator<Item = (ShardId, String)> + Send + use<> {
     let snapshots: Vec<_> =
-        plan.bases().map(|(shard, snapshot)| (shard, snapshot.clone())).collect();
+        plan.snapshots().map(|(shard, snapshot)| (shard, snapshot.clone())).collect();
     let parts_max = snapshots.iter().map(|(_, snapshot)| snapshot.parts).max().unwrap_or(0);
     // The shards take turns, so that a receiver can fill them side by side.
     (0..parts_max).flat_map(move |part| {

@@ -199,12 +199,12 @@ impl Timeline {
         mut faults: Vec<Fault>,
     ) -> Result<FoundManifest, RestorePointError> {
         while let Some(manifest) = &last
-            && let Some(at) = manifest.shards.iter().position(|shard| shard.base.is_none())
+            && let Some(at) = manifest.shards.iter().position(|shard| shard.snapshot.is_none())
         {
             // The shard has had no snapshot since its gap, unless the store lost a later one.
             let low = manifest.shards[at].continuous_since.clamp(1, manifest.number).max(oldest);
             let has_snapshot =
-                |m: &Manifest| m.shards.get(at).is_none_or(|shard| shard.base.is_some());
+                |m: &Manifest| m.shards.get(at).is_none_or(|shard| shard.snapshot.is_some());
             let (with_snapshot, passed) =
                 self.last_where(low, manifest.number - 1, has_snapshot).await?;
             faults.extend(passed);
@@ -238,6 +238,6 @@ impl Timeline {
 /// True if some shard has no snapshot in either manifest, nor in any between them.
 pub(super) fn shares_a_gap(first: &Manifest, later: &Manifest) -> bool {
     first.shards.iter().zip(&later.shards).any(|(was, is)| {
-        was.base.is_none() && is.base.is_none() && is.continuous_since <= first.number
+        was.snapshot.is_none() && is.snapshot.is_none() && is.continuous_since <= first.number
     })
 }

@@ -76,7 +76,8 @@ impl Timeline {
         if fault.object.starts_with(names::SNAPSHOTS) {
             // The restore points during a snapshot's copy still have the snapshot before it.
             let lacks_it = |manifest: &Manifest| {
-                let mut snapshots = manifest.shards.iter().filter_map(|shard| shard.base.as_ref());
+                let mut snapshots =
+                    manifest.shards.iter().filter_map(|shard| shard.snapshot.as_ref());
                 !snapshots.any(|snapshot| fault.object.starts_with(&snapshot.name))
             };
             let (found, _) = self.last_where(written, target.number - 1, lacks_it).await?;

@@ -92,7 +92,7 @@ pub(super) async fn try_update_role<E: From<Error>>(
 /// True if restoring `restore_point` from its snapshots needs the object in `fault`.
 fn needs(restore_point: &Manifest, fault: &Fault) -> bool {
     if fault.object.starts_with(names::SNAPSHOTS) {
-        let mut snapshots = restore_point.shards.iter().filter_map(|shard| shard.base.as_ref());
+        let mut snapshots = restore_point.shards.iter().filter_map(|shard| shard.snapshot.as_ref());
         snapshots.any(|snapshot| fault.object.starts_with(&snapshot.name))
     } else if fault.object.starts_with(names::META) {
         restore_point.meta == fault.object

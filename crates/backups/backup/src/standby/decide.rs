@@ -375,14 +375,7 @@ pub fn take_over(
             after: claim.number,
         });
         let continuous_since = claim.number;
-        ShardPosition {
-            shard,
-            index,
-            fingerprint,
-            continuous_since,
-            base: snapshot,
-            changed_bytes: 0,
-        }
+        ShardPosition { shard, index, fingerprint, continuous_since, snapshot, changed_bytes: 0 }
     };
     Manifest {
         number: claim.number,
@@ -401,7 +394,7 @@ pub fn take_over(
 /// backup then starts over with new snapshots.
 pub(super) fn without_snapshots(mut take_over: Manifest) -> Manifest {
     for shard in &mut take_over.shards {
-        (shard.base, shard.continuous_since, shard.changed_bytes) = (None, take_over.number, 0);
+        (shard.snapshot, shard.continuous_since, shard.changed_bytes) = (None, take_over.number, 0);
     }
     take_over
 }

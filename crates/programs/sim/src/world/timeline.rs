@@ -89,7 +89,7 @@ impl SimTimeline {
         }
         let plan = planner.finish().map_err(wrong)?;
         let mut shards: BTreeMap<ShardId, Rows> = BTreeMap::new();
-        for (shard, snapshot) in plan.bases() {
+        for (shard, snapshot) in plan.snapshots() {
             for name in (0..snapshot.parts).map(|part| names::snapshot_part(&snapshot.name, part)) {
                 let rows = self.snapshot_parts.get(&name).ok_or_else(|| missing(&name))?;
                 shards.entry(shard).or_default().extend(rows.iter().cloned());
@@ -152,7 +152,11 @@ impl Simulation {
         let timeline = &mut self.backup.timeline;
         let manifest = timeline.progress.manifest(ManifestKind::Cut, &cut);
         let snapshot_names = |manifest: &Manifest| -> Vec<String> {
-            manifest.shards.iter().filter_map(|at| Some(at.base.as_ref()?.name.clone())).collect()
+            manifest
+                .shards
+                .iter()
+                .filter_map(|at| Some(at.snapshot.as_ref()?.name.clone()))
+                .collect()
         };
         let has_new_snapshot =
             timeline.manifests.last().map(snapshot_names) != Some(snapshot_names(&manifest));
