@@ -161,15 +161,15 @@ impl FileRows {
         Ok(found)
     }
 
-    /// The wanted rows of the wanted groups.
+    /// The selected rows of the selected groups.
     pub(crate) fn find(
         &self,
         may_have: impl Fn(&RowGroup) -> bool,
-        is_wanted: impl Fn(&Row) -> bool,
+        is_selected: impl Fn(&Row) -> bool,
     ) -> Result<Vec<Row>> {
         let mut found = Vec::new();
         for (at, _) in self.footer.groups().iter().enumerate().filter(|(_, g)| may_have(g)) {
-            found.extend(self.group(at, ColumnSet::ALL)?.into_iter().filter(&is_wanted));
+            found.extend(self.group(at, ColumnSet::ALL)?.into_iter().filter(&is_selected));
         }
         Ok(found)
     }

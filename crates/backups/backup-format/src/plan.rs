@@ -131,7 +131,8 @@ fn validate(manifest: &Manifest) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Makes a [`RestorePlan`] from the target's ancestors: [`add`](Self::add) each manifest that is [`wanted`](Self::wanted).
+/// Makes a [`RestorePlan`] from the target's ancestors: [`add`](Self::add) each manifest that
+/// [`next_needed`](Self::next_needed) asks for.
 #[derive(Debug)]
 pub struct Planner {
     /// Its steps are newest first.
@@ -171,7 +172,7 @@ impl Planner {
         Ok(Self { plan, applied, current: target })
     }
 
-    /// No manifest below this number is wanted, unless a take-over skipped this one.
+    /// No manifest below this number is needed, unless a take-over skipped this one.
     #[must_use]
     pub fn lowest(&self) -> u64 {
         self.plan.after.iter().copied().fold(self.plan.target.number, u64::min)
@@ -179,18 +180,18 @@ impl Planner {
 
     /// The number of the next manifest to add; None if the plan has all.
     #[must_use]
-    pub fn wanted(&self) -> Option<u64> {
+    pub fn next_needed(&self) -> Option<u64> {
         Some(self.current.previous).filter(|n| *n > 0 && self.current.number > self.lowest())
     }
 
-    /// Adds the wanted manifest.
+    /// Adds the next needed manifest.
     ///
     /// # Errors
     /// If it does not fit the later ones, or the walk passes the follower's manifest.
     pub fn add(&mut self, previous: Manifest) -> Result<(), PlanError> {
         validate(&previous)?;
         let fail = |reason| Err(PlanError::Inconsistent { number: previous.number, reason });
-        if Some(previous.number) != self.wanted() {
+        if Some(previous.number) != self.next_needed() {
             return fail("its content does not match its file name");
         }
         if previous.timeline != self.current.timeline {
@@ -204,9 +205,9 @@ impl Planner {
     /// The plan.
     ///
     /// # Errors
-    /// If a manifest is still wanted, or the first of the timeline lacks changes.
+    /// If a manifest is still needed, or the first of the timeline lacks changes.
     pub fn finish(mut self) -> Result<RestorePlan, PlanError> {
-        if let Some(number) = self.wanted() {
+        if let Some(number) = self.next_needed() {
             return Err(PlanError::Inconsistent {
                 number,
                 reason: "the restore needs it, but it was not loaded",

@@ -278,7 +278,7 @@ impl Progress {
 
     /// The shards that need a snapshot and have none under way. Those without any come first.
     #[must_use]
-    pub fn wanted_snapshots(&self, now: Time, keep: Duration) -> Vec<ShardId> {
+    pub fn due_snapshots(&self, now: Time, keep: Duration) -> Vec<ShardId> {
         let age_max = SNAPSHOT_AGE_MAX.min(keep / 2);
         let is_due = |at: &&ShardPosition| {
             let is_outdated = |snapshot: &ShardSnapshot| {
@@ -298,7 +298,7 @@ impl Progress {
         !self.pending.contains_key(&shard) && !self.gaps.contains(&shard)
     }
 
-    /// Begins a snapshot of a shard from [`Self::wanted_snapshots`]. `None` if the shard can have none now.
+    /// Begins a snapshot of a shard from [`Self::due_snapshots`]. `None` if the shard can have none now.
     pub fn begin_snapshot(&mut self, shard: ShardId, id: Uuid, now: Time) -> Option<SnapshotOrder> {
         // Expiry relies on it: a new snapshot never needs older changes than the snapshot that it replaces.
         let has_use = |at: &&ShardPosition| at.snapshot.is_none() || at.changed_bytes > 0;

@@ -131,7 +131,7 @@ impl Model {
 
     fn plan(&self, target: u64, applied: Option<u64>) -> Result<RestorePlan, PlanError> {
         let mut planner = Planner::new(self.manifests[&target].clone(), applied)?;
-        while let Some(number) = planner.wanted() {
+        while let Some(number) = planner.next_needed() {
             planner.add(self.manifests[&number].clone())?;
         }
         planner.finish()

@@ -179,9 +179,9 @@ impl World {
         assert!(self.cuts.insert(manifest.number, rows).is_none());
     }
 
-    /// Begins the wanted snapshots, and reads one more row of some.
+    /// Begins the due snapshots, and reads one more row of some.
     fn copy(&mut self) {
-        for shard in self.progress.wanted_snapshots(self.now, KEEP) {
+        for shard in self.progress.due_snapshots(self.now, KEEP) {
             let id = self.id();
             self.copies
                 .push((self.progress.begin_snapshot(shard, id, self.now).unwrap(), Vec::new()));
@@ -243,7 +243,7 @@ impl World {
     fn restore(&self, restore_point: &Manifest) -> Vec<Rows> {
         assert!(self.store.contains_key(&restore_point.meta), "{} is missing", restore_point.meta);
         let mut planner = Planner::new(restore_point.clone(), None).unwrap();
-        while let Some(number) = planner.wanted() {
+        while let Some(number) = planner.next_needed() {
             planner.add(self.manifest(number).clone()).unwrap();
         }
         let plan = planner.finish().unwrap();
@@ -364,7 +364,7 @@ fn an_idle_shard_needs_no_new_snapshot_and_no_old_manifest() {
     for days in 1..10 {
         let now = Time::ZERO + Duration::from_secs(days * 86_400);
         let manifest = write(&mut progress, now);
-        assert!(progress.wanted_snapshots(now, KEEP).is_empty() && !progress.has_news());
+        assert!(progress.due_snapshots(now, KEEP).is_empty() && !progress.has_news());
         let expiry = Expiry::new(&manifest, &[]).unwrap();
         assert_eq!(expiry.floor(), manifest.number);
         assert!(!expiry.is_expired(&order.name));

@@ -184,7 +184,7 @@ impl Copier {
         self.send(BackupPart { begins: true, ..BackupPart::default() }).await?;
         let index = shards.changes(node, shard, copy, None).await?.applied;
         let mut position = CopyPosition { after: index, ..CopyPosition::default() };
-        // The next page, the wanted cut, and whether the copy has reached that.
+        // The next page, the target cut, and whether the copy has reached that.
         let (mut next, mut cut, mut is_found) = (Some(Bytes::new()), None, false);
         let (mut pause, mut replied_at) = (POLL_DELAYS.first, Instant::now());
         loop {

@@ -298,7 +298,7 @@ impl Meta {
         if state != MemberState::Up && !self.snapshot.members.iter().any(is_other) {
             return refuse(format!("node {node} is the last node"));
         }
-        let has_replicas = |placed: &ShardPlacement| placed.wanted.contains(&node);
+        let has_replicas = |placed: &ShardPlacement| placed.desired.contains(&node);
         let is_needed =
             self.snapshot.placements.values().any(has_replicas) || founding.contains(&node);
         if state == MemberState::Removed && is_needed {
@@ -330,8 +330,8 @@ impl Meta {
         let mut batch = Batch::default();
         for (shard, replicas) in shards {
             let known = self.snapshot.placements.get(&shard);
-            if known.is_some_and(|p| p.wanted == replicas && !p.before.is_empty()) {
-                let placed = ShardPlacement { wanted: replicas, before: Vec::new() };
+            if known.is_some_and(|p| p.desired == replicas && !p.before.is_empty()) {
+                let placed = ShardPlacement { desired: replicas, before: Vec::new() };
                 self.put_placed(shard, placed, &mut batch);
             }
         }
@@ -344,7 +344,7 @@ impl Meta {
     /// `FAILED_PRECONDITION` if the current nodes differ from `before`, or if a new node may not have replicas.
     pub fn place(&mut self, shard: ShardId, before: &[u64], replicas: &[u64]) -> Result<Batch> {
         let known = self.snapshot.placements.get(&shard);
-        if known.is_some_and(|placed| placed.wanted != before) {
+        if known.is_some_and(|placed| placed.desired != before) {
             return Err(Error::FailedPrecondition(format!(
                 "the placement of shard {shard} has changed meanwhile"
             )));
@@ -358,7 +358,7 @@ impl Meta {
                 "shard {shard} cannot be placed on {replicas:?}"
             )));
         }
-        let founded = || ShardPlacement { wanted: before.to_vec(), before: Vec::new() };
+        let founded = || ShardPlacement { desired: before.to_vec(), before: Vec::new() };
         let placed = known.cloned().unwrap_or_else(founded).moved(replicas);
         let mut batch = Batch::default();
         self.put_placed(shard, placed, &mut batch);
@@ -450,7 +450,7 @@ impl Meta {
         let at = last.map_or(now, |last| now.max(last));
         let mut batch = self.place(shard, before, nodes)?;
         // No previous node has the shard's data.
-        let placed = ShardPlacement { wanted: nodes.to_vec(), before: Vec::new() };
+        let placed = ShardPlacement { desired: nodes.to_vec(), before: Vec::new() };
         self.put_placed(shard, placed, &mut batch);
         let mut others = self.slots(founded).by_shard();
         let slots = others.remove(&shard).unwrap_or_default();

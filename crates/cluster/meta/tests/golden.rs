@@ -214,7 +214,7 @@ fn golden_meta_placement() {
     let mut meta = Meta::default();
     let mut ops = meta.set_copysets(&Vec::new(), vec![vec![1, 2, 3], vec![4, 5, 6]]).unwrap().ops;
     for reason in [
-        SplitReason::Cores { cores: 8, shards: 4, wanted: 16 },
+        SplitReason::Cores { cores: 8, shards: 4, desired: 16 },
         SplitReason::Size { bytes: 900, bytes_max: 800 },
     ] {
         let after = Sizing {

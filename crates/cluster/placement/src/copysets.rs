@@ -88,7 +88,7 @@ struct SharedShards(BTreeMap<(u64, u64), usize>);
 impl SharedShards {
     fn of(shards: &BTreeMap<ShardId, ShardFacts>) -> Self {
         let mut pairs = BTreeMap::new();
-        for desired in shards.values().map(|shard| &shard.wanted) {
+        for desired in shards.values().map(|shard| &shard.desired) {
             for pair in desired.iter().flat_map(|one| desired.iter().map(move |two| (*one, *two))) {
                 *pairs.entry(pair).or_default() += 1;
             }

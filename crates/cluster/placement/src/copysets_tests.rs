@@ -71,7 +71,7 @@ impl GrowingCluster {
 
     fn add_shard(&mut self, desired: Vec<u64>) {
         let (leader, caught_up) = (desired[0], desired.iter().copied().collect());
-        let facts = ShardFacts { wanted: desired, leader, is_settled: true, caught_up, load: None };
+        let facts = ShardFacts { desired, leader, is_settled: true, caught_up, load: None };
         self.shards.insert(ShardId(self.shards.len() as u32 + 1), facts);
     }
 
@@ -108,9 +108,9 @@ impl GrowingCluster {
             match action {
                 PlacementAction::Place { shard, before, replicas } => {
                     let facts = self.shards.get_mut(shard).expect("a known shard");
-                    assert_eq!(facts.wanted, *before);
+                    assert_eq!(facts.desired, *before);
                     copies += replicas.iter().filter(|node| !before.contains(node)).count();
-                    (facts.wanted, facts.is_settled) = (replicas.clone(), false);
+                    (facts.desired, facts.is_settled) = (replicas.clone(), false);
                 }
                 PlacementAction::Lead { shard, to, .. } => {
                     self.shards.get_mut(shard).expect("a known shard").leader = *to;
@@ -122,9 +122,9 @@ impl GrowingCluster {
             if self.is_slow && splitmix::next(&mut self.random).is_multiple_of(2) {
                 continue;
             }
-            let answer = shard.wanted.iter().filter(|node| self.nodes[node].is_reachable);
+            let answer = shard.desired.iter().filter(|node| self.nodes[node].is_reachable);
             (shard.caught_up, shard.is_settled) = (answer.copied().collect(), true);
-            if !shard.wanted.contains(&shard.leader) {
+            if !shard.desired.contains(&shard.leader) {
                 shard.leader = *shard.caught_up.first().expect("a replica");
             }
         }
@@ -134,7 +134,7 @@ impl GrowingCluster {
     fn check_copies(&self) {
         let mut copies: BTreeMap<u64, usize> = BTreeMap::new();
         for shard in self.shards.values().filter(|shard| !shard.is_settled) {
-            let behind = shard.wanted.iter().filter(|node| !shard.caught_up.contains(node));
+            let behind = shard.desired.iter().filter(|node| !shard.caught_up.contains(node));
             for target in behind.filter(|node| self.nodes[node].is_reachable) {
                 *copies.entry(*target).or_default() += 1;
                 *copies.entry(shard.leader).or_default() += 1;
@@ -148,7 +148,7 @@ impl GrowingCluster {
         let mut cost = SettlingCost::default();
         loop {
             let was_settled = self.shards.values().all(|shard| shard.is_settled);
-            let mut all = self.shards.values().flat_map(|shard| &shard.wanted);
+            let mut all = self.shards.values().flat_map(|shard| &shard.desired);
             cost.repair_rounds += usize::from(all.any(|node| self.nodes[node].is_lost));
             let (actions, copies) = self.round();
             if actions == 0 && was_settled {
@@ -167,8 +167,8 @@ impl GrowingCluster {
     }
 
     fn partners(&self, node: u64) -> usize {
-        let own = self.shards.values().filter(|shard| shard.wanted.contains(&node));
-        own.flat_map(|shard| &shard.wanted).filter(|n| **n != node).collect::<BTreeSet<_>>().len()
+        let own = self.shards.values().filter(|shard| shard.desired.contains(&node));
+        own.flat_map(|shard| &shard.desired).filter(|n| **n != node).collect::<BTreeSet<_>>().len()
     }
 
     /// The share of the pairs of nodes that have replicas of one shard, in percent.
@@ -182,7 +182,7 @@ impl GrowingCluster {
         let (seed, up, count) = (self.seed, self.up(), self.replicas);
         let best = choose_across_zones(&self.nodes, &up, count, |_| ()).expect("enough nodes");
         for shard in self.shards.values() {
-            let desired = &shard.wanted;
+            let desired = &shard.desired;
             assert!(
                 desired.len() == count && desired.iter().all(|n| up.contains(n)),
                 "seed {seed}"
@@ -204,7 +204,7 @@ impl GrowingCluster {
             return;
         }
         assert_eq!(sets, up.len() / count, "seed {seed}");
-        let replicas = self.range(|shard, node| shard.wanted.contains(&node));
+        let replicas = self.range(|shard, node| shard.desired.contains(&node));
         let leaders = self.range(|shard, node| shard.leader == node);
         assert!(replicas <= 2 && leaders <= 3, "seed {seed}: they differ by {replicas}, {leaders}");
     }
@@ -266,7 +266,7 @@ fn replicas_and_leaders_are_balanced_across_zones_of_equal_size() {
         cluster.settle();
         cluster.check();
         assert_eq!(cluster.sets.len(), nodes as usize / replicas);
-        assert!(cluster.range(|shard, node| shard.wanted.contains(&node)) <= 2);
+        assert!(cluster.range(|shard, node| shard.desired.contains(&node)) <= 2);
         assert!(cluster.range(|shard, node| shard.leader == node) <= 2);
     }
 }
@@ -317,7 +317,7 @@ fn figures_for_fatal_node_pairs_and_repair_rounds_stay_within_bounds() {
         let one = cluster.settle();
         let several: Vec<u64> = cluster.sets.iter().map(|set| set[0]).collect();
         several.iter().for_each(|node| cluster.lose(*node));
-        let lost = |s: &&ShardFacts| s.wanted.iter().any(|node| several.contains(node));
+        let lost = |s: &&ShardFacts| s.desired.iter().any(|node| several.contains(node));
         let (count, replicas) = (several.len(), cluster.shards.values().filter(lost).count());
         let all = cluster.settle();
         // Two replicas at a time took 24 rounds for one node, and grew with the number of lost nodes.

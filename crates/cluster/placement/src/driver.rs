@@ -136,7 +136,7 @@ impl Placement {
 
     /// The nodes that should have each shard's replicas, as far as this node knows.
     pub(crate) fn desired_replicas(&self) -> BTreeMap<ShardId, Vec<u64>> {
-        self.routes.shards().map(|id| (id, self.routes.wanted(id))).collect()
+        self.routes.shards().map(|id| (id, self.routes.desired_nodes(id))).collect()
     }
 
     /// Runs one round of placement from this node, and returns the number of actions. Any node may do this: the

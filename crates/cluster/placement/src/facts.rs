@@ -43,7 +43,7 @@ impl NodeFacts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardFacts {
     /// The nodes that should have replicas.
-    pub wanted: Vec<u64>,
+    pub desired: Vec<u64>,
     /// The leading node; 0 if unknown.
     pub leader: u64,
     /// True if exactly the desired nodes have replicas, according to the leader.

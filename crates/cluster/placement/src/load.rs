@@ -84,7 +84,7 @@ pub(crate) fn level(
     }
     let may = |id: ShardId, node: u64| {
         let is_fit = |shard: &ShardFacts| {
-            shard.is_settled && shard.wanted.contains(&node) && shard.caught_up.contains(&node)
+            shard.is_settled && shard.desired.contains(&node) && shard.caught_up.contains(&node)
         };
         shards.get(&id).is_some_and(is_fit) && !tried.contains(&(id, node))
     };
@@ -112,7 +112,7 @@ mod tests {
     /// Shards by leader and load. All three nodes have a replica of each.
     fn shards(of: &[(u64, u64)]) -> BTreeMap<ShardId, ShardFacts> {
         let facts = |(leader, load): &(u64, u64)| ShardFacts {
-            wanted: vec![1, 2, 3],
+            desired: vec![1, 2, 3],
             leader: *leader,
             is_settled: true,
             caught_up: [1, 2, 3].into(),

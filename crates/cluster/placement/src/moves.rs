@@ -45,7 +45,7 @@ impl<'a> Moves<'a> {
     ) -> Self {
         let takers = nodes.iter().filter(|(_, facts)| facts.may_have_more());
         let mut counts: BTreeMap<u64, usize> = takers.map(|(node, _)| (*node, 0)).collect();
-        for node in shards.values().flat_map(|shard| &shard.wanted) {
+        for node in shards.values().flat_map(|shard| &shard.desired) {
             counts.entry(*node).and_modify(|count| *count += 1);
         }
         let (copies, actions) = (BTreeMap::new(), Vec::new());
@@ -54,7 +54,7 @@ impl<'a> Moves<'a> {
         // not count, so that other shards need not wait for them.
         for shard in shards.values().filter(|shard| !shard.is_settled && shard.leader != 0) {
             let targets = moves.receivers(shard);
-            if !targets.is_empty() || shard.wanted.iter().all(|node| moves.takes(*node)) {
+            if !targets.is_empty() || shard.desired.iter().all(|node| moves.takes(*node)) {
                 moves.record_copies(shard.leader, &targets);
             }
         }
@@ -68,7 +68,7 @@ impl<'a> Moves<'a> {
     /// The nodes that copy a shard now.
     fn receivers(&self, shard: &ShardFacts) -> Vec<u64> {
         let is_behind = |node: &u64| !shard.is_settled && !shard.caught_up.contains(node);
-        shard.wanted.iter().copied().filter(|node| is_behind(node) && self.takes(*node)).collect()
+        shard.desired.iter().copied().filter(|node| is_behind(node) && self.takes(*node)).collect()
     }
 
     fn record_copies(&mut self, source: u64, targets: &[u64]) {
@@ -108,7 +108,7 @@ impl<'a> Moves<'a> {
         replicas: Vec<u64>,
         urgency: Urgency,
     ) -> bool {
-        let targets = without(&replicas, &shard.wanted);
+        let targets = without(&replicas, &shard.desired);
         // A copy that only changes its target needs no more of the leader.
         let ended = without(&self.receivers(shard), &replicas).len();
         let more = targets.len().max(1).saturating_sub(ended);
@@ -123,12 +123,12 @@ impl<'a> Moves<'a> {
         for node in targets {
             self.counts.entry(node).and_modify(|count| *count += 1);
         }
-        for node in without(&shard.wanted, &replicas) {
+        for node in without(&shard.desired, &replicas) {
             self.counts.entry(node).and_modify(|count| *count -= 1);
         }
         self.actions.push(PlacementAction::Place {
             shard: id,
-            before: shard.wanted.clone(),
+            before: shard.desired.clone(),
             replicas,
         });
         true

@@ -55,7 +55,7 @@ impl Placement {
 
     /// A new shard starts on the nodes of the shard that gives it slots.
     async fn move_slots(&self, order: SlotMove) -> Result<()> {
-        self.meta.move_slots(self.founded, order, &self.routes.wanted(order.from)).await
+        self.meta.move_slots(self.founded, order, &self.routes.desired_nodes(order.from)).await
     }
 
     /// Drains a node: its replicas move to other nodes. With `is_undone`, the node gets replicas again.
@@ -140,7 +140,7 @@ impl Placement {
         if facts.leader == node {
             return Ok(());
         }
-        if !facts.wanted.contains(&node) || !facts.caught_up.contains(&node) {
+        if !facts.desired.contains(&node) || !facts.caught_up.contains(&node) {
             return Err(Error::FailedPrecondition(format!(
                 "node {node} cannot lead shard {shard} now; these nodes can: {:?}",
                 facts.caught_up
@@ -177,7 +177,7 @@ impl Placement {
     /// too long.
     pub async fn renew(&self, shard: ShardId, lost: BTreeSet<u64>) -> Result<()> {
         // Read this first: if another operator is faster, the metadata Raft group refuses this change.
-        let before = self.routes.wanted(shard);
+        let before = self.routes.desired_nodes(shard);
         if self.peers.protocol() < RENEWALS {
             let what = "some nodes run a release without this command";
             return Err(Error::FailedPrecondition(what.into()));

@@ -52,15 +52,15 @@ fn repair(moves: &mut Moves<'_>, shards: &BTreeMap<ShardId, ShardFacts>, count: 
     // Without a leader, a shard cannot get new replicas. And the unreachable nodes may have the only copy of
     // its data.
     let mut led: Vec<_> = shards.iter().filter(|(_, shard)| shard.leader != 0).collect();
-    led.sort_by_cached_key(|(_, shard)| shard.wanted.iter().filter(|n| !is_lost(n)).count());
+    led.sort_by_cached_key(|(_, shard)| shard.desired.iter().filter(|n| !is_lost(n)).count());
     for (id, shard) in led {
         // If a shard cannot settle because a node is gone or full, do not wait for that node.
         let must_go = |node: &u64| {
             let is_behind = !shard.is_settled && !shard.caught_up.contains(node);
             nodes.get(node).is_none_or(|n| n.is_to_be_left() || (n.is_full && is_behind))
         };
-        let staying = shard.wanted.iter().copied().filter(|node| !must_go(node)).collect();
-        let is_weak = shard.wanted.iter().any(is_lost);
+        let staying = shard.desired.iter().copied().filter(|node| !must_go(node)).collect();
+        let is_weak = shard.desired.iter().any(is_lost);
         if let Some(replicas) = repaired_replicas(moves, shard, staying, is_weak, count) {
             moves.start(*id, shard, replicas, Urgency::Repair);
         }
@@ -80,7 +80,8 @@ fn repaired_replicas(
     let nodes = moves.nodes;
     while replicas.len() < count {
         let others = moves.counts.keys().copied();
-        let others = others.filter(|node| !shard.wanted.contains(node) && !replicas.contains(node));
+        let others =
+            others.filter(|node| !shard.desired.contains(node) && !replicas.contains(node));
         let rank = |node: &u64| {
             let is_busy = !moves.has_room(*node, 1, Urgency::Repair);
             let strangers = replicas.iter().filter(|n| nodes[n].copyset != nodes[node].copyset);
@@ -101,13 +102,13 @@ fn repaired_replicas(
     }
     // A replica on a node that must go is better than none. But an even number of replicas tolerates no more
     // failures than one fewer.
-    let (new, old) = (replicas.len(), shard.wanted.len().min(count.max(1)));
+    let (new, old) = (replicas.len(), shard.desired.len().min(count.max(1)));
     let is_worse = if new < old {
         !old.is_multiple_of(2) || new + 1 < old
     } else {
         new > old && new.is_multiple_of(2)
     };
-    (replicas != shard.wanted && !is_worse).then_some(replicas)
+    (replicas != shard.desired && !is_worse).then_some(replicas)
 }
 
 /// Moves leadership away from nodes that must go, and spreads it evenly. Few shards change leaders at a time,
@@ -131,7 +132,7 @@ fn lead(
         let many = counts.get(&shard.leader).copied().unwrap_or(usize::MAX);
         let is_new = |node: &u64| !tried.contains(&(id, *node));
         let successors =
-            shard.wanted.iter().filter(|n| shard.caught_up.contains(n) && may(n) && is_new(n));
+            shard.desired.iter().filter(|n| shard.caught_up.contains(n) && may(n) && is_new(n));
         let successor =
             successors.filter(|n| **n != shard.leader).min_by_key(|n| (counts[n], **n))?;
         Some((many.saturating_sub(counts[successor]), *successor)).filter(|(gain, _)| *gain >= 2)

@@ -18,10 +18,7 @@ impl ClusterModel {
             let node = |k: u32| u64::from((n + k - 1) % 3 + 1);
             let desired: Vec<u64> = (0..3).map(node).collect();
             let (leader, caught_up) = (desired[0], desired.iter().copied().collect());
-            (
-                ShardId(n),
-                ShardFacts { wanted: desired, leader, is_settled: true, caught_up, load: None },
-            )
+            (ShardId(n), ShardFacts { desired, leader, is_settled: true, caught_up, load: None })
         };
         Self {
             nodes: (1..=nodes).map(|node| (node, there.clone())).collect(),
@@ -45,12 +42,12 @@ impl ClusterModel {
                 match action {
                     PlacementAction::Place { shard, before, replicas } => {
                         let facts = self.shards.get_mut(&shard).expect("a known shard");
-                        assert_eq!(facts.wanted, before);
+                        assert_eq!(facts.desired, before);
                         if !replicas.contains(&facts.leader) {
                             facts.leader = replicas[0];
                         }
                         facts.caught_up = replicas.iter().copied().collect();
-                        facts.wanted = replicas;
+                        facts.desired = replicas;
                     }
                     PlacementAction::Lead { shard, leader, to } => {
                         let facts = self.shards.get_mut(&shard).expect("a known shard");
@@ -64,7 +61,7 @@ impl ClusterModel {
     }
 
     fn replicas(&self, node: u64) -> usize {
-        self.shards.values().filter(|s| s.wanted.contains(&node)).count()
+        self.shards.values().filter(|s| s.desired.contains(&node)).count()
     }
 
     fn leads(&self, node: u64) -> usize {
@@ -85,7 +82,7 @@ fn balanced_cluster_needs_no_placement_actions() {
     assert_eq!(ClusterModel::new(3, 12).settle(), 0);
     let mut alone = ClusterModel::new(1, 4);
     for shard in alone.shards.values_mut() {
-        (shard.wanted, shard.leader) = (vec![1], 1);
+        (shard.desired, shard.leader) = (vec![1], 1);
     }
     assert_eq!(alone.settle(), 0);
 }
@@ -98,7 +95,7 @@ fn new_nodes_get_an_equal_share_of_replicas_and_leaders() {
         assert!((11..=13).contains(&world.replicas(node)), "{}", world.replicas(node));
         assert!((3..=5).contains(&world.leads(node)), "{}", world.leads(node));
     }
-    assert!(world.shards.values().all(|s| s.wanted.len() == 3));
+    assert!(world.shards.values().all(|s| s.desired.len() == 3));
 }
 
 #[test]
@@ -106,7 +103,7 @@ fn shards_have_as_many_replicas_as_the_operator_wants() {
     let mut world = ClusterModel::new(6, 12);
     world.settle();
     let counts = |world: &ClusterModel| -> BTreeSet<usize> {
-        world.shards.values().map(|shard| shard.wanted.len()).collect()
+        world.shards.values().map(|shard| shard.desired.len()).collect()
     };
     world.settle_with(5);
     assert_eq!(counts(&world), [5].into());
@@ -131,7 +128,7 @@ fn drained_node_ends_without_replicas_or_leaders() {
     world.nodes.entry(2).or_default().state = MemberState::Draining;
     world.settle();
     assert_eq!((world.replicas(2), world.leads(2)), (0, 0));
-    assert!(world.shards.values().all(|s| s.wanted.len() == 3));
+    assert!(world.shards.values().all(|s| s.desired.len() == 3));
 }
 
 #[test]
@@ -153,7 +150,7 @@ fn replicas_move_off_a_lost_node_but_not_off_an_unreachable_one() {
     for shard in world.shards.values_mut() {
         shard.caught_up.remove(&1);
         if shard.leader == 1 {
-            shard.leader = *shard.wanted.iter().find(|n| **n != 1).expect("another");
+            shard.leader = *shard.desired.iter().find(|n| **n != 1).expect("another");
         }
     }
     world.settle();
@@ -171,10 +168,10 @@ fn leaderless_shards_stay_in_place_and_do_not_block_other_repairs() {
         let facts = world.nodes.entry(node).or_default();
         (facts.is_reachable, facts.is_lost) = (false, true);
     }
-    let is_left = |shard: &ShardFacts| shard.wanted.iter().filter(|n| **n > 2).count() > 1;
+    let is_left = |shard: &ShardFacts| shard.desired.iter().filter(|n| **n > 2).count() > 1;
     for shard in world.shards.values_mut() {
         shard.caught_up.retain(|node| *node > 2);
-        let successor = shard.wanted.iter().find(|n| **n > 2).copied().unwrap_or(0);
+        let successor = shard.desired.iter().find(|n| **n > 2).copied().unwrap_or(0);
         (shard.leader, shard.is_settled) =
             if is_left(shard) { (successor, true) } else { (0, false) };
     }
@@ -184,7 +181,7 @@ fn leaderless_shards_stay_in_place_and_do_not_block_other_repairs() {
     let still: Vec<_> = world.shards.values().filter(|s| s.leader == 0).cloned().collect();
     assert_eq!(still, stuck, "what the lost nodes have may be all that there is");
     let led = world.shards.values().filter(|s| s.leader != 0);
-    assert!(led.flat_map(|s| &s.wanted).all(|node| *node > 2), "the others are whole again");
+    assert!(led.flat_map(|s| &s.desired).all(|node| *node > 2), "the others are whole again");
 }
 
 #[test]
@@ -255,7 +252,7 @@ fn no_two_replicas_are_in_one_zone_where_that_can_be_avoided() {
         facts.zone = ["a", "b", "c"][(*node as usize - 1) / 2].into();
     }
     let spread_shards = |world: &ClusterModel| {
-        world.shards.values().filter(|s| same_zone_pairs(&world.nodes, &s.wanted) == 0).count()
+        world.shards.values().filter(|s| same_zone_pairs(&world.nodes, &s.desired) == 0).count()
     };
     assert_eq!(spread_shards(&world), 0);
     world.settle();
@@ -270,10 +267,10 @@ fn no_two_replicas_are_in_one_zone_where_that_can_be_avoided() {
     }
     for shard in world.shards.values_mut() {
         shard.caught_up.retain(|node| *node < 5);
-        shard.leader = *shard.wanted.iter().find(|n| **n < 5).expect("another");
+        shard.leader = *shard.desired.iter().find(|n| **n < 5).expect("another");
     }
     world.settle();
-    assert!(world.shards.values().all(|s| s.wanted.len() == 3));
+    assert!(world.shards.values().all(|s| s.desired.len() == 3));
     assert_eq!((world.replicas(5), world.replicas(6), spread_shards(&world)), (0, 0, 0));
     // The zone returns.
     for node in [5, 6] {
@@ -289,13 +286,13 @@ fn moves_to_a_full_node_do_not_block_other_moves() {
     let mut world = ClusterModel::new(5, 10);
     world.settle();
     world.nodes.entry(5).or_default().can_take = false;
-    let waiting = world.shards.values_mut().filter(|s| s.wanted.contains(&5));
+    let waiting = world.shards.values_mut().filter(|s| s.desired.contains(&5));
     for shard in waiting.take(MOVES_MAX) {
         shard.is_settled = false;
     }
     world.nodes.entry(1).or_default().state = MemberState::Draining;
     for shard in world.shards.values_mut().filter(|s| [1, 5].contains(&s.leader)) {
-        shard.leader = *shard.wanted.iter().find(|n| ![1, 5].contains(*n)).expect("another");
+        shard.leader = *shard.desired.iter().find(|n| ![1, 5].contains(*n)).expect("another");
     }
     world.settle();
     assert_eq!(world.replicas(1), 0);

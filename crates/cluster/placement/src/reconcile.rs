@@ -212,7 +212,7 @@ pub(crate) fn shard_facts(
         let leader = leaders.get(id);
         let caught_up = leader.into_iter().flat_map(|(_, s)| s.caught_up.iter().copied());
         let facts = ShardFacts {
-            wanted: desired.clone(),
+            desired: desired.clone(),
             leader: leader.map_or(0, |(node, _)| *node),
             is_settled: leader.is_some_and(|(_, s)| s.is_settled_on(desired)),
             caught_up: caught_up.filter(|node| !unfit.contains(&(*node, *id))).collect(),
@@ -254,7 +254,7 @@ fn settled_shards(
         cluster.snapshot.placements.get(id).is_some_and(|placed| !placed.before.is_empty())
     };
     let settled = shards.iter().filter(|(id, shard)| shard.is_settled && was_moving(id));
-    let settled: Vec<_> = settled.map(|(id, shard)| (*id, shard.wanted.clone())).collect();
+    let settled: Vec<_> = settled.map(|(id, shard)| (*id, shard.desired.clone())).collect();
     (!settled.is_empty()).then_some(MetaUpdate::Settled(settled))
 }
 
@@ -400,7 +400,7 @@ mod tests {
         let updates =
             |scene: &Scene| scene.decide(&mut DriverMemory::default(), Instant::now()).updates;
         let mut scene = Scene::new(&[1, 2, 3]);
-        let placed = ShardPlacement { wanted: vec![1, 2, 3], before: vec![1, 2, 4] };
+        let placed = ShardPlacement { desired: vec![1, 2, 3], before: vec![1, 2, 4] };
         scene.snapshot.placements.insert(ShardId(2), placed);
         assert_eq!(updates(&scene), [MetaUpdate::Settled(vec![(ShardId(2), vec![1, 2, 3])])]);
         scene.snapshot.placements.clear();

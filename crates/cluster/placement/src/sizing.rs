@@ -92,7 +92,7 @@ impl fmt::Display for SplitObstacle {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SplitOutlook {
     /// The shards with slots that the cluster wants for its cores; 0 if that is not known now.
-    pub shards_wanted: u32,
+    pub desired_shards: u32,
     pub next: Option<(ShardId, SplitReason)>,
     pub obstacle: Option<SplitObstacle>,
 }
@@ -107,7 +107,7 @@ pub(crate) struct SizingView<'a> {
     /// The reports of the nodes that answer.
     pub(crate) sizes: &'a BTreeMap<u64, NodeSizes>,
     /// The nodes that should have each shard's replicas.
-    pub(crate) wanted: BTreeMap<ShardId, Vec<u64>>,
+    pub(crate) desired_replicas: BTreeMap<ShardId, Vec<u64>>,
     /// True if all shards have leaders, and no replicas move.
     pub(crate) is_settled: bool,
 }
@@ -136,7 +136,7 @@ impl Measurement {
     }
 
     /// The shards for these cores. An operator's choice grows in proportion to the cores.
-    fn shards_wanted(&self, chosen: Option<ChosenCount>) -> u32 {
+    fn desired_shards(&self, chosen: Option<ChosenCount>) -> u32 {
         let scaled = |c: ChosenCount| c.shards.saturating_mul(self.cores) / c.cores.max(1);
         let full = self.cores.saturating_mul(SHARDS_PER_CORE).min(self.limit(CORE_SHARDS_MAX));
         chosen.map_or(full, |chosen| scaled(chosen).min(full))
@@ -165,7 +165,9 @@ impl SizingView<'_> {
             let report = sizes.get(&node).ok_or(SplitObstacle::Absent(node))?;
             (nodes, cores) = (nodes + 1, cores.saturating_add(report.cores));
         }
-        if let Some(node) = self.wanted.values().flatten().find(|n| !sizes.contains_key(n)) {
+        if let Some(node) =
+            self.desired_replicas.values().flatten().find(|n| !sizes.contains_key(n))
+        {
             return Err(SplitObstacle::Absent(*node));
         }
         if snapshot.restore.is_some_and(|restore| !restore.is_done) {
@@ -181,7 +183,7 @@ impl SizingView<'_> {
         let mut shards = BTreeMap::new();
         for (shard, slots) in map.by_shard() {
             // A former leader may still report the shard, without bytes.
-            let nodes = self.wanted.get(&shard).into_iter().flatten();
+            let nodes = self.desired_replicas.get(&shard).into_iter().flatten();
             let bytes = nodes.filter_map(|node| sizes.get(node)?.shards.get(&shard)).max();
             shards.insert(shard, (slots.len(), *bytes.ok_or(SplitObstacle::Moves)?));
         }
@@ -194,7 +196,7 @@ impl SizingView<'_> {
         let mut sizing = self.snapshot.sizing.clone().unwrap_or_else(|| Sizing {
             chosen: self.policy.is_count_chosen.then_some(present),
             // Only a merge leaves a shard without slots.
-            is_merged: measured.shards.len() < self.wanted.len(),
+            is_merged: measured.shards.len() < self.desired_replicas.len(),
             ..Sizing::default()
         });
         sizing.holds.retain(|shard, hold| measured.bytes(*shard) >= hold.bytes / 2);
@@ -220,7 +222,7 @@ impl SizingView<'_> {
 
     fn choose(&self, measured: &Measurement, sizing: &Sizing) -> SplitOutlook {
         let SplitPolicy { bytes_min, bytes_max, .. } = self.policy;
-        let (count, wanted) = (measured.count(), measured.shards_wanted(sizing.chosen));
+        let (count, desired) = (measured.count(), measured.desired_shards(sizing.chosen));
         let hold = |shard: ShardId| {
             sizing.holds.get(&shard).filter(|hold| measured.bytes(shard) / 2 < hold.bytes)
         };
@@ -233,27 +235,28 @@ impl SizingView<'_> {
             .map(|(id, _, bytes)| (id, SplitReason::Size { bytes, bytes_max }));
         // A small shard needs no more cores. So a new cluster stays as it was founded, and can take a restore.
         let by_cores = all()
-            .filter(|(_, slots, bytes)| count < wanted && *slots > 1 && *bytes >= bytes_min)
+            .filter(|(_, slots, bytes)| count < desired && *slots > 1 && *bytes >= bytes_min)
             .filter(|(id, ..)| hold(*id).is_none_or(|hold| !hold.is_indivisible))
             .max_by_key(|(id, slots, bytes)| (*slots, *bytes, Reverse(*id)))
             .map(|(id, ..)| {
-                (id, SplitReason::Cores { cores: measured.cores, shards: count, wanted })
+                (id, SplitReason::Cores { cores: measured.cores, shards: count, desired })
             });
         let next = by_size.or(by_cores);
         let obstacle = match (next, large().next()) {
             (Some((shard, _)), _) => self.short_of_disk(shard, measured).map(SplitObstacle::Disk),
             (None, Some((shard, ..))) if has_room => Some(SplitObstacle::Held(shard)),
             (None, Some((shard, ..))) => Some(SplitObstacle::Limit(shard)),
-            (None, None) => (count < wanted).then_some(SplitObstacle::Small),
+            (None, None) => (count < desired).then_some(SplitObstacle::Small),
         };
-        SplitOutlook { shards_wanted: wanted, next, obstacle }
+        SplitOutlook { desired_shards: desired, next, obstacle }
     }
 
     /// A node of either half that may have no room for the split. Moved rows pass through both logs.
     fn short_of_disk(&self, shard: ShardId, measured: &Measurement) -> Option<u64> {
         let needed = measured.bytes(shard).saturating_mul(2).saturating_add(DISK_RESERVE);
         let halves = [shard, orders::spare(self.snapshot, &measured.map, self.founded)];
-        let mut nodes = halves.iter().filter_map(|half| self.wanted.get(half)).flatten().copied();
+        let mut nodes =
+            halves.iter().filter_map(|half| self.desired_replicas.get(half)).flatten().copied();
         nodes.find(|node| self.sizes.get(node).and_then(|n| n.disk_free_bytes) < Some(needed))
     }
 }
@@ -291,7 +294,7 @@ impl SplitTimer {
             let halves = orders::halves(&orders::holders(&measured.map), Some(from)).ok()?;
             let to = orders::spare(view.snapshot, &measured.map, view.founded);
             let order = SlotMove { slots: halves.first()?.1, from, to };
-            split = Some((order, view.wanted.get(&from)?.clone()));
+            split = Some((order, view.desired_replicas.get(&from)?.clone()));
             after.holds.remove(&from);
             (after.last, after.is_unmeasured) =
                 (Some(AutomaticSplit { at, from, to, reason }), true);

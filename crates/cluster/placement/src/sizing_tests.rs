@@ -71,7 +71,7 @@ impl SizedCluster {
             founders: &initial_members,
             founded: self.founded,
             sizes: &self.nodes,
-            wanted: (1..=count).map(|id| (ShardId(id), vec![1, 2, 3])).collect(),
+            desired_replicas: (1..=count).map(|id| (ShardId(id), vec![1, 2, 3])).collect(),
             is_settled: self.is_settled,
         };
         (self.timer.decide(self.now, Time::ZERO, &view), view.outlook())

@@ -26,7 +26,7 @@ impl Placement {
             founders: &self.founders,
             founded: self.founded,
             sizes,
-            wanted: self.desired_replicas(),
+            desired_replicas: self.desired_replicas(),
             is_settled,
         }
     }

@@ -30,7 +30,7 @@ pub(crate) fn spread(moves: &mut Moves<'_>, shards: &BTreeMap<ShardId, ShardFact
     }
     // The fullest nodes give first, and preferably a shard that they do not lead.
     settled.sort_by_cached_key(|(_, shard)| {
-        (Reverse(fullest_first(moves, &shard.wanted)), moves.count(shard.leader))
+        (Reverse(fullest_first(moves, &shard.desired)), moves.count(shard.leader))
     });
     level_nodes(moves, &takers, &settled);
     if !moves.has_work() {
@@ -56,13 +56,13 @@ fn gather(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFact
     let nodes = moves.nodes;
     let mut homes: BTreeMap<Option<usize>, usize> = BTreeMap::new();
     for (_, shard) in shards {
-        *homes.entry(copyset_of(moves, &shard.wanted)).or_default() += 1;
+        *homes.entry(copyset_of(moves, &shard.desired)).or_default() += 1;
     }
     let stays = |node: &u64| nodes.get(node).is_some_and(|n| n.is_reachable && !n.is_to_be_left());
     let staying: Vec<u64> = nodes.keys().copied().filter(stays).collect();
     let mut fewest_pairs = BTreeMap::new();
-    for (id, shard) in shards.iter().filter(|(_, shard)| shard.wanted.iter().all(stays)) {
-        let (desired, home) = (&shard.wanted, copyset_of(moves, &shard.wanted));
+    for (id, shard) in shards.iter().filter(|(_, shard)| shard.desired.iter().all(stays)) {
+        let (desired, home) = (&shard.desired, copyset_of(moves, &shard.desired));
         let pairs = same_zone_pairs(nodes, desired);
         let fewest = *fewest_pairs.entry(desired.len()).or_insert_with(|| {
             choose_across_zones(nodes, &staying, desired.len(), |_| ())
@@ -99,7 +99,7 @@ fn gather(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFact
 /// Moves single replicas within their copyset, from nodes with many to nodes with few.
 fn level_nodes(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &ShardFacts)]) {
     for (id, shard) in shards {
-        let desired = &shard.wanted;
+        let desired = &shard.desired;
         let Some(members) = copyset_of(moves, desired).and_then(|set| takers.get(&set)) else {
             continue;
         };
@@ -131,7 +131,7 @@ fn level_copysets(moves: &mut Moves<'_>, takers: &Takers, shards: &[(ShardId, &S
     // By number of replicas, until the next move.
     let mut emptiest = BTreeMap::new();
     for (id, shard) in shards {
-        let desired = &shard.wanted;
+        let desired = &shard.desired;
         let home = copyset_of(moves, desired);
         if home.is_none() || !desired.iter().all(|node| moves.counts.contains_key(node)) {
             continue;

@@ -127,9 +127,9 @@ impl<N: Nodes> Routes<N> {
 
     /// The nodes assigned to a shard.
     #[must_use]
-    pub fn wanted(&self, shard: ShardId) -> Vec<u64> {
+    pub fn desired_nodes(&self, shard: ShardId) -> Vec<u64> {
         let placed = self.inner.placed.read();
-        placed.get(&shard).map_or_else(|| self.founding(shard), |placed| placed.wanted.clone())
+        placed.get(&shard).map_or_else(|| self.founding(shard), |placed| placed.desired.clone())
     }
 
     /// The nodes of the cluster, as this one knows them.
@@ -156,7 +156,7 @@ impl<N: Nodes> Routes<N> {
         // Earlier nodes may come from several unfinished moves, with up to three nodes each.
         let most = if self.inner.nodes.has(PlantedBug::CountAllMoves) { usize::MAX } else { 3 };
         let is_lacking = |(there, of): &(usize, usize)| *there <= of.min(&most) / 2;
-        let found = reachable(&self.wanted(shard));
+        let found = reachable(&self.desired_nodes(shard));
         let before = match self.inner.placed.read().get(&shard) {
             Some(placed) => reachable(&placed.before),
             None => found,
@@ -288,12 +288,12 @@ mod tests {
     #[test]
     fn replicas_of_moving_shard_include_its_previous_nodes() {
         let routes = Routes::new(FixedNodes(Vec::new()), vec![1, 2, 3], 2);
-        let placed = ShardPlacement { wanted: vec![2, 3, 4], before: vec![1, 2, 3] };
+        let placed = ShardPlacement { desired: vec![2, 3, 4], before: vec![1, 2, 3] };
         routes.set_placed([(ShardId(1), placed)].into());
-        assert_eq!(routes.wanted(ShardId(1)), [2, 3, 4]);
+        assert_eq!(routes.desired_nodes(ShardId(1)), [2, 3, 4]);
         assert_eq!(routes.replicas(ShardId(1)), [2, 3, 4, 1]);
         assert_eq!(routes.founding(ShardId(1)), [1, 2, 3]);
-        assert_eq!(routes.wanted(ShardId(2)), [2, 3, 1]);
+        assert_eq!(routes.desired_nodes(ShardId(2)), [2, 3, 1]);
         assert_eq!(routes.lacks_quorum(ShardId(1)), Some((0, 3)));
     }
 
@@ -301,7 +301,7 @@ mod tests {
     fn mix_of_old_and_new_replicas_counts_as_possible_quorum() {
         for (reached, lack) in [(vec![3, 4, 5], None), (vec![3, 4], Some((1, 3)))] {
             let routes = Routes::new(FixedNodes(reached), vec![1, 2, 3, 4, 5], 1);
-            let placed = ShardPlacement { wanted: vec![1, 2, 4], before: vec![5, 1, 2] };
+            let placed = ShardPlacement { desired: vec![1, 2, 4], before: vec![5, 1, 2] };
             routes.set_placed([(ShardId(1), placed)].into());
             assert_eq!(routes.lacks_quorum(ShardId(1)), lack);
         }

@@ -117,12 +117,12 @@ impl StoreLocation {
         self.has_on_way_to(folder, Path::is_file)
     }
 
-    fn has_on_way_to(&self, folder: &str, is_wanted: fn(&Path) -> bool) -> bool {
+    fn has_on_way_to(&self, folder: &str, is_match: fn(&Path) -> bool) -> bool {
         let Medium::Directory(root) = &self.medium else { return false };
         let mut path = root.clone();
         folder.split('/').filter(|part| !part.is_empty()).any(|part| {
             path.push(part);
-            is_wanted(&path)
+            is_match(&path)
         })
     }
 }

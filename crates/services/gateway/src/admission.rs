@@ -80,7 +80,7 @@ pub fn check_disk_space(routes: &Routes) -> Result<(), Error> {
         let with_room = nodes.iter().filter(|node| view.has(**node) && !full.contains(node));
         nodes.iter().any(|node| full.contains(node)) && with_room.count() * 2 <= nodes.len()
     };
-    if !routes.shards().map(|shard| routes.wanted(shard)).any(is_at_risk) {
+    if !routes.shards().map(|shard| routes.desired_nodes(shard)).any(is_at_risk) {
         return Ok(());
     }
     Err(Error::ResourceExhausted {

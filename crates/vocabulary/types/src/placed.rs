@@ -20,7 +20,7 @@ pub fn founding(nodes: &[u64], shard: ShardId) -> Vec<u64> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardPlacement {
     /// Nodes that should have a replica.
-    pub wanted: Vec<u64>,
+    pub desired: Vec<u64>,
     /// Nodes that should have had one before the last changes. They may still have it, and lead.
     pub before: Vec<u64>,
 }
@@ -30,14 +30,14 @@ impl ShardPlacement {
     /// still vote.
     #[must_use]
     pub fn moved(&self, to: &[u64]) -> Self {
-        Self { wanted: to.to_vec(), before: self.all() }
+        Self { desired: to.to_vec(), before: self.all() }
     }
 
-    /// The nodes that may have a replica, wanted ones first.
+    /// The nodes that may have a replica, desired ones first.
     #[must_use]
     pub fn all(&self) -> Vec<u64> {
-        let others = self.before.iter().filter(|node| !self.wanted.contains(node));
-        self.wanted.iter().chain(others).copied().collect()
+        let others = self.before.iter().filter(|node| !self.desired.contains(node));
+        self.desired.iter().chain(others).copied().collect()
     }
 }
 
@@ -55,9 +55,9 @@ mod tests {
 
     #[test]
     fn placement_remembers_previous_nodes_after_move() {
-        let founded = ShardPlacement { wanted: vec![1, 2, 3], before: vec![] };
+        let founded = ShardPlacement { desired: vec![1, 2, 3], before: vec![] };
         let moved = founded.moved(&[2, 3, 4]);
-        assert_eq!(moved, ShardPlacement { wanted: vec![2, 3, 4], before: vec![1, 2, 3] });
+        assert_eq!(moved, ShardPlacement { desired: vec![2, 3, 4], before: vec![1, 2, 3] });
         assert_eq!(moved.all(), [2, 3, 4, 1]);
         assert_eq!(moved.moved(&[3, 4, 5]).before, [2, 3, 4, 1]);
     }

@@ -15,7 +15,7 @@ use super::source::{PartSource, ReadResult, unreadable};
 /// Time after which a test leaves the rest of a row group for later. All namespaces share the threads that decode.
 const TEST_TIME: Duration = Duration::from_millis(50);
 
-/// Decides on a thread that may block whether a row is wanted, and may trim it.
+/// Decides on a thread that may block whether a row is selected, and may trim it.
 pub(super) type RowTest = Arc<dyn Fn(&mut Row) -> Result<bool, FormatError> + Send + Sync>;
 
 /// The times of the runs that a read wants. Files and row groups outside them are skipped.
@@ -88,8 +88,8 @@ impl<'a> Descent<'a> {
         times: &'a RequestedTimes,
         test: Option<RowTest>,
     ) -> Self {
-        let is_wanted = |file: &&TableFile| times.overlaps(table, file.closes, file.starts);
-        let mut files: Vec<_> = catalogue.files_of(table).filter(is_wanted).copied().collect();
+        let is_selected = |file: &&TableFile| times.overlaps(table, file.closes, file.starts);
+        let mut files: Vec<_> = catalogue.files_of(table).filter(is_selected).copied().collect();
         files.sort_by_key(|file| file.closes.last);
         let (unread, read) = (Vec::new(), Vec::new());
         Self {
@@ -200,8 +200,8 @@ impl<'a> Descent<'a> {
         for (key, row) in all.iter() {
             if *key <= ceiling && self.times.closes.contains(key.close_micros) {
                 let mut row = row.clone();
-                let is_wanted = self.test.as_ref().map_or(Ok(true), |test| test(&mut row));
-                rows.push((*key, is_wanted.map_err(|e| unreadable(&name, &e))?.then_some(row)));
+                let is_selected = self.test.as_ref().map_or(Ok(true), |test| test(&mut row));
+                rows.push((*key, is_selected.map_err(|e| unreadable(&name, &e))?.then_some(row)));
             }
         }
         if !rows.is_empty() {
@@ -232,8 +232,8 @@ impl<'a> Descent<'a> {
                 if test.is_some() && has_advanced && Instant::now() >= until {
                     return Ok((rows, Some(key)));
                 }
-                let is_wanted = test.as_ref().map_or(Ok(true), |test| test(&mut row))?;
-                rows.push((key, is_wanted.then_some(row)));
+                let is_selected = test.as_ref().map_or(Ok(true), |test| test(&mut row))?;
+                rows.push((key, is_selected.then_some(row)));
             }
             Ok((rows, None))
         });

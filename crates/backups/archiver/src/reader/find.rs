@@ -66,7 +66,7 @@ impl PartSource {
         lookup: IndexLookup,
     ) -> ReadResult<Vec<i64>> {
         let run_hash = lookup.run.map(IndexEntry::hash_of_run);
-        let is_wanted = |entry: &&IndexEntry| {
+        let is_selected = |entry: &&IndexEntry| {
             entry.workflow_hash == hash
                 && run_hash.is_none_or(|requested| requested == entry.run_hash)
                 && lookup.closes.contains(entry.close_micros)
@@ -76,7 +76,7 @@ impl PartSource {
             let pages = first..all.end.min(first + PAGES_AT_ONCE);
             let bytes = self.part(&name, file.bytes(), file.range(pages.clone())).await?;
             let entries = file.decode_pages(pages, &bytes).map_err(|e| unreadable(&name, &e))?;
-            times.extend(entries.iter().filter(is_wanted).map(|entry| entry.close_micros));
+            times.extend(entries.iter().filter(is_selected).map(|entry| entry.close_micros));
             times.dedup();
             if times.len() >= lookup.most {
                 break;

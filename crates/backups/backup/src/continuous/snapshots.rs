@@ -92,7 +92,7 @@ impl SnapshotCopies {
             return;
         };
         let now = everspan_clock::now();
-        for shard in progress.wanted_snapshots(now, context.options.keep) {
+        for shard in progress.due_snapshots(now, context.options.keep) {
             let Some(node) = self.source(context, shard) else { continue };
             let Some(snapshot) = progress.begin_snapshot(shard, Uuid::new_v4(), now) else {
                 continue;

@@ -158,13 +158,13 @@ impl Timeline {
         planner: Result<Planner, PlanError>,
     ) -> Result<RestorePlan, RestorePointError> {
         let mut planner = planner?;
-        while let Some(first) = planner.wanted() {
+        while let Some(first) = planner.next_needed() {
             // Nearly every manifest follows the number before it, so those are read ahead.
             let numbers = (planner.lowest().clamp(1, first)..=first).rev();
             let read = |number| async move { (number, self.manifest(number).await) };
             let mut manifests = stream::iter(numbers).map(read).buffered(REQUESTS_MAX);
             while let Some((number, manifest)) = manifests.next().await {
-                if planner.wanted() == Some(number) {
+                if planner.next_needed() == Some(number) {
                     planner.add(manifest?)?;
                 }
             }

@@ -250,7 +250,7 @@ impl Lister {
     /// Sends the runs with events after the manifest, and returns their number.
     async fn scan(&self, led: &SurveyedShard) -> Result<usize> {
         let (mut scan, mut count) = (RunScan::new(self.last.taken_at), 0);
-        while let Some(from) = scan.wanted() {
+        while let Some(from) = scan.next_key() {
             let page = self.service.placement.shards.page(led.leader, led.shard, 0, from).await?;
             let (rows, next) = page.into_rows();
             let runs = scan.read(&rows, next)?;

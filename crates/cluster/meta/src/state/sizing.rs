@@ -53,7 +53,7 @@ pub struct AutomaticSplit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SplitReason {
     /// The cluster has too few shards for its CPU cores.
-    Cores { cores: u32, shards: u32, wanted: u32 },
+    Cores { cores: u32, shards: u32, desired: u32 },
     /// The shard has too many bytes of history.
     Size { bytes: u64, bytes_max: u64 },
 }
@@ -61,8 +61,8 @@ pub enum SplitReason {
 impl fmt::Display for SplitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Cores { cores, shards, wanted } => {
-                write!(f, "{cores} cores need {wanted} shards instead of {shards}")
+            Self::Cores { cores, shards, desired } => {
+                write!(f, "{cores} cores need {desired} shards instead of {shards}")
             }
             Self::Size { bytes, bytes_max } => {
                 write!(f, "{bytes} bytes of history exceed shards.bytes_max ({bytes_max})")

@@ -206,7 +206,7 @@ impl RunComparison {
 }
 
 /// Finds the runs of a shard that began, closed or got an event after a restore point. It misses deletions, and changes
-/// without an event. The caller [`read`](Self::read)s each page that is [`wanted`](Self::wanted).
+/// without an event. The caller [`read`](Self::read)s each page from [`next_key`](Self::next_key).
 #[derive(Debug)]
 pub struct RunScan {
     restore_point: Time,
@@ -228,7 +228,7 @@ impl RunScan {
 
     /// The first key of the next page; None at the end.
     #[must_use]
-    pub fn wanted(&self) -> Option<Bytes> {
+    pub fn next_key(&self) -> Option<Bytes> {
         match self.undecided.first_key_value() {
             Some((run, _)) => {
                 Some(Bytes::from(keys::histories(*run)).max(self.next_history.clone()))

@@ -268,7 +268,7 @@ impl Shards {
         let mut elsewhere = Vec::new();
         let mut is_done = self.moves().is_empty();
         for id in routes.shards() {
-            let (desired, group) = (routes.wanted(id), u64::from(id.0));
+            let (desired, group) = (routes.desired_nodes(id), u64::from(id.0));
             let is_mine = desired.contains(&me);
             if is_mine && self.addr(id).is_none() {
                 match self.ensure_replica(id).await {
@@ -302,10 +302,11 @@ impl Shards {
             return is_done;
         }
         self.hand_over_removed_replicas(&elsewhere).await;
-        let nodes: BTreeSet<u64> = elsewhere.iter().flat_map(|id| routes.wanted(*id)).collect();
+        let nodes: BTreeSet<u64> =
+            elsewhere.iter().flat_map(|id| routes.desired_nodes(*id)).collect();
         let statuses = self.statuses(nodes).await;
         for id in elsewhere {
-            let desired = routes.wanted(id);
+            let desired = routes.desired_nodes(id);
             // Only a leader knows the members. A former leader that does not know them would need
             // these same members to be settled, too.
             let settled =

@@ -114,7 +114,7 @@ impl Shards {
             // A replica that must leave still works until it may go.
             let trace = shards.log().trace(u64::from(id.0));
             let trace = trace.map_err(|e| Error::internal(format!("shard {id}: {e}")))?;
-            if trace != Trace::Replica && !routes.wanted(id).contains(&me) {
+            if trace != Trace::Replica && !routes.desired_nodes(id).contains(&me) {
                 if let Trace::Removed(_) = trace {
                     // A crash may have left rows of a removed replica.
                     tokio::spawn(shards.clone().delete_removed_rows(id));

@@ -39,7 +39,7 @@ impl Shards {
             // Raft silently ignores a transfer to a node without a vote.
             let successors = status.voters.iter().copied().filter(|n| *n != me && view.has(*n));
             // While all replicas of a shard move, no desired node has a vote.
-            let desired = routes.wanted(shard);
+            let desired = routes.desired_nodes(shard);
             let position =
                 |node: &u64| desired.iter().position(|n| n == node).unwrap_or(usize::MAX);
             let successor = successors.min_by_key(|node| {
@@ -181,7 +181,7 @@ impl Shards {
             if status.leader != me || !shards.contains(&id) {
                 continue;
             }
-            let desired = self.routes().wanted(id);
+            let desired = self.routes().desired_nodes(id);
             let is_ready = desired.iter().all(|node| status.voters.contains(node));
             let successor = desired.into_iter().find(|node| status.caught_up.contains(node));
             if let Some(to) = successor.filter(|_| is_ready)

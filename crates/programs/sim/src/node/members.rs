@@ -114,7 +114,7 @@ impl NodeProcess {
         for id in 1..=cx.setup.all_shards() {
             // A replica that leaves is needed until it may be removed.
             let trace = self.log.trace(u64::from(id))?;
-            let is_desired = self.post.routes.wanted(ShardId(id)).contains(&cx.at.node);
+            let is_desired = self.post.routes.desired_nodes(ShardId(id)).contains(&cx.at.node);
             if trace == Trace::Replica || is_desired {
                 self.open_replica(cx, store, id)?;
             }
@@ -132,7 +132,7 @@ impl NodeProcess {
     ) -> bool {
         let me = cx.at.node;
         for id in 1..=cx.setup.all_shards() {
-            let (desired, group) = (self.post.routes.wanted(ShardId(id)), u64::from(id));
+            let (desired, group) = (self.post.routes.desired_nodes(ShardId(id)), u64::from(id));
             let is_mine = desired.contains(&me);
             if is_mine && !self.shards.contains_key(&id) {
                 cx.sched.log(|| format!("a replica of shard {id} comes to node {me}"));

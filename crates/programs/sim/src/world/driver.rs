@@ -143,8 +143,8 @@ impl Simulation {
         };
         let can_lead = |node: &u64, id| can_write(&self.machines, *node) && !is_damaged(*node, id);
         let facts = |id: ShardId| {
-            let wanted = self.placement_of(id).wanted;
-            let voters: BTreeSet<u64> = wanted.iter().copied().collect();
+            let desired = self.placement_of(id).desired;
+            let voters: BTreeSet<u64> = desired.iter().copied().collect();
             let leader = leaders.get(&id);
             let caught_up = leader.map(|(_, s)| s.caught_up.iter().copied()).into_iter().flatten();
             let facts = ShardFacts {
@@ -152,7 +152,7 @@ impl Simulation {
                 is_settled: leader.is_some_and(|(_, s)| s.is_settled && s.voters == voters),
                 caught_up: caught_up.filter(|node| can_lead(node, id)).collect(),
                 load: self.driver.memory.loads.of(id),
-                wanted,
+                desired,
             };
             (id, facts)
         };
@@ -162,7 +162,7 @@ impl Simulation {
     /// Where a shard's replicas belong now, and where they belonged before.
     pub(crate) fn placement_of(&self, id: ShardId) -> ShardPlacement {
         let founded =
-            || ShardPlacement { wanted: founding(&self.setup.nodes(), id), before: Vec::new() };
+            || ShardPlacement { desired: founding(&self.setup.nodes(), id), before: Vec::new() };
         self.latest_meta().placements.get(&id).cloned().unwrap_or_else(founded)
     }
 

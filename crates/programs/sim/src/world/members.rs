@@ -42,7 +42,7 @@ impl Simulation {
                 continue;
             }
             let group = u64::from(id.0);
-            let desired: BTreeSet<u64> = placed.wanted.iter().copied().collect();
+            let desired: BTreeSet<u64> = placed.desired.iter().copied().collect();
             let up = self.machines.iter().filter_map(|m| Some((m.id, m.up.as_ref()?)));
             let is_settled = up.flat_map(|(node, up)| {
                 up.log.statuses().into_iter().map(move |status| (node, status))
@@ -51,7 +51,7 @@ impl Simulation {
                 s.group == group && s.leader == *node && s.is_settled && s.voters == desired
             });
             if is_settled.next().is_some() {
-                settled.push((*id, placed.wanted.clone()));
+                settled.push((*id, placed.desired.clone()));
             }
         }
         if !settled.is_empty() {
@@ -63,9 +63,9 @@ impl Simulation {
     pub(crate) fn shard_moves_twice(&mut self, _: u64) {
         let (id, mut others) = (ShardId(1), self.setup.nodes());
         let placed = self.placement_of(id);
-        others.retain(|node| !placed.wanted.contains(node));
+        others.retain(|node| !placed.desired.contains(node));
         let leader = self.meta_leader().filter(|_| !self.setup.drives && placed.before.is_empty());
-        let (Some(leader), &[a, b, c], &[d, e]) = (leader, &placed.wanted[..], &others[..]) else {
+        let (Some(leader), &[a, b, c], &[d, e]) = (leader, &placed.desired[..], &others[..]) else {
             return;
         };
         self.request_change(leader, None, Change::Place(id, vec![a, b, c], vec![a, b, d]));
@@ -85,8 +85,8 @@ impl Simulation {
         for id in (1..=self.setup.all_shards()).map(ShardId) {
             let placed = self.placement_of(id);
             let others: Vec<u64> =
-                self.setup.nodes().into_iter().filter(|n| !placed.wanted.contains(n)).collect();
-            let position = placed.wanted.iter().position(|n| *n == node);
+                self.setup.nodes().into_iter().filter(|n| !placed.desired.contains(n)).collect();
+            let position = placed.desired.iter().position(|n| *n == node);
             let (Some(position), Some(to)) = (position, self.sched.rng.pick(&others).copied())
             else {
                 continue;
@@ -95,9 +95,9 @@ impl Simulation {
                 // It is moving already.
                 continue;
             }
-            let mut desired = placed.wanted.clone();
+            let mut desired = placed.desired.clone();
             desired[position] = to;
-            self.request_change(node, None, Change::Place(id, placed.wanted, desired));
+            self.request_change(node, None, Change::Place(id, placed.desired, desired));
             if !is_drained {
                 return;
             }

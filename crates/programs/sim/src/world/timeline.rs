@@ -84,7 +84,7 @@ impl SimTimeline {
     fn restore(&self, target: &Manifest) -> Result<BTreeMap<ShardId, Rows>> {
         let missing = |name: &str| wrong(format!("the store lacks {name}"));
         let mut planner = Planner::new(target.clone(), None).map_err(wrong)?;
-        while let Some(number) = planner.wanted() {
+        while let Some(number) = planner.next_needed() {
             planner.add(self.manifests[number as usize - 1].clone()).map_err(wrong)?;
         }
         let plan = planner.finish().map_err(wrong)?;
@@ -222,7 +222,7 @@ impl Simulation {
 
     fn begin_snapshots(&mut self) {
         let now = self.sched.now;
-        for shard in self.backup.timeline.progress.wanted_snapshots(now, BACKUP_RETENTION) {
+        for shard in self.backup.timeline.progress.due_snapshots(now, BACKUP_RETENTION) {
             let id = self.fresh_id();
             let timeline = &mut self.backup.timeline;
             let Some(order) = timeline.progress.begin_snapshot(shard, id, now) else { continue };

@@ -79,7 +79,7 @@ impl AdminService {
         load: Option<&ShardLoad>,
         sizes: &BTreeMap<u64, NodeSizes>,
     ) -> Shard {
-        let desired = self.placement.routes.wanted(id);
+        let desired = self.placement.routes.desired_nodes(id);
         let list = |nodes: &BTreeSet<u64>| nodes.iter().copied().collect();
         let Some((leader, status)) = leader else {
             let slots = known.copied().unwrap_or_default();

@@ -115,7 +115,7 @@ impl AdminService {
             view: peers.view().as_ref().clone(),
             reports,
             replicas,
-            desired: shards.map(|shard| (shard, routes.wanted(shard))).collect(),
+            desired: shards.map(|shard| (shard, routes.desired_nodes(shard))).collect(),
             meta_votes,
             has_meta_leader: meta.leader() != 0,
             rejects_starts: everspan_gateway::check_disk_space(routes).is_err(),

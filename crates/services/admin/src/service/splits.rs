@@ -19,7 +19,7 @@ pub(super) fn message(
     let last = placement.meta.snapshot().sizing.as_ref().and_then(|sizing| sizing.last);
     Some(AutomaticSplits {
         is_on: placement.splits.is_on,
-        shards_wanted: outlook.shards_wanted,
+        shards_wanted: outlook.desired_shards,
         obstacle: outlook.obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
         next: outlook
             .next
