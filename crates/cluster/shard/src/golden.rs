@@ -238,16 +238,16 @@ fn golden_list_totals() {
         search_attributes: [division].into(),
         ..Default::default()
     };
-    let mut sum = visibility::Sum::default();
+    let mut sum = visibility::RecordTotals::default();
     sum.add(2, 400);
     sum.add(1, 3);
     let extents = [IncludedRecords::UpTo(b"key".to_vec()), IncludedRecords::All]
         .map(|records| ExtentRow { epoch: Uuid::from_u128(3), records });
     let row = sum.to_row().unwrap_or_default().to_vec();
-    let mut rows: Rows = vec![(visibility::Sum::key(keys::LIST_TOTALS, &record), row)];
+    let mut rows: Rows = vec![(visibility::RecordTotals::key(keys::LIST_TOTALS, &record), row)];
     rows.extend(extents.iter().map(|extent| (keys::TOTALS_EXTENT.to_vec(), extent.to_bytes())));
     kind("list-sums", rows[0].1[0]).check(&(sum, extents), &rows, |rows| {
-        let sum = visibility::Sum::from_row(&rows[0].1);
+        let sum = visibility::RecordTotals::from_row(&rows[0].1);
         let sum = sum.map_err(|e| EnvelopeError::Body(e.to_string()))?;
         let extents = [ExtentRow::from_bytes(&rows[1].1)?, ExtentRow::from_bytes(&rows[2].1)?];
         Ok::<_, EnvelopeError>((sum, extents))

@@ -170,7 +170,7 @@ fn former_primary_shard_is_wiped_and_refilled_from_new_primary() {
     assert_eq!(rows(&former), rows(&primary));
     order(&mut former, 2, false).unwrap();
     signal(&mut former).unwrap();
-    assert_eq!(former.replica.shard.store.wrong_sums(), Ok(Vec::new()));
+    assert_eq!(former.replica.shard.store.wrong_totals(), Ok(Vec::new()));
     let (stored, real) = former.replica.shard.compare_usage().unwrap();
     assert_eq!(stored, real);
 }

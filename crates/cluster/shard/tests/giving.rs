@@ -48,7 +48,7 @@ impl One {
         let (stored, real) = self.shard.compare_usage().unwrap();
         assert_eq!(stored, real);
         assert!(self.shard.has_counted_all());
-        assert_eq!(self.shard.store.wrong_sums().unwrap(), []);
+        assert_eq!(self.shard.store.wrong_totals().unwrap(), []);
         assert!(self.shard.store.wrong_index_rows().unwrap().is_empty());
         stored.values().map(|usage| usage.open).sum()
     }

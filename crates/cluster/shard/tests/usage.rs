@@ -82,7 +82,7 @@ impl UsageModel {
     fn change_release(self, epoch: u128, keeps_totals: bool) -> Self {
         let admission = Admission::default().since(Uuid::from_u128(epoch));
         let epoch = Uuid::from_u128(epoch);
-        let epochs = ListEras { sums: epoch, extra_index: epoch, value_index: epoch };
+        let epochs = ListEras { totals: epoch, extra_index: epoch, value_index: epoch };
         let shard = self.shard.with_admission(admission).with_list_epochs(epochs);
         let mut model = Self { shard, keeps_totals, ..self };
         model.lead();
@@ -220,7 +220,7 @@ impl UsageModel {
         let mut total = Usage::default();
         stored.into_values().for_each(|usage| total += usage);
         assert_eq!(self.reported, total);
-        assert_eq!(self.shard.store.wrong_sums().unwrap(), []);
+        assert_eq!(self.shard.store.wrong_totals().unwrap(), []);
         assert!(self.shard.store.wrong_index_rows().unwrap().is_empty());
         (0..3).for_each(|of| self.check_count(namespace(of)));
         (0..3).for_each(|of| self.check_starts(namespace(of)));
@@ -289,7 +289,7 @@ fn totals_are_rebuilt_after_downgrade_and_upgrade() {
     model.take(Step::Terminate(2));
     let (stored, real) = model.shard.compare_usage().unwrap();
     assert_ne!(stored, real);
-    assert_ne!(model.shard.store.wrong_sums().unwrap(), []);
+    assert_ne!(model.shard.store.wrong_totals().unwrap(), []);
     assert!(!model.shard.store.wrong_index_rows().unwrap().is_empty());
     let mut model = model.change_release(2, true);
     while !model.count() {}

@@ -15,7 +15,7 @@
 //! | 5 | activities and Nexus operations without a workflow may have callbacks, [`STANDALONE_CALLBACKS`]; clocks of single runs, [`TIME_SKIPPING`] |
 //! | 6 | API keys, [`API_KEYS`]; the server has an endpoint of its own, [`SYSTEM_ENDPOINT`]; batch operations trigger workflow rules, [`RULE_JOBS`] |
 //! | 7 | limits of single namespaces, [`NAMESPACE_LIMITS`]; activities without a workflow note the SDK of their worker, [`WORKER_SDKS`] |
-//! | 8 | callbacks wait by their whole target, [`CALLBACK_TARGETS`]; runs come over from other servers, [`IMPORTS`]; shards report what is stuck, [`STUCK_REPORTS`], and how much they have to do, [`SHARD_LOADS`]; nodes list task queues, [`QUEUE_LISTS`]; requests that attached to a run have rows, [`ATTACHED_REQUESTS`]; streams between nodes need no HTTP/2, [`PEER_CONNECTIONS`]; partitions of task queues go to the leaders of their shards, [`PARTITION_LAYOUTS`]; shards have sums of their lists, [`LIST_SUMS`] |
+//! | 8 | callbacks wait by their whole target, [`CALLBACK_TARGETS`]; runs come over from other servers, [`IMPORTS`]; shards report what is stuck, [`STUCK_REPORTS`], and how much they have to do, [`SHARD_LOADS`]; nodes list task queues, [`QUEUE_LISTS`]; requests that attached to a run have rows, [`ATTACHED_REQUESTS`]; streams between nodes need no HTTP/2, [`PEER_CONNECTIONS`]; partitions of task queues go to the leaders of their shards, [`PARTITION_LAYOUTS`]; shards have sums of their lists, [`LIST_TOTALS`] |
 //! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards survey the queues of all namespaces, and say what they cut off, [`SURVEYS`]; the web UIs of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
 //! | 10 | schedules come over from other servers with their state, [`SCHEDULE_IMPORTS`] |
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
@@ -86,7 +86,7 @@ pub const PEER_CONNECTIONS: u8 = 8;
 /// First protocol in which the plan of a task queue may name the shards and the node of each partition.
 pub const PARTITION_LAYOUTS: u8 = 8;
 /// First protocol in which shards have rows with the numbers of their runs by type and status.
-pub const LIST_SUMS: u8 = 8;
+pub const LIST_TOTALS: u8 = 8;
 /// First protocol in which shards report whether a run ID is taken.
 pub const UNIQUE_RUN_IDS: u8 = 9;
 /// First protocol in which a call says whether an earlier attempt may have taken effect.

@@ -4,7 +4,7 @@
 //! - [`Record`] is the entry of a run in lists, and [`change`] updates its rows.
 //! - [`Query`] is the filter language. [`list`] and [`count`] run a query on ordered rows.
 //! - [`ListMerge`] builds one page from those of many shards.
-//! - [`Sum`] has the numbers that most counts ask for. [`count_sums`] reads them instead of records.
+//! - [`RecordTotals`] has the numbers that most counts ask for. [`count_from_totals`] reads them instead of records.
 //! - [`WorkerQuery`] is the filter of workers.
 //!
 //! What may not: I/O, clocks. The shard writes the rows in the same batch as the change to the run. So lists
@@ -76,7 +76,9 @@ pub use page::{
 };
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;
-pub use record_totals::{Sum, count_sums, is_record_key, record_key, records_after};
+pub use record_totals::{
+    RecordTotals, count_from_totals, is_record_key, record_key, records_after,
+};
 pub use rows::{
     change, closed_keys, closed_run, extra_change, extra_rows, rows, run_in_id_key, status_keys,
     value_change, value_rows,

@@ -186,7 +186,7 @@ impl Query {
             && tests.iter().all(|test| matches!(test.field, Field::StartTime | Field::Status))
     }
 
-    /// True if the query only has conditions on, and groups by, what [`crate::Sum`]s distinguish.
+    /// True if the query only has conditions on, and groups by, what [`crate::RecordTotals`] distinguish.
     #[must_use]
     pub fn has_totals(&self) -> bool {
         let is_summed = |test: &Test| match &test.field {

@@ -25,9 +25,9 @@ const NAMESPACE: usize = size_of::<Uuid>();
 
 /// Numbers of the records of one type and division, by status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sum(Vec<(i32, i64)>);
+pub struct RecordTotals(Vec<(i32, i64)>);
 
-impl Sum {
+impl RecordTotals {
     /// The key of the total that includes a record.
     #[must_use]
     pub fn key(prefix: &[u8], record: &Record) -> Vec<u8> {
@@ -68,7 +68,7 @@ impl Sum {
 ///
 /// # Errors
 /// If rows are unreadable.
-pub fn count_sums(search: Search<'_>) -> Result<Option<Counts>> {
+pub fn count_from_totals(search: Search<'_>) -> Result<Option<Counts>> {
     let Search { rows, prefix, namespace, query, .. } = search;
     if !query.has_totals() {
         return Ok(None);
@@ -85,7 +85,7 @@ pub fn count_sums(search: Search<'_>) -> Result<Option<Counts>> {
         let record = sample_of(&key[start.len()..]);
         let mut record =
             record.ok_or_else(|| Error::internal("the key of a visibility count is damaged"))?;
-        for (status, number) in Sum::from_row(&raw)?.0 {
+        for (status, number) in RecordTotals::from_row(&raw)?.0 {
             record.status = status;
             if query.matches(&record) {
                 query.add_to_groups(&record, number, &mut counts);

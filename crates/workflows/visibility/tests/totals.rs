@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use everspan_types::{NamespaceId, RunId, Time};
 use everspan_visibility::{
-    Counts, Query, Record, Search, Sum, Value, count, count_sums, record_key, records_after,
+    Counts, Query, Record, RecordTotals, Search, Value, count, count_from_totals, record_key,
+    records_after,
 };
 use proptest::{
     prelude::*,
@@ -61,9 +62,9 @@ const TOTALS: &[u8] = b"l";
 
 /// A table with these records and their totals.
 fn table_of(records: &[Record]) -> Table {
-    let mut totals: BTreeMap<Vec<u8>, Sum> = BTreeMap::new();
+    let mut totals: BTreeMap<Vec<u8>, RecordTotals> = BTreeMap::new();
     for record in records {
-        totals.entry(Sum::key(TOTALS, record)).or_default().add(record.status, 1);
+        totals.entry(RecordTotals::key(TOTALS, record)).or_default().add(record.status, 1);
     }
     let mut table = Table::of(records);
     table.rows.extend(totals.into_iter().map(|(key, total)| (key.into(), total.to_row().unwrap())));
@@ -72,7 +73,7 @@ fn table_of(records: &[Record]) -> Table {
 
 fn counts_from_totals(table: &Table, text: &str) -> Option<Counts> {
     let query = Query::parse(text, &|_| None).unwrap();
-    count_sums(Search { prefix: TOTALS, ..search(table, &query) }).unwrap()
+    count_from_totals(Search { prefix: TOTALS, ..search(table, &query) }).unwrap()
 }
 
 /// Records of different runs, some in the namespaces before and after the one that is counted.
@@ -125,7 +126,7 @@ proptest! {
 
 #[test]
 fn total_of_zero_records_has_no_row() {
-    let mut total = Sum::default();
+    let mut total = RecordTotals::default();
     total.add(1, 1);
     assert!(total.to_row().is_some());
     total.add(1, -1);

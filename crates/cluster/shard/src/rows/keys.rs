@@ -9,7 +9,7 @@
 //! | `T`, `t` | see [`super::wake`] | nothing: a wake-up of the run, or its deletion once closed |
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |
 //! | `v` | see `everspan_visibility` | list index |
-//! | `l` | see `everspan_visibility::Sum` | numbers of listed runs; since protocol 8 |
+//! | `l` | see `everspan_visibility::RecordTotals` | numbers of listed runs; since protocol 8 |
 //! | `L` | | which records these totals include |
 //! | `x` | see `everspan_visibility` | list index of parents, roots and start times; since protocol 9 |
 //! | `X` | | which records this index includes |

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, panics::FatalSection, wire};
-use everspan_visibility::{self as visibility, Record, Sum};
+use everspan_visibility::{self as visibility, Record, RecordTotals};
 use foldhash::HashMap;
 use tracing::{error, info};
 use uuid::Uuid;
@@ -33,24 +33,24 @@ const STEP: usize = 500;
 /// The epoch of each kind of derived rows: see [`crate::Shard::with_list_epochs`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListEras {
-    pub sums: Uuid,
+    pub totals: Uuid,
     pub extra_index: Uuid,
     pub value_index: Uuid,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DerivedKind {
-    Sums,
+    Totals,
     ExtraIndex,
     ValueIndex,
 }
 
 impl DerivedKind {
-    const ALL: [Self; 3] = [Self::Sums, Self::ExtraIndex, Self::ValueIndex];
+    const ALL: [Self; 3] = [Self::Totals, Self::ExtraIndex, Self::ValueIndex];
 
     fn prefix(self) -> &'static [u8] {
         match self {
-            Self::Sums => keys::LIST_TOTALS,
+            Self::Totals => keys::LIST_TOTALS,
             Self::ExtraIndex => keys::EXTRA_INDEX,
             Self::ValueIndex => keys::VALUE_INDEX,
         }
@@ -58,7 +58,7 @@ impl DerivedKind {
 
     fn extent_key(self) -> &'static [u8] {
         match self {
-            Self::Sums => keys::TOTALS_EXTENT,
+            Self::Totals => keys::TOTALS_EXTENT,
             Self::ExtraIndex => keys::INDEXED,
             Self::ValueIndex => keys::VALUES_INDEXED,
         }
@@ -67,7 +67,7 @@ impl DerivedKind {
     /// The first protocol whose nodes all maintain these rows.
     fn protocol(self) -> u8 {
         match self {
-            Self::Sums => wire::LIST_SUMS,
+            Self::Totals => wire::LIST_TOTALS,
             Self::ExtraIndex => wire::EXTRA_INDEX,
             Self::ValueIndex => wire::VALUE_INDEX,
         }
@@ -75,7 +75,7 @@ impl DerivedKind {
 
     fn epoch(self, epochs: ListEras) -> Uuid {
         match self {
-            Self::Sums => epochs.sums,
+            Self::Totals => epochs.totals,
             Self::ExtraIndex => epochs.extra_index,
             Self::ValueIndex => epochs.value_index,
         }
@@ -139,7 +139,7 @@ impl DerivedRows {
 
     fn derive(&mut self, kind: DerivedKind, old: Option<&Record>, new: Option<&Record>) {
         match kind {
-            DerivedKind::Sums => self.totals.record_change(old, new),
+            DerivedKind::Totals => self.totals.record_change(old, new),
             DerivedKind::ExtraIndex => {
                 visibility::extra_change(keys::EXTRA_INDEX, old, new, &mut self.index_changes);
             }
@@ -151,7 +151,7 @@ impl DerivedRows {
 
     fn extent(&mut self, kind: DerivedKind) -> &mut Extent {
         match kind {
-            DerivedKind::Sums => &mut self.totals_extent,
+            DerivedKind::Totals => &mut self.totals_extent,
             DerivedKind::ExtraIndex => &mut self.indexed,
             DerivedKind::ValueIndex => &mut self.values_indexed,
         }
@@ -216,7 +216,7 @@ impl ShardStore {
     /// them.
     fn discard_derived_rows(&mut self, kind: DerivedKind, error: &Error) {
         match kind {
-            DerivedKind::Sums => {
+            DerivedKind::Totals => {
                 error!(shard = %self.id, %error, "cannot read the visibility counts; the shard is recomputing them");
                 self.lists.totals = ListTotals::default();
             }
@@ -237,7 +237,7 @@ impl ShardStore {
         }
         batch.ops.append(&mut self.lists.index_changes);
         if let Err(error) = self.lists.totals.write_changes(&self.table, batch) {
-            self.discard_derived_rows(DerivedKind::Sums, &error);
+            self.discard_derived_rows(DerivedKind::Totals, &error);
         }
         for kind in DerivedKind::ALL {
             let extent = self.lists.extent(kind);
@@ -342,14 +342,14 @@ impl ShardStore {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn wrong_sums(&self) -> Result<Vec<NamespaceId>> {
+    pub fn wrong_totals(&self) -> Result<Vec<NamespaceId>> {
         if !self.lists.totals_extent.is_valid() {
             return Ok(Vec::new());
         }
-        let mut real: HashMap<Bytes, Sum> = HashMap::default();
+        let mut real: HashMap<Bytes, RecordTotals> = HashMap::default();
         let records = visibility::records_after(&Rows(self), keys::VISIBILITY, &[], usize::MAX)?;
         for record in records.iter().filter(|record| self.lists.totals_extent.includes(record)) {
-            real.entry(Sum::key(keys::LIST_TOTALS, record).into())
+            real.entry(RecordTotals::key(keys::LIST_TOTALS, record).into())
                 .or_default()
                 .add(record.status, 1);
         }
@@ -357,7 +357,7 @@ impl ShardStore {
         for (key, raw) in
             self.scan(keys::LIST_TOTALS, &keys::past(keys::LIST_TOTALS), usize::MAX)?
         {
-            if real.remove(&key) != Some(Sum::from_row(&raw)?) {
+            if real.remove(&key) != Some(RecordTotals::from_row(&raw)?) {
                 wrong.push(key);
             }
         }

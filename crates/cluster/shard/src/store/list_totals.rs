@@ -1,4 +1,4 @@
-//! Keeps the numbers of a shard's listed runs by type and status: see [`Sum`]. So a new
+//! Keeps the numbers of a shard's listed runs by type and status: see [`RecordTotals`]. So a new
 //! leader counts without reading records. [`super::derived`] knows which records they include.
 //!
 //! Counts scan an index instead while the totals are rebuilt after a restore, and in a namespace with more than 10,000
@@ -6,7 +6,7 @@
 
 use everspan_storage::{Batch, Table};
 use everspan_types::Result;
-use everspan_visibility::{Record, Sum};
+use everspan_visibility::{Record, RecordTotals};
 use foldhash::HashMap;
 
 use crate::rows::{ReadRows, keys};
@@ -17,7 +17,7 @@ const CACHED_MAX: usize = 10_000;
 /// The numbers of a shard's listed runs by type and status, on its leader.
 #[derive(Debug, Default)]
 pub(super) struct ListTotals {
-    cached: HashMap<Vec<u8>, Sum>,
+    cached: HashMap<Vec<u8>, RecordTotals>,
     /// Changes by the current decision: the key of a total, a status, and the change of its number.
     changes: Vec<(Vec<u8>, i32, i64)>,
 }
@@ -33,7 +33,7 @@ impl ListTotals {
     }
 
     fn change(&mut self, record: &Record, change: i64) {
-        let key = Sum::key(keys::LIST_TOTALS, record);
+        let key = RecordTotals::key(keys::LIST_TOTALS, record);
         // Most changes of a record leave it in its total.
         let is_undone = |last: &mut (Vec<u8>, i32, i64)| {
             (&last.0, last.1, last.2) == (&key, record.status, -change)
@@ -56,7 +56,8 @@ impl ListTotals {
         let mut sorted = changes.drain(..).peekable();
         while let Some((key, status, change)) = sorted.next() {
             if !self.cached.contains_key(&key) {
-                let stored = table.row(&key)?.map(|raw| Sum::from_row(&raw)).transpose()?;
+                let stored =
+                    table.row(&key)?.map(|raw| RecordTotals::from_row(&raw)).transpose()?;
                 self.cached.insert(key.clone(), stored.unwrap_or_default());
             }
             let Some(sum) = self.cached.get_mut(&key) else { continue };

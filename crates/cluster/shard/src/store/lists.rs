@@ -55,7 +55,7 @@ impl ShardStore {
             let rows = Rows(self);
             let totals =
                 visibility::Search { prefix: keys::LIST_TOTALS, ..search(&rows, namespace, query) };
-            if let Some(counted) = visibility::count_sums(totals)? {
+            if let Some(counted) = visibility::count_from_totals(totals)? {
                 *counts = counted;
                 return Ok(None);
             }

@@ -45,7 +45,7 @@ impl Simulation {
                 Ok(wrong) if wrong.is_empty() => {}
                 wrong => faults.push(format!("the index of shard {shard} is wrong: {wrong:?}")),
             }
-            match shell.replica.shard.store.wrong_sums() {
+            match shell.replica.shard.store.wrong_totals() {
                 Ok(wrong) if wrong.is_empty() => {}
                 wrong => {
                     faults.push(format!("counts of runs on shard {shard} are wrong: {wrong:?}"))

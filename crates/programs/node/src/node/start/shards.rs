@@ -103,7 +103,7 @@ impl StartContext<'_> {
             .since(generations.usage),
             tally,
             list_eras: ListEras {
-                sums: generations.lists,
+                totals: generations.lists,
                 extra_index: generations.extra_index,
                 value_index: generations.value_index,
             },
