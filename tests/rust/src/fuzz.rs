@@ -167,7 +167,7 @@ fn shard_with(rows: &[(Vec<u8>, Vec<u8>)]) -> Shard {
     }
     table.stage(1, batch);
     table.commit(1, 1);
-    Shard::new(id, table, Arc::new(Limits::default()), ShardMap::founded(1))
+    Shard::new(id, table, Arc::new(Limits::default()), ShardMap::initial(1))
 }
 
 /// Checks rows and log entries, as a broken disk may return them.

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use everspan_meta::{MemberState, with_explicit_slots};
 use everspan_placement::Placement;
-use everspan_shard::{SHARDS_MAX, founding_rows};
+use everspan_shard::{SHARDS_MAX, initial_rows};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, ShardId, founding};
+use everspan_types::{Error, Result, ShardId, initial_replicas};
 
 /// The initial and current shard counts of the cluster that wrote a backup.
 #[derive(Clone, Copy, Debug)]
@@ -35,17 +35,17 @@ impl SourceLayout {
 
     /// The backup's shards beyond this cluster's initial shard count, with the nodes on which to create them.
     pub(crate) fn added_shards(self, placement: &Placement) -> BTreeMap<ShardId, Vec<u64>> {
-        let states = placement.meta.snapshot().states(&placement.founders);
+        let states = placement.meta.snapshot().states(&placement.initial_members);
         let up = states.into_iter().filter(|(_, state)| *state == MemberState::Up);
         let up: Vec<u64> = up.map(|(node, _)| node).collect();
         let added = (placement.founded + 1..=self.shards).map(ShardId);
-        added.map(|id| (id, founding(&up, id))).collect()
+        added.map(|id| (id, initial_replicas(&up, id))).collect()
     }
 
     /// The rows that record a shard's original slots, to be written before the backup's rows. `None` if both clusters
     /// were created with the same shard count.
     pub(crate) fn first_rows(self, placement: &Placement, shard: ShardId) -> Option<Batch> {
-        (self.founded != placement.founded).then(|| founding_rows(shard, self.founded))
+        (self.founded != placement.founded).then(|| initial_rows(shard, self.founded))
     }
 
     /// Adapts the backup's metadata rows to this cluster. If the initial shard counts differ, it adds an explicit slot

@@ -75,7 +75,7 @@ impl MetaGroup {
         let rows = RowsAt { applied: table.applied(), restored };
         let options = MetaReplicaOptions {
             me: peers.me(),
-            founders: initial_members.to_vec(),
+            initial_members: initial_members.to_vec(),
             is_alone: peers.is_alone(),
             cluster_id: Uuid::new_v4(),
             is_system,

@@ -36,7 +36,7 @@ const CHANGES_MAX: usize = 100;
 #[derive(Clone, Debug)]
 pub struct MetaReplicaOptions {
     pub me: u64,
-    pub founders: Vec<u64>,
+    pub initial_members: Vec<u64>,
     /// True if the cluster has only this node, now and later.
     pub is_alone: bool,
     /// The ID for the cluster, used if this replica becomes leader while the cluster has none yet.
@@ -436,7 +436,7 @@ impl<C> Replica<C> {
         let snapshot = Arc::new(self.meta.snapshot().clone());
         if !self.options.is_alone {
             self.act(MetaAction::Know(snapshot.members.clone()));
-            let (voters, learners) = snapshot.meta_members(&self.options.founders);
+            let (voters, learners) = snapshot.meta_members(&self.options.initial_members);
             let members = Members { voters, learners, ..Members::default() };
             self.log(LogAction::SetMembers(members));
         }

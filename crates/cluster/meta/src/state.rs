@@ -471,7 +471,7 @@ impl Meta {
     }
 
     fn slots(&self, founded: u32) -> SlotMap {
-        self.snapshot.slots.clone().unwrap_or_else(|| SlotMap::founded(founded))
+        self.snapshot.slots.clone().unwrap_or_else(|| SlotMap::initial(founded))
     }
 
     pub(crate) fn put_slots(&mut self, map: SlotMap, batch: &mut Batch) {

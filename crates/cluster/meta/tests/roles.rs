@@ -128,7 +128,7 @@ fn standby_mirrors_primary_metadata_and_keeps_its_own_api_keys() {
 fn backup_with_another_initial_shard_count_gets_an_explicit_slot_map() {
     let rows = with_explicit_slots(Vec::new(), 4).unwrap();
     let map = Meta::load(&rows).unwrap().snapshot().slots.clone().unwrap();
-    assert_eq!(map.by_shard(), SlotMap::founded(4).by_shard());
+    assert_eq!(map.by_shard(), SlotMap::initial(4).by_shard());
     assert!(map.version > 0 && map.slots(ShardId(5)).is_empty());
 }
 

@@ -1,7 +1,7 @@
 //! Seeded histories of clusters, on the pure plan. `cargo test … figures -- --nocapture` prints the manual's figures.
 
 use everspan_meta::MemberState;
-use everspan_types::{founding, splitmix};
+use everspan_types::{initial_replicas, splitmix};
 
 use super::*;
 use crate::{COPIES_MAX, PlacementAction, plan};
@@ -41,7 +41,8 @@ impl GrowingCluster {
         };
         (0..nodes).for_each(|_| cluster.join());
         let initial_members = cluster.up();
-        (1..=shards).for_each(|id| cluster.add_shard(founding(&initial_members, ShardId(id))));
+        (1..=shards)
+            .for_each(|id| cluster.add_shard(initial_replicas(&initial_members, ShardId(id))));
         cluster
     }
 

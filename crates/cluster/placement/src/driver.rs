@@ -34,7 +34,7 @@ pub struct Placement {
     pub routes: Routes,
     pub peers: Peers,
     /// The nodes that founded the cluster.
-    pub founders: Vec<u64>,
+    pub initial_members: Vec<u64>,
     /// The number of shards that the cluster was founded with.
     pub founded: u32,
     /// Replicas that each shard should have, if there are enough nodes.
@@ -62,7 +62,7 @@ pub fn update_slots(shards: &Shards, snapshot: &Snapshot, is_current: bool) {
         let may_move = is_current && !is_frozen;
         shards.set_slots(map, if may_move { snapshot.moves.clone() } else { Vec::new() });
     } else if is_frozen {
-        shards.set_founding_slots();
+        shards.set_initial_slots();
     }
 }
 
@@ -98,7 +98,7 @@ impl Placement {
                 }
                 is_quiet &= round.is_quiet;
             } else {
-                let nodes = self.meta.snapshot().states(&self.founders).into_keys();
+                let nodes = self.meta.snapshot().states(&self.initial_members).into_keys();
                 memory.follow(Instant::now(), nodes, &self.peers.view());
                 timer = SplitTimer::default();
             }
@@ -157,7 +157,7 @@ impl Placement {
             speaks: speaks.chain([(self.peers.me(), self.peers.speaks())]).collect(),
             protocol: self.peers.protocol(),
             desired: self.desired_replicas(),
-            initial_members: &self.founders,
+            initial_members: &self.initial_members,
             replicas: self.replicas,
             replace_after: self.replace_after,
         };

@@ -27,7 +27,7 @@ impl Placement {
     #[must_use]
     pub fn slot_map(&self) -> SlotMap {
         let known = self.meta.snapshot().slots.clone();
-        known.unwrap_or_else(|| SlotMap::founded(self.founded))
+        known.unwrap_or_else(|| SlotMap::initial(self.founded))
     }
 
     /// Splits all shards, or only one: each gives half of its slots to a new shard.
@@ -70,9 +70,10 @@ impl Placement {
         // Nodes with replicas of shards that have not moved since the cluster was founded.
         let snapshot = self.meta.snapshot().clone();
         let founded = self.routes.shards().filter(|id| !snapshot.placements.contains_key(id));
-        let founding: BTreeSet<u64> = founded.flat_map(|id| self.routes.founding(id)).collect();
-        let founding: Vec<u64> = founding.into_iter().collect();
-        self.meta.set_member(node, state, &founding).await
+        let initial_nodes: BTreeSet<u64> =
+            founded.flat_map(|id| self.routes.initial_nodes(id)).collect();
+        let initial_nodes: Vec<u64> = initial_nodes.into_iter().collect();
+        self.meta.set_member(node, state, &initial_nodes).await
     }
 
     /// Removes a node from the cluster permanently.
@@ -188,7 +189,7 @@ impl Placement {
             replicas: self.routes.replicas(shard),
             lost,
             statuses: &statuses,
-            states: self.meta.snapshot().states(&self.founders),
+            states: self.meta.snapshot().states(&self.initial_members),
         };
         let nodes = orphaned.successors(|node| self.peers.is_reachable(node))?;
         info!(%shard, ?nodes, "recreated the shard without any data");

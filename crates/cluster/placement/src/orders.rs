@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn split_reuses_an_empty_shard_before_creating_a_new_one() {
-        let mut map = SlotMap::founded(2);
+        let mut map = SlotMap::initial(2);
         let mut snapshot = Snapshot::default();
         assert_eq!(spare(&snapshot, &map, 2), ShardId(3));
         let slots = map.slots(ShardId(2));

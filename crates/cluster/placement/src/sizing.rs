@@ -102,7 +102,7 @@ pub struct SplitOutlook {
 pub(crate) struct SizingView<'a> {
     pub(crate) policy: SplitPolicy,
     pub(crate) snapshot: &'a Snapshot,
-    pub(crate) founders: &'a [u64],
+    pub(crate) initial_members: &'a [u64],
     pub(crate) founded: u32,
     /// The reports of the nodes that answer.
     pub(crate) sizes: &'a BTreeMap<u64, NodeSizes>,
@@ -160,7 +160,7 @@ impl SizingView<'_> {
         }
         let (mut nodes, mut cores) = (0, 0_u32);
         // A drained node may be stopped. While it has replicas, the shards are not settled.
-        let states = snapshot.states(self.founders).into_iter();
+        let states = snapshot.states(self.initial_members).into_iter();
         for (node, _) in states.filter(|(_, state)| *state == MemberState::Up) {
             let report = sizes.get(&node).ok_or(SplitObstacle::Absent(node))?;
             (nodes, cores) = (nodes + 1, cores.saturating_add(report.cores));
@@ -179,7 +179,7 @@ impl SizingView<'_> {
         if !self.is_settled || !snapshot.moves.is_empty() {
             return Err(SplitObstacle::Moves);
         }
-        let map = snapshot.slots.clone().unwrap_or_else(|| SlotMap::founded(self.founded));
+        let map = snapshot.slots.clone().unwrap_or_else(|| SlotMap::initial(self.founded));
         let mut shards = BTreeMap::new();
         for (shard, slots) in map.by_shard() {
             // A former leader may still report the shard, without bytes.

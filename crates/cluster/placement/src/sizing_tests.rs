@@ -47,7 +47,7 @@ impl SizedCluster {
     }
 
     fn map(&self) -> SlotMap {
-        self.meta.snapshot().slots.clone().unwrap_or_else(|| SlotMap::founded(self.founded))
+        self.meta.snapshot().slots.clone().unwrap_or_else(|| SlotMap::initial(self.founded))
     }
 
     fn node(&mut self, node: u64) -> &mut NodeSizes {
@@ -68,7 +68,7 @@ impl SizedCluster {
         let view = SizingView {
             policy: self.policy,
             snapshot,
-            founders: &initial_members,
+            initial_members: &initial_members,
             founded: self.founded,
             sizes: &self.nodes,
             desired_replicas: (1..=count).map(|id| (ShardId(id), vec![1, 2, 3])).collect(),

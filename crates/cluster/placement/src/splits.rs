@@ -23,7 +23,7 @@ impl Placement {
         SizingView {
             policy: self.splits,
             snapshot,
-            founders: &self.founders,
+            initial_members: &self.initial_members,
             founded: self.founded,
             sizes,
             desired_replicas: self.desired_replicas(),

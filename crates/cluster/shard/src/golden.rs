@@ -177,10 +177,10 @@ fn golden_slots() {
         ..SlotRecord::default()
     };
     sample.record_given(slots(80, 90), ShardId(2));
-    let mut map = SlotMap::founded(2);
+    let mut map = SlotMap::initial(2);
     let order = SlotMove { slots: slots(0, 80), from: ShardId(1), to: ShardId(3) };
     assert_eq!(map.give(order), Ok(()));
-    let mut posting = PostingMap::new(SlotMap::founded(2));
+    let mut posting = PostingMap::new(SlotMap::initial(2));
     posting.follow(&map, 17);
     let sample = (sample, posting);
     let rows: Rows = vec![

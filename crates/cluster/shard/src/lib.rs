@@ -138,7 +138,7 @@ pub use run_spans::{RunSpan, SpanSampling};
 pub use scans::{BackgroundScan, ScanStep};
 pub use shard::{
     Shard,
-    follow::{FollowStep, ShardProgress, founding_rows},
+    follow::{FollowStep, ShardProgress, initial_rows},
     lifecycle::KeptState,
     restore::{Fill, is_local_row},
 };

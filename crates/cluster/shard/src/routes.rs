@@ -13,7 +13,9 @@ use std::{
 
 use everspan_broker::StartError;
 use everspan_peers::{Nodes, Peers, PlantedBug};
-use everspan_types::{Error, Renewal, Result, ShardId, ShardPlacement, StartedTask, founding};
+use everspan_types::{
+    Error, Renewal, Result, ShardId, ShardPlacement, StartedTask, initial_replicas,
+};
 use parking_lot::{Mutex, RwLock};
 
 use crate::slots::SHARDS_MAX;
@@ -101,7 +103,7 @@ impl<N: Nodes> Routes<N> {
 
     pub(crate) fn first_voters(&self, shard: ShardId) -> Vec<u64> {
         let later = self.inner.first_voters.read().get(&shard).cloned();
-        later.unwrap_or_else(|| self.founding(shard))
+        later.unwrap_or_else(|| self.initial_nodes(shard))
     }
 
     pub(crate) fn renewal(&self, shard: ShardId) -> Option<Renewal> {
@@ -115,21 +117,23 @@ impl<N: Nodes> Routes<N> {
 
     /// The nodes that a shard started on.
     #[must_use]
-    pub fn founding(&self, shard: ShardId) -> Vec<u64> {
+    pub fn initial_nodes(&self, shard: ShardId) -> Vec<u64> {
         if let Some(renewal) = self.inner.renewed.read().get(&shard) {
             return renewal.nodes.clone();
         }
         if let Some(nodes) = self.inner.added.read().get(&shard) {
             return nodes.clone();
         }
-        founding(&self.inner.initial_members, shard)
+        initial_replicas(&self.inner.initial_members, shard)
     }
 
     /// The nodes assigned to a shard.
     #[must_use]
     pub fn desired_nodes(&self, shard: ShardId) -> Vec<u64> {
         let placed = self.inner.placed.read();
-        placed.get(&shard).map_or_else(|| self.founding(shard), |placed| placed.desired.clone())
+        placed
+            .get(&shard)
+            .map_or_else(|| self.initial_nodes(shard), |placed| placed.desired.clone())
     }
 
     /// The nodes of the cluster, as this one knows them.
@@ -142,7 +146,7 @@ impl<N: Nodes> Routes<N> {
     #[must_use]
     pub fn replicas(&self, shard: ShardId) -> Vec<u64> {
         let placed = self.inner.placed.read();
-        placed.get(&shard).map_or_else(|| self.founding(shard), ShardPlacement::all)
+        placed.get(&shard).map_or_else(|| self.initial_nodes(shard), ShardPlacement::all)
     }
 
     /// If too few replicas are reachable for a quorum, returns the numbers of reachable and of all replicas. While a
@@ -292,7 +296,7 @@ mod tests {
         routes.set_placed([(ShardId(1), placed)].into());
         assert_eq!(routes.desired_nodes(ShardId(1)), [2, 3, 4]);
         assert_eq!(routes.replicas(ShardId(1)), [2, 3, 4, 1]);
-        assert_eq!(routes.founding(ShardId(1)), [1, 2, 3]);
+        assert_eq!(routes.initial_nodes(ShardId(1)), [1, 2, 3]);
         assert_eq!(routes.desired_nodes(ShardId(2)), [2, 3, 1]);
         assert_eq!(routes.lacks_quorum(ShardId(1)), Some((0, 3)));
     }

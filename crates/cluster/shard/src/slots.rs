@@ -32,8 +32,8 @@ struct HintedMap {
 impl ShardMap {
     /// The initial map of a cluster that was created with `shards` shards.
     #[must_use]
-    pub fn founded(shards: u32) -> Self {
-        let founded = Arc::new(SlotMap::founded(shards));
+    pub fn initial(shards: u32) -> Self {
+        let founded = Arc::new(SlotMap::initial(shards));
         let known = HintedMap { map: founded.clone(), hints: Vec::new() };
         Self { founded, known: Arc::new(RwLock::new(known)) }
     }
@@ -220,7 +220,7 @@ mod tests {
     fn messages_keep_old_route_until_earlier_ones_are_delivered() {
         let order = |start, end, from, to| SlotMove { slots: slots(start, end), from, to };
         let (one, two, three) = (ShardId(1), ShardId(2), ShardId(3));
-        let mut map = SlotMap::founded(2);
+        let mut map = SlotMap::initial(2);
         let mut posting = PostingMap::new(map.clone());
         map.give(order(4_096, 8_192, one, three)).unwrap();
         posting.follow(&map, 9);
@@ -238,12 +238,12 @@ mod tests {
 
     #[test]
     fn slot_owner_hint_applies_until_a_newer_map_arrives() {
-        let map = ShardMap::founded(1);
+        let map = ShardMap::initial(1);
         let namespace = NamespaceId(uuid::Uuid::nil());
         assert_eq!(map.of(namespace, "a"), ShardId(1));
         map.learn(Slots::ALL, ShardId(5));
         assert_eq!(map.of(namespace, "a"), ShardId(5));
-        let mut newer = SlotMap::founded(1);
+        let mut newer = SlotMap::initial(1);
         newer.give(SlotMove { slots: Slots::ALL, from: ShardId(1), to: ShardId(2) }).unwrap();
         map.set(&newer);
         assert_eq!(map.of(namespace, "a"), ShardId(2));

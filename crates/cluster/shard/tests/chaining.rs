@@ -46,7 +46,7 @@ impl Written {
     fn new(protocol: u8) -> Self {
         let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
         let shard =
-            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
+            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1));
         let shard = shard.with_view(PlainView::with_protocol(move || protocol));
         Self { shard, events: Vec::new(), rows: BTreeMap::new() }
     }

@@ -44,7 +44,7 @@ pub(crate) struct TestRun {
 /// The only shard of a cluster.
 pub(crate) fn shard_on(store: Arc<dyn Store>) -> Shard {
     let table = Table::open(ShardId(1), store).unwrap();
-    Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1))
+    Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1))
 }
 
 pub(crate) fn empty_shard() -> Shard {

@@ -20,7 +20,7 @@ const RUN: RunId = RunId(Uuid::from_u128(2));
 
 fn shard() -> Shard {
     let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
-    Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1))
+    Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1))
 }
 
 fn key(first_event_id: i64) -> Vec<u8> {

@@ -92,7 +92,7 @@ impl Gated {
     }
 
     fn with_permits(permits: u32) -> Self {
-        let mut gated = Self::new(1, &ShardMap::founded(1));
+        let mut gated = Self::new(1, &ShardMap::initial(1));
         gated.set(1, Some(permits));
         gated
     }
@@ -407,7 +407,7 @@ fn releases_do_not_flood_the_outbox_after_a_limit_is_raised_or_removed() {
 fn divided_permit_is_freed_by_its_last_part_even_after_slot_transfer() {
     let part = |size| GateCall::ReleasePart(PermitPart { permit: permit(1), size });
     let mut one = Gated::with_permits(1);
-    let mut two = Gated::new(2, &ShardMap::founded(1));
+    let mut two = Gated::new(2, &ShardMap::initial(1));
     (1..=2).for_each(|number| one.request("a", request(number)));
     one.call("a", &part(7));
     one.give(&mut two, Slots::ALL);
@@ -457,7 +457,7 @@ fn purged_namespace_leaves_no_gate_rows() {
 #[test]
 fn gates_move_with_their_slots_and_keep_queue_order() {
     let mut one = Gated::with_permits(1);
-    let mut two = Gated::new(2, &ShardMap::founded(1));
+    let mut two = Gated::new(2, &ShardMap::initial(1));
     (0..3_000).for_each(|number| one.request("", in_turns(number, "tenant", 1)));
     (5_000..5_200).for_each(|number| one.request(&(number % 100).to_string(), request(number)));
     let (rows, totals) = (one.rows(b'g'), one.totals());
@@ -479,7 +479,7 @@ fn gates_move_with_their_slots_and_keep_queue_order() {
 
 #[test]
 fn receiving_slots_with_uncounted_runs_repeats_the_count_for_a_limit() {
-    let map = ShardMap::founded(2);
+    let map = ShardMap::initial(2);
     let (mut one, mut two) = (Gated::new(1, &map), Gated::new(2, &map));
     two.set(1, Some(1));
     assert_eq!(two.shard.gates.counted_limits(NAMESPACE), 1);
@@ -502,7 +502,7 @@ fn golden_gates() {
     let rows = [gated.rows(b'G'), gated.rows(b'g')].concat();
     // A release reads each kind of row.
     let read = |rows: &Rows| {
-        let mut read = Gated::new(1, &ShardMap::founded(1));
+        let mut read = Gated::new(1, &ShardMap::initial(1));
         let ops = rows.iter().map(|(key, value)| (key.clone().into(), Some(value.clone().into())));
         read.commit(Outcome { batch: Batch { ops: ops.collect() }, ..Outcome::default() });
         read.learn(1, Some(1));

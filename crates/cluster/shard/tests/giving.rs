@@ -89,7 +89,7 @@ fn give(from: &mut One, to: &mut One, slots: Slots) {
 
 #[test]
 fn slot_transfer_moves_all_rows_of_old_and_new_runs() {
-    let map = ShardMap::founded(1);
+    let map = ShardMap::initial(1);
     let (mut one, mut two) = (One::new(1, &map), One::new(2, &map));
     for n in 0..40 {
         one.start(&format!("before-{n}"), n + 1);
@@ -118,7 +118,7 @@ fn slot_transfer_moves_all_rows_of_old_and_new_runs() {
 
 #[test]
 fn slot_transfer_failing_on_unreadable_run_leaves_totals_unchanged() {
-    let mut one = One::new(1, &ShardMap::founded(1));
+    let mut one = One::new(1, &ShardMap::initial(1));
     // All runs are in the last slot, which is given first.
     let is_last = |id: &String| u32::from(slot(NAMESPACE, id)) == SLOTS - 1;
     let workflow_id = (0..).map(|n| format!("w{n}")).find(is_last).unwrap();
@@ -146,7 +146,7 @@ fn slot_transfer_failing_on_unreadable_run_leaves_totals_unchanged() {
 
 #[test]
 fn message_does_not_overtake_forwarded_one_after_slot_returns() {
-    let map = ShardMap::founded(1);
+    let map = ShardMap::initial(1);
     let (mut one, mut two) = (One::new(1, &map), One::new(2, &map));
     let message = |workflow_id: &str| {
         let sender = Parent {
@@ -191,7 +191,7 @@ fn message_does_not_overtake_forwarded_one_after_slot_returns() {
 
 #[test]
 fn slots_in_the_middle_of_a_range_cannot_be_transferred() {
-    let map = ShardMap::founded(2);
+    let map = ShardMap::initial(2);
     let mut one = One::new(1, &map);
     let middle = Slots { start: 10, end: 20 };
     assert!(matches!(one.shard.give(middle, ShardId(3)), Err(Error::Internal(_))));

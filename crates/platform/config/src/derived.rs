@@ -21,7 +21,7 @@ impl Cluster {
 
     /// Replaces the initial members. The former ones become seeds. An initial member whose address no setting has gets
     /// an empty one.
-    pub fn set_founders(&mut self, initial_members: &[u64]) {
+    pub fn set_initial_members(&mut self, initial_members: &[u64]) {
         let address = self.own_address();
         self.advertised_address = HostPort::parse(&address).unwrap_or_default();
         let mut known = vec![ClusterNode { id: self.node_id, address }];

@@ -48,7 +48,7 @@ pub fn with_stored_founding(mut config: Config) -> Config {
         config.shards.count = identity.shards;
     }
     if has_other_members {
-        config.cluster.set_founders(&stored.nodes);
+        config.cluster.set_initial_members(&stored.nodes);
     }
     config
 }

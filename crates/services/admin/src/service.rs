@@ -58,7 +58,7 @@ pub struct AdminService {
     /// Name of the cluster.
     pub name: String,
     /// Initial members of the cluster, in the form of the configuration.
-    pub founders: Vec<String>,
+    pub initial_members: Vec<String>,
     /// The settings `cluster.tls` and `cluster.tls_optional`, for new nodes.
     pub peer_tls: String,
     pub is_peer_tls_optional: bool,
@@ -130,19 +130,19 @@ impl Admin for AdminService {
         self.check_is_cluster()?;
         let snapshot = self.placement.meta.snapshot().clone();
         let known = snapshot.members.keys().chain(snapshot.nodes.keys());
-        let node = known.chain(&self.placement.founders).max().map_or(1, |last| last + 1);
+        let node = known.chain(&self.placement.initial_members).max().map_or(1, |last| last + 1);
         if request.into_inner().admit {
             self.placement.meta.admit(node).await.map_err(status)?;
         }
         let is_seed = |(node, member): &(&u64, &Member)| {
-            member.state == MemberState::Up && !self.placement.founders.contains(node)
+            member.state == MemberState::Up && !self.placement.initial_members.contains(node)
         };
         let seeds = snapshot.members.iter().filter(is_seed);
         Ok(Response::new(NewNode {
             node,
             name: self.name.clone(),
             shards: self.placement.founded,
-            founders: self.founders.clone(),
+            founders: self.initial_members.clone(),
             tls: self.peer_tls.clone(),
             tls_optional: self.is_peer_tls_optional,
             seeds: seeds.map(|(node, member)| format!("{node}={}", member.address)).collect(),

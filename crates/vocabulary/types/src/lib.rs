@@ -48,7 +48,7 @@ pub use everspan_base::{
 };
 pub use fair::FairShare;
 pub use limits::{LimitKind, Limits};
-pub use placed::{REPLICAS, ShardPlacement, founding};
+pub use placed::{REPLICAS, ShardPlacement, initial_replicas};
 pub use polled_task::PolledWorkflowTask;
 pub use principal::Principal;
 pub use priority::{

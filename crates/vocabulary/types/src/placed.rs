@@ -10,7 +10,7 @@ pub const REPLICAS: usize = 3;
 /// The nodes of a new shard; `nodes` has all nodes in order. The first one stands for election first, so that
 /// leaders spread over the nodes. Never changes for the same nodes.
 #[must_use]
-pub fn founding(nodes: &[u64], shard: ShardId) -> Vec<u64> {
+pub fn initial_replicas(nodes: &[u64], shard: ShardId) -> Vec<u64> {
     let count = nodes.len().min(REPLICAS);
     let first = (shard.0 as usize).saturating_sub(1);
     (0..count).map(|n| nodes[(first + n) % nodes.len()]).collect()
@@ -47,7 +47,9 @@ mod tests {
 
     #[test]
     fn initial_replicas_and_leaders_are_spread_over_nodes() {
-        let at = |nodes: &[u64]| (1..=4).map(|n| founding(nodes, ShardId(n))).collect::<Vec<_>>();
+        let at = |nodes: &[u64]| {
+            (1..=4).map(|n| initial_replicas(nodes, ShardId(n))).collect::<Vec<_>>()
+        };
         assert_eq!(at(&[1]), [[1]; 4]);
         assert_eq!(at(&[1, 2, 3]), [[1, 2, 3], [2, 3, 1], [3, 1, 2], [1, 2, 3]]);
         assert_eq!(at(&[1, 2, 3, 4, 5])[3], [4, 5, 1]);

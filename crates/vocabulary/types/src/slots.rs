@@ -167,7 +167,7 @@ pub enum SlotMoveError {
 impl SlotMap {
     /// The map of a new cluster with this many shards: even ranges, in order.
     #[must_use]
-    pub fn founded(shards: u32) -> Self {
+    pub fn initial(shards: u32) -> Self {
         let shards = shards.clamp(1, SLOTS);
         let bound = |n: u32| u16::try_from((n * SLOTS).div_ceil(shards)).unwrap_or(ALL);
         let part = |n: u32| OwnedSlots {
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn initial_shards_cover_all_slots_in_order() {
         for count in [1, 3, 4, 7, 32, 500] {
-            let map = SlotMap::founded(count);
+            let map = SlotMap::initial(count);
             assert!(Slots::are_all((1..=count).map(|n| map.slots(ShardId(n)))), "{count}");
             for slot in (0..ALL).step_by(13) {
                 // The formula of earlier releases, which data directories depend on.
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn slots_move_only_from_range_edge_to_adjacent_shard() {
-        let mut map = SlotMap::founded(2);
+        let mut map = SlotMap::initial(2);
         let (one, two, three) = (ShardId(1), ShardId(2), ShardId(3));
         assert!(map.give(order((0, 10), two, three)).is_err(), "not its own");
         assert!(map.give(order((10, 20), one, three)).is_err(), "from the middle");

@@ -85,7 +85,7 @@ async fn confirm_leadership(context: &Context) -> Result<()> {
         return Ok(());
     }
     let (votes, me) = (meta.votes().await, peers.me());
-    let nodes = meta.snapshot().states(&context.placement.founders).into_keys();
+    let nodes = meta.snapshot().states(&context.placement.initial_members).into_keys();
     let follows = |node| async move {
         let leader = match node == me {
             true => Ok(meta.leader()),

@@ -21,7 +21,7 @@ impl TestReplica {
         let store = Arc::new(MemStore::default());
         let options = MetaReplicaOptions {
             me,
-            founders: vec![1, 2, 3],
+            initial_members: vec![1, 2, 3],
             is_alone: false,
             cluster_id: Uuid::from_u128(7),
             is_system: |_| false,

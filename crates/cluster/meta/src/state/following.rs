@@ -15,7 +15,7 @@ use super::{Meta, api_keys, backup::load_backed_up, role::ClusterRole};
 /// `INVALID_ARGUMENT` if the rows are invalid.
 pub fn with_explicit_slots(rows: Vec<(Bytes, Bytes)>, founded: u32) -> Result<Vec<(Bytes, Bytes)>> {
     let mut meta = load_backed_up(&rows)?;
-    let mut map = meta.snapshot.slots.take().unwrap_or_else(|| SlotMap::founded(founded));
+    let mut map = meta.snapshot.slots.take().unwrap_or_else(|| SlotMap::initial(founded));
     map.version += 1;
     let mut batch = Batch::default();
     meta.put_slots(map, &mut batch);

@@ -142,7 +142,7 @@ impl BackupAudit {
     }
 
     fn check_slots(&self, shards: u32, founded: u32, findings: &mut AuditFindings) {
-        let founded = SlotMap::founded(founded);
+        let founded = SlotMap::initial(founded);
         let mut owned: Vec<(Slots, ShardId)> = Vec::new();
         for id in (1..=shards).map(ShardId) {
             let raw = self.shards.get(&id).and_then(|own| own.slot_record.as_deref());

@@ -117,7 +117,7 @@ mod tests {
         fn new(id: u32) -> Self {
             let table = Table::open(ShardId(id), Arc::<MemStore>::default()).unwrap();
             let limits = Arc::new(Limits::default());
-            let shard = Shard::new(ShardId(id), table, limits, ShardMap::founded(SHARDS));
+            let shard = Shard::new(ShardId(id), table, limits, ShardMap::initial(SHARDS));
             Self { shard, outbox: Outbox::default(), log: Vec::new() }
         }
 

@@ -67,7 +67,7 @@ mod tests {
     /// A stored run that times out after ten seconds.
     fn shard_with_run() -> (Shard, Run) {
         let table = Table::open(ShardId(1), Arc::<MemStore>::default()).expect("a table");
-        let mut shard = Shard::new(ShardId(1), table, Arc::default(), ShardMap::founded(1));
+        let mut shard = Shard::new(ShardId(1), table, Arc::default(), ShardMap::initial(1));
         let request = api::StartWorkflowExecutionRequest {
             workflow_id: "w".into(),
             workflow_type: Some(WorkflowType { name: "W".into() }),

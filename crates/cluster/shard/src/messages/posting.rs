@@ -142,19 +142,19 @@ mod tests {
     #[test]
     fn old_message_routes_drain_despite_constant_traffic() {
         let namespace = NamespaceId(uuid::Uuid::nil());
-        let map = ShardMap::founded(1);
+        let map = ShardMap::initial(1);
         let table = Table::open(ShardId(2), Arc::new(MemStore::default())).expect("a table");
         let limits = Arc::new(everspan_types::Limits::default());
         let mut shard = Shard::new(ShardId(2), table, limits, map.clone());
         assert!(has_no_routes_left(&mut shard), "nothing ever moved");
-        let mut newer = SlotMap::founded(1);
+        let mut newer = SlotMap::initial(1);
         let order = SlotMove { slots: Slots::ALL, from: ShardId(1), to: ShardId(2) };
         newer.give(order).expect("all of them");
         map.set(&newer);
         assert!(has_no_routes_left(&mut shard), "nothing is under way");
 
         // An execution gets messages all the time, at first through its slot's former shard.
-        let mut posting = PostingMap::new(SlotMap::founded(1));
+        let mut posting = PostingMap::new(SlotMap::initial(1));
         posting.follow(&newer, shard.messages.sent);
         shard.messages.posting = Some(posting);
         let send = |shard: &mut Shard, receiver| {

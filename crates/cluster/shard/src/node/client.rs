@@ -127,7 +127,7 @@ impl Shards {
         checkpoints: Checkpoints,
     ) -> Self {
         let inner = ShardsInner {
-            map: ShardMap::founded(count),
+            map: ShardMap::initial(count),
             routes,
             addrs: RwLock::default(),
             turns: services.turns(),
@@ -187,7 +187,7 @@ impl Shards {
 
     /// Returns to the initial slot map. A standby needs this if the primary's timeline continues from before the first
     /// split.
-    pub fn set_founding_slots(&self) {
+    pub fn set_initial_slots(&self) {
         self.set_slots(&self.inner.map.founded, Vec::new());
     }
 

@@ -310,7 +310,7 @@ mod tests {
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
         table.apply(1, batch);
         let shard =
-            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(2));
+            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(2));
         let options = ReplicaOptions {
             me: 1,
             is_alone: true,

@@ -165,7 +165,7 @@ mod tests {
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
         table.apply(1, batch);
         let limits = Arc::new(Limits::default());
-        let shard = Shard::new(ShardId(1), table, limits, ShardMap::founded(1));
+        let shard = Shard::new(ShardId(1), table, limits, ShardMap::initial(1));
         let options = ReplicaOptions {
             me: 1,
             is_alone: true,

@@ -64,8 +64,8 @@ pub struct ShardProgress {
 /// The rows that give a shard the initial slots and message routes that it had in a cluster created with `founded`
 /// shards. Rows from that cluster's backup may replace them.
 #[must_use]
-pub fn founding_rows(shard: ShardId, founded: u32) -> Batch {
-    let map = SlotMap::founded(founded);
+pub fn initial_rows(shard: ShardId, founded: u32) -> Batch {
+    let map = SlotMap::initial(founded);
     let mut batch = Batch::default();
     let slots = SlotRecord { slots: map.slots(shard), ..SlotRecord::default() };
     batch.put(keys::SLOT_RECORD, slots.to_bytes());

@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(table.restored(), Ok(Some((1_700_000_000_000_000, 1_700_000_000))));
         assert_eq!(table.applied(), 1_700_000_000_000_000);
         let limits = Arc::new(Limits::default());
-        let mut shard = Shard::new(ShardId(1), table, limits, ShardMap::founded(2));
+        let mut shard = Shard::new(ShardId(1), table, limits, ShardMap::initial(2));
         shard.load_slots().expect("slots");
         shard.messages.load_sent(&shard.store, Time::ZERO).expect("sent");
         assert_eq!(shard.messages.last_sent_sequence(), 1_700_000_000_000_000_000);

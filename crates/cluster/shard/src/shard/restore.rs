@@ -198,7 +198,7 @@ mod tests {
 
     fn shard() -> Shard {
         let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
-        Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1))
+        Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1))
     }
 
     fn does(shard: &mut Shard, step: &Fill) -> Result<()> {

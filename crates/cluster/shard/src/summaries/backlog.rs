@@ -210,7 +210,7 @@ mod tests {
         let other = PendingTask { queue: "queue2".into(), ..task(1, 3, "") };
         batch.put(keys::backlog(run(), &other), vec![]);
         table.apply(1, batch);
-        let map = crate::slots::ShardMap::founded(1);
+        let map = crate::slots::ShardMap::initial(1);
         Shard::new(ShardId(1), table, Arc::new(Limits::default()), map)
     }
 

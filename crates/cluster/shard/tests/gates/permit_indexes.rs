@@ -156,7 +156,7 @@ fn golden_orphaned_attempt_moves_with_its_slot_and_expires() {
     };
     kind.check(&orphan, &one.rows(b'g'), |rows| everspan_types::decode(1, &rows[0].1));
 
-    let mut two = Gated::new(2, &ShardMap::founded(1));
+    let mut two = Gated::new(2, &ShardMap::initial(1));
     one.give(&mut two, Slots::ALL);
     assert!(
         one.shard

@@ -13,7 +13,7 @@ fn after(seconds: u64) -> Time {
 
 impl Gated {
     fn with_rate(rate: &str) -> Self {
-        let mut gated = Self::new(1, &ShardMap::founded(1));
+        let mut gated = Self::new(1, &ShardMap::initial(1));
         gated.set_rate(1, rate);
         gated
     }
@@ -187,7 +187,7 @@ fn changed_rate_applies_to_already_recorded_starts() {
 
 #[test]
 fn rate_state_moves_with_slots_and_idle_keys_leave_no_rows() {
-    let (mut one, mut two) = (Gated::with_rate("1/10s"), Gated::new(2, &ShardMap::founded(1)));
+    let (mut one, mut two) = (Gated::with_rate("1/10s"), Gated::new(2, &ShardMap::initial(1)));
     for number in 0..200u64 {
         let key = number.to_string();
         one.request(&key, request(number));

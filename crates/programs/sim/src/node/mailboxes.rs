@@ -88,7 +88,7 @@ impl Mailboxes {
             broker,
             nodes,
             local_shards: BTreeSet::new(),
-            map: ShardMap::founded(setup.shards),
+            map: ShardMap::initial(setup.shards),
             stalled: None,
             meta: MetaStatus::default(),
             monitor: HealthMonitor::new(Duration::from_millis(100)),

@@ -10,7 +10,7 @@ use everspan_peers::Nodes;
 use everspan_replication::{GroupStatus, Members, RowsAt, Trace};
 use everspan_shard::{PlainView, Shard, message::Input};
 use everspan_storage::{Table, remove_rows};
-use everspan_types::{ShardId, ShardPlacement, Time, founding, retention::Retention};
+use everspan_types::{ShardId, ShardPlacement, Time, initial_replicas, retention::Retention};
 
 use super::{Machine, NodeContext, NodeProcess, OpenError, meta::META, shard::ShardShell};
 use crate::{
@@ -80,7 +80,7 @@ impl NodeProcess {
         }
         let table = Table::open(ShardId(id), store.clone()).map_err(unread)?;
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
-        let initial_members = founding(&cx.setup.nodes(), ShardId(id));
+        let initial_members = initial_replicas(&cx.setup.nodes(), ShardId(id));
         self.log.add_replica(group, rows, &initial_members)?;
         self.log.allow_holding(group);
         let desired = cx.setup.retention_by_outcome();

@@ -91,7 +91,7 @@ impl MetaShell {
         let initial_members = cx.setup.nodes();
         let options = MetaReplicaOptions {
             me: cx.at.node,
-            founders: initial_members.clone(),
+            initial_members: initial_members.clone(),
             is_alone: post.nodes.is_alone(),
             cluster_id: Uuid::from_u128(u128::from(cx.sched.rng.next()) + 1),
             is_system: |_| false,

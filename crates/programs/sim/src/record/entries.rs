@@ -12,7 +12,7 @@ use everspan_types::{Error, Result, ShardId};
 /// A shard without rows, of a cluster that was founded with so many.
 pub(crate) fn empty_shard(id: ShardId, founded: u32) -> Option<Shard> {
     let table = Table::open(id, Arc::<MemStore>::default()).ok()?;
-    Some(Shard::new(id, table, Arc::default(), ShardMap::founded(founded)))
+    Some(Shard::new(id, table, Arc::default(), ShardMap::initial(founded)))
 }
 
 /// The entries of all shards.

@@ -9,7 +9,7 @@ use std::{
 use everspan_meta::{Change, MemberState};
 use everspan_placement::{Loads, NodeFacts, PlacementAction, ShardFacts, plan};
 use everspan_replication::GroupStatus;
-use everspan_types::{REPLICAS, ShardId, ShardPlacement, Time, founding};
+use everspan_types::{REPLICAS, ShardId, ShardPlacement, Time, initial_replicas};
 
 use super::Simulation;
 use crate::sched::BEGIN;
@@ -161,8 +161,10 @@ impl Simulation {
 
     /// Where a shard's replicas belong now, and where they belonged before.
     pub(crate) fn placement_of(&self, id: ShardId) -> ShardPlacement {
-        let founded =
-            || ShardPlacement { desired: founding(&self.setup.nodes(), id), before: Vec::new() };
+        let founded = || ShardPlacement {
+            desired: initial_replicas(&self.setup.nodes(), id),
+            before: Vec::new(),
+        };
         self.latest_meta().placements.get(&id).cloned().unwrap_or_else(founded)
     }
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_meta::{Change, Snapshot};
-use everspan_types::{ShardId, SlotMap, SlotMove, Slots, founding, slot};
+use everspan_types::{ShardId, SlotMap, SlotMove, Slots, initial_replicas, slot};
 
 use super::Simulation;
 use crate::{node::shard::ShardShell, sched::SimEvent};
@@ -106,7 +106,7 @@ impl Simulation {
 pub(crate) fn slots_move(world: &mut Simulation, node: u64) {
     let decided = world.latest_meta();
     let Simulation { sched, setup, .. } = world;
-    let map = decided.slots.clone().unwrap_or_else(|| SlotMap::founded(setup.shards));
+    let map = decided.slots.clone().unwrap_or_else(|| SlotMap::initial(setup.shards));
     let is_free = |id: &ShardId| !decided.moves.iter().any(|m| m.from == *id || m.to == *id);
     // All existing shards, and the next one to create.
     let last = decided.added.last_key_value().map_or(setup.shards, |(last, _)| last.0);
@@ -128,7 +128,7 @@ pub(crate) fn slots_move(world: &mut Simulation, node: u64) {
     ];
     let Some(slots) = sched.rng.pick(&sides).copied() else { return };
     let order = SlotMove { slots, from, to };
-    let nodes = founding(&setup.nodes(), to);
+    let nodes = initial_replicas(&setup.nodes(), to);
     let change = Change::MoveSlots(setup.shards, order, nodes);
     let node = world.meta_leader().unwrap_or(node);
     world.request_change(node, None, change);

@@ -21,7 +21,7 @@ impl AdminService {
         sizes: &BTreeMap<u64, NodeSizes>,
         meta_votes: &Votes,
     ) -> Vec<Node> {
-        let Placement { meta, peers, founders, .. } = &self.placement;
+        let Placement { meta, peers, initial_members, .. } = &self.placement;
         let (snapshot, view) = (meta.snapshot(), peers.view());
         let (others, me, silences) = (peers.statuses(), peers.status(), peers.silences());
         let node = |(id, state): (u64, MemberState)| {
@@ -68,7 +68,7 @@ impl AdminService {
                 copyset: snapshot.copyset_of(id).map_or(0, |at| count(at + 1)),
             }
         };
-        snapshot.states(founders).into_iter().map(node).collect()
+        snapshot.states(initial_members).into_iter().map(node).collect()
     }
 
     fn shard(

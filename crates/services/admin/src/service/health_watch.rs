@@ -105,13 +105,13 @@ impl AdminService {
         replicas: BTreeMap<u64, Vec<ReplicaStatus>>,
         meta_votes: Votes,
     ) -> ClusterHealth {
-        let Placement { meta, peers, routes, founders, .. } = &self.placement;
+        let Placement { meta, peers, routes, initial_members, .. } = &self.placement;
         let mut reports = peers.statuses();
         let clock = Some(everspan_clock::machine_offset());
         reports.insert(peers.me(), PeerStatus { clock, ..peers.status() });
         let shards = self.placement.slot_map().by_shard().into_keys();
         let facts = HealthFacts {
-            members: meta.snapshot().states(founders),
+            members: meta.snapshot().states(initial_members),
             view: peers.view().as_ref().clone(),
             reports,
             replicas,

@@ -75,7 +75,7 @@ impl Importing {
     fn new() -> Self {
         let table = Table::open(ShardId(1), Arc::new(MemStore::default())).unwrap();
         let shard =
-            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
+            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1));
         let shard = shard.with_view(PlainView::with_retention(Duration::from_secs(3_600)));
         Self { shard, run: None, changes: 0, source: "old:7233" }
     }

@@ -20,7 +20,7 @@ fn namespace(n: u128) -> NamespaceId {
 
 fn shard() -> Shard {
     let table = Table::open(ShardId(1), Arc::new(MemStore::default())).unwrap();
-    Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1))
+    Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1))
 }
 
 /// The rows of tasks of a namespace, each of a run of its own. Task `n` waits in queue `n % queues` since `n` ns.

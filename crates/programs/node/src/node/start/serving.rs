@@ -89,7 +89,7 @@ impl StartContext<'_> {
             notifier: notifier.clone(),
             standby: standby::start(&self.threads.grpc, self.config, &placement, &backup),
             name: if cluster.is_set() { cluster.name.as_str().to_owned() } else { String::new() },
-            founders: cluster
+            initial_members: cluster
                 .nodes
                 .iter()
                 .filter(|node| !node.address.is_empty())

@@ -131,7 +131,7 @@ impl StartContext<'_> {
             shards,
             routes,
             peers: peers.clone(),
-            founders: initial_members.clone(),
+            initial_members: initial_members.clone(),
             founded,
             replicas: config.cluster.replicas,
             replace_after: config.cluster.replace_after_ms,
