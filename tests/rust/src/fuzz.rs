@@ -232,7 +232,7 @@ fn shard_rows(key: &[u8], value: &[u8]) {
     let ask = BacklogRequest {
         queue,
         lanes: Vec::new(),
-        survey: Some(BacklogPosition::FIRST),
+        lane_scan: Some(BacklogPosition::FIRST),
         limit: 10,
         lane_limit: 5,
     };

@@ -203,7 +203,7 @@ impl Leadership {
     }
 
     async fn collect_backlogs(&mut self, cx: &WriterContext) {
-        let report = cx.shards.survey_archives(None).await;
+        let report = cx.shards.report_archives(None).await;
         let snapshot = Arc::clone(&cx.meta.snapshot());
         let empty = Work { is_complete: report.silent.is_empty(), ..Work::default() };
         self.work = snapshot.archives.keys().map(|id| (*id, empty.clone())).collect();

@@ -243,7 +243,7 @@ impl Backup {
         let shards = &self.placement.shards;
         if shards.can_hold() {
             self.goal.send_replace(CopyGoal::Pause);
-            let cut = async { shards.take_cut(&shards.survey(&[]).await?).await }.await;
+            let cut = async { shards.take_cut(&shards.report_logs(&[]).await?).await }.await;
             let cut = cut.map_err(VoidCut::into_error)?;
             let ends: BTreeMap<_, _> =
                 cut.iter().map(|at| (at.shard, CopyEnd::Index(at.index))).collect();

@@ -155,9 +155,9 @@ async fn restore_point_search_uses_few_requests_and_reports_unreadable_manifests
     assert_eq!(early, RestorePointError::NoRestorePoint { unreadable: Vec::new() });
 
     let timeline = store.timeline();
-    let survey = timeline.survey().await.unwrap();
+    let report = timeline.report().await.unwrap();
     let found: Vec<_> =
-        survey.stretches.iter().map(|s| (s.first, s.last, s.are_restore_points)).collect();
+        report.stretches.iter().map(|s| (s.first, s.last, s.are_restore_points)).collect();
     assert_eq!(
         found,
         [(1, 299, false), (300, 1_499, true), (1_500, 2_099, false), (2_100, last, true)]
@@ -173,8 +173,8 @@ async fn restore_point_search_uses_few_requests_and_reports_unreadable_manifests
     assert_eq!((numbers(&found.unreadable)[0], named), ((899, 0), 201));
     assert_eq!(timeline.restore_point_at(time(1_100)).await.unwrap().unreadable, []);
     assert_eq!(timeline.restore_point_at(time(897)).await.unwrap().unreadable, []);
-    let survey = timeline.survey().await.unwrap();
-    assert_eq!(numbers(&survey.unreadable), [(899, 0), (999, 99), (1_099, 99)]);
+    let report = timeline.report().await.unwrap();
+    assert_eq!(numbers(&report.unreadable), [(899, 0), (999, 99), (1_099, 99)]);
 
     store.put(names::OLDEST, "1400").await;
     assert_eq!(timeline.oldest_restore_point().await.unwrap().manifest.number, 1_400);

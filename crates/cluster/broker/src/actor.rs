@@ -88,7 +88,7 @@ impl Driver for NodeDriver {
 
     fn reports_backlog(&self) -> bool {
         let peers = &self.dispatcher.owners.nodes;
-        !peers.may_send(wire::SURVEYS)
+        !peers.may_send(wire::QUEUE_REPORTS)
     }
 
     fn is_short_of_memory(&self) -> bool {

@@ -63,7 +63,7 @@ pub struct BacklogRequest {
     /// Known lanes to continue, each from its position.
     pub lanes: Vec<BacklogPosition>,
     /// Where the search for unknown lanes starts.
-    pub survey: Option<BacklogPosition>,
+    pub lane_scan: Option<BacklogPosition>,
     /// Most tasks in the reply.
     pub limit: usize,
     /// Most tasks of one lane.
@@ -77,7 +77,7 @@ pub struct BacklogPage {
     /// Lanes with more tasks, and where each continues.
     pub more: Vec<BacklogPosition>,
     /// Where the search for lanes continues; none at the end of the backlog.
-    pub survey: Option<BacklogPosition>,
+    pub lane_scan: Option<BacklogPosition>,
 }
 
 /// Waiting tasks of a shard by priority key: index 0 is priority 1.

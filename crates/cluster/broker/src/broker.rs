@@ -473,7 +473,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 let request = BacklogRequest {
                     queue: key.queue.clone(),
                     lanes: read.lanes,
-                    survey: read.lane_scan,
+                    lane_scan: read.lane_scan,
                     limit: BACKLOG_PAGE,
                     lane_limit: read.lane_limit,
                 };

@@ -32,7 +32,7 @@ pub(crate) static POLLS_LENT: LazyLock<Option<IntCounterVec>> = LazyLock::new(||
     register_int_counter_vec!("everspan_polls_lent_total", help, &["kind"]).ok()
 });
 
-/// Waiting tasks by queue, without sticky queues. Empty once all nodes speak [`everspan_types::wire::SURVEYS`].
+/// Waiting tasks by queue, without sticky queues. Empty once all nodes speak [`everspan_types::wire::QUEUE_REPORTS`].
 pub(crate) static BACKLOG: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
     let help = "Tasks waiting for a worker, by queue";
     register_int_gauge_vec!("everspan_task_backlog", help, &["namespace_id", "queue", "kind"]).ok()

@@ -337,7 +337,7 @@ impl Queue {
             let in_memory = self.waiting.in_lane(position.lane);
             self.unread.resume_lane(shard, position, in_memory);
         }
-        if let Some(from) = page.survey {
+        if let Some(from) = page.lane_scan {
             self.unread.resume_lane_scan(shard, from);
         }
         for offer in page.offers {

@@ -197,7 +197,7 @@ impl QueueHarness {
             let next = Lane { lane: first.lane.lane + 1, ..first.lane };
             from = Some(BacklogPosition::start_of(next));
         }
-        page.survey = from;
+        page.lane_scan = from;
         page
     }
 

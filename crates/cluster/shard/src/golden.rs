@@ -52,7 +52,7 @@ use crate::{
     store::blockers::ObstaclesCall,
     summaries::{
         overlaps::{FactIndex, RunOverlap, RunOverlaps},
-        queue_totals::{BacklogSurvey, QueueBacklog, WaitingRuns},
+        queue_totals::{BacklogReport, QueueBacklog, WaitingRuns},
         stuck::{FailingRuns, StuckReport, WorkerRuns},
     },
     usage::{self, CountedRuns, load::ShardLoad, totals},
@@ -383,7 +383,7 @@ fn golden_legacy_shard_requests() {
     let ask = BacklogRequest {
         queue: queue(),
         lanes: vec![position],
-        survey: None,
+        lane_scan: None,
         limit: 9,
         lane_limit: 3,
     };
@@ -515,7 +515,7 @@ fn golden_legacy_shard_requests() {
         .and([LegacyRequest::StuckErrors { shard, namespace: Some(namespace) }])
         .and([LegacyRequest::Notifications {
             shard,
-            call: everspan_types::notification::NotificationCall::Survey { with_idle: true },
+            call: everspan_types::notification::NotificationCall::Report { with_idle: true },
         }])
         .and([LegacyRequest::FindRequest {
             shard,
@@ -569,7 +569,7 @@ fn golden_legacy_shard_responses() {
         slots: Some(Slots { start: 5, end: 90 }),
         details: crate::ReplicaDetails::default(),
     };
-    let page = BacklogPage { offers: offers(), more: Vec::new(), survey: None };
+    let page = BacklogPage { offers: offers(), more: Vec::new(), lane_scan: None };
     let sum = RowChecksum { index: 1, rows: 2, sum: (3, 4), next: None };
     let mut totals = totals::UsageTotals::new(7);
     totals.add(NAMESPACE, Usage { open: 3, bytes: 400 });
@@ -618,7 +618,7 @@ fn golden_legacy_shard_responses() {
     let known = vec![RunOverlap { namespace: NAMESPACE, entries, runs: 3 }];
     let overlaps = RunOverlaps { known, cut: [NAMESPACE].into() };
     let others = [((NAMESPACE, queue().kind), 5)].into();
-    let backlog_report = BacklogSurvey { queues: vec![backlog.clone()], others };
+    let backlog_report = BacklogReport { queues: vec![backlog.clone()], others };
     let started = [
         Ok(StartedTask::Workflow(Box::default())),
         Ok(StartedTask::Activity(Box::default())),
@@ -664,7 +664,7 @@ fn golden_legacy_shard_responses() {
         .and([Ok::<_, Error>(crate::NodeLogs {
             terms: vec![(SHARD, 2)],
             led: vec![(
-                crate::SurveyedShard {
+                crate::ShardLogReport {
                     shard: SHARD,
                     leader: 1,
                     index: 9,

@@ -79,7 +79,7 @@ pub use backup::{
     changed_runs::{ChangedRun, LoggedRuns, RunChange, RunComparison, RunScan},
     cut::{MessageProgress, cut_of},
     entries::{MergedRows, RangeError},
-    log_report::{LogSurvey, NodeLogs, SurveyedShard, VoidCut},
+    log_report::{LogReport, NodeLogs, ShardLogReport, VoidCut},
     transit::TransitScan,
 };
 pub use call::{
@@ -159,7 +159,7 @@ pub use store::{
 pub use summaries::{
     Summaries,
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
-    queue_totals::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},
+    queue_totals::{BacklogReport, QueueBacklog, TASKS_READ, WaitingRuns},
     stuck::{ErrorRuns, FailingRuns, StuckFacts, StuckReport, WorkerRuns},
     usage::Ledger,
 };

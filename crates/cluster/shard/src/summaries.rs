@@ -11,7 +11,7 @@ use everspan_execution::state::Info;
 use everspan_storage::{Batch, Table};
 use everspan_types::{Error, NamespaceId, Result, ShardId, Time, Usage};
 
-use self::{backlog::TaskBacklog, queue_totals::BacklogSurvey, stuck::StuckRuns, usage::Ledger};
+use self::{backlog::TaskBacklog, queue_totals::BacklogReport, stuck::StuckRuns, usage::Ledger};
 use crate::{rows::keys, store::ShardStore, usage::of_run};
 
 /// The totals over a shard's runs. Each change of a run updates them.
@@ -114,7 +114,7 @@ impl Summaries {
         store: &ShardStore,
         requested_at: Time,
         namespace: Option<NamespaceId>,
-    ) -> Result<Option<BacklogSurvey>> {
+    ) -> Result<Option<BacklogReport>> {
         self.backlog.totals().report(&store.table, requested_at, namespace)
     }
 }

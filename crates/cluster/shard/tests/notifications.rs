@@ -20,7 +20,7 @@ use crate::common::{RUN, TestRun};
 const ID: Uuid = Uuid::from_u128(7);
 const AT: Time = Time::from_millis(9);
 const FETCH: Call = Call::Fetch { subscription: ID, after: None, limit: 100 };
-const REPORT: Call = Call::Survey { with_idle: true };
+const REPORT: Call = Call::Report { with_idle: true };
 
 fn shard(backlog_max: u64) -> TestRun {
     TestRun::begin(Default::default(), |shard| {

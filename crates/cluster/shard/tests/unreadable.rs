@@ -180,7 +180,7 @@ fn damaged_notifications_are_dropped_only_without_other_replicas() {
     store.is_damaged.store(true, Ordering::Relaxed);
     store.has_readable_keys.store(true, Ordering::Relaxed);
     for call in [
-        NotificationCall::Survey { with_idle: true },
+        NotificationCall::Report { with_idle: true },
         NotificationCall::Fetch { subscription: id, after: None, limit: 9 },
         NotificationCall::Deliveries(id),
     ] {

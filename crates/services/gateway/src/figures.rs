@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_shard::BacklogSurvey;
+use everspan_shard::BacklogReport;
 use everspan_types::{FairShare, NamespaceId, QueueKey, ShardId, Time, plain_queue};
 
 /// Most queues with a series of their own.
@@ -53,7 +53,7 @@ impl<T> LatestReports<T> {
 /// Sums up the waiting tasks of all shards by the plain names of their queues.
 #[derive(Debug, Default)]
 pub(crate) struct BacklogFigures {
-    reports: LatestReports<BacklogSurvey>,
+    reports: LatestReports<BacklogReport>,
     /// The queues that have a series, and when a shard last named each.
     named: BTreeMap<QueueKey, Time>,
 }
@@ -62,7 +62,7 @@ impl BacklogFigures {
     pub(crate) fn update(
         &mut self,
         asked: Time,
-        answers: Vec<(ShardId, Option<BacklogSurvey>)>,
+        answers: Vec<(ShardId, Option<BacklogReport>)>,
     ) -> Figures<QueueKey> {
         let silent_shards = self.reports.update(answers);
         let known = std::mem::take(&mut self.named).into_iter();
@@ -113,7 +113,7 @@ mod tests {
         QueueKey { namespace, kind: TaskKind::Activity, name: name.into() }
     }
 
-    fn report(queues: impl IntoIterator<Item = (QueueKey, u64)>) -> Option<BacklogSurvey> {
+    fn report(queues: impl IntoIterator<Item = (QueueKey, u64)>) -> Option<BacklogReport> {
         let backlog = |(queue, tasks)| QueueBacklog { queue, tasks, oldest: None };
         Some(queues.into_iter().map(backlog).collect::<Vec<_>>().into())
     }

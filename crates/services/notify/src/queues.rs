@@ -34,7 +34,7 @@ pub(crate) async fn collect_report(shards: &Shards, with_idle: bool) -> Subscrip
     let requests = shards.layout().0.into_iter().map(|shard| async move {
         (
             shard,
-            shards.notifications(shard, NotificationCall::Survey { with_idle }, SHARD_WAIT).await,
+            shards.notifications(shard, NotificationCall::Report { with_idle }, SHARD_WAIT).await,
         )
     });
     let mut report = SubscriptionQueueReport::default();

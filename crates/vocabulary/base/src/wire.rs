@@ -16,7 +16,7 @@
 //! | 6 | API keys, [`API_KEYS`]; the server has an endpoint of its own, [`SYSTEM_ENDPOINT`]; batch operations trigger workflow rules, [`RULE_JOBS`] |
 //! | 7 | limits of single namespaces, [`NAMESPACE_LIMITS`]; activities without a workflow note the SDK of their worker, [`WORKER_SDKS`] |
 //! | 8 | callbacks wait by their whole target, [`CALLBACK_TARGETS`]; runs come over from other servers, [`IMPORTS`]; shards report what is stuck, [`STUCK_REPORTS`], and how much they have to do, [`SHARD_LOADS`]; nodes list task queues, [`QUEUE_LISTS`]; requests that attached to a run have rows, [`ATTACHED_REQUESTS`]; streams between nodes need no HTTP/2, [`PEER_CONNECTIONS`]; partitions of task queues go to the leaders of their shards, [`PARTITION_LAYOUTS`]; shards have sums of their lists, [`LIST_TOTALS`] |
-//! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards survey the queues of all namespaces, and say what they cut off, [`SURVEYS`]; the web UIs of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
+//! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards report the queues of all namespaces, and say what they cut off, [`QUEUE_REPORTS`]; the web UIs of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
 //! | 10 | schedules come over from other servers with their state, [`SCHEDULE_IMPORTS`] |
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
 //! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`]; shards hold their replies for a cut, and nodes ship their logs, [`CONTINUOUS_BACKUPS`]; a cluster may be frozen or a standby, [`CLUSTER_ROLES`] |
@@ -92,7 +92,7 @@ pub const UNIQUE_RUN_IDS: u8 = 9;
 /// First protocol in which a call says whether an earlier attempt may have taken effect.
 pub const ATTEMPTS: u8 = 9;
 /// First protocol in which a shard can be asked for the queues of all namespaces, and says what its bounds cut off.
-pub const SURVEYS: u8 = 9;
+pub const QUEUE_REPORTS: u8 = 9;
 /// First protocol in which one node renews a session of the web UI for all, and any node continues a handover of
 /// cookies.
 pub const SIGN_INS: u8 = 9;

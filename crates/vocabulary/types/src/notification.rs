@@ -207,7 +207,7 @@ pub struct NotificationBacklog {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NotificationCall {
     /// The subscriptions with waiting events; `with_idle` adds those that only have a journal.
-    Survey {
+    Report {
         with_idle: bool,
     },
     /// Events that are due.

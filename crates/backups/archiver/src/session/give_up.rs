@@ -54,7 +54,7 @@ impl ArchiveSession {
     ///
     /// # Errors
     /// If the store fails, the day's catalogue is damaged, or the day changes meanwhile.
-    pub async fn survey_damage(&mut self, day: Day) -> Result<DayDamage> {
+    pub async fn inspect_damage(&mut self, day: Day) -> Result<DayDamage> {
         for _ in 0..INSPECTIONS_MAX {
             self.read_root().await?;
             let entry = self.root.day(day).copied();

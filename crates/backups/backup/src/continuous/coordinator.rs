@@ -232,7 +232,8 @@ impl Coordinator {
             self.releasable = None;
         } else if self.releasable.as_ref().is_none_or(|(at, _)| at.elapsed() >= RELEASE_DELAY) {
             let kept = self.releasable.take().map(|(_, kept)| kept).unwrap_or_default();
-            let shards = placement.shards.survey(&kept).await.map(|s| s.shards).unwrap_or_default();
+            let shards =
+                placement.shards.report_logs(&kept).await.map(|s| s.shards).unwrap_or_default();
             let indices = shards.iter().map(|log| (log.shard, log.index)).collect();
             self.releasable = Some((Instant::now(), indices));
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_backup_format::{LogPosition, Manifest, ShardPosition};
-use everspan_shard::{CutPosition, LogSurvey, SurveyedShard, VoidCut};
+use everspan_shard::{CutPosition, LogReport, ShardLogReport, VoidCut};
 use everspan_types::{Error, Result, Time};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ const VOTER_MAX: Duration = Duration::from_secs(2);
 pub(super) struct ClusterCut {
     pub(super) taken_at: Time,
     /// The state of the shards' logs just before the cut.
-    pub(super) log_report: LogSurvey,
+    pub(super) log_report: LogReport,
     pub(super) shards: Vec<CutPosition>,
     /// The metadata Raft group's rows, as an encoded batch.
     pub(super) meta: Bytes,
@@ -41,7 +41,7 @@ impl ClusterCut {
         let start = cutter.begin(&context.placement).await?;
         let positions = last.map_or(&[][..], |last| &last.shards);
         let kept: Vec<_> = positions.iter().map(|at| (at.shard, at.index)).collect();
-        let log_report = shards.survey(&kept).await.map_err(VoidCut::into_error)?;
+        let log_report = shards.report_logs(&kept).await.map_err(VoidCut::into_error)?;
         let unchanged = unchanged_cut(positions, &log_report).filter(|_| !must_hold);
         let is_idle = unchanged.is_some();
         let cut = match unchanged {
@@ -64,8 +64,8 @@ impl ClusterCut {
 }
 
 /// The manifest's `positions` as a cut, if no shard has changed since.
-fn unchanged_cut(positions: &[ShardPosition], log_report: &LogSurvey) -> Option<Vec<CutPosition>> {
-    let position = |(at, log): (&ShardPosition, &SurveyedShard)| {
+fn unchanged_cut(positions: &[ShardPosition], log_report: &LogReport) -> Option<Vec<CutPosition>> {
+    let position = |(at, log): (&ShardPosition, &ShardLogReport)| {
         let ShardPosition { shard, index, fingerprint, .. } = *at;
         let kept = LogPosition { index, fingerprint: log.kept_fingerprint };
         let is_same = (log.first..=log.index).contains(&index)

@@ -4,7 +4,7 @@
 use everspan_backup_format::{LogPosition, Manifest, ManifestKind, ShardPosition};
 use everspan_meta::{Snapshot, StoreClaim, StoreName};
 use everspan_objects::ObjectStore;
-use everspan_shard::SurveyedShard;
+use everspan_shard::ShardLogReport;
 use everspan_types::{ShardId, Time};
 
 use super::{
@@ -65,7 +65,7 @@ pub(super) async fn lossless_take_over(
         read => read?,
     };
     let kept: Vec<_> = stored.shards.iter().map(|at| (at.shard, at.index)).collect();
-    let log_report = context.placement.shards.survey(&kept).await;
+    let log_report = context.placement.shards.report_logs(&kept).await;
     let logs = log_report.map_err(|void| RoundError::Void(void.into_error()))?.shards;
     let has_all = logs.len() >= stored.shards.len()
         && stored.shards.iter().zip(&logs).all(|(at, log)| {
@@ -90,7 +90,7 @@ pub(super) async fn last_common_restore_point(
     timeline: &Timeline,
     newest: &Manifest,
 ) -> Option<Time> {
-    let logs = context.placement.shards.survey(&[]).await.ok()?.shards;
+    let logs = context.placement.shards.report_logs(&[]).await.ok()?.shards;
     if has_entries(context, &logs, newest).await {
         return None;
     }
@@ -107,7 +107,7 @@ pub(super) async fn last_common_restore_point(
 }
 
 /// False if a shard's log never had the entry that `manifest` names. Unlike a log report, this frees no entries.
-async fn has_entries(context: &Context, logs: &[SurveyedShard], manifest: &Manifest) -> bool {
+async fn has_entries(context: &Context, logs: &[ShardLogReport], manifest: &Manifest) -> bool {
     for at in &manifest.shards {
         let log = logs.iter().find(|log| log.shard == at.shard && log.index >= at.index);
         let Some(log) = log else { return false };
@@ -124,7 +124,7 @@ async fn has_entries(context: &Context, logs: &[SurveyedShard], manifest: &Manif
 
 /// Compares a manifest's entry `stored` with a shard's `log` report. `reached` is the index of the cut taken after that
 /// report.
-fn divergence(stored: LogPosition, log: &SurveyedShard, reached: u64) -> Option<Divergence> {
+fn divergence(stored: LogPosition, log: &ShardLogReport, reached: u64) -> Option<Divergence> {
     let own = LogPosition { index: stored.index, fingerprint: log.kept_fingerprint };
     if reached < stored.index || !own.is_same_entry(stored) {
         return Some(Divergence::Certain);
@@ -141,7 +141,7 @@ mod tests {
         let of = |index, kept_fingerprint, reached| {
             let (shard, leader) = (ShardId(1), 1);
             let log =
-                SurveyedShard { shard, leader, index, changed_at: 0, first: 0, kept_fingerprint };
+                ShardLogReport { shard, leader, index, changed_at: 0, first: 0, kept_fingerprint };
             divergence(LogPosition { index: 4, fingerprint: 7 }, &log, reached)
         };
         assert_eq!(of(4, 7, 9), None);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_backup_format::{CopiedSnapshot, Progress};
-use everspan_shard::LogSurvey;
+use everspan_shard::LogReport;
 use everspan_types::{Backoff, Error, Result, ShardId};
 use tokio::{
     task::{AbortHandle, JoinSet},
@@ -63,7 +63,7 @@ impl SnapshotCopies {
 
     /// Marks the copies that ended before `log_report` as complete in `progress`. Only the leader's index bounds the
     /// entries that a copy reflects, since a replica may have rows of entries that it has not applied.
-    pub(super) fn finish(&mut self, progress: &mut Progress, log_report: &LogSurvey) {
+    pub(super) fn finish(&mut self, progress: &mut Progress, log_report: &LogReport) {
         for (shard, name, StoredParts { parts, bytes }) in self.copied.drain(..) {
             match log_report.shards.iter().find(|log| log.shard == shard) {
                 Some(log) => {

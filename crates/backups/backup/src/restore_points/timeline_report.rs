@@ -140,7 +140,7 @@ impl Timeline {
     /// # Errors
     /// [`RestorePointError::Empty`]; [`RestorePointError::Store`], also if some manifests are refused and none is
     /// readable.
-    pub async fn survey(&self) -> Result<TimelineReport, RestorePointError> {
+    pub async fn report(&self) -> Result<TimelineReport, RestorePointError> {
         let (oldest, newest) = self.kept_range().await?;
         let groups = (oldest / names::GROUP..=newest / names::GROUP).map(|at| at * names::GROUP);
         let group =

@@ -456,7 +456,7 @@ impl Leader<'_> {
             stored.filter(|stored| is_applied(role, stored) && stored.number >= kept_from);
         let placement = &self.service.placement;
         placement.settle_role().await?;
-        let log_report = placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
+        let log_report = placement.shards.report_logs(&[]).await.map_err(VoidCut::into_error)?;
         let cut = placement.shards.take_cut(&log_report).await.map_err(VoidCut::into_error)?;
         let is_handed_over = matches!(newest.kind, ManifestKind::HandOver { .. })
             && is_applied(role, newest)

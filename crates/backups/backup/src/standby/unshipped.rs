@@ -10,7 +10,7 @@ use bytes::Bytes;
 use everspan_admin_api::{ListUnshippedRequest, UnshippedPage, status};
 use everspan_backup_format::Manifest;
 use everspan_meta::{ClusterRole, StoreClaim, StoreName};
-use everspan_shard::{ChangedRun, LoggedRuns, RunComparison, RunScan, SurveyedShard, VoidCut};
+use everspan_shard::{ChangedRun, LoggedRuns, RunComparison, RunScan, ShardLogReport, VoidCut};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Time};
 use futures::{
@@ -60,7 +60,7 @@ impl StandbyService {
             }
             let last = self.last_shipped(since).await?;
             let log_report =
-                self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
+                self.placement.shards.report_logs(&[]).await.map_err(VoidCut::into_error)?;
             let (pages, taken) = mpsc::channel(1);
             let lister = Lister { service: self.clone(), last, pages };
             tokio::spawn(async move {
@@ -136,7 +136,7 @@ struct Lister {
 }
 
 impl Lister {
-    async fn run(&self, shards: &[SurveyedShard]) -> Result<()> {
+    async fn run(&self, shards: &[ShardLogReport]) -> Result<()> {
         let moment = self.last.taken_at.to_proto().to_string();
         self.send(UnshippedPage { moment, ..UnshippedPage::default() }).await?;
         let meta = self.service.placement.meta.snapshot().clone();
@@ -186,7 +186,7 @@ impl Lister {
     }
 
     /// Reads a shard's entries after the manifest.
-    async fn read_log(&self, led: &SurveyedShard, logged: &mut LoggedRuns) -> Result<LogReading> {
+    async fn read_log(&self, led: &ShardLogReport, logged: &mut LoggedRuns) -> Result<LogReading> {
         let placement = &self.service.placement;
         let at = self.last.shards.iter().find(|at| at.shard == led.shard);
         let (mut after, mut fingerprint) = at.map_or((0, 0), |at| (at.index, at.fingerprint));
@@ -233,7 +233,7 @@ impl Lister {
         Some(shipped)
     }
 
-    async fn compare(&self, mut shipped: RunComparison, shards: &[SurveyedShard]) -> Result<()> {
+    async fn compare(&self, mut shipped: RunComparison, shards: &[ShardLogReport]) -> Result<()> {
         for led in shards {
             let mut next_key = Some(Bytes::from_static(RunComparison::ROWS));
             while let Some(from) = next_key {
@@ -248,7 +248,7 @@ impl Lister {
     }
 
     /// Sends the runs with events after the manifest, and returns their number.
-    async fn scan(&self, led: &SurveyedShard) -> Result<usize> {
+    async fn scan(&self, led: &ShardLogReport) -> Result<usize> {
         let (mut scan, mut count) = (RunScan::new(self.last.taken_at), 0);
         while let Some(from) = scan.next_key() {
             let page = self.service.placement.shards.page(led.leader, led.shard, 0, from).await?;

@@ -39,14 +39,14 @@ impl VoidCut {
 
 /// The log status of all shards, each read after the report was requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogSurvey {
+pub struct LogReport {
     /// In order from shard 1.
-    pub shards: Vec<SurveyedShard>,
+    pub shards: Vec<ShardLogReport>,
 }
 
 /// The log status of a shard's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SurveyedShard {
+pub struct ShardLogReport {
     pub shard: ShardId,
     /// The leader's node.
     pub leader: u64,
@@ -60,7 +60,7 @@ pub struct SurveyedShard {
     pub kept_fingerprint: u64,
 }
 
-impl SurveyedShard {
+impl ShardLogReport {
     /// True if entries after `index` may have rows. The empty entry of a new leader is no change.
     #[must_use]
     pub fn has_rows_after(&self, index: u64) -> bool {
@@ -74,7 +74,7 @@ pub struct NodeLogs {
     /// The term of each of its replicas.
     pub(crate) terms: Vec<(ShardId, u64)>,
     /// The shards that the node leads, each with its set of voters. During a membership change, the former set follows.
-    pub(crate) led: Vec<(SurveyedShard, Vec<Vec<u64>>)>,
+    pub(crate) led: Vec<(ShardLogReport, Vec<Vec<u64>>)>,
 }
 
 impl NodeLogs {
@@ -87,7 +87,7 @@ impl NodeLogs {
                 extent;
             let Ok(shard @ ShardId(1..)) = u32::try_from(group).map(ShardId) else { continue };
             logs.terms.push((shard, term));
-            let led = SurveyedShard {
+            let led = ShardLogReport {
                 shard,
                 leader: node,
                 index: last,
@@ -111,7 +111,7 @@ fn voter_sets(votes: &Votes) -> Vec<Vec<u64>> {
     sets.map(|set| set.iter().copied().collect()).collect()
 }
 
-impl LogSurvey {
+impl LogReport {
     /// Combines the reports of nodes. A leader counts if a majority is in its term: then no later leader had committed
     /// anything when the report began.
     ///

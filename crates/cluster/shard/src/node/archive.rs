@@ -63,7 +63,7 @@ impl Shards {
     }
 
     /// Asks all shards for the runs and erasures that are pending for the archive of a namespace, or of all namespaces.
-    pub async fn survey_archives(&self, namespace: Option<NamespaceId>) -> ArchiveReport {
+    pub async fn report_archives(&self, namespace: Option<NamespaceId>) -> ArchiveReport {
         let request = |shard| async move {
             (
                 shard,

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use crate::{
-    backup::log_report::{LogSurvey, NodeLogs, VoidCut},
+    backup::log_report::{LogReport, NodeLogs, VoidCut},
     node::{client::Shards, wire::node_requests},
     replica::{
         hold::HOLD_MAX,
@@ -60,7 +60,7 @@ impl Shards {
     ///
     /// # Errors
     /// If a shard has no leader, or the cluster has nodes of an earlier release.
-    pub async fn survey(&self, kept: &[(ShardId, u64)]) -> Result<LogSurvey, VoidCut> {
+    pub async fn report_logs(&self, kept: &[(ShardId, u64)]) -> Result<LogReport, VoidCut> {
         if !self.can_hold() {
             return Err(VoidCut::OldNodes);
         }
@@ -73,7 +73,7 @@ impl Shards {
         let mut pending: FuturesUnordered<_> = nodes.into_iter().map(request).collect();
         let mut reports = BTreeMap::new();
         loop {
-            let log_report = LogSurvey::of(shards.iter().copied(), &reports);
+            let log_report = LogReport::of(shards.iter().copied(), &reports);
             if log_report.is_ok() {
                 return log_report;
             }
@@ -107,7 +107,7 @@ impl Shards {
     /// # Errors
     /// If a shard's commits could not be paused. The next call then pauses none until all shards have answered a trial
     /// request.
-    pub async fn take_cut(&self, log_report: &LogSurvey) -> Result<Vec<CutPosition>, VoidCut> {
+    pub async fn take_cut(&self, log_report: &LogReport) -> Result<Vec<CutPosition>, VoidCut> {
         let (pace, token) = (*self.hold_pace().lock(), Uuid::new_v4());
         if pace.needs_rehearsal {
             let step = |_| HoldStep::Begin { token, max: Duration::ZERO };
@@ -139,7 +139,7 @@ impl Shards {
     /// Sends a step to the leader of each shard, and waits for all answers.
     async fn step_all(
         &self,
-        log_report: &LogSurvey,
+        log_report: &LogReport,
         wait: Duration,
         step: impl Fn(ShardId) -> HoldStep,
     ) -> HoldResponses {

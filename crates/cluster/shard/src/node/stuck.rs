@@ -6,7 +6,7 @@ use everspan_execution::{RunDependency, RunObstacles};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
     run_report::RunReport,
-    wire::{QUEUE_LISTS, STUCK_REPORTS, SURVEYS},
+    wire::{QUEUE_LISTS, QUEUE_REPORTS, STUCK_REPORTS},
 };
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
@@ -16,7 +16,7 @@ use crate::{
     node::{client::Shards, sending::RESPONSE_TIMEOUT},
     replica::message::{TypedRequest, requests},
     store::{blockers::ObstaclesCall, run_report::RunReportQuery},
-    summaries::{queue_totals::BacklogSurvey, stuck::StuckFacts},
+    summaries::{queue_totals::BacklogReport, stuck::StuckFacts},
 };
 
 /// How long a report searches for the leader of a shard. It is short, since a missing leader is itself worth reporting.
@@ -70,10 +70,10 @@ impl Shards {
     pub async fn backlogs(
         &self,
         namespace: Option<NamespaceId>,
-    ) -> Result<Vec<(ShardId, Option<BacklogSurvey>)>> {
+    ) -> Result<Vec<(ShardId, Option<BacklogReport>)>> {
         match namespace {
             Some(_) => self.check_protocol(QUEUE_LISTS, "cannot list task queues")?,
-            None => self.check_protocol(SURVEYS, "cannot count the tasks of all queues")?,
+            None => self.check_protocol(QUEUE_REPORTS, "cannot count the tasks of all queues")?,
         }
         self.request_from_leaders(requests::backlogs(namespace), namespace.is_none()).await
     }

@@ -18,7 +18,7 @@ impl<D: Driver> Replica<D> {
         caller: D::Caller,
     ) {
         let is_report =
-            matches!(call, NotificationCall::Survey { .. } | NotificationCall::Deliveries(_));
+            matches!(call, NotificationCall::Report { .. } | NotificationCall::Deliveries(_));
         // A shard that could not record a delivery hands out no events.
         let allowed =
             if is_report { self.readable(at) } else { self.refusal(at).map_or(Ok(()), Err) };

@@ -191,7 +191,7 @@ impl ShardStore {
     ) -> Result<(NotificationResponse, Batch)> {
         let (mut answer, mut batch) = (NotificationResponse::Done, Batch::default());
         match call {
-            NotificationCall::Survey { with_idle } => {
+            NotificationCall::Report { with_idle } => {
                 answer = self.report_notifications(now, *with_idle, is_alone)?;
             }
             NotificationCall::Fetch { subscription, after, limit } => {

@@ -66,11 +66,11 @@ impl BacklogReader<'_> {
                 room => self.read_lane(request, &sources, *position, room, &mut page)?,
             }
         }
-        let Some(mut from) = request.survey else { return Ok(page) };
+        let Some(mut from) = request.lane_scan else { return Ok(page) };
         for _ in 0..LANES_MAX {
             let room = request.limit.saturating_sub(page.offers.len());
             if room == 0 {
-                page.survey = Some(from);
+                page.lane_scan = Some(from);
                 return Ok(page);
             }
             let firsts =
@@ -83,7 +83,7 @@ impl BacklogReader<'_> {
                 None => return Ok(page),
             }
         }
-        page.survey = Some(from);
+        page.lane_scan = Some(from);
         Ok(page)
     }
 

@@ -220,10 +220,10 @@ mod tests {
 
     fn request(
         lanes: Vec<BacklogPosition>,
-        survey: Option<BacklogPosition>,
+        lane_scan: Option<BacklogPosition>,
         lane_limit: usize,
     ) -> BacklogRequest {
-        BacklogRequest { queue: queue(), lanes, survey, limit: 100, lane_limit }
+        BacklogRequest { queue: queue(), lanes, lane_scan, limit: 100, lane_limit }
     }
 
     fn numbers(page: &BacklogPage) -> Vec<u64> {
@@ -237,7 +237,7 @@ mod tests {
         tasks.extend((61..=63).map(|n| task(n, 1, "a")));
         let shard = shard(&tasks);
         let page = shard.store.backlog(&request(vec![], Some(BacklogPosition::FIRST), 5)).unwrap();
-        assert_eq!(page.survey, None);
+        assert_eq!(page.lane_scan, None);
         assert_eq!(numbers(&page)[..3], [61, 62, 63]);
         let mut rest = numbers(&page)[3..].to_vec();
         rest.sort_unstable();
@@ -261,8 +261,8 @@ mod tests {
             let page = shard.store.backlog(&next).unwrap();
             assert!(page.offers.len() <= 100);
             seen.extend(numbers(&page));
-            if page.survey.is_some() || !page.more.is_empty() {
-                pending.push(request(page.more, page.survey, 7));
+            if page.lane_scan.is_some() || !page.more.is_empty() {
+                pending.push(request(page.more, page.lane_scan, 7));
             }
         }
         seen.sort_unstable();

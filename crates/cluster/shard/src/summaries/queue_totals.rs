@@ -48,14 +48,14 @@ pub struct QueueBacklog {
 
 /// The waiting tasks of a shard by queue, without sticky queues.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct BacklogSurvey {
+pub struct BacklogReport {
     /// The queues, longest backlog first.
     pub queues: Vec<QueueBacklog>,
     /// The numbers of tasks in the queues that did not fit into `queues`, by namespace and kind.
     pub others: BTreeMap<(NamespaceId, TaskKind), u64>,
 }
 
-impl From<Vec<QueueBacklog>> for BacklogSurvey {
+impl From<Vec<QueueBacklog>> for BacklogReport {
     fn from(queues: Vec<QueueBacklog>) -> Self {
         Self { queues, others: BTreeMap::new() }
     }
@@ -250,7 +250,7 @@ impl QueueTotals {
         table: &Table,
         requested_at: Time,
         namespace: Option<NamespaceId>,
-    ) -> Result<Option<BacklogSurvey>> {
+    ) -> Result<Option<BacklogReport>> {
         if !self.count_queues(table)? {
             return Ok(None);
         }
@@ -284,7 +284,7 @@ impl QueueTotals {
             tasks: total.tasks,
             oldest: is_list.then_some(total.oldest),
         };
-        Ok(Some(BacklogSurvey { queues: kept.into_iter().map(backlog).collect(), others }))
+        Ok(Some(BacklogReport { queues: kept.into_iter().map(backlog).collect(), others }))
     }
 
     /// The queues in which tasks have waited for longer than an idle worker would let them, and the namespaces that may

@@ -139,7 +139,7 @@ pub(super) async fn run(args: &ListArgs, output: OutputFlags) -> Result<(), Stri
             ));
         }
     };
-    let report = timeline.survey().await.map_err(|e| choice::failure(&timeline, &e))?;
+    let report = timeline.report().await.map_err(|e| choice::failure(&timeline, &e))?;
     // A reader with keys refuses plain objects unless they are allowed, and one without refuses encrypted objects.
     let options = args.store.options().map_err(|e| e.to_string())?;
     let encrypted =

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_shard::{
-    HeldAt, HoldStep, LogSurvey, MessageProgress, NodeLogs, Shard, cut_of,
+    HeldAt, HoldStep, LogReport, MessageProgress, NodeLogs, Shard, cut_of,
     message::{Input, ShardRequest},
 };
 use everspan_storage::Batch;
@@ -30,7 +30,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct CutCoordinator {
     /// The last log report that was collected successfully.
-    log_report: Option<LogSurvey>,
+    log_report: Option<LogReport>,
     cut: Option<RunningCut>,
     /// Number of the current step. Answers to earlier ones are ignored.
     step: u64,
@@ -118,7 +118,7 @@ impl Simulation {
             }
             reports.insert(node, NodeLogs::new(node, extents));
         }
-        if let Ok(log_report) = LogSurvey::of((1..=self.setup.all_shards()).map(ShardId), &reports)
+        if let Ok(log_report) = LogReport::of((1..=self.setup.all_shards()).map(ShardId), &reports)
         {
             let visible = self.record.ledger.visible_now();
             for led in &log_report.shards {

@@ -9,7 +9,7 @@ use everspan_backup_format::{
     SegmentPart, ShippedRange, SnapshotOrder, Writer, names,
 };
 use everspan_replication::MissingEntries;
-use everspan_shard::{LogSurvey, MergedRows, is_local_row};
+use everspan_shard::{LogReport, MergedRows, is_local_row};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Time};
 use uuid::Uuid;
@@ -264,7 +264,7 @@ impl Simulation {
 
     /// Records the snapshots that were copied before a log report. Only the leader's index bounds their rows: a replica
     /// may have rows of entries that it has not applied, after a crash or a copy.
-    pub(super) fn finish_snapshots(&mut self, log_report: &LogSurvey) {
+    pub(super) fn finish_snapshots(&mut self, log_report: &LogReport) {
         let SimTimeline { progress, copies, .. } = &mut self.backup.timeline;
         for led in &log_report.shards {
             if let Some(copy) = copies.get(&led.shard.0).filter(|copy| copy.next.is_none()) {

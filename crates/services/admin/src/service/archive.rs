@@ -119,7 +119,7 @@ impl AdminService {
         else {
             return none;
         };
-        let report = self.placement.shards.survey_archives(Some(namespace.id));
+        let report = self.placement.shards.report_archives(Some(namespace.id));
         let (report, contents) =
             tokio::join!(report, self.archive_contents(&archive, proposed_days));
         let (contents, root) = contents.unzip();

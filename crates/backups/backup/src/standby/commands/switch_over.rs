@@ -98,7 +98,7 @@ impl StandbyService {
             let head = despite_failures(|| fencing_head(store)).await?;
             let records = StandbyRecord::read_all(store, self.me()).await.map_err(unavailable)?;
             // Without a leader of each shard there is no cut, and callers would wait in vain.
-            self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
+            self.placement.shards.report_logs(&[]).await.map_err(VoidCut::into_error)?;
             let order = SwitchOverOrder { now: now(), interval: self.interval, to, timeout: limit };
             let (before, began) = (self.role(), Instant::now());
             // A standby that follows this protocol knows the request.

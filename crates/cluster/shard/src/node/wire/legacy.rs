@@ -6,7 +6,9 @@ pub(crate) mod responses;
 use everspan_types::{
     Error, Offer, Poller, Result, Sdk, ShardId, Time,
     filter::ListOrder,
-    wire::{FAILURE_RECORDS, NOTIFICATIONS, STUCK_OVERLAPS, SURVEYS, TAGGED_OPTIONS, VERDICTS},
+    wire::{
+        FAILURE_RECORDS, NOTIFICATIONS, QUEUE_REPORTS, STUCK_OVERLAPS, TAGGED_OPTIONS, VERDICTS,
+    },
 };
 
 use self::requests::LegacyRequest as Old;
@@ -63,10 +65,12 @@ pub(crate) fn for_shard(
             FAILURE_RECORDS.. => Old::StuckErrors { shard, namespace },
             STUCK_OVERLAPS.. => Old::StuckOverlaps { shard, namespace },
             VERDICTS => Old::StuckFacts { shard, namespace },
-            SURVEYS.. => Old::ReportStuck { shard, namespace },
+            QUEUE_REPORTS.. => Old::ReportStuck { shard, namespace },
             _ => Old::Stuck { shard, namespace },
         },
-        New::Backlogs(Some(namespace)) if protocol < SURVEYS => Old::Backlogs { shard, namespace },
+        New::Backlogs(Some(namespace)) if protocol < QUEUE_REPORTS => {
+            Old::Backlogs { shard, namespace }
+        }
         New::Backlog(ask) => Old::Backlog { shard, ask },
         New::CountBacklog(queue) => Old::CountBacklog { shard, queue },
         New::Deliver(delivery) => Old::Deliver { shard, delivery },

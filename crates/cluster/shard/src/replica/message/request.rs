@@ -46,7 +46,7 @@ use crate::{
         requests::RequestQuery,
         run_report::RunReportQuery,
     },
-    summaries::{queue_totals::BacklogSurvey, stuck::StuckFacts},
+    summaries::{queue_totals::BacklogReport, stuck::StuckFacts},
 };
 
 macros::shard_requests! {
@@ -107,7 +107,7 @@ macros::shard_requests! {
         /// The stuck runs of a namespace, or of all.
         Stuck(Option<NamespaceId>) -> Stuck(StuckFacts);
         /// The waiting tasks of a namespace, or of all, by queue.
-        Backlogs(Option<NamespaceId>) -> Backlogs(BacklogSurvey);
+        Backlogs(Option<NamespaceId>) -> Backlogs(BacklogReport);
         /// Rows from a key on for another replica, as of this log index or a later one.
         Rows { index: u64, from: Bytes } -> Rows(Page);
         /// Writes a mark into the log, at which each replica checksums the rows from key `from` on.

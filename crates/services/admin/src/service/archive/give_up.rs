@@ -41,7 +41,7 @@ pub(in crate::service) async fn give_up(
     })?;
     let mut reader =
         ArchiveSession::new(Arc::new(folders.tables), Arc::new(folders.histories), 0, 0);
-    let damage = reader.survey_damage(day).await.map_err(precondition_error)?;
+    let damage = reader.inspect_damage(day).await.map_err(precondition_error)?;
     if request.accepts_loss && !damage.objects.is_empty() {
         if archive.writer != meta.snapshot().cluster_id {
             return Err(precondition_error(WriteError::Foreign));
@@ -55,7 +55,7 @@ pub(in crate::service) async fn give_up(
             precondition_error("the archiver has not finished, and continues in the background")
         })?;
         // A day that changes has no damage that holds it up.
-        let is_left = match reader.survey_damage(day).await {
+        let is_left = match reader.inspect_damage(day).await {
             Err(WriteError::Overtaken) => false,
             left => !left.map_err(precondition_error)?.objects.is_empty(),
         };

@@ -158,12 +158,12 @@ pub(crate) enum LegacyRequest {
     },
     /// Like `Call`, for a call that the node repeats if the answer is lost. Since `ATTEMPTS`.
     Attempt(SentCall, CallAttempt),
-    /// Like `Stuck`, with the namespaces whose figures are truncated: a `TruncatedStuckReport`. Since `SURVEYS`.
+    /// Like `Stuck`, with the namespaces whose figures are truncated: a `TruncatedStuckReport`. Since `QUEUE_REPORTS`.
     ReportStuck {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
-    /// The waiting tasks of a namespace, or of all: a `BacklogSurvey`. Since `SURVEYS`.
+    /// The waiting tasks of a namespace, or of all: a `BacklogReport`. Since `QUEUE_REPORTS`.
     ReportBacklogs {
         shard: ShardId,
         namespace: Option<NamespaceId>,
