@@ -48,4 +48,4 @@ pub use moves::COPIES_MAX;
 pub use plan::plan;
 pub use reconcile::leaders;
 pub use role::freeze_order;
-pub use sizing::{SplitObstacle, SplitOutlook, SplitPolicy};
+pub use sizing::{SplitBlocker, SplitOutlook, SplitPolicy};

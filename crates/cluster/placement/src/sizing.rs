@@ -45,7 +45,7 @@ pub struct SplitPolicy {
 
 /// Why the cluster splits no shard now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SplitObstacle {
+pub enum SplitBlocker {
     Upgrade,
     /// This node does not answer.
     Absent(u64),
@@ -63,7 +63,7 @@ pub enum SplitObstacle {
     Limit(ShardId),
 }
 
-impl fmt::Display for SplitObstacle {
+impl fmt::Display for SplitBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Upgrade => write!(f, "not all nodes run the same release and protocol yet"),
@@ -94,7 +94,7 @@ pub struct SplitOutlook {
     /// The shards with slots that the cluster wants for its cores; 0 if that is not known now.
     pub desired_shards: u32,
     pub next: Option<(ShardId, SplitReason)>,
-    pub obstacle: Option<SplitObstacle>,
+    pub blocker: Option<SplitBlocker>,
 }
 
 /// The cluster, as the driver sees it.
@@ -148,36 +148,36 @@ impl SizingView<'_> {
     pub(crate) fn outlook(&self) -> SplitOutlook {
         match self.measure() {
             Ok(measured) => self.choose(&measured, &self.updated(&measured)),
-            Err(obstacle) => SplitOutlook { obstacle: Some(obstacle), ..SplitOutlook::default() },
+            Err(blocker) => SplitOutlook { blocker: Some(blocker), ..SplitOutlook::default() },
         }
     }
 
-    fn measure(&self) -> Result<Measurement, SplitObstacle> {
+    fn measure(&self) -> Result<Measurement, SplitBlocker> {
         let Self { snapshot, sizes, .. } = self;
         let releases: BTreeSet<&str> = sizes.values().map(|node| node.release.as_str()).collect();
         if snapshot.protocol < SHARD_SIZES || releases.len() > 1 {
-            return Err(SplitObstacle::Upgrade);
+            return Err(SplitBlocker::Upgrade);
         }
         let (mut nodes, mut cores) = (0, 0_u32);
         // A drained node may be stopped. While it has replicas, the shards are not settled.
         let states = snapshot.states(self.initial_members).into_iter();
         for (node, _) in states.filter(|(_, state)| *state == MemberState::Up) {
-            let report = sizes.get(&node).ok_or(SplitObstacle::Absent(node))?;
+            let report = sizes.get(&node).ok_or(SplitBlocker::Absent(node))?;
             (nodes, cores) = (nodes + 1, cores.saturating_add(report.cores));
         }
         if let Some(node) =
             self.desired_replicas.values().flatten().find(|n| !sizes.contains_key(n))
         {
-            return Err(SplitObstacle::Absent(*node));
+            return Err(SplitBlocker::Absent(*node));
         }
         if snapshot.restore.is_some_and(|restore| !restore.is_done) {
-            return Err(SplitObstacle::Restore);
+            return Err(SplitBlocker::Restore);
         }
         if sizes.values().any(|node| node.is_backing_up) {
-            return Err(SplitObstacle::Backup);
+            return Err(SplitBlocker::Backup);
         }
         if !self.is_settled || !snapshot.moves.is_empty() {
-            return Err(SplitObstacle::Moves);
+            return Err(SplitBlocker::Moves);
         }
         let map = snapshot.slots.clone().unwrap_or_else(|| SlotMap::initial(self.founded));
         let mut shards = BTreeMap::new();
@@ -185,7 +185,7 @@ impl SizingView<'_> {
             // A former leader may still report the shard, without bytes.
             let nodes = self.desired_replicas.get(&shard).into_iter().flatten();
             let bytes = nodes.filter_map(|node| sizes.get(node)?.shards.get(&shard)).max();
-            shards.insert(shard, (slots.len(), *bytes.ok_or(SplitObstacle::Moves)?));
+            shards.insert(shard, (slots.len(), *bytes.ok_or(SplitBlocker::Moves)?));
         }
         Ok(Measurement { map, nodes, cores, shards })
     }
@@ -242,13 +242,13 @@ impl SizingView<'_> {
                 (id, SplitReason::Cores { cores: measured.cores, shards: count, desired })
             });
         let next = by_size.or(by_cores);
-        let obstacle = match (next, large().next()) {
-            (Some((shard, _)), _) => self.short_of_disk(shard, measured).map(SplitObstacle::Disk),
-            (None, Some((shard, ..))) if has_room => Some(SplitObstacle::Held(shard)),
-            (None, Some((shard, ..))) => Some(SplitObstacle::Limit(shard)),
-            (None, None) => (count < desired).then_some(SplitObstacle::Small),
+        let blocker = match (next, large().next()) {
+            (Some((shard, _)), _) => self.short_of_disk(shard, measured).map(SplitBlocker::Disk),
+            (None, Some((shard, ..))) if has_room => Some(SplitBlocker::Held(shard)),
+            (None, Some((shard, ..))) => Some(SplitBlocker::Limit(shard)),
+            (None, None) => (count < desired).then_some(SplitBlocker::Small),
         };
-        SplitOutlook { desired_shards: desired, next, obstacle }
+        SplitOutlook { desired_shards: desired, next, blocker }
     }
 
     /// A node of either half that may have no room for the split. Moved rows pass through both logs.
@@ -288,9 +288,9 @@ impl SplitTimer {
             return None;
         }
         let mut after = view.updated(&measured);
-        let SplitOutlook { next, obstacle, .. } = view.choose(&measured, &after);
+        let SplitOutlook { next, blocker, .. } = view.choose(&measured, &after);
         let mut split = None;
-        if let Some((from, reason)) = next.filter(|_| is_calm && obstacle.is_none()) {
+        if let Some((from, reason)) = next.filter(|_| is_calm && blocker.is_none()) {
             let halves = orders::halves(&orders::holders(&measured.map), Some(from)).ok()?;
             let to = orders::spare(view.snapshot, &measured.map, view.founded);
             let order = SlotMove { slots: halves.first()?.1, from, to };

@@ -78,7 +78,7 @@ impl SizedCluster {
     }
 
     /// Runs until nothing changes any more. Returns the number of shards, and what is in the way of more.
-    fn settle(&mut self) -> (usize, Option<SplitObstacle>) {
+    fn settle(&mut self) -> (usize, Option<SplitBlocker>) {
         let mut idle = 0;
         loop {
             let (resize, outlook) = self.round();
@@ -89,7 +89,7 @@ impl SizedCluster {
                     self.meta.slots_moved(self.founded, order).expect("it was planned");
                 }
             } else if idle > 5 {
-                return (self.map().by_shard().len(), outlook.obstacle);
+                return (self.map().by_shard().len(), outlook.blocker);
             }
         }
     }
@@ -124,11 +124,11 @@ fn shard_count_grows_with_cpu_cores_up_to_a_limit() {
 #[test]
 fn unused_cluster_does_not_split_and_accepts_a_restore() {
     let mut cluster = SizedCluster { slot_bytes: 0, ..SizedCluster::new(3, 96, 4) };
-    assert_eq!(cluster.settle(), (4, Some(SplitObstacle::Small)));
+    assert_eq!(cluster.settle(), (4, Some(SplitBlocker::Small)));
     let backup = cluster.meta.snapshot().cluster_id;
     cluster.meta.begin_restore(backup, BTreeMap::new()).expect("it is unused");
     cluster.slot_bytes = GIB;
-    assert_eq!(cluster.settle(), (4, Some(SplitObstacle::Restore)));
+    assert_eq!(cluster.settle(), (4, Some(SplitBlocker::Restore)));
     cluster.meta.end_restore(backup, &[]).expect("it was begun");
     assert_eq!(cluster.meta.snapshot().sizing, None);
 }
@@ -152,7 +152,7 @@ fn large_shards_split_up_to_a_limit() {
     let mut cluster = SizedCluster { slot_bytes: 8 * MIB, ..SizedCluster::new(3, 1, 4) };
     assert_eq!(cluster.settle(), (16, None));
     cluster.slot_bytes = GIB;
-    assert_eq!(cluster.settle(), (384, Some(SplitObstacle::Limit(ShardId(1)))));
+    assert_eq!(cluster.settle(), (384, Some(SplitBlocker::Limit(ShardId(1)))));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn merged_shards_do_not_split_until_cores_or_data_grow() {
     cluster.settle();
     cluster.merge();
     cluster.merge();
-    assert_eq!(cluster.settle(), (8, Some(SplitObstacle::Held(ShardId(1)))));
+    assert_eq!(cluster.settle(), (8, Some(SplitBlocker::Held(ShardId(1)))));
     cluster.add_node();
     assert_eq!(cluster.settle().0, 10);
     cluster.slot_bytes *= 2;
@@ -176,7 +176,7 @@ fn merged_shards_do_not_split_until_cores_or_data_grow() {
 fn one_huge_workflow_causes_one_split_each_time_it_doubles() {
     let mut cluster = SizedCluster::new(3, 8, 4);
     (cluster.slot_bytes, cluster.huge_bytes) = (1, 11 * GIB);
-    assert_eq!(cluster.settle(), (5, Some(SplitObstacle::Held(ShardId(1)))));
+    assert_eq!(cluster.settle(), (5, Some(SplitBlocker::Held(ShardId(1)))));
     cluster.huge_bytes = 21 * GIB;
     assert_eq!(cluster.settle().0, 5);
     cluster.huge_bytes = 23 * GIB;
@@ -185,21 +185,21 @@ fn one_huge_workflow_causes_one_split_each_time_it_doubles() {
 
 #[test]
 fn no_split_during_upgrade_outage_backup_moves_or_low_disk() {
-    let obstacle = |disturb: &dyn Fn(&mut SizedCluster)| {
+    let blocker = |disturb: &dyn Fn(&mut SizedCluster)| {
         let mut cluster = SizedCluster::new(3, 2, 4);
         disturb(&mut cluster);
-        let (shards, obstacle) = cluster.settle();
-        assert_eq!(shards, 4, "{obstacle:?}");
-        obstacle
+        let (shards, blocker) = cluster.settle();
+        assert_eq!(shards, 4, "{blocker:?}");
+        blocker
     };
-    assert_eq!(obstacle(&|c| c.policy.is_on = false), None);
-    assert_eq!(obstacle(&|c| c.meta = Meta::default()), Some(SplitObstacle::Upgrade));
-    assert_eq!(obstacle(&|c| c.node(2).release = "9".into()), Some(SplitObstacle::Upgrade));
-    assert_eq!(obstacle(&|c| drop(c.nodes.remove(&3))), Some(SplitObstacle::Absent(3)));
-    assert_eq!(obstacle(&|c| c.node(2).is_backing_up = true), Some(SplitObstacle::Backup));
-    assert_eq!(obstacle(&|c| c.is_settled = false), Some(SplitObstacle::Moves));
+    assert_eq!(blocker(&|c| c.policy.is_on = false), None);
+    assert_eq!(blocker(&|c| c.meta = Meta::default()), Some(SplitBlocker::Upgrade));
+    assert_eq!(blocker(&|c| c.node(2).release = "9".into()), Some(SplitBlocker::Upgrade));
+    assert_eq!(blocker(&|c| drop(c.nodes.remove(&3))), Some(SplitBlocker::Absent(3)));
+    assert_eq!(blocker(&|c| c.node(2).is_backing_up = true), Some(SplitBlocker::Backup));
+    assert_eq!(blocker(&|c| c.is_settled = false), Some(SplitBlocker::Moves));
     for free in [None, Some(8 * GIB)] {
-        assert_eq!(obstacle(&|c| c.node(3).disk_free_bytes = free), Some(SplitObstacle::Disk(3)));
+        assert_eq!(blocker(&|c| c.node(3).disk_free_bytes = free), Some(SplitBlocker::Disk(3)));
     }
 }
 
@@ -218,5 +218,5 @@ fn split_waits_for_settled_cluster_and_previous_split() {
     assert!(matches!(merged.meta.resize(resize.clone()), Err(Error::FailedPrecondition(_))));
     cluster.meta.resize(resize.clone()).expect("it is current");
     assert!(matches!(cluster.meta.resize(resize), Err(Error::FailedPrecondition(_))));
-    assert_eq!(cluster.settle(), (4, Some(SplitObstacle::Moves)));
+    assert_eq!(cluster.settle(), (4, Some(SplitBlocker::Moves)));
 }

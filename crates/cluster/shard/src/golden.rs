@@ -49,7 +49,7 @@ use crate::{
     },
     shard::restore::Fill,
     slots::{PostingMap, SlotRecord, SlotTransfer},
-    store::blockers::ObstaclesCall,
+    store::blockers::BlockersCall,
     summaries::{
         overlaps::{FactIndex, RunOverlap, RunOverlaps},
         queue_totals::{BacklogReport, QueueBacklog, WaitingRuns},
@@ -432,7 +432,7 @@ fn golden_legacy_shard_requests() {
         .and([LegacyRequest::StuckFacts { shard, namespace: Some(namespace) }])
         .and([LegacyRequest::Blockers {
             shard,
-            call: ObstaclesCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
+            call: BlockersCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
         }])
         .and([LegacyRequest::Sizes])
         .and([LegacyRequest::StuckOverlaps { shard, namespace: Some(namespace) }])
@@ -510,7 +510,7 @@ fn golden_legacy_shard_requests() {
         )])
         .and([LegacyRequest::Dependency {
             shard,
-            call: crate::ObstaclesCall { namespace, workflow_id: "order".into(), run_id: None },
+            call: crate::BlockersCall { namespace, workflow_id: "order".into(), run_id: None },
         }])
         .and([LegacyRequest::StuckErrors { shard, namespace: Some(namespace) }])
         .and([LegacyRequest::Notifications {
@@ -608,7 +608,7 @@ fn golden_legacy_shard_responses() {
         cut: [NAMESPACE].into(),
     };
     let (part, activity_id) = (FailingPart::Operation, "5".into());
-    let blockers = everspan_execution::RunObstacles {
+    let blockers = everspan_execution::RunBlockers {
         run_id: RunId::FIRST,
         failing: vec![everspan_execution::StuckReason { part, name, detail, since, activity_id }],
         attempts: vec![attempt],

@@ -149,7 +149,7 @@ pub use store::{
         ArchiveStep,
         calls::{ArchiveBacklog, ArchiveCall, ArchiveResponse, HistoryRows, PendingRun, RunName},
     },
-    blockers::ObstaclesCall,
+    blockers::BlockersCall,
     derived::ListEras,
     requests::RequestQuery,
     route::CallRoute,

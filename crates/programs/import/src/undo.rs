@@ -222,7 +222,7 @@ impl Migration {
     /// The event to which the old server can reset the run, so that nothing is lost or repeated.
     async fn reset_point(&self, member: &Member, held: &HeldSchedules) -> Result<UndoPoint> {
         let description = &member.description;
-        if let Some(why) = held.blocker(description).or_else(|| undo::obstacle(description)) {
+        if let Some(why) = held.blocker(description).or_else(|| undo::blocker(description)) {
             return Err(Error::Invalid(why));
         }
         let latest = self.source().inspect(&member.sibling(""), None).await?.execution;
@@ -240,7 +240,7 @@ impl Migration {
                     e.event_type() == EventType::ActivityTaskScheduled
                 })
                 .await?;
-            let why = undo::obstacle(&on_target)
+            let why = undo::blocker(&on_target)
                 .or_else(|| undo::changed_activity(&on_target, &scheduled));
             why.map_or(Ok(()), |why| Err(Error::Invalid(why)))?;
         }

@@ -14,7 +14,7 @@ use everspan_broker::{Brokers, PolledQueue};
 use everspan_clock::{now, unskipped};
 use everspan_execution::{SkippingSchedule, standalone::StandaloneKind};
 use everspan_meta::MetaHandle;
-use everspan_shard::{ObstaclesCall, RunReportQuery, Shards};
+use everspan_shard::{BlockersCall, RunReportQuery, Shards};
 use everspan_types::{
     Error, Limits, NamespaceId, Poller, QueueKey, Result, RunId, Version,
     rpc::RpcSubject,
@@ -168,7 +168,7 @@ impl Diagnosis {
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace, `INVALID_ARGUMENT` for a malformed run ID, and those of
-    /// [`everspan_shard::Shards::obstacles`].
+    /// [`everspan_shard::Shards::blockers`].
     pub async fn run_verdicts(
         &self,
         namespace: &str,
@@ -181,8 +181,8 @@ impl Diagnosis {
             RpcSubject::Operation => StandaloneKind::Operation.workflow_id(id),
             _ => id.to_owned(),
         };
-        let call = ObstaclesCall { namespace, workflow_id, run_id: parse_run_id(run_id)? };
-        let Some(run) = self.shards.obstacles(call).await? else { return Ok(Vec::new()) };
+        let call = BlockersCall { namespace, workflow_id, run_id: parse_run_id(run_id)? };
+        let Some(run) = self.shards.blockers(call).await? else { return Ok(Vec::new()) };
         if run.attempts.is_empty() && run.waiting.is_empty() {
             return Ok(Verdicts::default().of_run(run));
         }
@@ -200,7 +200,7 @@ impl Diagnosis {
         activity: Option<i64>,
     ) -> Result<RunReport> {
         let namespace = self.meta.snapshot().namespace(namespace)?.id;
-        let run = ObstaclesCall {
+        let run = BlockersCall {
             namespace,
             workflow_id: workflow_id.into(),
             run_id: parse_run_id(run_id)?,
@@ -252,8 +252,8 @@ impl Diagnosis {
     ) -> Option<BlockedSchedule> {
         let SkippingSchedule { schedule_id, skipped, since, workflow_id } = schedule;
         // The workflow may have continued as new.
-        let call = ObstaclesCall { namespace, workflow_id: workflow_id.clone(), run_id: None };
-        let run = self.shards.obstacles(call).await.ok()??;
+        let call = BlockersCall { namespace, workflow_id: workflow_id.clone(), run_id: None };
+        let run = self.shards.blockers(call).await.ok()??;
         let run_id = run.run_id.to_string();
         let is_stuck =
             verdicts.of_run(run).first().is_some_and(|first| first.group.cause.is_stuck());

@@ -14,7 +14,7 @@ use everspan_types::{
 
 /// What may hold a run up.
 #[derive(Clone, Debug)]
-pub(crate) enum RunObstacle {
+pub(crate) enum RunBlocker {
     Failing(FailingPart),
     /// A long attempt of the worker with this identity.
     Worker(String),
@@ -24,7 +24,7 @@ pub(crate) enum RunObstacle {
 /// Runs that count for each of several blockers.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedRuns {
-    blockers: Vec<RunObstacle>,
+    blockers: Vec<RunBlocker>,
     runs: u64,
 }
 
@@ -35,13 +35,13 @@ impl SharedRuns {
         let mut tasks = read;
         let blockers = overlap.entries.iter().filter_map(|entry| {
             Some(match *entry {
-                FactIndex::Failing(n) => RunObstacle::Failing(facts.report.failing.get(n)?.part),
+                FactIndex::Failing(n) => RunBlocker::Failing(facts.report.failing.get(n)?.part),
                 FactIndex::Worker(n) => {
-                    RunObstacle::Worker(facts.workers.get(n)?.attempt.worker.clone())
+                    RunBlocker::Worker(facts.workers.get(n)?.attempt.worker.clone())
                 }
                 FactIndex::Waiting(n) => {
                     tasks = tasks.max(*facts.tasks.get(n)?);
-                    RunObstacle::Queue(facts.report.waiting.get(n)?.queue.clone())
+                    RunBlocker::Queue(facts.report.waiting.get(n)?.queue.clone())
                 }
             })
         });
@@ -62,7 +62,7 @@ impl StuckTotals {
     pub(crate) fn new(
         groups: &[StuckGroup],
         shared: &[SharedRuns],
-        cause: impl Fn(&RunObstacle) -> Option<StuckCause>,
+        cause: impl Fn(&RunBlocker) -> Option<StuckCause>,
     ) -> Self {
         let shared: Vec<(Vec<StuckCause>, u64)> = shared
             .iter()

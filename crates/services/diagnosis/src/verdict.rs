@@ -11,7 +11,7 @@ use std::{
 };
 
 use everspan_broker::PolledQueue;
-use everspan_execution::{FailingPart, LongAttempt, RunObstacles, state::failing};
+use everspan_execution::{FailingPart, LongAttempt, RunBlockers, state::failing};
 use everspan_shard::{ErrorRuns, FailingRuns, StuckFacts, TASKS_READ, WorkerRuns};
 use everspan_types::{
     FairShare, NamespaceId, QueueKey, RESERVED_QUEUE, TaskKind, Time, UNVERSIONED, Version,
@@ -26,7 +26,7 @@ use super::{
     problems::{cause_of, of_running, problem},
     sightings::POLL_MAX,
     similar::similar,
-    totals::{RunObstacle, SharedRuns, StuckTotals},
+    totals::{RunBlocker, SharedRuns, StuckTotals},
 };
 
 /// Prefix of the task queues of the server's own workers.
@@ -164,12 +164,12 @@ impl Verdicts {
         let all = merge_by_cause(failing.chain(gone).chain(queues.values().cloned()));
         let (groups, delays): (Vec<_>, _) =
             all.into_iter().partition(|group| group.cause.is_stuck());
-        let cause = |blocker: &RunObstacle| match blocker {
-            RunObstacle::Failing(part) => Some(cause_of(*part)),
-            RunObstacle::Worker(identity) => {
+        let cause = |blocker: &RunBlocker| match blocker {
+            RunBlocker::Failing(part) => Some(cause_of(*part)),
+            RunBlocker::Worker(identity) => {
                 presence.gone_since(identity).map(|_| StuckCause::WorkerGone)
             }
-            RunObstacle::Queue(queue) => {
+            RunBlocker::Queue(queue) => {
                 queues.get(queue).map(|group| group.cause).filter(|cause| cause.is_stuck())
             }
         };
@@ -190,7 +190,7 @@ impl Verdicts {
     }
 
     /// The reasons why one run does not go on. Those that make it stuck come first, the oldest of them first.
-    pub(crate) fn of_run(&self, run: RunObstacles) -> Vec<RunVerdict> {
+    pub(crate) fn of_run(&self, run: RunBlockers) -> Vec<RunVerdict> {
         let gone = run
             .attempts
             .iter()

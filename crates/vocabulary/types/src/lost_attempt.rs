@@ -41,7 +41,7 @@ pub fn started(request: &RespondActivityTaskFailedByIdRequest) -> Option<Time> {
 
 /// Why no attempt would follow the present one, as far as a description shows it.
 #[must_use]
-pub fn obstacle(activity: &PendingActivityInfo) -> Option<&'static str> {
+pub fn retry_blocker(activity: &PendingActivityInfo) -> Option<&'static str> {
     match activity.state() {
         PendingActivityState::CancelRequested => Some("is being canceled"),
         _ if activity.paused => Some("is paused"),

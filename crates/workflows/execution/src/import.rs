@@ -29,7 +29,7 @@ use everspan_types::{Error, Limits, NamespaceId, Result, RunId, Time};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::{check::obstacle_to_begin, in_transit::InTransit, standalone::copy_standalone};
+pub use self::{check::blocker_to_begin, in_transit::InTransit, standalone::copy_standalone};
 pub use crate::permits::{FixedKeys, completes_task};
 
 use crate::{

@@ -96,7 +96,7 @@ pub use standalone_id::UNDO_LEASE_ID;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;
 pub use stuck::{
-    FailingPart, LongAttempt, RunDependency, RunObstacles, SkippingSchedule, StuckReason,
+    FailingPart, LongAttempt, RunBlockers, RunDependency, SkippingSchedule, StuckReason,
     long_attempts, skipping_schedule, stuck_errors, stuck_reasons,
 };
 pub use timers::next_deadline;

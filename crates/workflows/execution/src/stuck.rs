@@ -82,7 +82,7 @@ pub struct SkippingSchedule {
 
 /// Everything that may be blocking one run. Times are by the node's clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RunObstacles {
+pub struct RunBlockers {
     pub run_id: RunId,
     pub failing: Vec<StuckReason>,
     pub attempts: Vec<LongAttempt>,
@@ -90,7 +90,7 @@ pub struct RunObstacles {
     pub waiting: Vec<(QueueKey, Time)>,
 }
 
-impl RunObstacles {
+impl RunBlockers {
     /// Collects the blockers from the state of a run.
     #[must_use]
     pub fn of(state: &State) -> Self {

@@ -10,7 +10,7 @@ use everspan_types::{
 
 use super::{NAMESPACE, RUN};
 use crate::{
-    ObstaclesCall, ReplicaDetails, RunReportQuery,
+    BlockersCall, ReplicaDetails, RunReportQuery,
     call::{Request, ShardCall, signal_guard},
     node::wire::{
         ReceivedRequest, SentRequest, decode_request, encode_for_node, encode_for_shard,
@@ -65,8 +65,7 @@ fn golden_shard_requests() {
         ReceivedRequest::Shard(shard, request) => SentRequest::new(*shard, request, Time::ZERO),
         ReceivedRequest::Node(request) => SentRequest::Node(request.clone()),
     });
-    let run =
-        ObstaclesCall { namespace: NAMESPACE, workflow_id: "order".into(), run_id: Some(RUN) };
+    let run = BlockersCall { namespace: NAMESPACE, workflow_id: "order".into(), run_id: Some(RUN) };
     let report_request =
         ShardRequest::Read(ShardRead::RunReport(RunReportQuery { run, activity: Some(5) }));
     let size = RunSize {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_execution::{RunDependency, RunObstacles};
+use everspan_execution::{RunBlockers, RunDependency};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
     run_report::RunReport,
@@ -15,7 +15,7 @@ use tracing::debug;
 use crate::{
     node::{client::Shards, sending::RESPONSE_TIMEOUT},
     replica::message::{TypedRequest, requests},
-    store::{blockers::ObstaclesCall, run_report::RunReportQuery},
+    store::{blockers::BlockersCall, run_report::RunReportQuery},
     summaries::{queue_totals::BacklogReport, stuck::StuckFacts},
 };
 
@@ -39,7 +39,7 @@ impl Shards {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if its shard has no leader.
-    pub async fn obstacles(&self, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
+    pub async fn blockers(&self, call: BlockersCall) -> Result<Option<RunBlockers>> {
         let shard = self.of(call.namespace, &call.workflow_id);
         self.request_leader(shard, &requests::blockers(call), LEADER_SEARCH_TIMEOUT).await
     }
@@ -47,7 +47,7 @@ impl Shards {
     /// A run's size, earlier activity errors and timers, which its API description lacks. None if there is no such run.
     ///
     /// # Errors
-    /// As for [`Self::obstacles`].
+    /// As for [`Self::blockers`].
     pub async fn run_report(&self, query: RunReportQuery) -> Result<Option<RunReport>> {
         let shard = self.of(query.run.namespace, &query.run.workflow_id);
         self.request_leader(shard, &requests::run_report(query), LEADER_SEARCH_TIMEOUT).await
@@ -56,8 +56,8 @@ impl Shards {
     /// See [`RunDependency::of`].
     ///
     /// # Errors
-    /// As for [`Self::obstacles`].
-    pub async fn dependency(&self, call: ObstaclesCall) -> Result<Option<RunDependency>> {
+    /// As for [`Self::blockers`].
+    pub async fn dependency(&self, call: BlockersCall) -> Result<Option<RunDependency>> {
         let shard = self.of(call.namespace, &call.workflow_id);
         self.request_leader(shard, &requests::dependency(call), LEADER_SEARCH_TIMEOUT).await
     }

@@ -1,6 +1,6 @@
 //! The handlers of the reads in the [table of requests](super::message::request).
 
-use everspan_execution::{RunDependency, RunObstacles};
+use everspan_execution::{RunBlockers, RunDependency};
 use everspan_types::{
     NamespaceId, Result, RunId, Slots, Time,
     concurrency::{GateName, StartRate},
@@ -17,7 +17,7 @@ use crate::{
         message::{Driver, request::ReadHandlers},
     },
     store::{
-        blockers::ObstaclesCall,
+        blockers::BlockersCall,
         replaceable::{ReplaceablePage, ReplaceableQuery},
         requests::RequestQuery,
         run_report::RunReportQuery,
@@ -25,11 +25,11 @@ use crate::{
 };
 
 impl<D: Driver> ReadHandlers for Replica<D> {
-    fn blockers(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
+    fn blockers(&self, _: Time, call: BlockersCall) -> Result<Option<RunBlockers>> {
         self.blockers_with_panics(&call)
     }
 
-    fn dependency(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunDependency>> {
+    fn dependency(&self, _: Time, call: BlockersCall) -> Result<Option<RunDependency>> {
         self.shard.store.dependency(&call)
     }
 

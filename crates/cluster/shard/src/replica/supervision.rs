@@ -4,7 +4,7 @@
 //! If the decision had already updated the shard's totals or messages, those cannot be undone alone. The leader then
 //! ends its term, and the next one starts from the committed records.
 
-use everspan_execution::{RunObstacles, StuckReason};
+use everspan_execution::{RunBlockers, StuckReason};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
     panics::{ContainedPanic, PanicScope, contain},
@@ -21,7 +21,7 @@ use crate::{
         panicked_runs::DecisionKind,
     },
     run::Run,
-    store::blockers::ObstaclesCall,
+    store::blockers::BlockersCall,
     summaries::stuck::{FailingRuns, StuckFacts},
 };
 
@@ -225,10 +225,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// What blocks one run, including its panics.
-    pub(super) fn blockers_with_panics(
-        &self,
-        call: &ObstaclesCall,
-    ) -> Result<Option<RunObstacles>> {
+    pub(super) fn blockers_with_panics(&self, call: &BlockersCall) -> Result<Option<RunBlockers>> {
         let mut found = self.shard.store.blockers(call)?;
         if let Some(run) = &mut found
             && self.shard.store.view.protocol() >= SUPERVISED_RUNS

@@ -1,6 +1,6 @@
 //! Reads what blocks a single run.
 
-use everspan_execution::{RunDependency, RunObstacles, State};
+use everspan_execution::{RunBlockers, RunDependency, State};
 use everspan_types::{
     NamespaceId, Result, RunId,
     panics::{PanicScope, contain},
@@ -11,7 +11,7 @@ use crate::{run_key::RunKey, store::ShardStore};
 
 /// Identifies the run whose blockers a node requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ObstaclesCall {
+pub struct BlockersCall {
     pub namespace: NamespaceId,
     pub workflow_id: String,
     /// None for the latest run.
@@ -23,18 +23,18 @@ impl ShardStore {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn blockers(&self, call: &ObstaclesCall) -> Result<Option<RunObstacles>> {
-        self.read_run(call, RunObstacles::of)
+    pub fn blockers(&self, call: &BlockersCall) -> Result<Option<RunBlockers>> {
+        self.read_run(call, RunBlockers::of)
     }
 
     /// See [`RunDependency::of`].
-    pub(crate) fn dependency(&self, call: &ObstaclesCall) -> Result<Option<RunDependency>> {
+    pub(crate) fn dependency(&self, call: &BlockersCall) -> Result<Option<RunDependency>> {
         self.read_run(call, RunDependency::of).map(Option::flatten)
     }
 
     pub(super) fn read_run<T>(
         &self,
-        call: &ObstaclesCall,
+        call: &BlockersCall,
         read: impl FnOnce(&State) -> T,
     ) -> Result<Option<T>> {
         let (namespace, workflow_id) = (call.namespace, call.workflow_id.as_str());

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     rows::keys,
-    store::{ShardStore, blockers::ObstaclesCall},
+    store::{ShardStore, blockers::BlockersCall},
 };
 
 /// Most timers, pending activities and recent activities in a report, each.
@@ -23,7 +23,7 @@ const REPORTED_MAX: usize = 10;
 /// Requests a [`RunReport`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunReportQuery {
-    pub run: ObstaclesCall,
+    pub run: BlockersCall,
     /// If set, only this activity's errors are reported. It is the ID of the activity's scheduled event.
     pub activity: Option<i64>,
 }

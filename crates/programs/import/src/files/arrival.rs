@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use everspan_admin_api::{ImportOrder, ImportStage, ImportStep, ImportedRun};
-use everspan_execution::import::obstacle_to_begin;
+use everspan_execution::import::blocker_to_begin;
 use everspan_proto::{
     common::WorkflowExecution,
     history::{HistoryEvent, history_event::Attributes},
@@ -100,7 +100,7 @@ impl Arrival<'_> {
     /// If the run may begin, it also notes the work that does not go on.
     async fn check_may_begin(&mut self) -> Result<()> {
         let of_event = |event: &HistoryEvent| {
-            obstacle_to_begin(event).map(|why| format!("event {}: {why}", event.event_id))
+            blocker_to_begin(event).map(|why| format!("event {}: {why}", event.event_id))
         };
         let blocker = self.blocker.clone().or_else(|| self.events.iter().find_map(of_event));
         match blocker.filter(|_| self.begins()) {

@@ -20,7 +20,7 @@ pub(super) fn message(
     Some(AutomaticSplits {
         is_on: placement.splits.is_on,
         shards_wanted: outlook.desired_shards,
-        obstacle: outlook.obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
+        obstacle: outlook.blocker.map(|blocker| blocker.to_string()).unwrap_or_default(),
         next: outlook
             .next
             .map(|(id, why)| format!("shard {id}, because {why}"))

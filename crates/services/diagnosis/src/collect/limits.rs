@@ -8,7 +8,7 @@ use std::{
 use everspan_clock::now;
 use everspan_execution::{RunDependency, gate::GateId};
 use everspan_rpcs::LimitVerdicts;
-use everspan_shard::{GateQuery, ObstaclesCall, RateQuery};
+use everspan_shard::{BlockersCall, GateQuery, RateQuery};
 use everspan_types::{NamespaceId, Result, RunId, concurrency::GateName, stuck::StuckGroup};
 use futures::future::join_all;
 
@@ -56,7 +56,7 @@ impl Diagnosis {
             let mut ids = next.split_off(next.len().saturating_sub(RUNS_AT_ONCE));
             ids.retain(|id| seen.insert(id.clone()));
             let ask = |workflow_id: String| {
-                self.shards.dependency(ObstaclesCall { namespace, workflow_id, run_id: None })
+                self.shards.dependency(BlockersCall { namespace, workflow_id, run_id: None })
             };
             let answers = join_all(ids.clone().into_iter().map(ask)).await;
             for (id, answer) in ids.into_iter().zip(answers) {

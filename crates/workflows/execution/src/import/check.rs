@@ -45,7 +45,7 @@ pub(super) fn is_opaque(state: &State, event: &HistoryEvent) -> bool {
 /// Returns why a run with this event can only be imported read-only, or None if the event does not prevent it from
 /// running here.
 #[must_use]
-pub fn obstacle_to_begin(event: &HistoryEvent) -> Option<&'static str> {
+pub fn blocker_to_begin(event: &HistoryEvent) -> Option<&'static str> {
     if event.event_type() == EventType::Unspecified {
         return (!event.worker_may_ignore).then_some(UNKNOWN);
     }

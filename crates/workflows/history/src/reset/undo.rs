@@ -44,7 +44,7 @@ pub fn is_started(activity: &PendingActivityInfo) -> bool {
 }
 
 /// Why a reset would repeat work, judged by the description of a run.
-pub fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
+pub fn blocker(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
     let activity = description
         .pending_activities
         .iter()

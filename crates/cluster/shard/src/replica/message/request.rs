@@ -8,7 +8,7 @@ mod macros;
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError};
 use everspan_execution::{
-    RunDependency, RunObstacles, import::ImportedRun, schedule::ScheduleSnapshot,
+    RunBlockers, RunDependency, import::ImportedRun, schedule::ScheduleSnapshot,
 };
 use everspan_storage::Page;
 use everspan_types::{
@@ -41,7 +41,7 @@ use crate::{
     },
     store::{
         archive::calls::{ArchiveCall, ArchiveResponse},
-        blockers::ObstaclesCall,
+        blockers::BlockersCall,
         replaceable::{ReplaceablePage, ReplaceableQuery},
         requests::RequestQuery,
         run_report::RunReportQuery,
@@ -54,9 +54,9 @@ macros::shard_requests! {
     // The handlers are in `replica/reads.rs`.
     reads {
         /// What blocks one run, if the shard has the run.
-        Blockers(ObstaclesCall) -> Option<RunObstacles>, Latest, since VERDICTS "cannot report why a run is stuck";
+        Blockers(BlockersCall) -> Option<RunBlockers>, Latest, since VERDICTS "cannot report why a run is stuck";
         /// What one workflow waits for.
-        Dependency(ObstaclesCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
+        Dependency(BlockersCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
         /// The run that applied a request.
         FindRequest(RequestQuery) -> Option<RunId>, Latest, since REQUEST_INDEX "has no index of request IDs";
         /// The holders and waiters of a gate, if the shard owns its slot.

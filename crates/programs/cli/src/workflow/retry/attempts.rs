@@ -57,7 +57,7 @@ pub(super) fn plan(
             activity_id: Some(activity.activity_id.clone()),
             ..RetryEntry::new(run)
         };
-        if let Some(why) = lost_attempt::obstacle(activity) {
+        if let Some(why) = lost_attempt::retry_blocker(activity) {
             entry.skip(&format!("the activity {why}"));
         }
         Some(entry)

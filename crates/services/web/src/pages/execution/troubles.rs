@@ -83,10 +83,10 @@ impl Shown<'_> {
         let lost = lost.filter_map(|a| Some((a, time::read(a.last_started_time.as_ref())?)));
         let refused = lost.clone().find_map(|(activity, _)| {
             let (name, why) =
-                (&activity.activity_type.as_ref()?.name, lost_attempt::obstacle(activity)?);
+                (&activity.activity_type.as_ref()?.name, lost_attempt::retry_blocker(activity)?);
             Some(format!(". You cannot retry {name} now: it {why}"))
         });
-        let ready = lost.filter(|(activity, _)| lost_attempt::obstacle(activity).is_none());
+        let ready = lost.filter(|(activity, _)| lost_attempt::retry_blocker(activity).is_none());
         let ready = ready.map(|(activity, started)| (activity.activity_id.as_str(), started));
         (refused.unwrap_or_default(), change::retry_now(visit, &self.page("try-activity"), ready))
     }

@@ -27,7 +27,7 @@ use crate::{
     node::wire::forms::{SentCall, SentList},
     replica::request_types::HoldStep,
     shard::{follow::FollowStep, restore::Fill},
-    store::{archive::calls::ArchiveCall, blockers::ObstaclesCall, requests::RequestQuery},
+    store::{archive::calls::ArchiveCall, blockers::BlockersCall, requests::RequestQuery},
     usage::totals::TotalsPosition,
 };
 
@@ -179,10 +179,10 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
-    /// What blocks one run: an `Option<RunObstacles>`. Since `VERDICTS`.
+    /// What blocks one run: an `Option<RunBlockers>`. Since `VERDICTS`.
     Blockers {
         shard: ShardId,
-        call: ObstaclesCall,
+        call: BlockersCall,
     },
     /// The node's cores, and the sizes of the shards that it leads: `NodeSizes`. Since `SHARD_SIZES`.
     Sizes,
@@ -271,7 +271,7 @@ pub(crate) enum LegacyRequest {
     /// What one workflow waits for: an `Option<RunDependency>`. Since `PROVISIONAL_PERMITS`.
     Dependency {
         shard: ShardId,
-        call: ObstaclesCall,
+        call: BlockersCall,
     },
     /// Like `StuckOverlaps`, with the runs grouped by error as a third value. Since `FAILURE_RECORDS`.
     StuckErrors {
