@@ -150,7 +150,7 @@ pub use store::{
         calls::{ArchiveBacklog, ArchiveCall, ArchiveResponse, HistoryRows, PendingRun, RunName},
     },
     blockers::BlockersCall,
-    derived::ListEras,
+    derived::ListEpochs,
     requests::RequestQuery,
     route::CallRoute,
     run_report::RunReportQuery,

@@ -26,7 +26,7 @@ use crate::{
     mode::ShardMode,
     run::completion_pages::Budget,
     slots::ShardMap,
-    store::{ShardStore, derived::ListEras},
+    store::{ShardStore, derived::ListEpochs},
     summaries::Summaries,
     usage::admission::Admission,
     wait_checks::{WaitChecks, rewinds::Rewinds},
@@ -156,7 +156,7 @@ impl Shard {
     /// a cluster begins a new epoch after an earlier release has used its data, since that release changes records but
     /// not these rows.
     #[must_use]
-    pub fn with_list_epochs(mut self, list_epochs: ListEras) -> Self {
+    pub fn with_list_epochs(mut self, list_epochs: ListEpochs) -> Self {
         self.store.list_epochs = list_epochs;
         self
     }

@@ -34,7 +34,7 @@ use everspan_types::{
 };
 
 use self::{
-    derived::{DerivedRows, ListEras},
+    derived::{DerivedRows, ListEpochs},
     slots::OwnSlots,
 };
 use crate::{
@@ -58,7 +58,7 @@ pub struct ShardStore {
     /// Which worker versions get which tasks.
     pub(crate) routing: Routing,
     pub(crate) lists: DerivedRows,
-    pub(crate) list_epochs: ListEras,
+    pub(crate) list_epochs: ListEpochs,
     runs_to_seal: Vec<RunId>,
     runs_to_chain: Vec<RunId>,
 }
@@ -77,7 +77,7 @@ impl ShardStore {
             view: PlainView::default().into(),
             routing: Routing::default(),
             lists: DerivedRows::default(),
-            list_epochs: ListEras::default(),
+            list_epochs: ListEpochs::default(),
             runs_to_seal: Vec::new(),
             runs_to_chain: Vec::new(),
         }

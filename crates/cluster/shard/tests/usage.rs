@@ -14,7 +14,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    Admission, CallId, CallRoute, KeptState, ListEras, Outcome, PlainView, RunKey, Shard,
+    Admission, CallId, CallRoute, KeptState, ListEpochs, Outcome, PlainView, RunKey, Shard,
     StartParams,
     call::{Call, ShardCall},
     start_run,
@@ -80,9 +80,9 @@ impl UsageModel {
 
     /// Switches to another release on the same data, with this epoch of totals.
     fn change_release(self, epoch: u128, keeps_totals: bool) -> Self {
-        let admission = Admission::default().since(Uuid::from_u128(epoch));
+        let admission = Admission::default().with_epoch(Uuid::from_u128(epoch));
         let epoch = Uuid::from_u128(epoch);
-        let epochs = ListEras { totals: epoch, extra_index: epoch, value_index: epoch };
+        let epochs = ListEpochs { totals: epoch, extra_index: epoch, value_index: epoch };
         let shard = self.shard.with_admission(admission).with_list_epochs(epochs);
         let mut model = Self { shard, keeps_totals, ..self };
         model.lead();

@@ -21,7 +21,7 @@ use crate::{
         Shard,
         renewal::{first_rows, is_new},
     },
-    store::derived::ListEras,
+    store::derived::ListEpochs,
     turns::Turns,
     usage::{admission::Admission, tally::Tally},
 };
@@ -60,7 +60,7 @@ pub struct ShardOptions {
     /// Receives the commands that tell workers to cancel an attempt.
     pub worker_commands: tokio::sync::mpsc::Sender<everspan_types::CancelCommand>,
     /// See [`Shard::with_list_epochs`].
-    pub list_eras: ListEras,
+    pub list_epochs: ListEpochs,
     /// See [`Shard::with_recovery`].
     pub recovered_at: std::collections::BTreeMap<ShardId, everspan_types::Time>,
 }
@@ -170,7 +170,7 @@ impl Shards {
             .with_routing(options.routing.clone())
             .with_concurrency(options.concurrency.clone())
             .with_admission(options.admission.clone())
-            .with_list_epochs(options.list_eras)
+            .with_list_epochs(options.list_epochs)
             .with_recovery(
                 options.recovered_at.get(&id).copied().max(routes.renewal(id).map(|r| r.at)),
             );

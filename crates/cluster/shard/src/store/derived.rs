@@ -32,7 +32,7 @@ const STEP: usize = 500;
 
 /// The epoch of each kind of derived rows: see [`crate::Shard::with_list_epochs`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ListEras {
+pub struct ListEpochs {
     pub totals: Uuid,
     pub extra_index: Uuid,
     pub value_index: Uuid,
@@ -73,7 +73,7 @@ impl DerivedKind {
         }
     }
 
-    fn epoch(self, epochs: ListEras) -> Uuid {
+    fn epoch(self, epochs: ListEpochs) -> Uuid {
         match self {
             Self::Totals => epochs.totals,
             Self::ExtraIndex => epochs.extra_index,

@@ -9,7 +9,7 @@
 //!
 //! A node without a cluster can go back to an earlier release for a while. That release changes
 //! runs but not their totals. So the totals belong to an epoch, which ends then (see
-//! [`Admission::since`]).
+//! [`Admission::with_epoch`]).
 
 use std::collections::{BTreeMap, hash_map::Entry};
 

@@ -41,7 +41,7 @@ impl Admission {
     /// without a cluster starts a new epoch after an earlier release has used its data, since that
     /// release does not update totals.
     #[must_use]
-    pub fn since(self, epoch: Uuid) -> Self {
+    pub fn with_epoch(self, epoch: Uuid) -> Self {
         Self { epoch, ..self }
     }
 

@@ -12,7 +12,7 @@ use everspan_gateway::{GatewayTaskSource, MetaQueueConfigs};
 use everspan_meta::{GROUP as META_GROUP, MetaHandle};
 use everspan_peers::Peers;
 use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
-use everspan_shard::{ListEras, ReplicaServices, Routes, ShardTasks, Shards, Tally};
+use everspan_shard::{ListEpochs, ReplicaServices, Routes, ShardTasks, Shards, Tally};
 use everspan_types::{Limits, wire};
 
 use super::{JoinedCluster, Network, StartContext, no_thread};
@@ -100,9 +100,9 @@ impl StartContext<'_> {
                 limits.clone(),
                 tally.clone(),
             )
-            .since(generations.usage),
+            .with_epoch(generations.usage),
             tally,
-            list_eras: ListEras {
+            list_epochs: ListEpochs {
                 totals: generations.lists,
                 extra_index: generations.extra_index,
                 value_index: generations.value_index,
