@@ -292,7 +292,7 @@ impl MetaHandle {
         let statuses = self.peers.statuses().into_iter();
         // Nor does a leader reach it at a new address. A clone must not take the address from its original.
         let has_moved = self.snapshot().members.get(&me).is_some_and(|m| m.address != address)
-            && !self.peers.has_twin();
+            && !self.peers.has_duplicate_process();
         let who = statuses.filter(|(_, s)| {
             s.is_stranger || has_moved && s.process.is_some() && s.reaches_this_process.is_none()
         });

@@ -280,7 +280,7 @@ pub(crate) async fn announce_address(peers: &Peers, data: &DataDir, config: &Con
         });
         let unaware: Vec<u64> = unaware.map(|(node, _)| node).collect();
         // A clone must not take the address from its original.
-        if !unaware.is_empty() && !peers.has_twin() {
+        if !unaware.is_empty() && !peers.has_duplicate_process() {
             let (address, now) = (config.cluster.own_address(), everspan_clock::unskipped());
             warn!(address, nodes = ?unaware, "other nodes do not reach this node at its address");
             // The next round tries again.

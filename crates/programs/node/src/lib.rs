@@ -22,6 +22,7 @@ pub mod data_dir;
 mod declared;
 mod disk_drill;
 mod disk_space;
+mod duplicate_processes;
 mod failpoints;
 mod founding;
 mod health;
@@ -49,7 +50,6 @@ mod suspensions;
 mod tasks;
 mod time_skipping;
 mod traces;
-mod twins;
 mod versions;
 
 pub use data_dir::DataDir;

@@ -51,7 +51,7 @@ pub(crate) async fn connect(
     let peers = Peers::start(PeerOptions { founded: None, is_old: true, ..options })?;
     let listener =
         PeerListener::start(config.cluster.address.clone(), peers.clone(), service).await?;
-    tokio::spawn(crate::twins::watch(peers.clone()));
+    tokio::spawn(crate::duplicate_processes::watch(peers.clone()));
     Ok((peers, listener))
 }
 

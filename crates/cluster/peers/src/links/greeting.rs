@@ -121,7 +121,7 @@ impl Peers {
 
     /// True if a node reaches another process under this node's number. That may be the previous one, for a moment.
     #[must_use]
-    pub fn has_twin(&self) -> bool {
+    pub fn has_duplicate_process(&self) -> bool {
         self.statuses().values().any(|status| status.reaches_this_process == Some(false))
     }
 

@@ -99,7 +99,7 @@ impl StartContext<'_> {
         let network = self.connect(&log, is_old, lacks_meta).await?;
         let peers = connected.get_or_init(|| network.peers.clone());
         if self.config.cluster.is_set() {
-            tokio::spawn(crate::twins::watch(peers.clone()));
+            tokio::spawn(crate::duplicate_processes::watch(peers.clone()));
             tokio::spawn(exit_if_replica_stops(log.handle().watch_restart_reason()));
             crate::reincarnation::watch(&log.handle(), peers.clone(), self.data);
             let (address, tls) = (&self.config.grpc.address, self.ports.tls.as_ref());

@@ -14,7 +14,7 @@ pub(crate) async fn watch(peers: Peers) {
     let mut sightings = 0;
     while sightings < SIGHTINGS_MIN {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        sightings = if peers.has_twin() { sightings + 1 } else { 0 };
+        sightings = if peers.has_duplicate_process() { sightings + 1 } else { 0 };
         let is_reached = peers.statuses().values().any(|s| s.reaches_this_process == Some(true));
         if sightings == 0 && is_reached {
             return;
