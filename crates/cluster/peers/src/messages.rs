@@ -30,7 +30,7 @@ pub enum Topic {
     /// Drills, in which nodes fail on purpose. Earlier releases refuse this topic.
     Drills,
     /// Sign-ins to the web UI. Earlier releases refuse this topic.
-    Page,
+    WebUi,
     /// The continuous backup. Earlier releases refuse this topic.
     Backup,
 }
@@ -42,7 +42,7 @@ impl Topic {
         Topic::Meta,
         Topic::Frontend,
         Topic::Drills,
-        Topic::Page,
+        Topic::WebUi,
         Topic::Backup,
     ];
 
@@ -57,7 +57,7 @@ impl Topic {
             Topic::Meta => 3,
             Topic::Frontend => 4,
             Topic::Drills => 5,
-            Topic::Page => 6,
+            Topic::WebUi => 6,
             Topic::Backup => 7,
         }
     }

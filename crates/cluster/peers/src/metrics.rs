@@ -73,7 +73,7 @@ fn label(topic: Topic) -> &'static str {
         Topic::Meta => "meta",
         Topic::Frontend => "frontend",
         Topic::Drills => "drills",
-        Topic::Page => "page",
+        Topic::WebUi => "page",
         Topic::Backup => "backup",
     }
 }

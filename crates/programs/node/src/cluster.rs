@@ -157,7 +157,7 @@ impl Service for NodeServices {
                 answer(&self.meta, |part| async move { part.answer(request, check_spare).await })
             }
             Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&request) }),
-            Topic::Page => answer(&self.web_ui, |part| async move { part.answer(request).await }),
+            Topic::WebUi => answer(&self.web_ui, |part| async move { part.answer(request).await }),
             Topic::Backup => answer(&self.backup, |part| async move { part.answer(request).await }),
             Topic::Drills => answer(&self.drills, |part| async move { part.answer(&request) }),
         }

@@ -101,7 +101,7 @@ impl PageNodes {
         request: &WebPeerRequest,
     ) -> Result<T, PeerRequestError> {
         let answer =
-            self.peers.request(node, Topic::Page, wire::to_bytes(request), ANSWER_MAX).await?;
+            self.peers.request(node, Topic::WebUi, wire::to_bytes(request), ANSWER_MAX).await?;
         wire::from_bytes(&answer).map_err(|e| PeerRequestError::Unknown(e.to_string()))
     }
 }
