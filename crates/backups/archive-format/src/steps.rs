@@ -144,10 +144,10 @@ impl Steps {
         (row[activity::FAILURE_TYPE], row[activity::FAILURE_MESSAGE]) = failure(step);
         row[activity::TOTAL_DURATION] = seconds(Some(step.begun), step.closed);
         if let Some(worker) = &step.worker {
-            row[activity::ATTEMPTS] = Cell::Int(step.tries.into());
+            row[activity::ATTEMPTS] = Cell::Int(step.attempts.into());
             row[activity::WORKER] = text(worker);
         }
-        if step.tries == 1 {
+        if step.attempts == 1 {
             row[activity::QUEUE_WAIT] = seconds(Some(step.begun), step.started);
         }
         row

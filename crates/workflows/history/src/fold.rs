@@ -360,7 +360,7 @@ impl RunSteps {
 
     fn new_named_step(&mut self, kind: StepKind, name: &str, id: &str) -> RunStep {
         let name = self.intern(name);
-        RunStep { kind, name, id: id.into(), tries: 1, is_named: true, ..RunStep::default() }
+        RunStep { kind, name, id: id.into(), attempts: 1, is_named: true, ..RunStep::default() }
     }
 
     /// Records an activity's last attempt, with the failure of the one before it.
@@ -374,7 +374,7 @@ impl RunSteps {
         let worker = self.intern(worker);
         let texts = failure.map(|f| failure::type_and_message(f).map(|text| self.intern(text)));
         let step = self.by_event_mut(first)?;
-        (step.tries, step.worker) = (attempt.max(1), Some(worker));
+        (step.attempts, step.worker) = (attempt.max(1), Some(worker));
         step.last_failure = texts.or(step.last_failure.take());
         Some(step)
     }

@@ -76,7 +76,7 @@ pub struct RunStep {
     pub closed: Option<Time>,
     pub outcome: Option<StepOutcome>,
     /// Number of the last attempt, from 1.
-    pub tries: i32,
+    pub attempts: i32,
     /// How long a timer waits.
     pub timeout: Option<Duration>,
     /// False for a timer that has only the ID that an SDK gave it. Its name is then its duration.

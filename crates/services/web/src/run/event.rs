@@ -129,7 +129,7 @@ fn of(steps: &RunSteps, first: i64) -> String {
 }
 
 fn tries(steps: &RunSteps, first: i64) -> String {
-    match steps.by_event(first).map_or(1, |step| step.tries) {
+    match steps.by_event(first).map_or(1, |step| step.attempts) {
         1 => String::new(),
         tries => format!("at attempt {tries}"),
     }

@@ -66,7 +66,7 @@ impl<'s> StepDetails<'s> {
     ) -> Self {
         let mut details = Self {
             status: status(step),
-            attempt: step.worker.as_ref().map(|_| step.tries.into()),
+            attempt: step.worker.as_ref().map(|_| step.attempts.into()),
             started: step.started,
             worker: step.worker.as_deref().unwrap_or_default(),
             ..Self::default()

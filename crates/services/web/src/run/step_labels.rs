@@ -198,7 +198,7 @@ pub(crate) mod tests {
             scheduled(8, 4_000, "AuthorizeCard"),
         ]);
         let [first, second] = &steps.all[..] else { panic!("{steps:?}") };
-        assert_eq!((first.tries, first.end(), first.last), (2, StepEnd::Completed, 7));
+        assert_eq!((first.attempts, first.end(), first.last), (2, StepEnd::Completed, 7));
         assert_eq!((first.started, first.closed), (Some(at(3_000)), Some(at(3_600))));
         assert!(second.is_open() && Arc::ptr_eq(&first.name, &second.name));
         assert_eq!(steps.by_event(8).unwrap().first, 8);

@@ -147,7 +147,7 @@ fn activity_pieces(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
         let piece = if is_queued { Piece::Queued } else { Piece::Works };
         return vec![piece(step.begun, end)];
     };
-    let before = if step.tries > 1 { Piece::Tries } else { Piece::Queued };
+    let before = if step.attempts > 1 { Piece::Tries } else { Piece::Queued };
     let last = if step.end() == StepEnd::Failed { Piece::Failed } else { Piece::Work };
     vec![before(step.begun, started), last(started, end)]
 }
@@ -175,7 +175,7 @@ fn row(step: &RunStep, of: &Timeline<'_>) -> Row {
         StepEnd::Failed => Mark::Failed,
         StepEnd::Ended => Mark::Ended,
     };
-    let tries = failing.map_or(step.tries, |(failing, _)| failing.failed);
+    let tries = failing.map_or(step.attempts, |(failing, _)| failing.failed);
     let (name, summary) = labels(step);
     let what = summary.unwrap_or(step.kind.name());
     let name = step.type_name.as_deref().unwrap_or(name);
