@@ -17,7 +17,7 @@ use self::{
 };
 use crate::{
     broker::{
-        Broker, MEASURE,
+        Broker, MEASURE_INTERVAL,
         message::{Action, Broadcast, BrokerContext, Driver, Input},
     },
     config::{QueueConfig, QueueConfigs},
@@ -174,7 +174,7 @@ impl Actor for BrokerActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         // The queues themselves limit offers and polls.
         ctx.set_mailbox_capacity(usize::MAX >> 4);
-        ctx.run_interval(MEASURE, |actor, ctx| actor.handle(BrokerInput::Measure, ctx));
+        ctx.run_interval(MEASURE_INTERVAL, |actor, ctx| actor.handle(BrokerInput::Measure, ctx));
     }
 }
 

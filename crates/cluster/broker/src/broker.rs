@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// How often a broker measures the load of its queues.
-pub const MEASURE: Duration = Duration::from_secs(1);
+pub const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// Measurements between two rounds of housekeeping, which drops idle queues and sets gauges.
 const HOUSEKEEPING: u64 = 5;
 /// Most queues whose tasks each housekeeping counts in all shards.

@@ -75,7 +75,7 @@ pub use partitioning::{PartitionLayout, Partitioning, ShardLeaders};
 pub use plans::{OpenPoll, PartitionKey, Plans};
 pub use poll_search::{PollSearch, PollStep};
 pub use polled::{POLLED_QUEUES_MAX, PolledQueue};
-pub use pollers::{POLLER_MEMORY, POLLERS_MAX, POLLS_MAX, PollerInfo};
+pub use pollers::{POLLER_TTL, POLLERS_MAX, POLLS_MAX, PollerInfo};
 pub use queue::{Queue, QueueStatus};
 pub use scale::PartitionLimits;
 pub use source::{StartError, TaskSource};

@@ -14,7 +14,7 @@ use crate::eviction::CacheId;
 /// Most polls that wait at a time. Further polls get empty replies at once.
 pub const POLLS_MAX: usize = 10_000;
 /// How long a poller is listed after its last poll. As in the Temporal server.
-pub const POLLER_MEMORY: Duration = Duration::from_secs(5 * 60);
+pub const POLLER_TTL: Duration = Duration::from_secs(5 * 60);
 /// Most pollers listed. As in the Temporal server.
 pub const POLLERS_MAX: usize = 1_000;
 
@@ -66,7 +66,7 @@ impl Pollers {
     fn remember(&mut self, now: Time, poller: &Poller) {
         self.last_poll = Some(now);
         if self.seen.len() >= POLLERS_MAX && !self.seen.contains_key(&poller.identity) {
-            self.seen.retain(|_, p| now.since(p.last_access) < POLLER_MEMORY / 5);
+            self.seen.retain(|_, p| now.since(p.last_access) < POLLER_TTL / 5);
             if self.seen.len() >= POLLERS_MAX {
                 return;
             }
@@ -173,7 +173,7 @@ impl Pollers {
 
     /// Recent pollers, latest first.
     pub(crate) fn recent(&self, now: Time) -> Vec<PollerInfo> {
-        let is_recent = |p: &&PollerInfo| now.since(p.last_access) < POLLER_MEMORY;
+        let is_recent = |p: &&PollerInfo| now.since(p.last_access) < POLLER_TTL;
         let mut all: Vec<PollerInfo> = self.seen.values().filter(is_recent).cloned().collect();
         all.sort_by_key(|p| std::cmp::Reverse(p.last_access));
         all

@@ -16,7 +16,7 @@ use crate::{
     backlog::{BacklogPage, BacklogPosition, BacklogRead},
     config::{Limits, QueueConfig},
     eviction::EvictedRuns,
-    pollers::{POLLER_MEMORY, Pollers},
+    pollers::{POLLER_TTL, Pollers},
     rate::{BURST, Rate},
     unread::UnreadBacklog,
     waiting::{NextTask, WaitingTask, WaitingTasks},
@@ -404,7 +404,7 @@ impl Queue {
             && self.pollers.is_empty()
             && self.starting.is_empty()
             && self.later.is_empty()
-            && self.pollers.last_poll.is_none_or(|at| now.since(at) > POLLER_MEMORY)
+            && self.pollers.last_poll.is_none_or(|at| now.since(at) > POLLER_TTL)
             && self.rates.iter().flatten().all(is_quiet)
     }
 

@@ -9,7 +9,7 @@ use crate::state::{State, nexus::Phase, permits::WORKFLOW};
 /// How long a waiting task counts as about to start. After that, it is assumed to have no worker, and a test expects
 /// its timeouts soon. A retried workflow task also counts only this long, since SDKs hold such tasks until they time
 /// out.
-pub const TAKEN_WITHIN: Duration = Duration::from_secs(5);
+pub const TASK_PICKUP_WINDOW: Duration = Duration::from_secs(5);
 
 /// The tasks in flight of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,20 +29,21 @@ impl InFlightTasks {
         let callbacks =
             state.deliveries.values().filter_map(|delivery| match delivery.request.phase {
                 Phase::Taken { .. } => Some(Time::MAX),
-                Phase::Offered { since, .. } => Some(since + TAKEN_WITHIN),
+                Phase::Offered { since, .. } => Some(since + TASK_PICKUP_WINDOW),
                 _ => None,
             });
         let callbacks = callbacks.max().unwrap_or_default();
         if !state.is_running() {
             return Self { until: callbacks, ..Self::default() };
         }
-        let soon = |since: Time| state.wall_clock(since) + TAKEN_WITHIN;
+        let soon = |since: Time| state.wall_clock(since) + TASK_PICKUP_WINDOW;
         // A waiter's permit may be on its way, so its task counts from when it is due.
         let due = |owner, at| state.admitted_time(owner, at).unwrap_or(state.wall_clock(at));
         let task = state.info.workflow_task.as_ref().and_then(|task| match task.started_time {
             Some(_) if task.attempt == 1 => Some(Time::MAX),
             Some(since) => Some(soon(since)),
-            None => (!state.is_paused()).then(|| due(WORKFLOW, task.scheduled_time) + TAKEN_WITHIN),
+            None => (!state.is_paused())
+                .then(|| due(WORKFLOW, task.scheduled_time) + TASK_PICKUP_WINDOW),
         });
         let requests =
             state.nexus.values().filter_map(|operation| match operation.request()?.phase {

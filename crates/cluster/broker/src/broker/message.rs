@@ -128,7 +128,7 @@ pub enum Input<C> {
     },
     /// The time of [`Action::TickAt`] has come.
     Tick,
-    /// Another [`MEASURE`](super::MEASURE) has passed.
+    /// Another [`MEASURE_INTERVAL`](super::MEASURE_INTERVAL) has passed.
     Measure,
 }
 

@@ -8,7 +8,7 @@ use everspan_clock::{
     counted, now,
     skipping::{self, SkipDecision},
 };
-use everspan_execution::{InFlightTasks, TAKEN_WITHIN, next_deadline};
+use everspan_execution::{InFlightTasks, TASK_PICKUP_WINDOW, next_deadline};
 use everspan_types::{NamespaceId, RunId, Time};
 
 use crate::{
@@ -86,7 +86,7 @@ impl RunActivity {
             before.into_iter().flatten().filter(is_over).map(|(_, queue)| queue.clone()).collect();
         if !ended.is_empty() {
             let now = now();
-            self.served.retain(|_, at| *at + TAKEN_WITHIN > now);
+            self.served.retain(|_, at| *at + TASK_PICKUP_WINDOW > now);
             self.served.extend(ended.into_iter().map(|queue| ((namespace, queue), now)));
         }
         let started: Vec<(i64, u32)> = in_flight.started.keys().copied().collect();
@@ -103,7 +103,7 @@ impl RunActivity {
         self.busy.values().all(|(namespace, in_flight)| {
             let is_left = |(queue, since): (&String, &Time)| {
                 let served = self.served.get(&(*namespace, queue.clone()));
-                served.copied().unwrap_or_default().max(*since) + TAKEN_WITHIN <= now
+                served.copied().unwrap_or_default().max(*since) + TASK_PICKUP_WINDOW <= now
             };
             in_flight.until <= now && in_flight.offered.iter().all(is_left)
         })

@@ -11,7 +11,7 @@ use std::{
 use everspan_broker::{
     Broker, Owners, PartitionKey, Plans, QueueConfig, ShardLeaders,
     broker::{
-        MEASURE,
+        MEASURE_INTERVAL,
         message::{Action, Broadcast, BrokerContext, Bug, Driver, Input},
     },
     owners::BrokerMessage,
@@ -98,7 +98,7 @@ pub(crate) struct BrokerShell {
 
 impl BrokerShell {
     pub(crate) fn new(cx: &mut NodeContext<'_>) -> Self {
-        cx.after(MEASURE, NodeEvent::Measure);
+        cx.after(MEASURE_INTERVAL, NodeEvent::Measure);
         Self { timer: 0, is_limited: Self::is_limited(cx) }
     }
 
@@ -198,7 +198,7 @@ impl BrokerShell {
     }
 
     pub(crate) fn measure(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>) {
-        cx.after(MEASURE, NodeEvent::Measure);
+        cx.after(MEASURE_INTERVAL, NodeEvent::Measure);
         if std::mem::replace(&mut self.is_limited, Self::is_limited(cx)) != self.is_limited {
             self.handle(post, cx, Input::Broadcast(Broadcast::Reconfigured(None)));
         }

@@ -12,7 +12,7 @@ use std::{
     time::Instant,
 };
 
-use everspan_broker::{POLLER_MEMORY, QueueConfigs};
+use everspan_broker::{POLLER_TTL, QueueConfigs};
 use everspan_types::QueueKey;
 
 use super::{Frontend, MetaQueueConfigs};
@@ -26,20 +26,20 @@ pub(crate) struct StatedLimits {
 
 impl StatedLimits {
     fn record(&self, queue: &QueueKey, now: Instant) {
-        let is_new = |recorded: &Instant| now.duration_since(*recorded) < POLLER_MEMORY / 10;
+        let is_new = |recorded: &Instant| now.duration_since(*recorded) < POLLER_TTL / 10;
         let recorded = self.recorded.read().unwrap_or_else(PoisonError::into_inner);
         if recorded.get(queue).is_some_and(is_new) {
             return;
         }
         drop(recorded);
         let mut recorded = self.recorded.write().unwrap_or_else(PoisonError::into_inner);
-        recorded.retain(|_, at| now.duration_since(*at) < POLLER_MEMORY);
+        recorded.retain(|_, at| now.duration_since(*at) < POLLER_TTL);
         recorded.insert(queue.clone(), now);
     }
 
     fn has(&self, queue: &QueueKey, now: Instant) -> bool {
         let recorded = self.recorded.read().unwrap_or_else(PoisonError::into_inner);
-        recorded.get(queue).is_some_and(|at| now.duration_since(*at) < POLLER_MEMORY)
+        recorded.get(queue).is_some_and(|at| now.duration_since(*at) < POLLER_TTL)
     }
 }
 
@@ -85,12 +85,12 @@ mod tests {
         let (stated, began) = (StatedLimits::default(), Instant::now());
         stated.record(&queue("a"), began);
         assert!(stated.has(&queue("a"), began) && !stated.has(&queue("b"), began));
-        let later = began + POLLER_MEMORY - Duration::from_secs(1);
+        let later = began + POLLER_TTL - Duration::from_secs(1);
         assert!(stated.has(&queue("a"), later));
         stated.record(&queue("a"), later);
-        assert!(stated.has(&queue("a"), later + POLLER_MEMORY / 2), "it was stated again");
-        stated.record(&queue("b"), later + POLLER_MEMORY);
-        assert!(!stated.has(&queue("a"), later + POLLER_MEMORY));
+        assert!(stated.has(&queue("a"), later + POLLER_TTL / 2), "it was stated again");
+        stated.record(&queue("b"), later + POLLER_TTL);
+        assert!(!stated.has(&queue("a"), later + POLLER_TTL));
         assert_eq!(stated.recorded.read().map(|recorded| recorded.len()).unwrap_or_default(), 1);
     }
 }
