@@ -144,7 +144,7 @@ impl Archive {
         let close =
             (FIRST_DAY + self.day_of(n)) * DAY_NANOS + of_day * (DAY_NANOS / self.runs_a_day());
         let start = Time::from_nanos(close - mix(n) % 60_000_000_000);
-        let run_id = RunId::derived(start, RunId::FIRST, n);
+        let run_id = RunId::derive(start, RunId::FIRST, n);
         let customer = Value::Keyword(format!("customer-{}", mix(n) % 10_000));
         Record {
             namespace: NAMESPACE,

@@ -1,5 +1,5 @@
-//! See `everspan_tests::fuzz::stored`.
+//! See `everspan_tests::fuzz::stored_bytes`.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|raw: &[u8]| everspan_tests::fuzz::stored(raw));
+libfuzzer_sys::fuzz_target!(|raw: &[u8]| everspan_tests::fuzz::stored_bytes(raw));

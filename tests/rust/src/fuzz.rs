@@ -171,7 +171,7 @@ fn shard_with(rows: &[(Vec<u8>, Vec<u8>)]) -> Shard {
 }
 
 /// Checks rows and log entries, as a broken disk may return them.
-pub fn stored(raw: &[u8]) {
+pub fn stored_bytes(raw: &[u8]) {
     // The bytes are tried as a value, and as a key with a value.
     let (key, value) = raw.split_at(raw.first().map_or(0, |n| usize::from(*n)).min(raw.len()));
     for value in [value.to_vec(), with_record_header(value)] {

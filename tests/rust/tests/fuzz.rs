@@ -157,7 +157,7 @@ proptest! {
 
     #[test]
     fn fuzzed_rows_and_log_entries_cause_no_panic(raw in bytes(golden())) {
-        fuzz::stored(&raw);
+        fuzz::stored_bytes(&raw);
     }
 
     #[test]

@@ -6,7 +6,7 @@ pub(crate) mod handle;
 use std::sync::Arc;
 
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
-use everspan_clock::unskipped as now;
+use everspan_clock::unskipped_time as now;
 use everspan_memory::{Account, Fill, Pool, budget};
 use everspan_types::{NamespaceId, QueueKey, ShardId, Time, wire};
 use tokio::sync::oneshot;

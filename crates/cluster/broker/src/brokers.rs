@@ -10,7 +10,7 @@ use std::{
 
 use actix::ArbiterHandle;
 use bytes::Bytes;
-use everspan_clock::unskipped as now;
+use everspan_clock::unskipped_time as now;
 use everspan_peers::{PeerRequestError, Peers, RawResponse, ResponseError, SearchLimit};
 use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire,

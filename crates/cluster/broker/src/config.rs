@@ -137,7 +137,7 @@ impl Limits {
             self.keys_used.retain(|_, used| used.ready(limit) > now);
         }
         if self.keys_used.len() < KEYS_MAX || self.keys_used.contains_key(key) {
-            let limit = self.key.weighted(weight);
+            let limit = self.key.with_weight(weight);
             self.keys_used.entry(key.clone()).or_default().take(limit, BURST, now);
         }
     }
@@ -145,7 +145,7 @@ impl Limits {
     pub(crate) fn give_back(&mut self, key: &str, weight: u32) {
         self.whole_used.give_back(self.whole);
         if let Some(used) = self.keys_used.get_mut(key) {
-            used.give_back(self.key.weighted(weight));
+            used.give_back(self.key.with_weight(weight));
         }
     }
 }

@@ -112,13 +112,13 @@ impl Namespace {
 
     /// How long closed runs are kept, by their outcome.
     pub(crate) fn retention_by_outcome(&self) -> Retention {
-        Retention::stored(self.retention, self.data.get(COMPLETED_KEY))
+        Retention::from_stored(self.retention, self.data.get(COMPLETED_KEY))
     }
 
     /// Validates the retention settings after a request. `entry` is the retention of completed runs in the request's
     /// `data`, if it had one. Removes the stored entry if it has no effect.
     fn with_checked_retention(mut self, old: Retention, entry: Option<&String>) -> Result<Self> {
-        if old.updated(Some(self.retention), entry)?.completed.is_none() {
+        if old.with_update(Some(self.retention), entry)?.completed.is_none() {
             self.data.remove(COMPLETED_KEY);
         }
         Ok(self)

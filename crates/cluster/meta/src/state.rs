@@ -359,7 +359,7 @@ impl Meta {
             )));
         }
         let founded = || ShardPlacement { desired: before.to_vec(), before: Vec::new() };
-        let placed = known.cloned().unwrap_or_else(founded).moved(replicas);
+        let placed = known.cloned().unwrap_or_else(founded).after_move(replicas);
         let mut batch = Batch::default();
         self.put_placed(shard, placed, &mut batch);
         Ok(batch)

@@ -57,7 +57,7 @@ impl PeerListener {
             .initial_connection_window_size(Some(16 << 20))
             .initial_stream_window_size(Some(4 << 20))
             .add_service(server);
-        let accepted = everspan_listen::accepted(listeners).map_err(cannot)?;
+        let accepted = everspan_listen::incoming_connections(listeners).map_err(cannot)?;
         if let Some(tls) = &peers_tls {
             tokio::spawn(tls.clone().follow());
         }

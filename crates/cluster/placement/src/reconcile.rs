@@ -231,7 +231,7 @@ pub(crate) fn moved_slots(
     let has = |shard| leaders.get(&shard).and_then(|(_, status)| status.slots);
     let is_done = |order: &&SlotMove| {
         let SlotMove { slots, from, to } = **order;
-        has(from).is_some_and(|own| own.shared(slots).is_empty())
+        has(from).is_some_and(|own| own.intersection(slots).is_empty())
             && has(to).is_some_and(|own| own.has_all(slots))
     };
     moves.iter().filter(is_done).copied().map(MetaUpdate::SlotsMoved).collect()

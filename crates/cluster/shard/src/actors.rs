@@ -15,7 +15,7 @@ mod spans;
 use std::{fmt, sync::Arc, time::Duration};
 
 use everspan_broker::{Brokers, StartError};
-use everspan_clock::counted;
+use everspan_clock::monotonic_time;
 use everspan_memory::{Claim, Fill, Pool, Pressure, budget};
 use everspan_types::{Offer, Poller, Result, StartedTask};
 use tokio::sync::oneshot;
@@ -160,7 +160,7 @@ impl Driver for Server {
 
     fn reserve_poll(&self, offer: &Offer) -> Option<(Poller, Caller)> {
         let (poller, done) = self.brokers.reserve(offer)?;
-        self.load.record_call(counted());
+        self.load.record_call(monotonic_time());
         Some((poller, Caller::starts(done)))
     }
 

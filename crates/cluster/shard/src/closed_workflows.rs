@@ -13,7 +13,7 @@ use std::{
 use everspan_execution::state::Info;
 use everspan_types::{
     AllowedRate, RateLimiter, RunId, Time,
-    failure::{FailureRecord, shortened},
+    failure::{FailureRecord, shorten},
 };
 use everspan_visibility::status_name;
 use parking_lot::Mutex;
@@ -102,7 +102,7 @@ impl ClosedWorkflow {
     pub(crate) fn new(info: &Info, failure: Option<FailureRecord>) -> Self {
         Self {
             namespace: info.namespace_name.clone(),
-            workflow_type: shortened(&info.workflow_type),
+            workflow_type: shorten(&info.workflow_type),
             status: info.status,
             run_id: info.run_id,
             failure: failure.map(|record| Box::new((info.workflow_id.clone(), record))),

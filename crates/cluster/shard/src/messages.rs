@@ -53,7 +53,7 @@ pub struct MessageState {
 impl MessageState {
     /// Adds a message to the outbox as part of the change in `out`. It is sent once that change is committed.
     pub(crate) fn post(&mut self, store: &ShardStore, message: &Message, out: &mut Outcome) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         let to = self.receiver_for(
             &store.table,
             &store.map,

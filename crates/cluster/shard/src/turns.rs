@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_clock::counted;
+use everspan_clock::monotonic_time;
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everspan_types::{Error, NamespaceId, Result};
 use parking_lot::Mutex;
@@ -61,7 +61,7 @@ impl Turns {
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if too many calls of the namespace wait.
     pub(crate) async fn take(&self, namespace: NamespaceId, bytes: usize) -> Result<CallTurn> {
-        let (cost, arrived) = (1 + bytes / BYTES_PER_COST, counted());
+        let (cost, arrived) = (1 + bytes / BYTES_PER_COST, monotonic_time());
         let (sender, receiver) = oneshot::channel();
         let offer = self.0.lock().arrive(arrived, namespace, cost, sender);
         match offer {
@@ -70,7 +70,7 @@ impl Turns {
                 let turn = receiver
                     .await
                     .map_err(|_| Error::internal("a queued call was dropped before it could run"));
-                metrics::record_turn_wait(counted().saturating_sub(arrived));
+                metrics::record_turn_wait(monotonic_time().saturating_sub(arrived));
                 turn
             }
             TurnOffer::Refused => Err(Error::ResourceExhausted {
@@ -87,7 +87,7 @@ impl Turns {
 
     /// Ends a call's turn, and admits the waiting calls that may go now.
     fn end(&self, namespace: NamespaceId, cost: usize, delay: Option<CallDelay>) {
-        let now = counted();
+        let now = monotonic_time();
         let mut ended = Some((namespace, cost, delay));
         loop {
             let next = {
@@ -118,7 +118,7 @@ pub(crate) struct CallTurn {
 impl CallTurn {
     /// Ends the turn of a call that went to its shard at `sent`, and reports how long it waited for threads.
     pub(crate) fn end(mut self, sent: Duration, times: &CallTimes) {
-        let now = counted();
+        let now = monotonic_time();
         let read = |time: &AtomicU64| match time.load(Ordering::Relaxed) {
             0 => now,
             nanos => Duration::from_nanos(nanos),
@@ -162,7 +162,7 @@ impl TurnTicket {
 
     pub(crate) fn on_answered(&self) {
         if let Self::Timed(times) = self {
-            times.answered.store(nanos(counted()), Ordering::Relaxed);
+            times.answered.store(nanos(monotonic_time()), Ordering::Relaxed);
         }
     }
 }
@@ -182,8 +182,8 @@ mod tests {
     fn canceled_queued_calls_do_not_block_later_calls() {
         let turns = Turns::new(NonZeroUsize::MIN);
         let [quiet, noisy] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
-        turns.record_request(counted(), quiet);
-        assert!(turns.record_request(counted(), noisy));
+        turns.record_request(monotonic_time(), quiet);
+        assert!(turns.record_request(monotonic_time(), noisy));
         // So large that it fills any window.
         let first = turns.take(noisy, usize::MAX >> 8).now_or_never().unwrap().unwrap();
         for _ in 0..50_000 {

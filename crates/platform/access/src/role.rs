@@ -36,7 +36,7 @@ impl Roles {
 
     /// Finds a role by its name, in any letter case.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let found = Self::NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, role)| *role)
     }
@@ -123,7 +123,7 @@ impl Permissions {
         let (scope, role) = permission.split_once(':').ok_or_else(bad)?;
         // The Temporal server's documentation also writes `NAMESPACE : ROLE`.
         let (scope, role) = (scope.trim(), role.trim());
-        let role = Roles::named(role).ok_or_else(|| {
+        let role = Roles::from_name(role).ok_or_else(|| {
             format!("{role:?} is not a role; the roles are worker, read, write and admin")
         })?;
         if scope.is_empty() {

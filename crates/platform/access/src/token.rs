@@ -304,7 +304,7 @@ impl Tokens {
             };
             if let Some(found) = pattern.captures(text)
                 && let (Some(scope), Some(role)) = (found.name("namespace"), found.name("role"))
-                && let Some(role) = Roles::named(role.as_str())
+                && let Some(role) = Roles::from_name(role.as_str())
             {
                 permissions.add_role(scope.as_str(), role);
             }

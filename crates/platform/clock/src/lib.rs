@@ -1,6 +1,6 @@
 //! The clock of a node: the machine's clock, corrected for timers.
 //!
-//! What lives here: [`now`] and [`counted`], the only source of the time that decisions get, and [`Clock`],
+//! What lives here: [`now`] and [`monotonic_time`], the only source of the time that decisions get, and [`Clock`],
 //! which corrects it. What may not: anything that waits.
 //!
 //! A machine's clock jumps when people or NTP set it, and when a sleeping machine wakes. Timers use that
@@ -15,7 +15,7 @@
 //! continues by the monotonic clock. Each jump is logged once.
 //!
 //! A test server may skip time ([`skipping`]): a timer of a year fires at once. Then [`now`] is ahead of the
-//! machine's clock. Connections use [`unskipped`], because their time passes at normal speed for clients.
+//! machine's clock. Connections use [`unskipped_time`], because their time passes at normal speed for clients.
 //!
 //! Fault injection may set a server's clock ahead ([`set_ahead`]).
 
@@ -117,7 +117,7 @@ impl Clock {
 /// Time since a fixed moment, including the machine's sleep. So the clock of a resumed machine has not
 /// jumped.
 #[must_use]
-pub fn counted() -> Duration {
+pub fn monotonic_time() -> Duration {
     #[cfg(target_os = "linux")]
     let at = clock_gettime(ClockId::Boottime);
     // On macOS this clock counts sleep, and `Instant` does not.
@@ -136,7 +136,7 @@ pub fn machine_time() -> Time {
 /// The same, for comparisons with other machines.
 #[must_use]
 pub fn machine_offset() -> ClockOffset {
-    ClockOffset::new(machine_time(), counted())
+    ClockOffset::new(machine_time(), monotonic_time())
 }
 
 /// Follows even a jump of days at once, for development servers. When a laptop wakes, its virtual machines see such a
@@ -153,7 +153,7 @@ pub fn confirm(offset: ClockOffset) {
 /// The difference between this node's time and the machine's clock.
 #[must_use]
 pub fn distance_from_machine() -> Duration {
-    let (node, machine) = (unskipped(), machine_time());
+    let (node, machine) = (unskipped_time(), machine_time());
     node.since(machine).max(machine.since(node))
 }
 
@@ -166,15 +166,15 @@ pub fn is_far_ahead() -> bool {
 /// The time of this node, the same for all threads.
 #[must_use]
 pub fn now() -> Time {
-    unskipped() + skipping::skipped()
+    unskipped_time() + skipping::skipped_time()
 }
 
 /// The time of this node without skipped time, which only test servers have.
 #[must_use]
-pub fn unskipped() -> Time {
+pub fn unskipped_time() -> Time {
     let mut clock = CLOCK.lock();
     // Read under the lock, so that no thread brings an older time than the one before it.
-    let (now, jump) = clock.now(machine_time(), counted());
+    let (now, jump) = clock.now(machine_time(), monotonic_time());
     drop(clock);
     match jump {
         None => {}

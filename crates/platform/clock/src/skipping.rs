@@ -46,7 +46,7 @@ pub use self::{
     connections::ConnectionId,
     state::{CALLERS_MAX, SkipDecision, Skipping, SkippingError, Sleeper},
 };
-use crate::counted;
+use crate::monotonic_time;
 
 /// Skipped nanoseconds; changed only under the lock of [`SKIPPING`].
 static SKIPPED: AtomicU64 = AtomicU64::new(0);
@@ -71,7 +71,7 @@ pub fn is_locked() -> bool {
 
 /// The sum of all skipped time.
 #[must_use]
-pub fn skipped() -> Duration {
+pub fn skipped_time() -> Duration {
     Duration::from_nanos(SKIPPED.load(Relaxed))
 }
 
@@ -84,7 +84,7 @@ pub fn with_skipping<T>(
 ) -> Result<T, SkippingError> {
     let skipping = &mut *SKIPPING.get().ok_or(SkippingError::Off)?.lock();
     let now = crate::now();
-    skipping.wake(now, counted());
+    skipping.wake(now, monotonic_time());
     change(skipping, now)
 }
 
@@ -100,12 +100,12 @@ pub fn record(change: impl FnOnce(&mut Skipping)) {
 /// that nothing but activities is in progress.
 pub fn skip(due: Option<Time>) -> SkipDecision {
     with_skipping(|skipping, now| {
-        let next = skipping.next(now, counted(), due);
+        let next = skipping.next(now, monotonic_time(), due);
         if let SkipDecision::Skip(at) = next {
             let by = u64::try_from(at.since(now).as_nanos()).unwrap_or(u64::MAX);
             let _ = SKIPPED.fetch_update(Relaxed, Relaxed, |all| Some(all.saturating_add(by)));
             // Callers that sleep until then lock before anything else happens.
-            skipping.wake(at, counted());
+            skipping.wake(at, monotonic_time());
         }
         Ok(next)
     })
@@ -132,6 +132,6 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        record(|skipping| skipping.disconnect(self.0, counted()));
+        record(|skipping| skipping.disconnect(self.0, monotonic_time()));
     }
 }

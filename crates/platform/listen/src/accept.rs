@@ -27,7 +27,7 @@ const REFUSALS_MAX: usize = 64;
 ///
 /// # Errors
 /// If this runtime cannot poll a socket.
-pub fn accepted(
+pub fn incoming_connections(
     listeners: Vec<std::net::TcpListener>,
 ) -> io::Result<impl Stream<Item = io::Result<TcpStream>> + Send + 'static> {
     let listeners: io::Result<Vec<TcpListener>> =

@@ -2,7 +2,7 @@
 //!
 //! What lives here:
 //! - [`Address`] is the name or IP address of a host, with a port.
-//! - [`bind`] opens a socket for each address of the host, IPv4 and IPv6. [`accepted`] yields their
+//! - [`bind`] opens a socket for each address of the host, IPv4 and IPv6. [`incoming_connections`] yields their
 //!   connections.
 //! - [`Permits`] limits open connections, and [`Handshakes`] the TLS handshakes in progress.
 //! - [`Tls`] secures connections with certificates that may change. [`ClientTls`] does so for clients that are
@@ -24,7 +24,7 @@ mod stream;
 mod throttle;
 mod tls;
 
-pub use accept::{accepted, refuse, refuse_for_memory};
+pub use accept::{incoming_connections, refuse, refuse_for_memory};
 pub use address::{Address, AddressError, bind, own_address};
 pub use connection_limit::{Permit, Permits, raise_open_files};
 pub use handshakes::Handshakes;

@@ -67,7 +67,7 @@ impl Budget {
 
     /// Bytes in a pool.
     #[must_use]
-    pub fn used(&self, pool: Pool) -> usize {
+    pub fn used_bytes(&self, pool: Pool) -> usize {
         self.used[pool as usize].load(SeqCst)
     }
 
@@ -115,7 +115,7 @@ impl Budget {
     /// How much of its present share a pool takes.
     #[must_use]
     pub fn fill(&self, pool: Pool) -> Fill {
-        let used = self.used(pool);
+        let used = self.used_bytes(pool);
         if used < self.least_share(pool) / 2 { Fill::Low } else { Fill::of(used, self.share(pool)) }
     }
 

@@ -84,7 +84,7 @@ pub async fn post_form(
 
 /// A client for the host and port of one address.
 fn client_for(url: &Url) -> HttpClient {
-    HttpClient::with_proxies(Policy::trusting(url), Some(Proxies::of_environment()))
+    HttpClient::with_proxies(Policy::allow_only(url), Some(Proxies::of_environment()))
 }
 
 /// The address to which a redirect leads.

@@ -29,7 +29,7 @@ impl Policy {
 
     /// A policy that allows only the host and port of one URL, which the operator named.
     #[must_use]
-    pub fn trusting(url: &Url) -> Self {
+    pub fn allow_only(url: &Url) -> Self {
         Self { trusted: HttpTarget::of(url).ok(), ..Self::default() }
     }
 

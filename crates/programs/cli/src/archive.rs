@@ -211,7 +211,7 @@ fn format_status(status: &ArchiveStatus) -> String {
             ),
         );
     }
-    row("Pending", &status.pending());
+    row("Pending", &status.describe_pending());
     if !status.problem.is_empty() {
         row("Problem", &status.problem);
     }

@@ -58,7 +58,7 @@ async fn show_status(args: &ClusterArgs) -> Result<ExitCode, String> {
     let cluster = client.get_cluster(GetClusterRequest { allow_single_node: true }).await;
     let cluster = cluster.map_err(user_message)?.into_inner();
     args.output.show(&cluster, || status(&cluster))?;
-    Ok(match cluster.health.map(|health| HealthState::named(&health.state)) {
+    Ok(match cluster.health.map(|health| HealthState::from_name(&health.state)) {
         None | Some(HealthState::Healthy) => ExitCode::SUCCESS,
         Some(HealthState::Degraded) => ExitCode::from(3),
         Some(HealthState::Unavailable) => ExitCode::from(4),

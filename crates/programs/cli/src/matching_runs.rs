@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use everspan_admin_api::{MatchingRunsPage, MatchingRunsRequest};
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use tonic::{Response, Status};
 use uuid::Uuid;
 
@@ -28,7 +28,7 @@ pub(crate) async fn all_pages(
 /// The filter for all runs of a workflow ID, or for one.
 pub(crate) fn filter_of(workflow_id: &str, run_id: Option<Uuid>) -> String {
     let run = run_id.map(|id| format!(" AND RunId = '{id}'")).unwrap_or_default();
-    format!("WorkflowId = {}{run}", quoted(workflow_id))
+    format!("WorkflowId = {}{run}", quote(workflow_id))
 }
 
 /// A number of runs in words.

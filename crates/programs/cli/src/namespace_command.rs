@@ -326,8 +326,9 @@ async fn shorter_retention_warning(
     if settings.retention.is_none() && entry.is_none() {
         return Ok(None);
     }
-    let old = Retention::described(&describe(client, name).await?);
-    let new = old.updated(settings.retention, entry.as_ref()).map_err(|error| error.to_string())?;
+    let old = Retention::from_description(&describe(client, name).await?);
+    let new =
+        old.with_update(settings.retention, entry.as_ref()).map_err(|error| error.to_string())?;
     if !new.is_shorter_than(old) {
         return Ok(None);
     }
@@ -368,7 +369,7 @@ async fn list(client: &mut ApiClient, output: OutputFlags) -> Result<(), String>
     let json = all.iter().map(to_json).collect::<Result<Vec<_>, _>>()?;
     let mut rows = vec![cells(["NAME", "STATE", "RETENTION", "DESCRIPTION"])];
     for found in all {
-        let kept = periods(Retention::described(&found));
+        let kept = periods(Retention::from_description(&found));
         let info = found.namespace_info.unwrap_or_default();
         rows.push(cells([&info.name, &state(&info), &kept, &info.description]));
     }
@@ -381,7 +382,7 @@ fn to_json(found: &api::DescribeNamespaceResponse) -> Result<serde_json::Value, 
 }
 
 fn details(found: api::DescribeNamespaceResponse) -> String {
-    let retention = Retention::described(&found);
+    let retention = Retention::from_description(&found);
     let (info, config) =
         (found.namespace_info.unwrap_or_default(), found.config.unwrap_or_default());
     let archival = |state| if state == ArchivalState::Enabled { "enabled" } else { "disabled" };

@@ -107,7 +107,7 @@ impl ReplayArgs {
 
     fn filter(&self) -> String {
         match &self.workflow_id {
-            Some(id) => format!("WorkflowId = {}", filter::quoted(id)),
+            Some(id) => format!("WorkflowId = {}", filter::quote(id)),
             None => self.query.clone().unwrap_or_default(),
         }
     }

@@ -104,7 +104,7 @@ pub(crate) fn run(
         .map(|node| SiteAddresses { grpc: reachable(node.grpc), http: reachable(node.http) })
         .collect();
     system.block_on(async {
-        let accepted = everspan_listen::accepted(listeners).map_err(cannot_listen())?;
+        let accepted = everspan_listen::incoming_connections(listeners).map_err(cannot_listen())?;
         actix_rt::spawn(front::serve(accepted, sites.clone()));
         let outcome = if args.drill {
             tokio::select! {

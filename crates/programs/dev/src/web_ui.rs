@@ -125,7 +125,7 @@ impl WebUiArgs {
             bound => bound?,
         };
         let address = address.with_port(everspan_listen::own_address(&listeners)?.port());
-        actix_rt::spawn(pass_on(everspan_listen::accepted(listeners)?, http));
+        actix_rt::spawn(pass_on(everspan_listen::incoming_connections(listeners)?, http));
         Ok(Some(url(address, "")))
     }
 

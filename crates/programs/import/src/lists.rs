@@ -7,7 +7,7 @@ use everspan_history::Standstill;
 use everspan_proto::{
     common::WorkflowExecution, workflow::WorkflowExecutionInfo, workflowservice as api,
 };
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use futures::{StreamExt, stream};
 use uuid::Uuid;
 
@@ -164,7 +164,7 @@ pub(crate) fn incomplete_imports() -> String {
 
 /// The filter for all runs of a workflow ID.
 pub(crate) fn runs_of(workflow_id: &str) -> String {
-    format!("WorkflowId = {}", quoted(workflow_id))
+    format!("WorkflowId = {}", quote(workflow_id))
 }
 
 /// Narrows a filter to a status.

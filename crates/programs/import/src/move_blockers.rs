@@ -13,7 +13,7 @@ use everspan_proto::{
 /// Returns why the run cannot move, if so.
 #[must_use]
 pub fn blocker(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
-    if let Some(mode) = Standstill::described(description) {
+    if let Some(mode) = Standstill::from_description(description) {
         return Some(format!("it does not run on the old server {}", mode.until()));
     }
     if !description.callbacks.is_empty() {

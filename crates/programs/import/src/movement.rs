@@ -257,7 +257,7 @@ impl Migration {
     ) -> Result<()> {
         let query = lists::only_closed(query);
         let retention =
-            Retention::described(&self.namespace_of(&self.to).await?.unwrap_or_default());
+            Retention::from_description(&self.namespace_of(&self.to).await?.unwrap_or_default());
         let mut token = Bytes::new();
         loop {
             let (runs, next) = lists::page(&self.from, &self.namespace, &query, token).await?;

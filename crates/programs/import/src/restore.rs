@@ -189,7 +189,7 @@ impl NamespaceRestore {
             old_id,
             transit: Transit::of(transit, old_id),
             restore_point_time: order.restore_point_time,
-            retention: Retention::described(&original),
+            retention: Retention::from_description(&original),
             now,
             is_resumed: earlier.is_some(),
             has_begun: claim.stage != RestoreStage::Copying,

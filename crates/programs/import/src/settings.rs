@@ -160,7 +160,7 @@ impl Migration {
                 );
                 report.differing_settings.push(line);
             }
-            let both = [&on_source, on_target].map(Retention::described);
+            let both = [&on_source, on_target].map(Retention::from_description);
             self.compare_completed_retention(both, is_plan, copies_closed, &mut report).await?;
         } else {
             report.settings.push(self.make_namespace(is_plan).await?);
@@ -216,7 +216,7 @@ impl Migration {
     async fn make_namespace(&self, is_plan: bool) -> Result<String> {
         let found = self.namespace_of(&self.from).await?.unwrap_or_default();
         let hours = retention_hours(&found);
-        let completed = Retention::described(&found).completed;
+        let completed = Retention::from_description(&found).completed;
         let completed = completed
             .map(|kept| format!(" ({} for completed runs)", period(kept)))
             .unwrap_or_default();

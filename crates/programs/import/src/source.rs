@@ -297,7 +297,7 @@ impl Source<'_> {
             parent = none_if_missing(self.inspect_alone(&execution(&named.workflow_id, "")).await)?;
         }
         parent.take_if(|run| {
-            Standstill::described(&run.description) == Some(Standstill::InactiveCopy)
+            Standstill::from_description(&run.description) == Some(Standstill::InactiveCopy)
         });
         Ok(parent.filter(|parent| parent.pending_child(child).is_some()))
     }

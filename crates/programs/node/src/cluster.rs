@@ -216,7 +216,7 @@ pub(crate) async fn enter(
             data.join("").map_err(|e| e.to_string())?;
         } else if !founded.is_empty() {
             clocks.await_agreement().await;
-            let now = everspan_clock::unskipped();
+            let now = everspan_clock::unskipped_time();
             match MetaHandle::join(peers, &founded, data.identity().node_id, &address, now).await {
                 Ok(()) => data.join("").map_err(|e| e.to_string())?,
                 Err(Error::FailedPrecondition(reason)) => {
@@ -281,7 +281,7 @@ pub(crate) async fn announce_address(peers: &Peers, data: &DataDir, config: &Con
         let unaware: Vec<u64> = unaware.map(|(node, _)| node).collect();
         // A clone must not take the address from its original.
         if !unaware.is_empty() && !peers.has_duplicate_process() {
-            let (address, now) = (config.cluster.own_address(), everspan_clock::unskipped());
+            let (address, now) = (config.cluster.own_address(), everspan_clock::unskipped_time());
             warn!(address, nodes = ?unaware, "other nodes do not reach this node at its address");
             // The next round tries again.
             let _ = MetaHandle::join(peers, &unaware, data.identity().node_id, &address, now).await;

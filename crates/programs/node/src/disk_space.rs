@@ -37,7 +37,7 @@ impl DiskSpace {
     /// Changes that wait for a checkpoint count as written.
     pub(crate) fn measure(dir: &Path, reserve_setting: u64) -> Option<Self> {
         let (size, free) = node_usage::disk(dir)?;
-        let unwritten = budget().used(Pool::Tables) as u64;
+        let unwritten = budget().used_bytes(Pool::Tables) as u64;
         Some(Self::new(size, free.saturating_sub(unwritten), reserve_setting))
     }
 

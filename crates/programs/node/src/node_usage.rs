@@ -34,7 +34,7 @@ pub(crate) fn disk(dir: &std::path::Path) -> Option<(u64, u64)> {
 }
 
 fn memory() -> MemoryUsage {
-    let sum = |pools: &[Pool]| pools.iter().map(|pool| budget().used(*pool) as u64).sum();
+    let sum = |pools: &[Pool]| pools.iter().map(|pool| budget().used_bytes(*pool) as u64).sum();
     MemoryUsage {
         budget_bytes: budget().limit() as u64,
         calls_bytes: sum(&[Pool::Calls, Pool::Requests, Pool::Reads, Pool::Responses]),

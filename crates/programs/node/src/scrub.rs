@@ -146,7 +146,7 @@ impl Scrubber {
 
     /// Returns the groups that keep old entries.
     fn scrub_log(&self) -> Result<Vec<u64>, String> {
-        let needed = 2 * budget().used(Pool::Log) as u64 + SPARE_BYTES;
+        let needed = 2 * budget().used_bytes(Pool::Log) as u64 + SPARE_BYTES;
         if node_usage::disk(&self.dir).is_some_and(|(_, free)| free < needed) {
             return Err(format!("it needs {} MiB of free disk space", needed >> 20));
         }

@@ -220,7 +220,7 @@ impl Collector {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         Ok(Self {
             // The operator configured this URL, so any address is allowed.
-            client: Outbound::new(Policy::trusting(url)),
+            client: Outbound::new(Policy::allow_only(url)),
             runtime: Some(runtime.map_err(|e| e.to_string())?),
             last_error: Mutex::default(),
         })

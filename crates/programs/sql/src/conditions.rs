@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use everspan_archive_format::Table;
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use rusqlite::Connection;
 
 use crate::{
@@ -166,7 +166,7 @@ impl FilterBuilder<'_> {
                 // GLOB takes these for one another.
                 let end = pattern.find(['*', '?', '[', '\u{fffd}', '\u{fffe}', '\u{ffff}']);
                 let start = &pattern[..end.unwrap_or(pattern.len())];
-                (!start.is_empty()).then(|| format!("{name} STARTS_WITH {}", quoted(start)))
+                (!start.is_empty()).then(|| format!("{name} STARTS_WITH {}", quote(start)))
             }
             ("==", _) => self.comparison((left, "=", right), is_negated),
             ("<>", _) => self.comparison((left, "!=", right), is_negated),
@@ -192,7 +192,7 @@ impl FilterBuilder<'_> {
         let values: Vec<String> =
             list.iter().map(|one| self.constant(one)).collect::<Option<_>>()?;
         let name = keyword_name(field, &values)?;
-        let values: Vec<String> = values.iter().map(|value| quoted(value)).collect();
+        let values: Vec<String> = values.iter().map(|value| quote(value)).collect();
         Some(format!("{name} {}IN ({})", if is_negated { "NOT " } else { "" }, values.join(", ")))
     }
 
@@ -263,7 +263,7 @@ fn comparison_filter(field: FilterField, operator: &str, value: &str) -> Option<
         FilterField::Day(name) => (name, SECOND_MICROS, DAY_MICROS),
         FilterField::Keyword(_) | FilterField::Status => {
             let name = keyword_name(field, &[value]).filter(|_| matches!(operator, "=" | "!="))?;
-            return Some(format!("{name} {operator} {}", quoted(value)));
+            return Some(format!("{name} {operator} {}", quote(value)));
         }
     };
     let micros = time::first_from(value)?;

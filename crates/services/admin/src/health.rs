@@ -54,7 +54,7 @@ pub(crate) fn finding(
 
 /// The verdict for these findings.
 pub(crate) fn verdict(findings: Vec<HealthFinding>, serves_nothing: bool) -> ClusterHealth {
-    let worst = findings.iter().map(|found| HealthState::named(&found.state)).max();
+    let worst = findings.iter().map(|found| HealthState::from_name(&found.state)).max();
     ClusterHealth {
         state: worst.unwrap_or(Healthy).name().into(),
         findings,

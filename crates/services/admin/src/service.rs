@@ -212,7 +212,7 @@ impl Admin for AdminService {
         let SetNodesRequest { wanted: desired, known } = request.into_inner();
         let (desired, known) = (desired.into_iter().collect(), known.into_iter().collect());
         done_response(
-            self.placement.meta.set_nodes(desired, known, everspan_clock::unskipped()).await,
+            self.placement.meta.set_nodes(desired, known, everspan_clock::unskipped_time()).await,
         )
     }
 
@@ -512,7 +512,7 @@ impl Admin for AdminService {
         &self,
         request: Request<everspan_admin_api::ListUnshippedRequest>,
     ) -> Result<Response<Self::ListUnshippedStream>, Status> {
-        self.standby.unshipped(request.into_inner()).await.map(Response::new).map_err(status)
+        self.standby.list_unshipped(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn get_backup_status(

@@ -11,7 +11,7 @@ use std::{
 };
 
 use everspan_broker::{Brokers, PolledQueue};
-use everspan_clock::{now, unskipped};
+use everspan_clock::{now, unskipped_time};
 use everspan_execution::{SkippingSchedule, standalone::StandaloneKind};
 use everspan_meta::MetaHandle;
 use everspan_shard::{BlockersCall, RunReportQuery, Shards};
@@ -309,7 +309,8 @@ impl Diagnosis {
         let presence =
             WorkerPresence::new(now(), self.limits.unpolled_task_wait_max, nodes, &attempts);
         let targets = |queue: &QueueKey| self.polled_for(queue);
-        let workers = WorkerFacts { presence, polled, polled_at: unskipped(), targets: &targets };
+        let workers =
+            WorkerFacts { presence, polled, polled_at: unskipped_time(), targets: &targets };
         Verdicts::new(facts, workers)
     }
 

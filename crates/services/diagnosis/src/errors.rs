@@ -6,7 +6,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use everspan_execution::state::failing;
 use everspan_shard::ErrorRuns;
 use everspan_types::{
-    filter::quoted,
+    filter::quote,
     stuck::{OTHER_ERRORS, StuckCause, StuckGroup},
 };
 
@@ -46,10 +46,10 @@ fn lines(whole: StuckGroup, mut errors: Vec<(String, StuckGroup)>) -> Vec<StuckG
         StuckCause::ActivityFails => problem(failing::TYPE, &whole.subject),
         StuckCause::OperationFails => problem(failing::OPERATION, &whole.subject),
         _ => {
-            format!("WorkflowType = {} AND {}", quoted(&whole.subject), problem(failing::CODE, ""))
+            format!("WorkflowType = {} AND {}", quote(&whole.subject), problem(failing::CODE, ""))
         }
     };
-    let named = errors.iter().map(|(cause, _)| quoted(&format!("{}{cause}", failing::ERROR)));
+    let named = errors.iter().map(|(cause, _)| quote(&format!("{}{cause}", failing::ERROR)));
     let named = named.collect::<Vec<_>>().join(", ");
     let since = small.iter().map(|(_, error)| error.since).min().filter(|_| !is_estimate);
     let rest = StuckGroup {

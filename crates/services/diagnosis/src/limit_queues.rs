@@ -13,7 +13,7 @@ use everspan_shard::GateReport;
 use everspan_types::{
     Time,
     concurrency::StartRates,
-    filter::quoted,
+    filter::quote,
     stuck::{StuckCause, StuckGroup},
 };
 
@@ -155,6 +155,6 @@ pub(crate) fn subject(gate: &GateId) -> String {
 }
 
 fn group_of(gate: &GateId) -> StuckGroup {
-    let filter = of_running(&format!("{} = {}", permits::ATTRIBUTE, quoted(&gate.address())));
+    let filter = of_running(&format!("{} = {}", permits::ATTRIBUTE, quote(&gate.address())));
     StuckGroup { subject: subject(gate), filter, ..StuckGroup::default() }
 }

@@ -1,7 +1,7 @@
 //! The causes and the list filters of executions in which a step keeps failing.
 
 use everspan_execution::{FailingPart, state::failing};
-use everspan_types::{filter::quoted, stuck::StuckCause};
+use everspan_types::{filter::quote, stuck::StuckCause};
 
 pub(super) fn cause_of(part: FailingPart) -> StuckCause {
     match part {
@@ -14,7 +14,7 @@ pub(super) fn cause_of(part: FailingPart) -> StuckCause {
 }
 
 pub(super) fn problem(start: &str, name: &str) -> String {
-    format!("{} = {}", failing::ATTRIBUTE, quoted(&format!("{start}{name}")))
+    format!("{} = {}", failing::ATTRIBUTE, quote(&format!("{start}{name}")))
 }
 
 pub(super) fn of_running(filter: &str) -> String {

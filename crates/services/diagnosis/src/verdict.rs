@@ -15,7 +15,7 @@ use everspan_execution::{FailingPart, LongAttempt, RunBlockers, state::failing};
 use everspan_shard::{ErrorRuns, FailingRuns, StuckFacts, TASKS_READ, WorkerRuns};
 use everspan_types::{
     FairShare, NamespaceId, QueueKey, RESERVED_QUEUE, TaskKind, Time, UNVERSIONED, Version,
-    filter::quoted,
+    filter::quote,
     plain_queue,
     stuck::{RunVerdict, StuckCause, StuckGroup, StuckListing, tasks_name},
 };
@@ -234,7 +234,7 @@ impl WorkerFacts<'_> {
         }
         let subject = plain_queue(&late.queue.name).to_owned();
         let group = StuckGroup {
-            filter: of_running(&format!("EverspanWaitsInQueue = {}", quoted(&subject))),
+            filter: of_running(&format!("EverspanWaitsInQueue = {}", quote(&subject))),
             subject,
             count: late.runs,
             is_estimate: late.is_estimate,
@@ -309,12 +309,12 @@ fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -
     let filter = match part {
         FailingPart::Activity => problem(failing::TYPE, &subject),
         FailingPart::Operation => problem(failing::OPERATION, &subject),
-        FailingPart::Server => format!("WorkflowId = {}", quoted(&subject)),
+        FailingPart::Server => format!("WorkflowId = {}", quote(&subject)),
         FailingPart::Updates => {
-            format!("WorkflowType = {} AND {}", quoted(&subject), problem(failing::UPDATES, ""))
+            format!("WorkflowType = {} AND {}", quote(&subject), problem(failing::UPDATES, ""))
         }
         FailingPart::WorkflowCode => {
-            let (name, code) = (quoted(&subject), problem(failing::CODE, ""));
+            let (name, code) = (quote(&subject), problem(failing::CODE, ""));
             let either = format!("({code} OR TemporalReportedProblems IS NOT NULL)");
             format!("WorkflowType = {name} AND {either}")
         }

@@ -2,7 +2,7 @@
 //! [`everspan_clock::skipping`].
 
 use everspan_clock::{
-    counted,
+    monotonic_time,
     skipping::{self, AttemptId, ConnectionId},
 };
 use everspan_types::{
@@ -44,7 +44,7 @@ pub(crate) fn record_call(rpc: &Rpc, token: Option<&[u8]>) {
         let attempt = token.and_then(attempt);
         skipping::record(|skipping| skipping.record_report(attempt));
     } else if rpc.needs == Needs::Write {
-        skipping::record(|skipping| skipping.record_change(counted()));
+        skipping::record(|skipping| skipping.record_change(monotonic_time()));
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn record_lost(token: &[u8]) {
     skipping::record(|skipping| {
         let ended = skipping.connect();
         skipping.record_given(attempt, ended);
-        skipping.disconnect(ended, counted());
+        skipping.disconnect(ended, monotonic_time());
     });
 }
 
@@ -78,7 +78,7 @@ impl TrackedCall {
 
 impl Drop for TrackedCall {
     fn drop(&mut self) {
-        skipping::record(|skipping| skipping.end_call(self.on, counted(), self.is_answered));
+        skipping::record(|skipping| skipping.end_call(self.on, monotonic_time(), self.is_answered));
     }
 }
 

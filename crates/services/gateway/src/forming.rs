@@ -21,7 +21,9 @@ const FORMING: &str = "this node is new, has moved or has lost its data, and wai
 pub async fn refuse_while_forming(address: &Address, tls: Option<&Tls>) -> Infallible {
     tokio::time::sleep(OPEN_AFTER).await;
     // If the port is taken, the gateway reports that when it starts.
-    if let Ok(accepted) = everspan_listen::bind(address).and_then(everspan_listen::accepted) {
+    if let Ok(accepted) =
+        everspan_listen::bind(address).and_then(everspan_listen::incoming_connections)
+    {
         let serve = |stream| async move {
             let _ = timeout(2 * CONNECTION_AGE_MAX, refuse(stream, tls)).await;
         };

@@ -184,7 +184,7 @@ impl GuardState {
             Some(id) => Some(snapshot.by_id.get(id)?.name.as_str()),
             None => None,
         };
-        let permissions = Permissions::of(namespace, Roles::named(&known.role)?);
+        let permissions = Permissions::of(namespace, Roles::from_name(&known.role)?);
         let name = format!("api-key-{}", known.id);
         Some(Arc::new(Caller { name, method: AuthMethod::ApiKey, permissions, why_none: None }))
     }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_clock::counted;
+use everspan_clock::monotonic_time;
 use everspan_proto::enums::WorkerVersioningMode;
 use everspan_types::Poller;
 use tracing::warn;
@@ -34,12 +34,12 @@ pub(crate) fn record_poll(namespace: &str, task_queue: &str, poller: &Poller) {
         );
     }
     let queue = format!("task queue {task_queue:.200} in namespace {namespace:.200}");
-    *LATEST.lock().unwrap_or_else(PoisonError::into_inner) = Some((counted(), queue));
+    *LATEST.lock().unwrap_or_else(PoisonError::into_inner) = Some((monotonic_time(), queue));
 }
 
 /// A task queue that a worker with legacy versioning has recently polled through this node, in words.
 #[must_use]
 pub fn legacy_versioning_queue() -> Option<String> {
     let latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    latest.filter(|(at, _)| counted() < *at + WARNING_TIME).map(|(_, queue)| queue)
+    latest.filter(|(at, _)| monotonic_time() < *at + WARNING_TIME).map(|(_, queue)| queue)
 }

@@ -86,7 +86,7 @@ impl Gateway {
         let listen = || {
             let listeners = everspan_listen::bind(&options.grpc)?;
             let own = everspan_listen::own_address(&listeners)?;
-            std::io::Result::Ok((own, everspan_listen::accepted(listeners)?))
+            std::io::Result::Ok((own, everspan_listen::incoming_connections(listeners)?))
         };
         let (grpc, accepted) = listen().map_err(|e| cannot("gRPC", &options.grpc, &e))?;
         frontend.set_address(grpc);

@@ -87,10 +87,10 @@ pub(crate) fn refused_for_memory() {
 /// The node's budget of memory, and where the memory is.
 fn memory() -> impl Iterator<Item = MetricFamily> {
     let single = |name, value: usize| gauge::<&str, 0>(name, [], [([], value as u64)]);
-    let used = Pool::ALL.map(|pool| ([pool.name()], budget().used(pool) as u64));
+    let used = Pool::ALL.map(|pool| ([pool.name()], budget().used_bytes(pool) as u64));
     let used = used.into_iter().chain([(["other"], budget().other() as u64)]);
     let waiting = [Pool::Requests, Pool::Reads, Pool::Responses];
-    let waiting = waiting.map(|pool| ([pool.name()], budget().waiting(pool) as u64));
+    let waiting = waiting.map(|pool| ([pool.name()], budget().waiting_claims(pool) as u64));
     let pressure = "Memory pressure. 0: none, 1: evicting caches, 2: delaying large calls, 3: rejecting new calls";
     let families = [
         single(("everspan_memory_budget_bytes", "The node's memory budget"), budget().limit()),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use everspan_clock::{
-    counted,
+    monotonic_time,
     skipping::{self, SkipDecision, Skipping, SkippingError, Sleeper},
 };
 use everspan_proto::testservice::{
@@ -71,7 +71,7 @@ impl SleepingCall {
 impl Drop for SleepingCall {
     fn drop(&mut self) {
         if self.stays.is_none_or(|from| Instant::now() < from) {
-            skipping::record(|skipping| skipping.end_sleep(self.sleeper, counted()));
+            skipping::record(|skipping| skipping.end_sleep(self.sleeper, monotonic_time()));
         }
     }
 }
@@ -124,7 +124,7 @@ impl TimeSkippingService {
         let mut skipped = self.skipped.subscribe();
         let (until, sleeper) = change(|skipping, now| {
             let until = until(now);
-            Ok((until, skipping.sleep(until, counted(), unlocks)?))
+            Ok((until, skipping.sleep(until, monotonic_time(), unlocks)?))
         })?;
         let cx = CallContext::new(metadata.as_ref(), CallerIdentity::Anyone);
         let _asleep = SleepingCall::new(sleeper, cx.timeout.filter(|_| unlocks));
@@ -170,7 +170,7 @@ impl TestService for TimeSkippingService {
         &self,
         _: Request<api::UnlockTimeSkippingRequest>,
     ) -> Result<Response<api::UnlockTimeSkippingResponse>, Status> {
-        change(|skipping, _| skipping.unlock(counted(), call_tracking::connection()))?;
+        change(|skipping, _| skipping.unlock(monotonic_time(), call_tracking::connection()))?;
         self.unlocked.notify_one();
         Ok(Response::new(api::UnlockTimeSkippingResponse {}))
     }

@@ -30,7 +30,7 @@ use everspan_meta::{
 };
 use everspan_rpcs::Rpcs;
 use everspan_shard::Shards;
-use everspan_types::{Error, Limits, failure::shortened};
+use everspan_types::{Error, Limits, failure::shorten};
 use futures::future::try_join_all;
 use tokio::task::{JoinError, JoinSet};
 use tonic::{Code, Status};
@@ -280,7 +280,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                                 workflow_id, error, "a batch operation failed for one execution"
                             );
                         }
-                        let reason = answer.as_ref().err().map(|error| shortened(error.message()));
+                        let reason = answer.as_ref().err().map(|error| shorten(error.message()));
                         (id, outcome(&answer), reason.map(|reason| BatchFailure { target, reason }))
                     });
                 }

@@ -7,7 +7,7 @@ use everspan_clock::now;
 use everspan_meta::{DeploymentName, DeploymentOrder, LeaderRounds, MetaHandle};
 use everspan_proto::workflowservice::CountWorkflowExecutionsRequest;
 use everspan_rpcs::{Rpcs, Sender};
-use everspan_types::{Version, filter::quoted};
+use everspan_types::{Version, filter::quote};
 use tonic::Status;
 use tracing::{debug, info};
 
@@ -93,7 +93,7 @@ impl<R: Rpcs> Drainage<R> {
         let query = format!(
             "TemporalWorkerDeploymentVersion = {} AND TemporalWorkflowVersioningBehavior = 'Pinned' \
              AND ExecutionStatus IN ('Running', 'Paused')",
-            quoted(&version.to_string())
+            quote(&version.to_string())
         );
         let count = CountWorkflowExecutionsRequest { namespace: namespace.to_owned(), query };
         self.rpcs.call(&count, &Sender::server(COUNT_MAX)).await.map(|counted| counted.count)

@@ -59,7 +59,7 @@ impl Notifier {
     /// Why this cluster sends nothing for a subscription now.
     pub(crate) fn pause_reason(&self, subscription: &Subscription) -> Option<String> {
         let snapshot = self.meta.snapshot();
-        let mode = snapshot.mode_at(everspan_clock::unskipped);
+        let mode = snapshot.mode_at(everspan_clock::unskipped_time);
         let rules = snapshot.mode_of(subscription.namespace).rules();
         if !mode.takes_changes() {
             Some(snapshot.reason(mode).unwrap_or_default())
@@ -96,7 +96,7 @@ impl Notifier {
             NotificationFormat::Slack => slack::body(subscription, &links, &events),
         };
         // Receivers compare the time with their own clocks, which skip nothing.
-        let (time, began) = (everspan_clock::unskipped(), Instant::now());
+        let (time, began) = (everspan_clock::unskipped_time(), Instant::now());
         let headers = webhook::headers(subscription, first.id, time, &body);
         let response =
             self.client.post(&url, headers, body.into(), RESPONSE_BYTES_MAX, REQUEST_TIMEOUT).await;

@@ -6,7 +6,7 @@ use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_types::{
     Time,
     failure::FailureRecord,
-    filter::quoted,
+    filter::quote,
     notification::{Notification, NotificationSubject, NotifyOn, Subscription, WorkflowClose},
 };
 use everspan_visibility::status_name;
@@ -102,7 +102,7 @@ fn closed_filter(first: &WorkflowClose) -> String {
         false => (status_of(first.kind), first.failure.as_ref()),
     };
     let status = status_name(status as i32);
-    let name = quoted(&first.workflow_type);
+    let name = quote(&first.workflow_type);
     // Lists round times down.
     let from = rfc3339(first.close_time - Duration::from_millis(1));
     let cause = failure.map(|failure| format!(" AND {}", failure.filter()));

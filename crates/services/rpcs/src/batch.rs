@@ -10,7 +10,7 @@ use everspan_proto::{
         self as api, StartBatchOperationRequest, start_batch_operation_request::Operation,
     },
 };
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use futures::{StreamExt, stream};
 
 /// Most closed runs that are checked before a reset, and how many at once.
@@ -61,7 +61,7 @@ pub fn filter(request: &StartBatchOperationRequest) -> String {
     if let Some(Operation::UnpauseActivitiesOperation(unpause)) = &request.operation
         && let Some(Activity::Type(name)) = &unpause.activity
     {
-        let paused = quoted(&format!("property:activityType={name}"));
+        let paused = quote(&format!("property:activityType={name}"));
         query = format!("TemporalPauseInfo = {paused} AND ({query})");
     }
     match &request.operation {

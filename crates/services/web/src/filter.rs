@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use everspan_types::{Time, filter::quoted};
+use everspan_types::{Time, filter::quote};
 use uuid::Uuid;
 
 use crate::{
@@ -104,7 +104,7 @@ impl Search {
             return text.to_owned();
         }
         let (id, name) = kind.fields();
-        let value = quoted(text);
+        let value = quote(text);
         let run = Uuid::parse_str(text)
             .map_or_else(|_| String::new(), |_| format!(" OR RunId = {value}"));
         format!("{id} = {value} OR {name} = {value}{run}")
@@ -128,15 +128,14 @@ impl Search {
                 false => is_cut = true,
             }
         }
-        let starts = starts.iter().map(|start| format!("{id} STARTS_WITH {}", quoted(start)));
+        let starts = starts.iter().map(|start| format!("{id} STARTS_WITH {}", quote(start)));
         let mut filters = vec![starts.collect::<Vec<_>>().join(" OR ")];
         // The name of an operation's row has its service too, so it is no value of a filter.
         let typed = recent.iter().filter(|_| kind != ExecutionKind::Operation);
         let types: BTreeSet<&str> =
             typed.map(|row| row.name.as_str()).filter(|name| end(name).is_some()).collect();
         if !types.is_empty() {
-            let types: Vec<String> =
-                types.iter().take(NAMES_MAX).map(|name| quoted(name)).collect();
+            let types: Vec<String> = types.iter().take(NAMES_MAX).map(|name| quote(name)).collect();
             filters.push(format!("{name} IN ({})", types.join(", ")));
         }
         (filters, is_cut || types.len() > NAMES_MAX)
@@ -144,7 +143,7 @@ impl Search {
 
     /// Adds the search's other conditions to `typed`, which comes from [`Self::exact`] or [`Self::partial`].
     pub(crate) fn whole(&self, typed: &str, now: Time) -> String {
-        let statuses: Vec<String> = self.state.statuses().iter().map(|s| quoted(s)).collect();
+        let statuses: Vec<String> = self.state.statuses().iter().map(|s| quote(s)).collect();
         let state =
             (!statuses.is_empty()).then(|| format!("ExecutionStatus IN ({})", statuses.join(", ")));
         join_conditions(typed, state.into_iter().chain(self.scope(now)))
@@ -165,11 +164,11 @@ impl Search {
         let known = STARTED.iter().find(|(name, ..)| *name == self.started);
         let since = match known {
             Some((_, _, ago)) => now - (*ago)?,
-            None => return Some(format!("StartTime >= {}", quoted(&self.started))),
+            None => return Some(format!("StartTime >= {}", quote(&self.started))),
         };
         // A time on the minute lets several renders share a count.
         let minute = since.as_nanos() / 60_000_000_000 * 60_000;
-        Some(format!("StartTime >= {}", quoted(&time::iso(Time::from_millis(minute)))))
+        Some(format!("StartTime >= {}", quote(&time::iso(Time::from_millis(minute)))))
     }
 }
 

@@ -25,7 +25,7 @@ impl ArchiveStatus {
 
     /// What waits for the archive.
     #[must_use]
-    pub fn pending(&self) -> String {
+    pub fn describe_pending(&self) -> String {
         let least = if self.has_more_pending || self.is_marking { "at least " } else { "" };
         let (runs, erasures) = (self.pending_runs, self.pending_erasures);
         match self.oldest_pending_ms {

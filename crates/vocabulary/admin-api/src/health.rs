@@ -23,7 +23,7 @@ impl HealthState {
 
     /// The state with this name. An unknown one counts as the worst.
     #[must_use]
-    pub fn named(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         let known = [Self::Healthy, Self::Degraded].into_iter().find(|state| state.name() == name);
         known.unwrap_or(Self::Unavailable)
     }

@@ -139,7 +139,7 @@ impl HttpRoute {
     }
 
     /// Fields that the path or the body sets, so the query string cannot.
-    pub fn bound(&self) -> Vec<&str> {
+    pub fn bound_fields(&self) -> Vec<&str> {
         let path = self.segments.iter().filter_map(|s| match s {
             Segment::Field(name) => Some(name.as_str()),
             Segment::Literal(_) => None,

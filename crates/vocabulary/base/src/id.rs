@@ -24,7 +24,7 @@ impl RunId {
     /// The `n`th ID that `run` creates, at `now`. It needs no randomness, so replicas that make the same
     /// decision create the same ID.
     #[must_use]
-    pub fn derived(now: Time, run: RunId, n: u64) -> Self {
+    pub fn derive(now: Time, run: RunId, n: u64) -> Self {
         let (high, low) = run.0.as_u64_pair();
         let a = mix(high ^ mix(low ^ n.wrapping_mul(GAMMA)));
         let b = mix(low ^ mix(a.wrapping_add(n)));

@@ -40,7 +40,7 @@ impl PanicScope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("internal error: this is a bug in the server, whose log has the details")]
 pub struct ContainedPanic {
-    /// True if the work had completed a [`FatalSection::changing`] before.
+    /// True if the work had completed a [`FatalSection::enter_for_change`] before.
     pub has_changed_shared_state: bool,
 }
 
@@ -94,7 +94,7 @@ impl FatalSection {
 
     /// For a change of shared state that is only valid if the contained work completes.
     #[inline]
-    pub fn changing() -> Self {
+    pub fn enter_for_change() -> Self {
         SHARED_CHANGES.set(SHARED_CHANGES.get().wrapping_add(1));
         Self::enter()
     }
@@ -132,7 +132,7 @@ mod tests {
         for has_changed_shared_state in [false, true, false] {
             let result = contain(PanicScope::Run, || {
                 drop(FatalSection::enter());
-                drop(has_changed_shared_state.then(FatalSection::changing));
+                drop(has_changed_shared_state.then(FatalSection::enter_for_change));
                 panic_with_hook();
             });
             assert_eq!(result, Err(ContainedPanic { has_changed_shared_state }));

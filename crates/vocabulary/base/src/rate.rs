@@ -29,7 +29,7 @@ impl AllowedRate {
     }
 
     /// The limit of a key with a weight in thousandths.
-    pub fn weighted(self, weight: u32) -> Self {
+    pub fn with_weight(self, weight: u32) -> Self {
         match self {
             AllowedRate::Every(each) => {
                 AllowedRate::Every(each.mul_f64(1_000.0 / f64::from(weight.max(1))))

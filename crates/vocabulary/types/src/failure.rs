@@ -104,15 +104,15 @@ impl FailureRecord {
     }
 
     fn new(step: &str, error_type: &str, message: &str) -> Self {
-        let (step, error_type) = (shortened(step), shortened(error_type));
+        let (step, error_type) = (shorten(step), shorten(error_type));
         let cause = cause_of(&step, &error_type, message);
-        Self { step, error_type, message: shortened(message), cause, ..Self::default() }
+        Self { step, error_type, message: shorten(message), cause, ..Self::default() }
     }
 
     /// Adds a step that was pending when the run closed.
     pub fn add_running(&mut self, step: &str) {
         self.running_count = self.running_count.saturating_add(1);
-        let step = shortened(step);
+        let step = shorten(step);
         if self.running.len() < RUNNING_MAX && !self.running.contains(&step) {
             self.running.push(step);
         }
@@ -171,12 +171,12 @@ pub fn is_benign(failure: &Failure) -> bool {
 #[must_use]
 pub fn headline(failure: &Failure) -> String {
     let (error_type, message) = error(failure);
-    join_type_and_message(&shortened(error_type), &shortened(&message))
+    join_type_and_message(&shorten(error_type), &shorten(&message))
 }
 
 /// A text at the length that records allow.
 #[must_use]
-pub fn shortened(text: &str) -> String {
+pub fn shorten(text: &str) -> String {
     let start = first_chars(text, TEXT_MAX);
     if start.len() < text.len() { format!("{start}…") } else { text.to_owned() }
 }

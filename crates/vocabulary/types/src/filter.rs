@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// A text as a literal of the filter language.
 #[must_use]
-pub fn quoted(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 

@@ -35,7 +35,7 @@ pub fn request(caller: &str, started: Time) -> RespondActivityTaskFailedByIdRequ
 
 /// The start of the attempt that a request names. None for a worker's own report.
 #[must_use]
-pub fn started(request: &RespondActivityTaskFailedByIdRequest) -> Option<Time> {
+pub fn attempt_start_time(request: &RespondActivityTaskFailedByIdRequest) -> Option<Time> {
     request.identity.rsplit_once(SEPARATOR)?.1.parse().ok().map(Time::from_nanos)
 }
 

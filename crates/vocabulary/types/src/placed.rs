@@ -29,7 +29,7 @@ impl ShardPlacement {
     /// The placement after a move to other nodes. An earlier move may not be complete: its old nodes may
     /// still vote.
     #[must_use]
-    pub fn moved(&self, to: &[u64]) -> Self {
+    pub fn after_move(&self, to: &[u64]) -> Self {
         Self { desired: to.to_vec(), before: self.all() }
     }
 
@@ -58,9 +58,9 @@ mod tests {
     #[test]
     fn placement_remembers_previous_nodes_after_move() {
         let founded = ShardPlacement { desired: vec![1, 2, 3], before: vec![] };
-        let moved = founded.moved(&[2, 3, 4]);
+        let moved = founded.after_move(&[2, 3, 4]);
         assert_eq!(moved, ShardPlacement { desired: vec![2, 3, 4], before: vec![1, 2, 3] });
         assert_eq!(moved.all(), [2, 3, 4, 1]);
-        assert_eq!(moved.moved(&[3, 4, 5]).before, [2, 3, 4, 1]);
+        assert_eq!(moved.after_move(&[3, 4, 5]).before, [2, 3, 4, 1]);
     }
 }

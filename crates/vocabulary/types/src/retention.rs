@@ -46,25 +46,25 @@ impl Retention {
 
     /// Reads the stored value of [`COMPLETED_KEY`]. Ignores an invalid one, since earlier releases accept any data.
     #[must_use]
-    pub fn stored(closed: Duration, entry: Option<&String>) -> Self {
+    pub fn from_stored(closed: Duration, entry: Option<&String>) -> Self {
         let completed = entry.and_then(|text| parse_completed(text).ok()).flatten();
         Self { closed, completed: completed.filter(|completed| *completed <= closed) }
     }
 
     /// Reads the description of a namespace.
     #[must_use]
-    pub fn described(namespace: &DescribeNamespaceResponse) -> Self {
+    pub fn from_description(namespace: &DescribeNamespaceResponse) -> Self {
         let ttl = namespace.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl);
         let closed = ttl.and_then(crate::duration::from_proto).unwrap_or_default();
         let info = namespace.namespace_info.as_ref();
-        Self::stored(closed, info.and_then(|info| info.data.get(COMPLETED_KEY)))
+        Self::from_stored(closed, info.and_then(|info| info.data.get(COMPLETED_KEY)))
     }
 
     /// The retention after a request that may give a new period, and a new value of [`COMPLETED_KEY`].
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for an invalid value, or if completed runs would be kept longer than others.
-    pub fn updated(self, closed: Option<Duration>, entry: Option<&String>) -> Result<Self> {
+    pub fn with_update(self, closed: Option<Duration>, entry: Option<&String>) -> Result<Self> {
         let closed = closed.unwrap_or(self.closed);
         match entry.map_or(Ok(self.completed), |text| parse_completed(text))? {
             Some(completed) if completed > closed => Err(Error::invalid(format!(
@@ -144,8 +144,11 @@ mod tests {
     fn invalid_stored_retention_from_earlier_release_is_ignored() {
         let day = RETENTION_MIN * 24;
         for text in ["", "soon", "0", "1s", "2d", "off"] {
-            assert_eq!(Retention::stored(day, Some(&text.to_owned())), Retention::uniform(day));
+            assert_eq!(
+                Retention::from_stored(day, Some(&text.to_owned())),
+                Retention::uniform(day)
+            );
         }
-        assert_eq!(Retention::stored(day, Some(&"1h".to_owned())).shortest(), RETENTION_MIN);
+        assert_eq!(Retention::from_stored(day, Some(&"1h".to_owned())).shortest(), RETENTION_MIN);
     }
 }

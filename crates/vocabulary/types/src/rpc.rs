@@ -165,7 +165,7 @@ pub trait Request: prost::Message + Default + 'static {
     /// Where the caller needs the role.
     fn scope(&self) -> Scope<'_>;
     /// The ID and the run of the execution that it names. Each is empty if it is missing or invalid.
-    fn named(&self) -> (String, String);
+    fn execution_ids(&self) -> (String, String);
     /// The token, if the RPC names its execution by one.
     fn task_token(&self) -> Option<&[u8]>;
     /// The ID that stays the same when the call is repeated; empty if there is none.
@@ -372,7 +372,7 @@ macro_rules! rows {
             fn scope(&self) -> Scope<'_> {
                 scope!(self; $($($scope),+)?)
             }
-            fn named(&self) -> (String, String) {
+            fn execution_ids(&self) -> (String, String) {
                 names!(self; $($($names)+)?)
             }
             fn task_token(&self) -> Option<&[u8]> {

@@ -55,7 +55,7 @@ impl Slots {
 
     /// The slots that are also in another range.
     #[must_use]
-    pub fn shared(self, other: Slots) -> Slots {
+    pub fn intersection(self, other: Slots) -> Slots {
         let (start, end) = (self.start.max(other.start), self.end.min(other.end));
         if start < end { Slots { start, end } } else { Slots::default() }
     }
@@ -229,7 +229,7 @@ impl SlotMap {
         }
         let mut parts = Vec::with_capacity(self.parts.len() + 2);
         for part in &self.parts {
-            let given = part.slots.shared(slots);
+            let given = part.slots.intersection(slots);
             if given.is_empty() {
                 parts.push(*part);
                 continue;

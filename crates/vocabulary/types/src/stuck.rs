@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::{Limits, TaskKind, Time, UNVERSIONED, filter::quoted, run_report::RunSize};
+use crate::{Limits, TaskKind, Time, UNVERSIONED, filter::quote, run_report::RunSize};
 
 /// The detail of the line that sums up the rarer errors of a step.
 pub const OTHER_ERRORS: &str = "other errors";
@@ -179,7 +179,7 @@ impl StuckGroup {
             since: Time::ZERO + Duration::from_nanos(run.start_nanos.unsigned_abs()),
             filter: format!(
                 "WorkflowId = {} AND ExecutionStatus = 'Running'",
-                quoted(&run.workflow_id)
+                quote(&run.workflow_id)
             ),
             ..Self::default()
         };

@@ -73,7 +73,7 @@ impl Cron {
                 // A Temporal server answers INTERNAL if nothing follows the zone.
                 let (name, rest) =
                     rest.split_once(' ').ok_or_else(|| Error::Zone(rest.to_owned()))?;
-                let zone = Zone::named(name).ok_or_else(|| Error::Zone(name.to_owned()))?;
+                let zone = Zone::from_name(name).ok_or_else(|| Error::Zone(name.to_owned()))?;
                 (zone, rest.trim())
             }
             None => (Zone::UTC, text),

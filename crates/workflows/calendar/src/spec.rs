@@ -344,7 +344,7 @@ fn zone(spec: &ScheduleSpec) -> Result<Zone, Error> {
         return Zone::from_data(name, &spec.timezone_data)
             .ok_or_else(|| Error::new("malformed time zone information"));
     }
-    Zone::named(name).ok_or_else(|| {
+    Zone::from_name(name).ok_or_else(|| {
         if name.contains("..") || name.starts_with(['/', '\\']) {
             Error::new("time: invalid location name")
         } else {

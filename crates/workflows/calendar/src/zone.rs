@@ -34,7 +34,7 @@ impl Zone {
     /// So is `Local`, for which the Temporal server uses its machine's zone. Those machines run in UTC, and
     /// this function reads no machine's zone.
     #[must_use]
-    pub fn named(name: &str) -> Option<Zone> {
+    pub fn from_name(name: &str) -> Option<Zone> {
         if matches!(name, "" | "UTC" | "Local") {
             return Some(Zone::UTC);
         }
@@ -86,16 +86,16 @@ mod tests {
     #[test]
     fn time_zone_lookup_requires_exact_name() {
         for name in ["", "UTC", "Local", "Europe/Berlin", "Etc/GMT+5", "EST5EDT", "Asia/Kolkata"] {
-            assert!(Zone::named(name).is_some(), "{name}");
+            assert!(Zone::from_name(name).is_some(), "{name}");
         }
         for name in ["utc", "europe/berlin", "Europe", "Mars/Base", "Etc/Unknown", "../UTC", " "] {
-            assert!(Zone::named(name).is_none(), "{name}");
+            assert!(Zone::from_name(name).is_none(), "{name}");
         }
     }
 
     #[test]
     fn next_change_finds_daylight_saving_transitions() {
-        let zone = Zone::named("America/New_York").unwrap();
+        let zone = Zone::from_name("America/New_York").unwrap();
         let clock = |unix| {
             let local = zone.local(unix);
             (local.day, local.hour, local.minute)

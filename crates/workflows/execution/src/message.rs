@@ -28,7 +28,7 @@ const VERSION: u8 = 1;
 
 /// Derives the request ID of a signal or a cancel request from the time, the run and the event that initiated it.
 pub(crate) fn request_id(time: Time, run_id: RunId, event_id: i64) -> String {
-    RunId::derived(time, run_id, event_id.unsigned_abs()).to_string()
+    RunId::derive(time, run_id, event_id.unsigned_abs()).to_string()
 }
 
 /// A message from one execution to another.

@@ -30,7 +30,7 @@ impl Standstill {
 
     /// The same, from a description.
     #[must_use]
-    pub fn described(description: &DescribeWorkflowExecutionResponse) -> Option<Self> {
+    pub fn from_description(description: &DescribeWorkflowExecutionResponse) -> Option<Self> {
         Self::of(description.workflow_execution_info.as_ref()?)
     }
 

@@ -46,7 +46,7 @@ impl StandbyService {
     /// # Errors
     /// `FAILED_PRECONDITION` if the cluster is not fenced, or the storage no longer shows which changes the new primary
     /// has.
-    pub fn unshipped(
+    pub fn list_unshipped(
         &self,
         request: ListUnshippedRequest,
     ) -> BoxFuture<'_, Result<UnshippedStream>> {

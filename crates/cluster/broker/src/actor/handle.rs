@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use actix::Addr;
-use everspan_clock::unskipped as now;
+use everspan_clock::unskipped_time as now;
 use everspan_types::Offer;
 
 use super::{BrokerActor, BrokerInput, PollReplySender};

@@ -12,7 +12,7 @@ use everspan_base::{
     Time,
     wire::{PROTOCOL_OLDEST, RESTING_PEERS},
 };
-use everspan_clock::{CLOCK_TOLERANCE, ClockOffset, counted};
+use everspan_clock::{CLOCK_TOLERANCE, ClockOffset, monotonic_time};
 use everspan_listen::TlsFailure;
 use tokio::{
     sync::Notify,
@@ -228,7 +228,7 @@ impl Peers {
         let mut refused = String::new();
         let mut was_silent = false;
         loop {
-            let (sent_at, began) = (counted(), now());
+            let (sent_at, began) = (monotonic_time(), now());
             let (late, news) = self.inner.watch.lock().news();
             let (mut client, hello) = (heartbeats.client(), Hello { late, ..self.hello() });
             metrics::count_heartbeat();
@@ -339,7 +339,7 @@ impl Peers {
 
 /// The clock in an answer that has just arrived, unless this process was paused since it sent the heartbeat.
 fn read_clock(millis: i64, sent_at: Duration) -> Option<ClockOffset> {
-    let trip = counted().saturating_sub(sent_at);
+    let trip = monotonic_time().saturating_sub(sent_at);
     let wall = Time::ZERO + Duration::from_millis(u64::try_from(millis).ok()?);
     (trip < CLOCK_TOLERANCE).then(|| ClockOffset::new(wall, sent_at + trip / 2))
 }

@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 pub(super) async fn reserve_page() -> Reservation {
     static COPIES: LazyLock<Arc<Holder>> = LazyLock::new(Arc::default);
     let claim = Claim { connection: Some(COPIES.clone()), ..Claim::new(Pool::Backup, PAGE_BYTES) };
-    if COPIES.held(Pool::Backup) >= PAGES_MIN * PAGE_BYTES
+    if COPIES.held_bytes(Pool::Backup) >= PAGES_MIN * PAGE_BYTES
         && let Ok(reservation) = timeout(WAIT_MAX, budget().reserve(claim.clone())).await
     {
         return reservation;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
-use everspan_clock::{now, skipping::skipped};
+use everspan_clock::{now, skipping::skipped_time};
 
 use crate::{
     actors::host::Shared,
@@ -24,11 +24,11 @@ pub(crate) struct ExecutionActor {
 
 impl ExecutionActor {
     pub(crate) fn new(host: Shared, execution: Box<Execution>) -> Self {
-        Self { host, execution, timer: None, skipped: skipped() }
+        Self { host, execution, timer: None, skipped: skipped_time() }
     }
 
     fn take(&mut self, input: RunInput, ctx: &mut Context<Self>) {
-        let before = std::mem::replace(&mut self.skipped, skipped());
+        let before = std::mem::replace(&mut self.skipped, skipped_time());
         if before < self.skipped {
             self.execution.skip(self.skipped - before);
         }

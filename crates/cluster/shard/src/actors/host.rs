@@ -6,7 +6,7 @@ use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 use actix::{Actor, Addr};
 use bytes::Bytes;
 use everspan_broker::Brokers;
-use everspan_clock::{counted, now};
+use everspan_clock::{monotonic_time, now};
 use everspan_memory::{Account, Pool, budget};
 use everspan_replication::Handle;
 use everspan_storage::{Checkpoint, Fetch, Page};
@@ -112,7 +112,7 @@ macro_rules! now_of {
         $host.server.is_shared = $is_shared;
         let context = ReplicaContext {
             now: now(),
-            counted: counted(),
+            counted: monotonic_time(),
             stalled: $host.log.stalled(),
             is_congested: $host.log.is_congested(),
             leader: $host.routes.leader(id),
@@ -128,7 +128,7 @@ fn schedule_scan(shared: &Shared, namespace: Option<NamespaceId>, input: Input<C
     let step = move || {
         let Some(shared) = shared.upgrade() else { return false };
         let mut host = shared.borrow_mut();
-        let is_shared = host.turns.is_shared(counted());
+        let is_shared = host.turns.is_shared(monotonic_time());
         if !host.is_over {
             host.apply(&shared, input, is_shared);
         }
@@ -153,7 +153,7 @@ impl Host {
             on_leading,
         } = parts;
         Self {
-            replica: Replica::new(shard, options, counted()),
+            replica: Replica::new(shard, options, monotonic_time()),
             server: Server { is_shared: false, brokers: brokers.clone(), load: load.clone() },
             log,
             brokers,
@@ -188,12 +188,12 @@ impl Host {
             Input::Request(ShardRequest::Count(count), _) => Some(count.namespace),
             _ => None,
         };
-        if scanned.is_some_and(|namespace| self.turns.record_request(counted(), namespace)) {
+        if scanned.is_some_and(|namespace| self.turns.record_request(monotonic_time(), namespace)) {
             schedule_scan(shared, scanned, input);
             return self.is_over;
         }
         let wakes = matches!(input, Input::FromSelf(SelfMessage::Wake));
-        self.apply(shared, input, wakes && self.turns.is_shared(counted()));
+        self.apply(shared, input, wakes && self.turns.is_shared(monotonic_time()));
         self.is_over
     }
 

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use actix::{Context, Handler, MessageResult};
 use everspan_clock::{
-    counted, now,
+    monotonic_time, now,
     skipping::{self, SkipDecision},
 };
 use everspan_execution::{InFlightTasks, TASK_PICKUP_WINDOW, next_deadline};
@@ -90,7 +90,7 @@ impl RunActivity {
             self.served.extend(ended.into_iter().map(|queue| ((namespace, queue), now)));
         }
         let started: Vec<(i64, u32)> = in_flight.started.keys().copied().collect();
-        skipping::record(|skipping| skipping.set_attempts(run, counted(), &started));
+        skipping::record(|skipping| skipping.set_attempts(run, monotonic_time(), &started));
     }
 
     /// The time of the next pending work. `wake` is the first wake-up among the runs that are not in `closed` or
@@ -116,7 +116,7 @@ impl Host {
         let awaiting = self.activity.awaited.values().flatten();
         let awaiting =
             awaiting.filter(|call| self.replica.is_waiting(&self.server, **call)).count();
-        skipping::record(|skipping| skipping.record_waits(awaiting, counted()));
+        skipping::record(|skipping| skipping.record_waits(awaiting, monotonic_time()));
         if is_handing_out || !self.replica.is_at_rest() || !self.activity.are_over(now) {
             return SkipDecision::Stays;
         }

@@ -183,7 +183,7 @@ impl Run {
 
     /// Charges the run's current usage to its namespace.
     pub(crate) fn charge(&mut self, shard: &mut Shard, now: Usage) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         failpoint("shared", self.workflow_id());
         let before = std::mem::replace(&mut self.counted, now);
         shard.summaries.usage.record(self.state.info.namespace, self.id(), before, now);
@@ -212,7 +212,7 @@ impl Run {
         batch: &mut Batch,
         offers: &mut Offers,
     ) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         let info = &self.state.info;
         match change {
             TaskChange::Add(task) | TaskChange::Keep(task) => {
@@ -247,7 +247,7 @@ impl Run {
         next_worker_check: Option<Time>,
         batch: &mut Batch,
     ) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         let stored = self.state.info.wake_at;
         let desired = if self.state.is_running() {
             let next =
@@ -285,7 +285,7 @@ impl Run {
 
     /// Writes the run's list record.
     pub(crate) fn write_list_record(&mut self, shard: &mut Shard, batch: &mut Batch) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         let mut new = list_record::record(&self.state);
         if self.state.schedule.is_some() && shard.store.view.protocol() >= SCHEDULE_FILTERS {
             list_record::add_schedule_progress(&mut new, &self.state);

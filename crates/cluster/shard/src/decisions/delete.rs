@@ -61,7 +61,7 @@ impl Run {
 
     /// Deletes a closed run's rows, including those that `out` is about to write.
     pub(crate) fn purge(&mut self, shard: &mut Shard, out: &mut Outcome) -> Result<()> {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         let prefixes = [keys::run(self.id()), keys::histories(self.id())];
         let mut gone = Batch::default();
         for prefix in &prefixes {

@@ -274,7 +274,7 @@ impl Run {
     /// Terminates this run and starts a child with its workflow ID, in one change.
     fn make_room(&mut self, shard: &mut Shard, now: Time, message: &Message) -> Result<Outcome> {
         // Number 0 is for the automatic successor of this run.
-        let new_run = RunId::derived(now, self.id(), 3);
+        let new_run = RunId::derive(now, self.id(), 3);
         let mut begun = Outcome::default();
         let child = begin_child(shard, now, new_run, message, &mut begun)?;
         let mut out = Outcome::default();

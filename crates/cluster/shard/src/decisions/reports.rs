@@ -124,7 +124,9 @@ impl Run {
         r: api::RespondActivityTaskFailedByIdRequest,
     ) -> CallResult {
         self.change(cx.shard, cx.now, cx.out, |t| {
-            if let Some((started, failure)) = lost_attempt::started(&r).zip(r.failure.as_ref()) {
+            if let Some((started, failure)) =
+                lost_attempt::attempt_start_time(&r).zip(r.failure.as_ref())
+            {
                 return t.retry_lost_attempt(&r.activity_id, started, failure);
             }
             let (which, last) = (ActivityRef::Id(&r.activity_id), r.last_heartbeat_details);

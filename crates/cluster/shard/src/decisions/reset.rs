@@ -254,7 +254,7 @@ fn history_after(
 fn new_run_id(now: Time, latest: RunId, base: &Info) -> RunId {
     let previous = base.reset_to.as_ref().map_or(RunId::FIRST, |to| to.run_id);
     let ids = [base.run_id, previous].map(|id| id.0.into_bytes());
-    RunId::derived(now, latest, fingerprint(ids.as_flattened()))
+    RunId::derive(now, latest, fingerprint(ids.as_flattened()))
 }
 
 fn reply(run: RunId) -> Reply {

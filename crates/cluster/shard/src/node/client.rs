@@ -10,7 +10,7 @@ use std::{
 };
 
 use actix::Addr;
-use everspan_clock::{counted, now, skipping::can_skip};
+use everspan_clock::{monotonic_time, now, skipping::can_skip};
 use everspan_replication::Handle;
 use everspan_storage::Store;
 use everspan_types::{
@@ -349,7 +349,9 @@ impl Shards {
         }
         let addr = addr.ok_or_else(|| self.inner.routes.elsewhere(shard))?;
         let answer = match what {
-            ShardRequest::Call(call) if self.turns().record_request(counted(), call.namespace) => {
+            ShardRequest::Call(call)
+                if self.turns().record_request(monotonic_time(), call.namespace) =>
+            {
                 // Boxed, so that the future of every other call stays small.
                 Box::pin(call_in_turn(self.turns(), &addr, call)).await
             }

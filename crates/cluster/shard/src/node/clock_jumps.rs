@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use everspan_clock::unskipped;
+use everspan_clock::unskipped_time;
 use everspan_types::Time;
 
 use crate::{
@@ -27,7 +27,7 @@ struct Clocks {
 
 impl Clocks {
     fn read() -> Self {
-        Self { node: unskipped(), waits: Instant::now() }
+        Self { node: unskipped_time(), waits: Instant::now() }
     }
 
     /// True if the wall clock has advanced further than the monotonic clock since the reading `last`.

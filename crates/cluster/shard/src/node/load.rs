@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use everspan_clock::counted;
+use everspan_clock::monotonic_time;
 use everspan_types::{
     ShardId,
     wire::{SHARD_LOADS, SHARD_SIZES},
@@ -19,7 +19,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 impl Shards {
     /// The load of the shards that this node leads.
     pub(crate) fn local_loads(&self) -> Vec<ShardLoad> {
-        let (routes, now) = (self.routes(), counted());
+        let (routes, now) = (self.routes(), monotonic_time());
         let me = routes.peers().me();
         let meters = self.meters().lock();
         let led = meters.iter().filter(|(shard, _)| routes.leader(**shard) == me);

@@ -159,7 +159,7 @@ impl Shards {
         {
             if let Some(meter) = self.meters().lock().get(shard) {
                 (details.copied_bytes, details.copied_bytes_per_second) =
-                    meter.copy_progress(everspan_clock::counted());
+                    meter.copy_progress(everspan_clock::monotonic_time());
             }
         }
         let me = self.routes().peers().me();
@@ -336,7 +336,7 @@ impl Shards {
             Some((bytes, (addr, Input::Give { slots, to })))
         });
         let ready = futures::future::join_all(given).await.into_iter().flatten().collect();
-        for (addr, order) in transfers_in_turn(ready, everspan_clock::counted()) {
+        for (addr, order) in transfers_in_turn(ready, everspan_clock::monotonic_time()) {
             addr.do_send(order);
         }
     }

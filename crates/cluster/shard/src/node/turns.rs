@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actix::Addr;
-use everspan_clock::counted;
+use everspan_clock::monotonic_time;
 use everspan_types::Result;
 use tokio::{sync::oneshot, time::timeout};
 
@@ -40,7 +40,7 @@ pub(super) async fn call_in_turn(
     if waits {
         send(TurnTicket::UntilReceived(Some(Box::new(turn))));
     } else {
-        let (sent, times) = (counted(), Arc::<CallTimes>::default());
+        let (sent, times) = (monotonic_time(), Arc::<CallTimes>::default());
         send(TurnTicket::Timed(times.clone()));
         let early = timeout(TURN_MAX, &mut answer).await;
         turn.end(sent, &times);

@@ -39,7 +39,7 @@ impl Shards {
                 let exchange = |node| join(self.fetch_usage_of(node), self.report_usage_to(node));
                 join_all(others.map(exchange)).await;
             }
-            self.tally().totals.lock().end_exchange(everspan_clock::counted());
+            self.tally().totals.lock().end_exchange(everspan_clock::monotonic_time());
             // A node that has just started may lead a shard before the next regular exchange.
             if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, views.changed()).await {
                 return;

@@ -49,7 +49,7 @@ impl<D: Driver> Replica<D> {
 
     /// Like [`Replica::submit`], but also changes a frozen shard.
     pub(super) fn propose(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         let Some(term) = self.term() else { return };
         if std::mem::take(&mut self.shard.alarm.ends_term) {
             // The log refuses this proposal and all later ones, and the next leader starts from the committed rows.

@@ -4,7 +4,7 @@
 //! it asks a majority to confirm its leadership. Replicas that confirm do not vote for another
 //! leader until an election timeout has passed. For that time the leader may answer alone (Raft,
 //! section 6.4.1). Clocks only need to run at about the same speed and to include suspended time:
-//! all times here are from [`everspan_clock::counted`].
+//! all times here are from [`everspan_clock::monotonic_time`].
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -46,7 +46,7 @@ impl Shard {
             return Ok(TransferStep::Quiet);
         }
         let own = self.store.slots.slot_record.slots;
-        let left = own.shared(slots);
+        let left = own.intersection(slots);
         if left.is_empty() {
             self.store.slots.index = None;
             return Ok(TransferStep::Done);

@@ -24,7 +24,7 @@ impl ShardStore {
             && !self.runs_to_chain.contains(&run)
             && self.view.protocol() >= CHAINED_HISTORIES
         {
-            let _fatal = FatalSection::changing();
+            let _fatal = FatalSection::enter_for_change();
             self.runs_to_chain.push(run);
         }
     }

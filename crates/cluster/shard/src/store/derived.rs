@@ -128,7 +128,7 @@ impl DerivedRows {
     /// Updates the derived rows for a list record that changes from `old` to `new`.
     /// [`crate::ShardStore::add_derived_rows`] then writes the changes.
     pub(crate) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         self.has_changes = true;
         for kind in DerivedKind::ALL {
             let extent = self.extent(kind);
@@ -161,7 +161,7 @@ impl DerivedRows {
     /// [`crate::wait_checks::unchecked_runs`]. That scan starts again if an earlier leader, whose node already knew of
     /// the upgrade, has begun it.
     pub(crate) fn defer_wait_check(&mut self) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         if self.values_indexed.is_valid() {
             self.values_indexed = Extent { records: None, is_due: true };
         }

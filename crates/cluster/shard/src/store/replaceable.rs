@@ -1,6 +1,6 @@
 //! Finds the runs that debounce could replace, so that a user can confirm it first.
 
-use everspan_types::{Error, NamespaceId, Result, concurrency::ConcurrencyScope, filter::quoted};
+use everspan_types::{Error, NamespaceId, Result, concurrency::ConcurrencyScope, filter::quote};
 use everspan_visibility::{Cursor, Query};
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct ReplaceablePage {
 impl ShardStore {
     pub(crate) fn replaceable_runs(&self, query: &ReplaceableQuery) -> Result<ReplaceablePage> {
         let filter =
-            query.scope.workflow_type().map(|name| format!("WorkflowType = {}", quoted(name)));
+            query.scope.workflow_type().map(|name| format!("WorkflowType = {}", quote(name)));
         let filter = Query::parse(&filter.unwrap_or_default(), &|_| None)
             .map_err(|error| Error::invalid(error.to_string()))?;
         let page = self.list(query.namespace, &filter, query.after.as_ref(), RUNS_AT_ONCE)?;

@@ -23,7 +23,7 @@ const EVENT_BYTES_MAX: i64 = 1 << 10;
 impl ShardStore {
     /// Queues a closing run's history for sealing at the end of the decision, which may still read or delete its rows.
     pub(crate) fn seal_later(&mut self, info: &Info) {
-        let _fatal = FatalSection::changing();
+        let _fatal = FatalSection::enter_for_change();
         if HISTORY_BYTES.contains(&info.history_bytes)
             && info.history_bytes <= info.next_event_id * EVENT_BYTES_MAX
             && self.view.protocol() >= SEALED_HISTORIES

@@ -68,7 +68,7 @@ impl WaitChecks {
 
     /// Records that all present runs may have lost events. [`crate::WaitChecks::write_rewind`] stores that.
     pub(crate) fn rewind(&mut self, store: &ShardStore, now: Time) -> Result<()> {
-        let end = keys::run(RunId::derived(now + SKEW_MAX, RunId::FIRST, 0));
+        let end = keys::run(RunId::derive(now + SKEW_MAX, RunId::FIRST, 0));
         let newest = store.last(b"r", &end)?.and_then(|key| keys::parse_run(&key)).map(time_in);
         let after_last =
             self.latest_rewind(store)?.map(|last| last.until + Duration::from_nanos(1));

@@ -37,12 +37,12 @@ pub struct Holder {
 impl Holder {
     /// Bytes of its reservations in a pool.
     #[must_use]
-    pub fn held(&self, pool: Pool) -> usize {
+    pub fn held_bytes(&self, pool: Pool) -> usize {
         self.held[pool as usize].load(Relaxed)
     }
 
     fn is_modest(&self, pool: Pool) -> bool {
-        self.held(pool) <= if pool == Pool::Calls { FEW_CALLS_BYTES } else { 0 }
+        self.held_bytes(pool) <= if pool == Pool::Calls { FEW_CALLS_BYTES } else { 0 }
     }
 }
 
@@ -83,7 +83,8 @@ impl Claim {
 
     /// The lowest is served first.
     fn rank(&self) -> (Urgency, usize, usize) {
-        let held = |holder: &Option<Arc<Holder>>| holder.as_ref().map_or(0, |h| h.held(self.pool));
+        let held =
+            |holder: &Option<Arc<Holder>>| holder.as_ref().map_or(0, |h| h.held_bytes(self.pool));
         (self.urgency, held(&self.namespace), held(&self.connection))
     }
 }
@@ -185,7 +186,7 @@ impl Drop for QueuedClaim {
 impl Budget {
     /// Number of claims that wait in a pool.
     #[must_use]
-    pub fn waiting(&self, pool: Pool) -> usize {
+    pub fn waiting_claims(&self, pool: Pool) -> usize {
         self.waiters.counts[pool as usize].load(SeqCst)
     }
 
@@ -210,7 +211,7 @@ impl Budget {
             let queues = self.waiters.queues.lock();
             queues.next(claim.pool).is_none_or(|(_, next)| claim.rank() < next.rank())
         };
-        if self.has_room(&claim) && (self.waiting(claim.pool) == 0 || is_next()) {
+        if self.has_room(&claim) && (self.waiting_claims(claim.pool) == 0 || is_next()) {
             Ok(self.force(claim))
         } else {
             Err(claim)
@@ -253,7 +254,7 @@ impl Budget {
                 return true;
             }
         }
-        let used = self.used(pool);
+        let used = self.used_bytes(pool);
         if used + claim.bytes <= self.least_share(pool) {
             return true;
         }
@@ -273,7 +274,7 @@ impl Budget {
     /// Grants waiting claims while there is room.
     pub(crate) fn grant(&'static self) {
         for pool in WAITING_POOLS {
-            while self.waiting(pool) > 0 {
+            while self.waiting_claims(pool) > 0 {
                 let mut queues = self.waiters.queues.lock();
                 let next = queues.next(pool).filter(|(_, claim)| self.has_room(claim));
                 let Some(position) = next.map(|(position, _)| position) else { break };

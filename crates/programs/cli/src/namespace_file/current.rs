@@ -83,7 +83,7 @@ pub(super) async fn fetch(
         }
         described => described?,
     };
-    let retention = Retention::described(&described);
+    let retention = Retention::from_description(&described);
     let (info, config) =
         (described.namespace_info.unwrap_or_default(), described.config.unwrap_or_default());
     let settings = Settings {

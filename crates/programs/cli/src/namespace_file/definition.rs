@@ -66,7 +66,7 @@ impl Settings {
         }
         let retention_completed = root.parse("retention_completed", |text| {
             let longest = Retention::uniform(retention.unwrap_or(Duration::MAX));
-            longest.updated(None, Some(&text.to_owned())).and_then(|_| parse_completed(text))
+            longest.with_update(None, Some(&text.to_owned())).and_then(|_| parse_completed(text))
         })?;
         let data = root.section("data")?.each(|name, value| match name {
             COMPLETED_KEY => Err("use `retention_completed`".to_owned()),

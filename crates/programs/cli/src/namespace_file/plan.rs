@@ -187,7 +187,7 @@ impl ApplyPlan {
                 false => self.omitted.push("retention_completed".into()),
             }
         }
-        new.periods().updated(None, None).map_err(|error| error.to_string())?;
+        new.periods().with_update(None, None).map_err(|error| error.to_string())?;
         let entry = new.entry();
         let action = match current.exists {
             true => PlannedAction::UpdateNamespace { settings: new, old: old.periods() },

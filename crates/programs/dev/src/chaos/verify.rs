@@ -17,7 +17,7 @@ use everspan_proto::{
         ListWorkflowExecutionsRequest,
     },
 };
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -167,7 +167,7 @@ async fn list_run_ids(client: &NodeClient, subject: &Subject) -> Result<Vec<Stri
     let mut request = ListWorkflowExecutionsRequest {
         namespace: subject.namespace.clone(),
         page_size: 1_000,
-        query: format!("WorkflowId = {}", quoted(&subject.workflow_id)),
+        query: format!("WorkflowId = {}", quote(&subject.workflow_id)),
         ..Default::default()
     };
     let mut runs = Vec::new();

@@ -93,7 +93,7 @@ impl Simulation {
                 let shell = self.leader(shard.0).filter(|shell| shell.replica.is_settled())?;
                 Some(shell.replica.shard.store.slot_record().slots)
             };
-            let is_done = holds(from).is_some_and(|own| own.shared(slots).is_empty())
+            let is_done = holds(from).is_some_and(|own| own.intersection(slots).is_empty())
                 && holds(to).is_some_and(|own| own.has_all(slots));
             if is_done {
                 self.request_change(node, None, Change::SlotsMoved(self.setup.shards, order));

@@ -163,8 +163,8 @@ impl AdminService {
             // A shard that does not answer in time may still have the slots. Then the other shard's answer
             // counts.
             let left = match (of(to), of(from)) {
-                (Some(target_slots), _) => slots.len() - target_slots.shared(slots).len(),
-                (None, Some(source_slots)) => source_slots.shared(slots).len(),
+                (Some(target_slots), _) => slots.len() - target_slots.intersection(slots).len(),
+                (None, Some(source_slots)) => source_slots.intersection(slots).len(),
                 (None, None) => slots.len(),
             };
             Move {

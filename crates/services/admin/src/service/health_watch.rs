@@ -78,7 +78,7 @@ impl HealthPublisher {
                 let (state, cause, next_step) = (&found.state, &found.summary, &found.next_step);
                 warn!(state, cause, next_step, "the cluster is not healthy");
             }
-            series.insert(labels, HealthState::named(&found.state));
+            series.insert(labels, HealthState::from_name(&found.state));
         }
         if health.is_some() && series.is_empty() {
             series.insert(FindingLabels::default(), HealthState::Healthy);
@@ -124,7 +124,7 @@ impl AdminService {
         let warnings = WarningFacts {
             health: &facts,
             metadata: &meta.snapshot(),
-            now: everspan_clock::unskipped(),
+            now: everspan_clock::unskipped_time(),
             replicas: if peers.is_alone() { 1 } else { self.placement.replicas },
             has_backup_ended: self.warns_if_backup_ended && self.backup.has_ended(),
         };

@@ -37,7 +37,7 @@ pub(super) async fn create(
     issuer: &str,
 ) -> Result<CreatedApiKey> {
     let CreateApiKeyRequest { namespace, role, expires_in, description } = request;
-    let role = Roles::named(&role).ok_or_else(|| {
+    let role = Roles::from_name(&role).ok_or_else(|| {
         Error::InvalidArgument(format!(
             "{role:?} is not a role; the roles are worker, read, write and admin"
         ))

@@ -260,7 +260,7 @@ impl Frontend {
             return None;
         }
         let Scope::Namespace { name, .. } = request.scope() else { return None };
-        let (workflow_id, run_id) = request.named();
+        let (workflow_id, run_id) = request.execution_ids();
         Some(LiveRunName { namespace: name.to_owned(), workflow_id, run_id })
     }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_clock::unskipped;
+use everspan_clock::unskipped_time;
 use everspan_diagnosis::verdict::by_namespace;
 use everspan_meta::LeaderRounds;
 use everspan_shard::StuckFacts;
@@ -58,7 +58,7 @@ impl Frontend {
         let mut rounds = LeaderRounds::new(self.meta(), BACKLOG_COUNT_INTERVAL).in_any_mode();
         rounds.skip_pause();
         loop {
-            let (leads, asked) = (rounds.tick().await, unskipped());
+            let (leads, asked) = (rounds.tick().await, unskipped_time());
             let answers = match leads {
                 // While nodes of earlier releases are there, this fails, and brokers report their queues.
                 true => self.shards().backlogs(None).await.ok(),
@@ -102,7 +102,7 @@ impl Frontend {
         &self,
         reports: &mut LatestReports<StuckFacts>,
     ) -> Result<Figures<(NamespaceId, StuckCause)>> {
-        let asked = unskipped();
+        let asked = unskipped_time();
         let silent_shards = reports.update(self.shards().stuck(None).await?);
         let judge = |(id, facts)| async move { (id, self.diagnosis().judge(id, facts).await) };
         let all = stream::iter(by_namespace(reports.all())).map(judge);
@@ -134,7 +134,7 @@ impl Frontend {
         let snapshot = self.meta().snapshot();
         let name = |id: &NamespaceId| Some(snapshot.by_id.get(id)?.name.as_str());
         let names = |ids: &BTreeSet<NamespaceId>| ids.iter().filter_map(name).collect::<Vec<_>>();
-        let mut cut = vec![("workers", names(&self.workers().cut(unskipped())))];
+        let mut cut = vec![("workers", names(&self.workers().cut(unskipped_time())))];
         let (mut families, mut rounds) = (Vec::new(), Vec::new());
         let measured = self.lock_measurements();
         // The next leader may already report.

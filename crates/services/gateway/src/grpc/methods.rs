@@ -73,7 +73,7 @@ where
     let request = R::decode(request)?;
     let waits = request.waits();
     let about = || {
-        let (execution, run) = request.named();
+        let (execution, run) = request.execution_ids();
         let namespace = guard::name_of(request.scope()).to_owned();
         let any: &dyn std::any::Any = &request;
         let batch =

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
 use everspan_broker::{BacklogCounts, PollerInfo, QueueConfig, QueueConfigs, QueueStatus};
-use everspan_clock::skipping::skipped;
+use everspan_clock::skipping::skipped_time;
 use everspan_meta::{MetaHandle, Namespace, QueueName};
 use everspan_proto::{
     common::WorkerVersionCapabilities,
@@ -98,7 +98,7 @@ impl QueueConfigs for MetaQueueConfigs {
 fn poller(p: &PollerInfo) -> taskqueue::PollerInfo {
     taskqueue::PollerInfo {
         // Brokers use real time for polls, so add the skipped time.
-        last_access_time: Some((p.last_access + skipped()).to_proto()),
+        last_access_time: Some((p.last_access + skipped_time()).to_proto()),
         identity: p.identity.clone(),
         rate_per_second: p.tasks_per_second_max.unwrap_or(RATE_DEFAULT),
         worker_version_capabilities: p.worker_version.as_ref().map(|v| WorkerVersionCapabilities {

@@ -380,7 +380,7 @@ impl Frontend {
         mut r: api::RespondActivityTaskFailedByIdRequest,
     ) -> Result<api::RespondActivityTaskFailedByIdResponse> {
         let peers = &self.inner.peers;
-        if lost_attempt::started(&r).is_some() && !peers.may_send(LOST_ATTEMPTS) {
+        if lost_attempt::attempt_start_time(&r).is_some() && !peers.may_send(LOST_ATTEMPTS) {
             return Err(Error::FailedPrecondition(format!(
                 "the retry of an attempt needs protocol {LOST_ATTEMPTS} on all nodes"
             )));

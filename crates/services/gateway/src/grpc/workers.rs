@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_clock::unskipped;
+use everspan_clock::unskipped_time;
 use everspan_peers::{RawResponse, Topic};
 use everspan_proto::{
     enums::{TaskQueueType, WorkerStatus},
@@ -99,7 +99,7 @@ impl Frontend {
         };
         let heartbeats = heartbeats.into_iter().map(WorkerHeartbeat::decode);
         let heartbeats = heartbeats.collect::<std::result::Result<_, prost::DecodeError>>()?;
-        self.record_heartbeats(unskipped(), of, heartbeats);
+        self.record_heartbeats(unskipped_time(), of, heartbeats);
         Ok(Bytes::new())
     }
 
@@ -110,7 +110,7 @@ impl Frontend {
     ) -> Result<api::RecordWorkerHeartbeatResponse> {
         let namespace = self.namespace(&r.namespace)?;
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
-        self.replicate_heartbeats(unskipped(), namespace.id, r.worker_heartbeat).await;
+        self.replicate_heartbeats(unskipped_time(), namespace.id, r.worker_heartbeat).await;
         Ok(api::RecordWorkerHeartbeatResponse::default())
     }
 
@@ -124,7 +124,7 @@ impl Frontend {
         let size = usize::try_from(r.page_size).unwrap_or(0);
         let page = (size, &r.next_page_token[..]);
         let (workers, token) = self.workers().list(
-            unskipped(),
+            unskipped_time(),
             namespace.id,
             &query,
             r.include_system_workers,
@@ -148,7 +148,7 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         let query = WorkerQuery::parse(&r.query)?;
         let count =
-            self.workers().count(unskipped(), namespace.id, &query, r.include_system_workers);
+            self.workers().count(unskipped_time(), namespace.id, &query, r.include_system_workers);
         Ok(api::CountWorkersResponse { count: i64::try_from(count).unwrap_or(i64::MAX) })
     }
 
@@ -159,7 +159,7 @@ impl Frontend {
     ) -> Result<api::DescribeWorkerResponse> {
         let namespace = self.namespace(&r.namespace)?;
         let heartbeat =
-            self.workers().describe(unskipped(), namespace.id, &r.worker_instance_key)?;
+            self.workers().describe(unskipped_time(), namespace.id, &r.worker_instance_key)?;
         Ok(api::DescribeWorkerResponse {
             worker_info: Some(WorkerInfo { worker_heartbeat: Some(heartbeat) }),
         })
@@ -204,7 +204,7 @@ impl Frontend {
             self.inner.brokers.abandon(key(TaskKind::Workflow, &r.sticky_task_queue));
         }
         if let Some(heartbeat) = r.worker_heartbeat {
-            self.replicate_heartbeats(unskipped(), namespace.id, vec![heartbeat]).await;
+            self.replicate_heartbeats(unskipped_time(), namespace.id, vec![heartbeat]).await;
         }
         Ok(api::ShutdownWorkerResponse::default())
     }

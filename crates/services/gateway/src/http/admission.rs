@@ -70,7 +70,7 @@ fn reserve(request: &ServiceRequest) -> Option<Reservation> {
     static HOLDER: LazyLock<Arc<Holder>> = LazyLock::new(Arc::default);
     let claim =
         Claim { connection: Some(HOLDER.clone()), ..Claim::new(Pool::Calls, REQUEST_BYTES) };
-    let held = HOLDER.held(Pool::Calls);
+    let held = HOLDER.held_bytes(Pool::Calls);
     let has_room = held < budget().share(Pool::Calls) / 2;
     let reserved = if has_room { budget().try_reserve(claim) } else { Err(claim) };
     match reserved {

@@ -161,7 +161,7 @@ fn encode(
     }
     if !matches!(route.body, BodyBinding::Whole) && !parameters.is_empty() {
         let mut rest = DynamicMessage::new(route.input.clone());
-        query::query(&mut rest, parameters, &route.bound()).map_err(|e| e.to_string())?;
+        query::query(&mut rest, parameters, &route.bound_fields()).map_err(|e| e.to_string())?;
         message.extend(rest.encode_to_vec());
     }
     Ok(message)

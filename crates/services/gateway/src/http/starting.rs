@@ -45,7 +45,8 @@ impl StartingPort {
         let run = move || {
             let opened = runtime::Builder::new_current_thread().enable_all().build();
             let opened = opened.and_then(|runtime| {
-                let accepted = runtime.block_on(async { everspan_listen::accepted(own) })?;
+                let accepted =
+                    runtime.block_on(async { everspan_listen::incoming_connections(own) })?;
                 Ok((runtime, accepted))
             });
             match opened {
@@ -173,7 +174,8 @@ mod tests {
         let early = TcpStream::connect(address).await.unwrap();
         // Connections are accepted in order, so this answer shows that `early` was.
         send_request(TcpStream::connect(address).await.unwrap(), "GET /healthz").await;
-        let mut accepted = everspan_listen::accepted(port.close().await.unwrap()).unwrap().boxed();
+        let mut accepted =
+            everspan_listen::incoming_connections(port.close().await.unwrap()).unwrap().boxed();
         let late = TcpStream::connect(address).await.unwrap();
         assert_eq!(send_request(early, "GET /healthz").await.0, 200);
         let waiting = timeout(CONNECTION_AGE_MAX, accepted.next()).await.unwrap().unwrap().unwrap();

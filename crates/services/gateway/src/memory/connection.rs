@@ -48,7 +48,7 @@ pub(crate) fn has_room_beside(connections: usize) -> bool {
 
 /// True if others wait for a pool, or would have to.
 pub(crate) fn is_short(pool: Pool) -> bool {
-    budget().waiting(pool) > 0 || budget().fill(pool) >= Fill::Full
+    budget().waiting_claims(pool) > 0 || budget().fill(pool) >= Fill::Full
 }
 
 #[derive(Debug, Default)]
@@ -69,13 +69,13 @@ impl ConnectionMemory {
 
     /// True if large responses wait for the client.
     pub(super) fn is_receiving(&self) -> bool {
-        self.holder.held(Pool::Responses) > 0
+        self.holder.held_bytes(Pool::Responses) > 0
     }
 
     /// True if the node has room for another request of this connection that arrives slowly.
     pub(super) fn may_upload_slowly(&self) -> bool {
         budget().pressure() < Pressure::Throttle
-            && self.holder.held(Pool::Calls) < budget().limit() / 16
+            && self.holder.held_bytes(Pool::Calls) < budget().limit() / 16
     }
 
     /// Takes a permit for a request that waits for memory, if one is free.
@@ -88,7 +88,7 @@ impl ConnectionMemory {
         // Some permits stay for connections that have none.
         let permits = if before == 0 { permits } else { permits / 4 * 3 };
         let has_permit =
-            urgency == Urgency::FinishesWork || budget().waiting(Pool::Requests) < permits;
+            urgency == Urgency::FinishesWork || budget().waiting_claims(Pool::Requests) < permits;
         (before < WAITING_MAX && has_permit).then_some(waiting)
     }
 
@@ -109,7 +109,7 @@ impl ConnectionMemory {
             let had_transfers = self.transfers.load(Relaxed) > 0;
             self.progress.store(0, Relaxed);
             sleep(time).await;
-            let is_contended = |pool| self.holder.held(pool) > 0 && is_short(pool);
+            let is_contended = |pool| self.holder.held_bytes(pool) > 0 && is_short(pool);
             if had_transfers
                 && self.progress.load(Relaxed) < bytes_min
                 && (is_contended(Pool::Requests) || is_contended(Pool::Responses))

@@ -15,7 +15,7 @@ use everspan_proto::{
 };
 use everspan_rpcs::{Rpcs, Sender, batch};
 use everspan_shard::Shards;
-use everspan_types::{Error, NamespaceId, Time, filter::quoted};
+use everspan_types::{Error, NamespaceId, Time, filter::quote};
 use everspan_visibility::{AttributeType, PageToken, Query, Record};
 use tonic::{Code, Status};
 
@@ -229,7 +229,7 @@ pub(super) async fn find_continued(
 }
 
 fn quoted_ids(runs: &[BatchTarget]) -> String {
-    runs.iter().map(|run| quoted(&run.workflow_id)).collect::<Vec<_>>().join(", ")
+    runs.iter().map(|run| quote(&run.workflow_id)).collect::<Vec<_>>().join(", ")
 }
 
 async fn list_all(

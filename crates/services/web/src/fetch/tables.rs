@@ -3,7 +3,7 @@
 use std::{ops::Range, time::Duration};
 
 use everspan_admin_api::{PART_BYTES_MAX, ReadTableRequest, SeenRuns, TableColumn};
-use everspan_types::{Time, filter::quoted};
+use everspan_types::{Time, filter::quote};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -27,7 +27,7 @@ pub(crate) fn time_in(column: &TableColumn, row: usize) -> Option<Time> {
 
 /// The filter for runs with a time in a range.
 pub(crate) fn within(field: &str, times: &Range<Time>) -> String {
-    let [from, until] = [times.start, times.end].map(|at| quoted(&time::iso(at)));
+    let [from, until] = [times.start, times.end].map(|at| quote(&time::iso(at)));
     format!("{field} >= {from} AND {field} < {until}")
 }
 
@@ -93,7 +93,7 @@ impl<'t, const N: usize> TableScan<'t, N> {
             namespace: namespace.to_owned(),
             table: self.table.to_owned(),
             columns: self.columns.map(str::to_owned).into(),
-            query: format!("WorkflowType = {} AND {filter}", quoted(workflow_type)),
+            query: format!("WorkflowType = {} AND {filter}", quote(workflow_type)),
             skip_archive: skips_archive,
             page_token: Vec::new(),
         };

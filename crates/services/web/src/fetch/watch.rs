@@ -127,7 +127,7 @@ async fn open_workflow(
     run: &RunName,
     described: &api::DescribeWorkflowExecutionResponse,
 ) -> Result<RunState, Status> {
-    if let Some(mode) = Standstill::described(described) {
+    if let Some(mode) = Standstill::from_description(described) {
         return Ok(state::inactive_state(mode));
     }
     // Only these need the history: others say in their description what they wait for.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix_web::{HttpResponse, web};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_proto::workflowservice as api;
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
@@ -118,7 +118,7 @@ impl ArchivedList {
             ..Search::default()
         };
         if search.is_name() {
-            let name = quoted(&search.text);
+            let name = quote(&search.text);
             let by_id = format!("WorkflowId = {name}");
             let page = self.list(visit, &search, &by_id).await?;
             if !page.rows.is_empty() {
@@ -137,7 +137,7 @@ impl ArchivedList {
     ) -> Result<ListedPage, Status> {
         let mut query = search.whole(typed, visit.now);
         if let Some(day) = time::from_field(&self.params.day).map_err(Status::invalid_argument)? {
-            let (from, to) = (quoted(&time::iso(day)), quoted(&time::iso(day + DAY)));
+            let (from, to) = (quote(&time::iso(day)), quote(&time::iso(day + DAY)));
             let typed = if query.is_empty() { query } else { format!("({query}) AND ") };
             query = format!("{typed}CloseTime >= {from} AND CloseTime < {to}");
         }

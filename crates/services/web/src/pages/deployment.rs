@@ -8,7 +8,7 @@ use everspan_proto::{
     enums::WorkerDeploymentVersionStatus as Status,
     workflowservice as api,
 };
-use everspan_types::{Time, Version, filter::quoted};
+use everspan_types::{Time, Version, filter::quote};
 use futures::future;
 use maud::{Markup, html};
 
@@ -205,7 +205,7 @@ impl DeploymentPage {
         let name = name.to_string();
         let filter = format!(
             "TemporalWorkerDeploymentVersion = {} AND ExecutionStatus = 'Running'",
-            quoted(&name)
+            quote(&name)
         );
         let list = Address::within(&self.namespace, &["workflows"]);
         list.with("query", &filter).with("title", &format!("Open workflows of {name}")).get()

@@ -13,7 +13,7 @@ use everspan_proto::{
     history::HistoryEvent, workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use futures::future;
 use maud::{Markup, html};
 
@@ -371,7 +371,7 @@ impl Shown<'_> {
             reader::HistorySource::Archive => "It can no longer be queried or reset",
             reader::HistorySource::Missing => "Its history was not kept",
         };
-        let runs = format!("WorkflowId = {}", quoted(&self.run.id));
+        let runs = format!("WorkflowId = {}", quote(&self.run.id));
         let list = super::archived::address(&self.run.namespace, &runs).get();
         html! {
             p."strip calm" #archived {

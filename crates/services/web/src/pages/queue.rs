@@ -13,7 +13,7 @@ use everspan_proto::{
 use everspan_rpcs::ListedQueue;
 use everspan_types::{
     TaskKind, Time,
-    filter::quoted,
+    filter::quote,
     stuck::{StuckCause, tasks_name},
 };
 use maud::{Markup, html};
@@ -119,7 +119,7 @@ impl View for QueuePage {
         let heartbeats = api::ListWorkersRequest {
             namespace: self.namespace.clone(),
             page_size: WORKERS.1,
-            query: format!("TaskQueue = {}", quoted(&self.name)),
+            query: format!("TaskQueue = {}", quote(&self.name)),
             ..Default::default()
         };
         let (all, workflows, activities, nexus, workers) = futures::try_join!(
@@ -193,10 +193,8 @@ impl QueuePage {
         if self.waiting.as_ref().is_some_and(|list| Instant::now() < list.until) {
             return;
         }
-        let filter = format!(
-            "EverspanWaitsInQueue = {} AND ExecutionStatus = 'Running'",
-            quoted(&self.name)
-        );
+        let filter =
+            format!("EverspanWaitsInQueue = {} AND ExecutionStatus = 'Running'", quote(&self.name));
         let until = Instant::now() + LIST_INTERVAL;
         for kind in KINDS {
             let found = lists::page(visit, kind, (&self.namespace, &filter), WAITING, "");

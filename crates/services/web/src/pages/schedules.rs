@@ -10,7 +10,7 @@ use everspan_proto::{
     schedule::{ScheduleActionResult, ScheduleListEntry, ScheduleListInfo},
     workflowservice as api,
 };
-use everspan_types::{Time, filter::quoted, stuck::BlockedSchedule};
+use everspan_types::{Time, filter::quote, stuck::BlockedSchedule};
 use futures::future;
 use maud::{Markup, html};
 
@@ -166,7 +166,7 @@ impl ScheduleList {
             return vec![state.to_owned()];
         }
         let end = if state.is_empty() { String::new() } else { format!(" AND {state}") };
-        let id = quoted(text);
+        let id = quote(text);
         vec![format!("ScheduleId = {id}{end}"), format!("ScheduleId STARTS_WITH {id}{end}")]
     }
 

@@ -431,7 +431,7 @@ fn is_half_full(waiting: usize) -> bool {
 
 /// The request ID for an action's messages. It is the same for each repetition.
 fn request_id(now: Time, info: &Info, number: i64) -> String {
-    RunId::derived(now, info.run_id, number.cast_unsigned()).to_string()
+    RunId::derive(now, info.run_id, number.cast_unsigned()).to_string()
 }
 
 /// Identity in the events of workflows that the schedule starts or ends.

@@ -54,7 +54,7 @@ pub(crate) fn next_run_id(next: Option<&Continuation>) -> String {
 impl Transaction<'_> {
     /// The ID of the next run.
     pub(crate) fn next_run_id(&self) -> RunId {
-        RunId::derived(self.wall_clock(), self.state.info.run_id, 0)
+        RunId::derive(self.wall_clock(), self.state.info.run_id, 0)
     }
 
     /// Decides what follows a failed run: a retry, or else the next cron run. Both get the last result in the chain.

@@ -38,7 +38,7 @@ fn count_granted(calls: &mut [Call]) -> usize {
 fn heavy_connection_waits_for_memory_while_light_one_is_served() {
     let (budget, heavy, light) = (hundred_mb(), Arc::default(), Arc::default());
     let mut calls = flood(budget, &request(&heavy, MB, Urgency::Normal));
-    assert_eq!((count_granted(&mut calls), budget.waiting(Pool::Requests)), (8, 92));
+    assert_eq!((count_granted(&mut calls), budget.waiting_claims(Pool::Requests)), (8, 92));
     let mut others = flood(budget, &request(&light, MB, Urgency::Normal));
     assert_eq!(count_granted(&mut others), 1);
     // What the heavy one releases goes to the other, until both hold as much.
@@ -114,14 +114,14 @@ proptest! {
             if let Some(ends) = ends.filter(|ends| ends % 3 > 0) {
                 calls.swap_remove(ends % calls.len());
             }
-            prop_assert!(budget.used(Pool::Requests) <= 2 * budget.share(Pool::Requests));
+            prop_assert!(budget.used_bytes(Pool::Requests) <= 2 * budget.share(Pool::Requests));
         }
         while !calls.is_empty() {
             let before = calls.len();
             calls.retain_mut(|call| !call.is_granted());
             prop_assert!(calls.len() < before, "{before} calls wait for ever");
         }
-        prop_assert_eq!((budget.pooled_bytes(), budget.waiting(Pool::Requests)), (0, 0));
-        prop_assert!(connections.iter().all(|holder| holder.held(Pool::Requests) == 0));
+        prop_assert_eq!((budget.pooled_bytes(), budget.waiting_claims(Pool::Requests)), (0, 0));
+        prop_assert!(connections.iter().all(|holder| holder.held_bytes(Pool::Requests) == 0));
     }
 }

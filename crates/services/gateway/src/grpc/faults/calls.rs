@@ -28,7 +28,7 @@ fn target<R: Request>(call: &InterceptedCall<'_>, request: &Bytes) -> Option<Wor
 }
 
 fn named_workflow(request: &impl Request) -> Option<WorkflowKey> {
-    let (workflow_id, _) = request.named();
+    let (workflow_id, _) = request.execution_ids();
     let namespace = guard::name_of(request.scope()).to_owned();
     (!workflow_id.is_empty()).then_some(WorkflowKey { namespace, workflow_id })
 }

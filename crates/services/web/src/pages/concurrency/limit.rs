@@ -6,7 +6,7 @@ use everspan_admin_api::{
     ConcurrencyLimit, ConcurrencyLimitDescription, DescribeConcurrencyLimitRequest, Gate,
     GateMember,
 };
-use everspan_types::{Time, filter::quoted};
+use everspan_types::{Time, filter::quote};
 use maud::{Markup, html};
 
 use super::{ADMITTED, LIST, TITLE, amount, counts, mark, number_in, rule};
@@ -136,7 +136,7 @@ impl LimitPage {
 
     /// Draws links to the lists of queued executions. `value` is a value of the search attribute [`WAITS_FOR`].
     fn waiting_lists(&self, limit: &ConcurrencyLimit, value: &str) -> Markup {
-        let filter = format!("{WAITS_FOR} = {} AND ExecutionStatus = 'Running'", quoted(value));
+        let filter = format!("{WAITS_FOR} = {} AND ExecutionStatus = 'Running'", quote(value));
         let list = |kind| Address::within(&self.namespace, &[kind]).with("query", &filter).get();
         let has_activities = limit.scope.as_ref().is_some_and(|scope| scope.counts_activities());
         html! {

@@ -69,7 +69,7 @@ pub(super) fn section(visit: &Visit, status: &ArchiveStatus) -> Markup {
                             }
                         }
                     }
-                    dt { "Pending" } dd { (text::capital(&status.pending())) }
+                    dt { "Pending" } dd { (text::capital(&status.describe_pending())) }
                     dt { "Retention" } dd { (text::capital(&status.retention())) }
                     dt { "Tables" } dd.id { (status.tables_url) (text::copy(&status.tables_url, "URL")) }
                     @if status.histories_url != status.tables_url {

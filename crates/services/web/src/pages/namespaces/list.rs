@@ -112,7 +112,7 @@ impl KnownNamespace {
         found: api::DescribeNamespaceResponse,
         limits: Option<NamespaceLimits>,
     ) -> Option<Self> {
-        let kept = Retention::described(&found);
+        let kept = Retention::from_description(&found);
         let info = found.namespace_info?;
         Some(Self {
             is_deprecated: info.state() == NamespaceState::Deprecated,

@@ -184,7 +184,7 @@ async fn current_settings(
     let namespace = namespace.to_owned();
     let found =
         visit.call(&api::DescribeNamespaceRequest { namespace, ..Default::default() }).await?;
-    let kept = Retention::described(&found);
+    let kept = Retention::from_description(&found);
     let info = found.namespace_info.unwrap_or_default();
     let words = NamespaceWords {
         name: info.name,

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use everspan_types::filter::quoted;
+use everspan_types::filter::quote;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -47,7 +47,7 @@ impl TypePage {
     pub(super) fn draw(&self, figures: &TypeFigures, failure: Option<&Status>) -> Screen {
         let TypeFigures { trend, activities, sources } = figures;
         let list = Address::within(&self.namespace, &["workflows"]);
-        let of_type = list.clone().with("query", &format!("WorkflowType = {}", quoted(&self.name)));
+        let of_type = list.clone().with("query", &format!("WorkflowType = {}", quote(&self.name)));
         let main = html! {
             div.head {
                 div {

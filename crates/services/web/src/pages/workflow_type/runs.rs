@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::TableColumn;
-use everspan_types::{Time, filter::quoted};
+use everspan_types::{Time, filter::quote};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -60,7 +60,7 @@ impl RunChoice {
     fn filter(self, times: &Range<Time>) -> String {
         let closed = within("CloseTime", times);
         let with = |statuses: [&str; 2]| {
-            format!("{closed} AND ExecutionStatus IN ({})", statuses.map(quoted).join(", "))
+            format!("{closed} AND ExecutionStatus IN ({})", statuses.map(quote).join(", "))
         };
         match self {
             Self::Started => within("StartTime", times),
@@ -210,7 +210,7 @@ impl RunsPage {
             }
         };
         let list = Address::within(&self.namespace, &["workflows"]);
-        let filter = format!("WorkflowType = {} AND {}", quoted(&self.name), which.filter(times));
+        let filter = format!("WorkflowType = {} AND {}", quote(&self.name), which.filter(times));
         let back = paths::workflow_type(&self.namespace, &self.name).with("range", range);
         let main = html! {
             div.head {
