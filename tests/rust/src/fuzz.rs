@@ -238,7 +238,7 @@ fn shard_rows(key: &[u8], value: &[u8]) {
     };
     let _ = shard.store.backlog(&ask);
     let _ = shard.messages.load_sent(&shard.store, Time::ZERO);
-    let _ = shard.store.taken(ShardId(1));
+    let _ = shard.store.last_taken(ShardId(1));
     if let Ok(mut outbox) = Outbox::load(&shard.store) {
         for to in outbox.receivers() {
             let _ = outbox.next(&shard.store, &shard.messages, to);

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_admin_api::BackupPart;
-use everspan_shard::{Changes, Routes, Shards, cut_of, decompressed, is_local_row};
+use everspan_shard::{Changes, Routes, Shards, cut_of, decompress_row, is_local_row};
 use everspan_storage::Batch;
 use everspan_types::{Backoff, Error, Result, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -165,7 +165,7 @@ impl Copier {
         let (mut part, mut size) = (Batch::default(), 0);
         let mut rows = rows.ops.into_iter().filter(|(key, _)| !is_local_row(key)).peekable();
         while let Some((key, value)) = rows.next() {
-            let value = value.map(|value| decompressed(&key, &value)).transpose()?;
+            let value = value.map(|value| decompress_row(&key, &value)).transpose()?;
             size += key.len() + value.as_ref().map_or(0, Bytes::len);
             part.set(key, value);
             if size >= PART_BYTES || rows.peek().is_none() {

@@ -51,7 +51,7 @@ pub(crate) struct DescribePartition {
 #[rtype(result = "bool")]
 pub(crate) struct IsHandingOut;
 
-/// Requests the queues of a namespace: see [`Broker::polled`].
+/// Requests the queues of a namespace: see [`Broker::polled_queues`].
 #[derive(actix::Message)]
 #[rtype(result = "Vec<PolledQueue>")]
 pub(crate) struct ListPolled(pub(crate) NamespaceId);
@@ -225,6 +225,6 @@ impl Handler<ListPolled> for BrokerActor {
     type Result = Vec<PolledQueue>;
 
     fn handle(&mut self, ListPolled(namespace): ListPolled, _: &mut Self::Context) -> Self::Result {
-        self.broker.lock().polled(now(), namespace)
+        self.broker.lock().polled_queues(now(), namespace)
     }
 }

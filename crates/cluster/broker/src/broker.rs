@@ -259,7 +259,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// The queues of a namespace that workers poll, or that had tasks recently, without sticky ones.
     #[must_use]
-    pub fn polled(&self, now: Time, namespace: NamespaceId) -> Vec<PolledQueue> {
+    pub fn polled_queues(&self, now: Time, namespace: NamespaceId) -> Vec<PolledQueue> {
         let own = self.slots.iter().filter(|(key, slot)| {
             key.queue.namespace == namespace && !slot.is_sticky && !slot.is_leaving
         });

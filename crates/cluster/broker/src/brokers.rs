@@ -187,7 +187,7 @@ impl Brokers {
                 }
                 None => self.poll_locally(partition, &poller, left).await?,
             };
-            match search.answered(Instant::now(), polled) {
+            match search.handle_reply(Instant::now(), polled) {
                 PollStep::Done(task) => return Ok(task),
                 PollStep::PollAgain(pause) if pause.is_zero() => {}
                 PollStep::PollAgain(pause) => tokio::time::sleep(pause).await,
@@ -240,7 +240,7 @@ impl Brokers {
             // The caller may have gone away.
             let _ = tx.send(task);
         });
-        self.source.taken(poller.clone(), done);
+        self.source.recover_started_task(poller.clone(), done);
         rx.await.ok().flatten()
     }
 
@@ -307,7 +307,7 @@ impl Brokers {
             search_limit.record_attempt(Instant::now());
             let answer = self.dispatcher.read(node, &request).await;
             let now = Instant::now();
-            if answer.is_ok() || now >= search_limit.refused(now) {
+            if answer.is_ok() || now >= search_limit.record_refusal(now) {
                 return answer;
             }
             tokio::time::sleep(OWNER_SEARCH.1).await;
@@ -327,7 +327,7 @@ impl Brokers {
     /// # Errors
     /// `FAILED_PRECONDITION` while the cluster has nodes of earlier releases. `UNAVAILABLE` if a node does not
     /// answer.
-    pub async fn polled(&self, namespace: NamespaceId) -> Result<Vec<PolledQueue>> {
+    pub async fn polled_queues(&self, namespace: NamespaceId) -> Result<Vec<PolledQueue>> {
         let peers = &self.owners().nodes;
         if peers.is_alone() {
             return Ok(self.polled_locally(namespace).await);
@@ -417,7 +417,7 @@ impl Brokers {
 
     /// Makes these queues reread a shard's backlog, because the tasks now go to other worker versions. The
     /// queues are given by their plain names.
-    pub fn rerouted(&self, queues: &[QueueKey], shard: ShardId) {
+    pub fn refresh_rerouted(&self, queues: &[QueueKey], shard: ShardId) {
         self.dispatcher.send_each(self.owners().reroute(queues, shard));
     }
 

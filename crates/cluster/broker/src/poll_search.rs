@@ -54,7 +54,7 @@ impl<T: Copy + PartialOrd> PollSearch<T> {
     }
 
     /// Handles the reply of a partition, or the loss of its node.
-    pub fn answered(&mut self, now: T, polled: PollReply) -> PollStep {
+    pub fn handle_reply(&mut self, now: T, polled: PollReply) -> PollStep {
         self.open = None;
         match polled {
             PollReply::Task(task) => PollStep::Done(Some(task)),
@@ -84,10 +84,13 @@ mod tests {
         plans.learn(at(0), &queue, Partitioning::plain(4), 1);
         let mut poll = PollSearch::new(queue, at(1_000));
         poll.next(&plans);
-        assert_eq!(poll.answered(at(10), PollReply::At(3)), PollStep::PollAgain(Duration::ZERO));
+        assert_eq!(
+            poll.handle_reply(at(10), PollReply::At(3)),
+            PollStep::PollAgain(Duration::ZERO)
+        );
         assert_eq!(poll.next(&plans).number, 3);
-        assert_eq!(poll.answered(at(20), PollReply::Moved), PollStep::PollAgain(MOVE_PAUSE));
+        assert_eq!(poll.handle_reply(at(20), PollReply::Moved), PollStep::PollAgain(MOVE_PAUSE));
         poll.next(&plans);
-        assert_eq!(poll.answered(at(1_000), PollReply::At(2)), PollStep::Done(None));
+        assert_eq!(poll.handle_reply(at(1_000), PollReply::At(2)), PollStep::Done(None));
     }
 }

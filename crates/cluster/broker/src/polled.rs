@@ -136,13 +136,13 @@ mod tests {
         let to = PartitionKey { queue: task.queue.clone(), number: 0 };
         broker.handle(at, Input::Offer { partition: to, offer: task });
 
-        let mut all = broker.polled(at.now, namespace);
+        let mut all = broker.polled_queues(at.now, namespace);
         all.sort_by(|a, b| a.queue.name.cmp(&b.queue.name));
         let [polled, offered] = &all[..] else { panic!("{all:?}") };
         assert_eq!((polled.queue.name.as_str(), polled.workers.len()), ("orders", 1));
         assert_eq!((polled.last_poll, polled.rates), (Some(at.now), (0.0, 0.0)));
         assert_eq!((offered.queue.name.as_str(), offered.workers.len()), ("queue", 0));
         assert!(offered.rates.0 > 0.0 && offered.held_to.is_none());
-        assert!(broker.polled(at.now, NamespaceId(uuid::Uuid::max())).is_empty());
+        assert!(broker.polled_queues(at.now, NamespaceId(uuid::Uuid::max())).is_empty());
     }
 }

@@ -28,7 +28,11 @@ pub trait TaskSource: Send + Sync + 'static {
     );
     /// Returns again the task that a poll got, if the reply was lost with the broker's node. None if no task
     /// was started for that poll.
-    fn taken(&self, poller: Poller, done: Box<dyn FnOnce(Option<StartedTask>) + Send>);
+    fn recover_started_task(
+        &self,
+        poller: Poller,
+        done: Box<dyn FnOnce(Option<StartedTask>) + Send>,
+    );
     /// Reads waiting tasks.
     fn backlog(
         &self,

@@ -52,7 +52,7 @@ pub(crate) struct MetaGroup {
 }
 
 fn node_status(log: &Handle, peers: &Peers) -> NodeStatus {
-    NodeStatus { stalled: log.stalled(), has_others: peers.has_others() }
+    NodeStatus { stalled: log.stall_reason(), has_others: peers.has_others() }
 }
 
 impl MetaGroup {
@@ -69,7 +69,7 @@ impl MetaGroup {
         let mut table =
             Table::open(ShardId(0), store.clone()).map_err(|e| internal(e.to_string()))?;
         if table.is_index_lost() {
-            table.begin_after(log.compacted(GROUP).map_err(|e| internal(e.to_string()))?);
+            table.begin_after(log.compacted_index(GROUP).map_err(|e| internal(e.to_string()))?);
         }
         let restored = table.restored().map_err(|e| internal(e.to_string()))?;
         let rows = RowsAt { applied: table.applied(), restored };

@@ -218,7 +218,7 @@ impl MetaHandle {
 
     /// Index of the last committed log entry that [`Self::snapshot`] includes.
     #[must_use]
-    pub fn applied(&self) -> u64 {
+    pub fn applied_index(&self) -> u64 {
         self.status.borrow().applied
     }
 
@@ -273,7 +273,7 @@ impl MetaHandle {
     ///
     /// # Errors
     /// See [`crate::Meta::join`].
-    pub async fn joined(&self, dir: Uuid, address: &str, zone: &str) -> Result<()> {
+    pub async fn confirm_membership(&self, dir: Uuid, address: &str, zone: &str) -> Result<()> {
         self.retry_until_answered(async || self.try_joined(dir, address, zone).await).await
     }
 
@@ -374,7 +374,7 @@ impl MetaHandle {
             };
             let Err(Error::Moved { .. }) = outcome else { return outcome };
             let now = Instant::now();
-            if now >= search_limit.refused(now) {
+            if now >= search_limit.record_refusal(now) {
                 return Err(Error::unavailable("the metadata Raft group has no leader now"));
             }
             tokio::time::sleep(RETRY_DELAY).await;

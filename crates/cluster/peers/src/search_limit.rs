@@ -30,7 +30,7 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SearchLimit<T> {
     }
 
     /// Records that this node does not lead, or did not answer. Returns when the search ends.
-    pub fn refused(&mut self, now: T) -> T {
+    pub fn record_refusal(&mut self, now: T) -> T {
         if now >= self.last_attempt + REFUSAL_MAX {
             self.leaderless_since = now;
         }
@@ -52,13 +52,17 @@ mod tests {
     fn leader_search_timeout_counts_from_the_loss_of_the_leader() {
         let mut search_limit = SearchLimit::new(at(0), Duration::from_secs(8));
         search_limit.record_attempt(at(0));
-        assert_eq!(search_limit.refused(at(20)), at(28), "the leader had the question for 20 s");
+        assert_eq!(
+            search_limit.record_refusal(at(20)),
+            at(28),
+            "the leader had the question for 20 s"
+        );
         for second in 21..28 {
             search_limit.record_attempt(at(second));
-            assert_eq!(search_limit.refused(at(second)), at(28), "no node leads");
+            assert_eq!(search_limit.record_refusal(at(second)), at(28), "no node leads");
         }
         search_limit.record_attempt(at(27));
-        assert_eq!(search_limit.refused(at(50)), at(58), "the next leader had it, too");
+        assert_eq!(search_limit.record_refusal(at(50)), at(58), "the next leader had it, too");
     }
 
     #[test]
@@ -66,7 +70,7 @@ mod tests {
         let mut search_limit = SearchLimit::new(at(3), Duration::from_secs(8));
         for second in 3..11 {
             search_limit.record_attempt(at(second));
-            assert_eq!(search_limit.refused(at(second)), at(11));
+            assert_eq!(search_limit.record_refusal(at(second)), at(11));
         }
     }
 }

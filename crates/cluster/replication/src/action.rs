@@ -50,7 +50,7 @@ impl Handle {
             LogAction::Transfer(to) => self.transfer(group, to),
             LogAction::Resign => self.resign(group),
             LogAction::GiveUp => self.give_up(group),
-            LogAction::Restored(index) => self.restored(group, index),
+            LogAction::Restored(index) => self.report_restored(group, index),
             LogAction::SetDamaged(is_damaged) => self.set_damaged(group, is_damaged),
             LogAction::Fetching(from) => self.fetching(group, from),
             LogAction::SetMembers(desired) => self.set_members(group, desired),

@@ -39,7 +39,7 @@ pub enum LogEvent {
         leader: u64,
     },
     /// This replica lacks entries that the leader no longer has. The caller must copy the rows of another
-    /// replica, as of `index` or later, and then call [`crate::RaftNode::restored`]. Until then the group
+    /// replica, as of `index` or later, and then call [`crate::RaftNode::report_restored`]. Until then the group
     /// accepts no further entries, but it may still commit those that it has.
     Behind {
         /// Log index that the replica from which the rows are copied must have applied.

@@ -227,11 +227,11 @@ impl Handle {
     }
 
     /// Returns the index up to which a group's log is compacted. Blocks the caller's thread. See
-    /// [`crate::RaftNode::compacted`].
+    /// [`crate::RaftNode::compacted_index`].
     ///
     /// # Errors
     /// If the log's thread has ended.
-    pub fn compacted(&self, group: u64) -> Result<u64> {
+    pub fn compacted_index(&self, group: u64) -> Result<u64> {
         let (done, answer) = mpsc::channel();
         let gone = || Error::Io("the log's thread has ended".into());
         self.tx.send(LogCall::Compacted { group, done }).map_err(|_| gone())?;
@@ -436,15 +436,15 @@ impl Handle {
         let _ = self.tx.send(LogCall::Fetching { group, from });
     }
 
-    /// Reports that a replica's rows have been copied as of `index`. See [`crate::RaftNode::restored`].
-    pub fn restored(&self, group: u64, index: u64) {
+    /// Reports that a replica's rows have been copied as of `index`. See [`crate::RaftNode::report_restored`].
+    pub fn report_restored(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Restored { group, index });
     }
 
     /// The reason why the log cannot be written now, if there is one. Proposals then wait, up to
     /// [`crate::WAITING_BYTES_MAX`]; the log refuses more. The call is cheap while the log works.
     #[must_use]
-    pub fn stalled(&self) -> Option<String> {
+    pub fn stall_reason(&self) -> Option<String> {
         if self.shared.is_stalled.load(Ordering::SeqCst) {
             return self.shared.stalled.lock().clone();
         }

@@ -22,7 +22,7 @@
 //!
 //! Entries that a replica has missed wait in memory, and then on disk (`node/retention.rs`). If the leader no longer
 //! has them, the replica gets [`LogEvent::Behind`] in its turn (`node/copies.rs`). The caller then fetches rows from
-//! another replica, and reports them with [`RaftNode::restored`].
+//! another replica, and reports them with [`RaftNode::report_restored`].
 //! [`RaftNode::set_members`] sets the desired members, and the leader changes the membership step by step
 //! (`members.rs`). An idle group sleeps and sends nothing (`node/sleep.rs`). The log keeps entries for a
 //! continuous backup (`node/keeping.rs`). `tests/replicas/` runs three to five replicas under faults.

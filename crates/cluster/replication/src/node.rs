@@ -545,7 +545,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Error of the last write, until one succeeds. [`Error::Unsynced`] is permanent.
     #[must_use]
-    pub fn stalled(&self) -> Option<&Error> {
+    pub fn stall_error(&self) -> Option<&Error> {
         self.stalled.as_ref()
     }
 }

@@ -204,7 +204,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 self.shared.at_disk.store(monotonic_millis(), Ordering::SeqCst);
             }
             self.drained_bytes = 0;
-            if has_peers && is_open && self.node.stalled().is_none() {
+            if has_peers && is_open && self.node.stall_error().is_none() {
                 has_written = self.write_in_background().await;
                 self.end_poll();
             } else if !is_open || self.retry_at.is_none_or(|at| at <= Instant::now()) {
@@ -269,7 +269,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                     let _ = done.send(self.node.trace(group));
                 }
                 LogCall::Compacted { group, done } => {
-                    let _ = done.send(self.node.compacted(group));
+                    let _ = done.send(self.node.compacted_index(group));
                 }
                 LogCall::Propose { group, term, seq, data } => {
                     self.drained_bytes += data.len();
@@ -312,7 +312,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                     let (to, me) = (self.node.leader(group).unwrap_or(from), self.node.id());
                     self.outbox.send_alone(to, |batch| wire::put_fetching(batch, group, me));
                 }
-                LogCall::Restored { group, index } => self.node.restored(group, index),
+                LogCall::Restored { group, index } => self.node.report_restored(group, index),
                 LogCall::Dropped { group, seq, reason } => {
                     self.node.fence(group);
                     self.refuse(group, seq, reason.into());
@@ -428,7 +428,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         debug!(group, seq, reason, "a proposal was rejected");
         // It must not overtake the events of the last write.
         self.node.pending_events.push((group, LogEvent::Refused { seq, reason }));
-        if self.node.stalled().is_some() {
+        if self.node.stall_error().is_some() {
             self.sinks.deliver(self.node.take_events());
         }
     }
@@ -490,7 +490,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         for (to, beat) in node.take_beats() {
             outbox.send_alone(to, |batch| wire::put_beat(batch, node.id(), &beat));
         }
-        let error = self.node.stalled().cloned();
+        let error = self.node.stall_error().cloned();
         let reason = error.as_ref().map(ToString::to_string);
         let before = self.shared.stall(reason.clone());
         self.retry_at = error.as_ref().map(|_| Instant::now() + RETRY_DELAY);

@@ -264,11 +264,11 @@ fn failed_writes_are_retried_until_the_disk_recovers() {
             assert!(matches!(node.poll(), Err(Error::Io(_))), "nothing is told meanwhile");
         }
         assert_eq!(disk.fs.files().len(), files, "no attempt leaves a file behind");
-        let reason = node.stalled().unwrap().to_string();
+        let reason = node.stall_error().unwrap().to_string();
         assert!(reason.contains("raftlog"), "{reason}");
         disk.fs.fail_writes(None);
         assert_eq!(own(&node.poll().unwrap()), [(1, 2), (2, 3)]);
-        assert_eq!(node.stalled(), None);
+        assert_eq!(node.stall_error(), None);
         disk.fs.crash(7);
         drop(node);
         let (_node, events) = disk.open_group(1, 0);

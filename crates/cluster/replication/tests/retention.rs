@@ -128,7 +128,7 @@ impl Cluster {
         let index = self.nodes[2].copies.remove(&group).unwrap();
         let rows = self.nodes[0].data[&group][..index as usize].to_vec();
         self.nodes[2].data.insert(group, rows);
-        self.nodes[2].log.restored(group, index);
+        self.nodes[2].log.report_restored(group, index);
         self.tick(30);
     }
 

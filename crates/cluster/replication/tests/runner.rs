@@ -57,7 +57,7 @@ impl Group {
 
     fn wait_for_stall(&self, is_stalled: bool) {
         let until = std::time::Instant::now() + WAIT_MAX;
-        while self.handle.stalled().is_some() != is_stalled {
+        while self.handle.stall_reason().is_some() != is_stalled {
             assert!(std::time::Instant::now() < until);
             std::thread::yield_now();
         }
@@ -99,7 +99,7 @@ fn runner_commits_proposals_from_many_threads_and_flushes_on_stop() {
     let handle = runner.handle();
     runner.stop();
     assert_eq!(committed_seq(&group.next()), Some(9999), "what was proposed is written first");
-    assert!(handle.stalled().is_some(), "nobody may take it for alive");
+    assert!(handle.stall_reason().is_some(), "nobody may take it for alive");
     let (_, events) = disk.open_group(1, 0);
     assert!(common::leads(&events));
 }
@@ -161,7 +161,7 @@ fn runner_refuses_all_proposals_after_a_failed_sync() {
     disk.fs.fail_syncs(None);
     group.handle.propose_in(1, term, 2, Bytes::from_static(b"b"));
     assert!(matches!(group.next(), LogEvent::Refused { seq: 2, .. }));
-    let reason = group.handle.stalled().unwrap();
+    let reason = group.handle.stall_reason().unwrap();
     assert!(reason.contains("restart"), "{reason}");
     assert!(group.handle.has_failed());
     runner.stop();

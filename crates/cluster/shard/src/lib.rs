@@ -128,7 +128,7 @@ pub use replica::{
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
 pub use rows::{
     gate::GateMember,
-    history::{Token as HistoryToken, decompressed, seal, unpacked, unseal_rows},
+    history::{Token as HistoryToken, decompress_row, seal, unpack_rows, unseal_rows},
     keys::SPARE_KINDS,
     shard_message::ShardMessage,
 };

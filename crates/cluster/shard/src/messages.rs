@@ -166,7 +166,7 @@ impl MessageState {
         if from == PARKING {
             return Ok(store.get(&keys::parked_message(sequence))?.is_none());
         }
-        Ok(sequence <= store.taken(from)? || self.early.contains(&(from, sequence)))
+        Ok(sequence <= store.last_taken(from)? || self.early.contains(&(from, sequence)))
     }
 }
 

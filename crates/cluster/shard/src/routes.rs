@@ -256,7 +256,7 @@ impl<N: Nodes> Routes<N> {
     /// # Errors
     /// [`Error::Moved`] if the replica no longer leads. The next leader knows whether the task was
     /// started.
-    pub fn started(
+    pub fn start_response(
         &self,
         shard: ShardId,
         started: Result<Result<StartedTask, StartError>>,
@@ -286,7 +286,7 @@ mod tests {
         routes.learn(shard, 1);
         let refusal = Error::Moved { shard, leader: 2 };
         assert!(routes.leads(shard));
-        assert!(matches!(routes.started(shard, Err(refusal)), Err(Error::Moved { .. })));
+        assert!(matches!(routes.start_response(shard, Err(refusal)), Err(Error::Moved { .. })));
     }
 
     #[test]

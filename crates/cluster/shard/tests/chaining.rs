@@ -10,7 +10,7 @@ use everspan_proto::{
     history::{History, HistoryEvent},
     sdk::UserMetadata,
 };
-use everspan_shard::{PlainView, Shard, ShardMap, unpacked};
+use everspan_shard::{PlainView, Shard, ShardMap, unpack_rows};
 use everspan_storage::{Batch, MemStore, Table};
 use everspan_types::{
     Limits, RunId, ShardId, golden::RecordKind, splitmix::mix, wire::CHAINED_HISTORIES,
@@ -160,7 +160,7 @@ fn chained_row_fails_to_decode_with_missing_or_wrong_base() {
     run.add(&[&text(1, 9_000), &text(1, 9_100)]);
     other.add(&[&text(2, 9_000)]);
     for base in [None, other.rows.get(&key(1))] {
-        let error = unpacked(&key(2), &run.rows[&key(2)], |_| base.cloned()).unwrap_err();
+        let error = unpack_rows(&key(2), &run.rows[&key(2)], |_| base.cloned()).unwrap_err();
         assert!(error.to_string().contains("cannot decode the history"), "{error}");
     }
 }
@@ -174,6 +174,6 @@ fn golden_chained_history() {
     let sample = History { events: run.events[1..].to_vec() }.encode_to_vec();
     RecordKind { manifest_dir, name, version: rows[1].1[0] }.check(&sample, &rows, |rows| {
         let (base, row) = (Bytes::from(rows[0].1.clone()), Bytes::from(rows[1].1.clone()));
-        unpacked(&key(2), &row, |_| Some(base.clone())).map(|rows| rows[0].1.to_vec())
+        unpack_rows(&key(2), &row, |_| Some(base.clone())).map(|rows| rows[0].1.to_vec())
     });
 }

@@ -10,7 +10,7 @@ use everspan_proto::{
     history::{History, HistoryEvent},
     sdk::UserMetadata,
 };
-use everspan_shard::{PlainView, Shard, ShardMap, decompressed, seal, unseal_rows};
+use everspan_shard::{PlainView, Shard, ShardMap, decompress_row, seal, unseal_rows};
 use everspan_storage::{Batch, MemStore, Table};
 use everspan_types::{Limits, RunId, ShardId, golden::RecordKind, wire::COMPRESSED_HISTORIES};
 use prost::Message;
@@ -65,7 +65,7 @@ fn golden_compressed_history() {
     RecordKind { manifest_dir, name: "compressed-history", version: rows[0].1[0] }.check(
         &sample,
         &rows,
-        |rows| decompressed(&rows[0].0, &rows[0].1.clone().into()),
+        |rows| decompress_row(&rows[0].0, &rows[0].1.clone().into()),
     );
 }
 
@@ -91,7 +91,7 @@ fn only_compressible_history_rows_within_size_limits_are_compressed() {
     }
     assert_eq!(stored_row(&shard, key(1), &large), compressed, "failed attempts leave no trace");
     assert_eq!(stored_row(&shard, b"r".into(), &large), large, "it is no history");
-    assert_eq!(decompressed(b"r", &compressed), Ok(compressed));
+    assert_eq!(decompress_row(b"r", &compressed), Ok(compressed));
 }
 
 #[test]

@@ -293,7 +293,7 @@ impl Diagnosis {
         let needs_workers = is_late || !facts.workers.is_empty();
         let (nodes, polled) = futures::join!(
             async { if needs_workers { self.all_sightings(namespace).await } else { Vec::new() } },
-            async { if is_late { self.brokers.polled(namespace).await.ok() } else { None } },
+            async { if is_late { self.brokers.polled_queues(namespace).await.ok() } else { None } },
         );
         self.judge_with(facts, &nodes, polled.as_deref())
     }

@@ -306,8 +306,12 @@ impl TaskSource for GatewayTaskSource {
         });
     }
 
-    fn taken(&self, poller: Poller, done: Box<dyn FnOnce(Option<StartedTask>) + Send>) {
-        self.tasks.taken(poller, done);
+    fn recover_started_task(
+        &self,
+        poller: Poller,
+        done: Box<dyn FnOnce(Option<StartedTask>) + Send>,
+    ) {
+        self.tasks.recover_started_task(poller, done);
     }
 
     fn backlog(

@@ -86,7 +86,7 @@ impl MetaHandle {
                 Err(refusal) if retries > 0 => {
                     self.catch_up().await?;
                     let is_done = has_taken_effect(&change, &refusal, &self.snapshot());
-                    return if is_done { Ok(self.applied()) } else { Err(refusal) };
+                    return if is_done { Ok(self.applied_index()) } else { Err(refusal) };
                 }
                 outcome => return outcome,
             }

@@ -103,7 +103,7 @@ impl MetaHandle {
 
     /// Makes this handle and its later clones refuse to delete the namespaces with these names.
     #[must_use]
-    pub fn protecting(self, names: Vec<String>) -> Self {
+    pub fn with_protected_namespaces(self, names: Vec<String>) -> Self {
         Self { protected: names.into(), ..self }
     }
 

@@ -82,7 +82,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Reports that the rows which [`LogEvent::Behind`] requested have been copied as of `index`, and are on disk. The
     /// group then accepts the entries that follow.
-    pub fn restored(&mut self, group: u64, index: u64) {
+    pub fn report_restored(&mut self, group: u64, index: u64) {
         if self.awaits_write() {
             return self.waiting.push_back(PendingInput::Restored { group, index });
         }

@@ -194,7 +194,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Index up to which a group's log is compacted. The database has the rows of all those entries.
     #[must_use]
-    pub fn compacted(&self, group: u64) -> u64 {
+    pub fn compacted_index(&self, group: u64) -> u64 {
         self.engine.first_index(group).filter(|first| *first > 1).unwrap_or(0)
     }
 

@@ -52,7 +52,7 @@ impl<F: FileSystem> RaftNode<F> {
     }
 
     /// Ends the write that [`RaftNode::start_write`] returned. Call `start_write` again before
-    /// [`RaftNode::take_events`]. If the write failed, [`RaftNode::stalled`] has the error.
+    /// [`RaftNode::take_events`]. If the write failed, [`RaftNode::stall_error`] has the error.
     pub fn finish_write(&mut self, outcome: WriteOutcome) {
         self.stalled = self.record_write(outcome).err();
         if self.stalled.is_none() {

@@ -25,7 +25,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// # Errors
     /// If the write failed. Then no event was reported, and the next poll retries the same write, unless a
     /// sync failed (see [`Error::Unsynced`]). If earlier entries were committed, this call returns their
-    /// events instead of the error. [`RaftNode::stalled`] still has it.
+    /// events instead of the error. [`RaftNode::stall_error`] still has it.
     pub fn poll(&mut self) -> Result<Vec<(u64, LogEvent)>> {
         self.poll_sending(&mut |_, _| {})
     }
@@ -179,7 +179,7 @@ impl<F: FileSystem> RaftNode<F> {
                             .push((group, LogEvent::Refused { seq, reason: error.to_string() }));
                     }
                 }
-                PendingInput::Restored { group, index } => self.restored(group, index),
+                PendingInput::Restored { group, index } => self.report_restored(group, index),
                 PendingInput::Transfer { group, to } => self.transfer(group, to),
                 PendingInput::Beat { from, beat } => self.receive_beat(from, &beat),
                 PendingInput::Received { group, message } => {

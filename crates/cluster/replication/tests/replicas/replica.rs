@@ -94,7 +94,7 @@ impl World {
                 self.copies += 1;
             } else if fetches {
                 replica.behind = None;
-                node.restored(GROUP, index);
+                node.report_restored(GROUP, index);
             } else if signs {
                 for other in &mut self.replicas {
                     if let Some(node) = &mut other.node {

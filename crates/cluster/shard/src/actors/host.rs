@@ -113,7 +113,7 @@ macro_rules! now_of {
         let context = ReplicaContext {
             now: now(),
             counted: monotonic_time(),
-            stalled: $host.log.stalled(),
+            stalled: $host.log.stall_reason(),
             is_congested: $host.log.is_congested(),
             leader: $host.routes.leader(id),
             driver: &$host.server,

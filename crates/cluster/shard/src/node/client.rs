@@ -389,7 +389,7 @@ impl Shards {
                 return answer;
             };
             let now = tokio::time::Instant::now();
-            let pause = search.moved(now, &self.inner.map, shard, (*slots, *owner))?;
+            let pause = search.handle_redirect(now, &self.inner.map, shard, (*slots, *owner))?;
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
@@ -450,7 +450,7 @@ impl Shards {
         for (id, addr) in self.addrs() {
             // The shard's leader does the same on its own node, since it may learn of the change
             // later.
-            self.inner.services.brokers.rerouted(queues, id);
+            self.inner.services.brokers.refresh_rerouted(queues, id);
             addr.do_send(Input::NodesChanged);
         }
     }

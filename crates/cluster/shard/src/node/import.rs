@@ -110,7 +110,7 @@ impl Shards {
             let answer = self.request_leader(shard, &request, STEP_TIMEOUT).await;
             let Err(Error::Elsewhere { slots, shard: owner }) = answer else { return answer };
             let now = tokio::time::Instant::now();
-            let pause = search.moved(now, self.map(), shard, (slots, owner))?;
+            let pause = search.handle_redirect(now, self.map(), shard, (slots, owner))?;
             tokio::time::sleep(pause).await;
         }
     }

@@ -126,7 +126,7 @@ impl Shards {
     /// True if this node can write its log and its checkpoints.
     #[must_use]
     pub fn can_write(&self) -> bool {
-        self.log().stalled().is_none() && !*self.rows_fail().borrow()
+        self.log().stall_reason().is_none() && !*self.rows_fail().borrow()
     }
 
     /// The state of all replicas on this node.

@@ -151,7 +151,7 @@ impl Shards {
         }
         let mut table = Table::open(id, store.clone()).map_err(|e| failed(e.to_string()))?;
         if table.is_index_lost() {
-            table.begin_after(log.compacted(group).map_err(|e| failed(e.to_string()))?);
+            table.begin_after(log.compacted_index(group).map_err(|e| failed(e.to_string()))?);
             if trace == Trace::Nothing {
                 // The replica had no rows here before.
                 table.forget_damage().map_err(|e| failed(e.to_string()))?;

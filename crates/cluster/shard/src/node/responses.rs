@@ -120,6 +120,6 @@ impl Shards {
         if matches!(started, Ok(Err(StartError::Stale | StartError::Elsewhere(_)))) {
             self.taken_tasks().lock().forget(&poll);
         }
-        self.routes().started(shard, started).map(ShardResponse::Started)
+        self.routes().start_response(shard, started).map(ShardResponse::Started)
     }
 }

@@ -199,7 +199,11 @@ impl TaskSource for ShardTasks {
         addr.do_send(Input::Request(ShardRequest::Start { offer, poller }, Caller::starts(done)));
     }
 
-    fn taken(&self, poller: Poller, done: Box<dyn FnOnce(Option<StartedTask>) + Send>) {
+    fn recover_started_task(
+        &self,
+        poller: Poller,
+        done: Box<dyn FnOnce(Option<StartedTask>) + Send>,
+    ) {
         let Some(shards) = self.shards.get().cloned() else { return done(None) };
         let this = self.clone();
         tokio::spawn(async move {

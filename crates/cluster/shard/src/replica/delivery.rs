@@ -216,7 +216,7 @@ impl<D: Driver> Replica<D> {
         }
         let Delivery { from, messages, cut } = delivery;
         self.catch_up_with_cut(at, cut);
-        let taken = match self.shard.store.taken(from) {
+        let taken = match self.shard.store.last_taken(from) {
             Ok(taken) => taken,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };

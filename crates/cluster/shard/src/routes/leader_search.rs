@@ -89,7 +89,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
         }
         let pause = self.pause;
         self.pause = PAUSES.after(pause);
-        let end = self.search_limit.refused(now);
+        let end = self.search_limit.record_refusal(now);
         if now + pause < end.min(self.until) {
             return SearchStep::Retry(pause);
         }

@@ -28,7 +28,7 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SlotSearch<T> {
     ///
     /// # Errors
     /// `UNAVAILABLE` if the caller stops waiting before that.
-    pub fn moved(
+    pub fn handle_redirect(
         &mut self,
         now: T,
         map: &ShardMap,

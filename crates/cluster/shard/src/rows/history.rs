@@ -316,7 +316,7 @@ pub fn unseal_rows(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
 ///
 /// # Errors
 /// If the row is damaged, or a row that it needs is missing.
-pub fn unpacked(
+pub fn unpack_rows(
     key: &Bytes,
     row: &Bytes,
     earlier: impl Fn(&[u8]) -> Option<Bytes>,
@@ -349,7 +349,7 @@ pub(crate) fn begins_row(table: &Table, run: RunId, id: i64) -> Result<bool> {
 ///
 /// # Errors
 /// If it is a compressed row of a history, and damaged.
-pub fn decompressed(key: &[u8], value: &Bytes) -> Result<Bytes> {
+pub fn decompress_row(key: &[u8], value: &Bytes) -> Result<Bytes> {
     if keys::is_history(key) { compression::plain(value) } else { Ok(value.clone()) }
 }
 

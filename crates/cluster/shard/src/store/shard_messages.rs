@@ -43,7 +43,7 @@ impl ShardStore {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn taken(&self, from: ShardId) -> Result<u64> {
+    pub fn last_taken(&self, from: ShardId) -> Result<u64> {
         self.counter(&keys::last_taken(from))
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use everspan_execution::State;
 use everspan_proto::history::{History, HistoryEvent};
 use everspan_replication::LogEvent;
-use everspan_shard::unpacked;
+use everspan_shard::unpack_rows;
 use everspan_storage::Batch;
 use everspan_types::Time;
 use prost::Message;
@@ -114,7 +114,7 @@ impl Journal {
                     }
                     (Some(b'h'), Some(row)) => {
                         let run = runs.entry(key.slice(1..RUN_PREFIX)).or_default();
-                        let rows = unpacked(&key, &row, |key| run.history.get(key).cloned());
+                        let rows = unpack_rows(&key, &row, |key| run.history.get(key).cloned());
                         run.history.extend(rows.unwrap_or_default());
                     }
                     (Some(b'o'), Some(_)) => _ = messages.insert((*shard, key)),

@@ -99,7 +99,7 @@ impl NodeProcess {
                 self.log.fence(group);
                 refuse(&mut self.post, 0, "given up".into());
             }
-            LogAction::Restored(index) => self.log.restored(group, index),
+            LogAction::Restored(index) => self.log.report_restored(group, index),
             LogAction::SetDamaged(is_damaged) => self.log.set_damaged(group, is_damaged),
             LogAction::SetMembers(desired) => {
                 // The meta group sets its members with each state that it publishes.
@@ -117,7 +117,7 @@ impl NodeProcess {
         if let Some(write) = self.log_write.take() {
             self.log.finish_write(write.run());
         }
-        if self.log.stalled().is_some() {
+        if self.log.stall_error().is_some() {
             return self.send_log_output(cx, Vec::new(), Vec::new());
         }
         self.write_log(cx)
@@ -133,7 +133,7 @@ impl NodeProcess {
         if self.log_write.is_none() && std::mem::take(&mut self.is_tick_due) {
             self.log.tick();
         }
-        if cx.setup.nodes > 1 && self.log.stalled().is_none() {
+        if cx.setup.nodes > 1 && self.log.stall_error().is_none() {
             if let Some(write) = self.log.start_write() {
                 self.log_write = Some(write);
                 let wait = self.sync_time(cx);
@@ -191,7 +191,7 @@ impl NodeProcess {
         for (shard, events) in by_shard {
             self.post.report(cx, shard, events);
         }
-        let error = self.log.stalled().cloned();
+        let error = self.log.stall_error().cloned();
         self.post.stalled = error.as_ref().map(ToString::to_string);
         if error.is_some() && !self.log_retries {
             self.log_retries = true;

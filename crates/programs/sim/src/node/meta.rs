@@ -336,7 +336,7 @@ impl Mailboxes {
                 return;
             }
             Ok(other) => Error::internal(format!("no change: {other:?}")),
-            Err(Error::Moved { .. }) if now < changing.search_limit.refused(now) => {
+            Err(Error::Moved { .. }) if now < changing.search_limit.record_refusal(now) => {
                 let peer_request_id = self.open(cx, PendingRequest::Change(changing), None);
                 return cx.after(RETRY_DELAY, NodeEvent::Retry(peer_request_id.number));
             }

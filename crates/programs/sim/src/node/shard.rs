@@ -477,7 +477,7 @@ impl ShardShell {
         let Some(peer_request_id) = waiter.peer_request_id else { return };
         let answer = if waiter.is_start {
             let started = answer.and_then(FromResponse::from_response);
-            post.routes.started(self.replica.shard.id, started).map(ShardResponse::Started)
+            post.routes.start_response(self.replica.shard.id, started).map(ShardResponse::Started)
         } else {
             answer
         };

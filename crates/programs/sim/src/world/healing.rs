@@ -170,7 +170,7 @@ impl Simulation {
         }
     }
 
-    /// Searches the logs of all reachable nodes for the task that a poll took, like `Shards::taken`.
+    /// Searches the logs of all reachable nodes for the task that a poll took, like `Shards::recover_started_task`.
     pub(super) fn find_task(&mut self, at: NodeProcessId, number: u64, poll: &str) {
         let there = self
             .machines

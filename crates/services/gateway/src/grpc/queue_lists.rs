@@ -15,13 +15,13 @@ impl Frontend {
     /// each node, and reads no executions.
     ///
     /// # Errors
-    /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_broker::Brokers::polled`] and
+    /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_broker::Brokers::polled_queues`] and
     /// [`everspan_shard::Shards::backlogs`].
     pub async fn task_queues(&self, namespace: &str) -> Result<QueueListing> {
         let id = self.meta().snapshot().namespace(namespace)?.id;
         let (answers, polled, round, nodes) = futures::try_join!(
             self.shards().backlogs(Some(id)),
-            self.brokers().polled(id),
+            self.brokers().polled_queues(id),
             self.diagnosis().shard_round(id),
             async { Ok(self.diagnosis().all_sightings(id).await) },
         )?;

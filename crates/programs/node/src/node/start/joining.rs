@@ -37,7 +37,7 @@ impl StartContext<'_> {
         if meta_index_min > 0 && data.cluster_id().is_some_and(is_other) {
             return Err(state("the other nodes belong to another cluster of the same name"));
         }
-        if meta.applied() < meta_index_min {
+        if meta.applied_index() < meta_index_min {
             meta.retry_until_answered(async || meta.catch_up().await).await.map_err(state)?;
         }
         tokio::select! {
@@ -130,7 +130,8 @@ impl StartContext<'_> {
             async move { MetaHandle::open(log, store, peers, &initial_members, is_system).await };
         let meta = run_on(&self.threads.grpc, opening).await?.map_err(state)?;
         let protected = self.config.namespaces.protected.iter();
-        let meta = meta.protecting(protected.map(|name| name.as_str().to_owned()).collect());
+        let meta = meta
+            .with_protected_namespaces(protected.map(|name| name.as_str().to_owned()).collect());
         let (protocol, speaks) = (meta.snapshot().protocol, network.peers.speaks());
         if protocol > speaks {
             return Err(Error::State(format!(
@@ -165,7 +166,7 @@ impl StartContext<'_> {
         network.clocks.await_agreement().await;
         let address = config.cluster.own_address();
         let zone = config.cluster.zone.as_str();
-        meta.joined(data.identity().node_id, &address, zone).await.map_err(state)?;
+        meta.confirm_membership(data.identity().node_id, &address, zone).await.map_err(state)?;
         // An older state would place shards here that have long left.
         while meta.snapshot().incarnation(config.cluster.node_id) < data.identity().incarnation {
             tokio::time::sleep(everspan_replication::TICK).await;

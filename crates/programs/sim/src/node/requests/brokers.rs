@@ -150,7 +150,7 @@ impl Mailboxes {
         mut poll: PendingPoll,
         polled: PollReply,
     ) {
-        match poll.search.answered(cx.sched.now, polled) {
+        match poll.search.handle_reply(cx.sched.now, polled) {
             PollStep::Done(task) => {
                 let now = cx.now();
                 let task = task.map(|task| api_bugs::on_task(cx.setup.mutation, task));

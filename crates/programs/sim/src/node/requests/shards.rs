@@ -243,7 +243,8 @@ impl Mailboxes {
             Purpose::Call(attempt, mut slots) => {
                 let outcome = match outcome {
                     Err(Error::Elsewhere { slots: moved, shard: owner }) => {
-                        match slots.moved(cx.sched.now, &self.map, shard, (moved, owner)) {
+                        match slots.handle_redirect(cx.sched.now, &self.map, shard, (moved, owner))
+                        {
                             Ok(pause) => {
                                 pending.purpose = Purpose::Call(attempt, slots);
                                 let peer_request_id =
