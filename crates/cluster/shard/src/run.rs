@@ -107,7 +107,7 @@ impl Run {
     }
 
     pub(crate) fn from_stored(state: State, head_row: &[u8]) -> Self {
-        let details = StoredDetails::loaded(head_row, &state.info);
+        let details = StoredDetails::from_head_row(head_row, &state.info);
         let record = Some(list_record::record(&state));
         Self { details, record, counted: usage::of_run(&state.info), ..Self::new(state) }
     }

@@ -1,7 +1,7 @@
 //! What identifies a run.
 
 use everspan_execution::{
-    standalone::{StandaloneKind, unknown},
+    standalone::{StandaloneKind, not_found_error},
     state::Info,
 };
 use everspan_types::{Error, NamespaceId, RunId};
@@ -31,7 +31,7 @@ impl<'a> RunKey<'a> {
     pub(crate) fn not_found(self) -> Error {
         let Self { workflow_id, run_id, .. } = self;
         if StandaloneKind::of(workflow_id).is_some() {
-            return unknown(workflow_id);
+            return not_found_error(workflow_id);
         }
         Error::not_found(format!(
             "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{run_id}\""

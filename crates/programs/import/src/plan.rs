@@ -158,7 +158,7 @@ impl Migration {
             run_id: RunId(member.execution.run_id.parse().unwrap_or_default()),
             source: self.from.address().to_owned(),
         };
-        let (mut state, limits) = (State::importing(run), Limits::default());
+        let (mut state, limits) = (State::for_import(run), Limits::default());
         let mut reader = HistoryReader::new(&self.from, &self.namespace, &member.execution);
         let mut queues = UsedQueues::default();
         while let Some(events) = reader.next().await? {

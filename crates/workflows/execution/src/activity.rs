@@ -160,7 +160,7 @@ impl Transaction<'_> {
                 }
                 self.state.activity_of(token).ok_or_else(gone)?
             }
-            ActivityRef::Id(id) => self.state.activities.named(id).ok_or_else(|| {
+            ActivityRef::Id(id) => self.state.activities.by_activity_id(id).ok_or_else(|| {
                 Error::not_found(format!(
                     "cannot find pending activity with ActivityID {id}, check workflow \
                          execution history for more details"

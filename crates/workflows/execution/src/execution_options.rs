@@ -99,7 +99,7 @@ impl OptionsUpdate {
         if pinned.version.is_some() || pinned.behavior == 0 {
             return Ok(());
         }
-        let Some(version) = state.pinned() else {
+        let Some(version) = state.pinned_version() else {
             return Err(Error::FailedPrecondition(format!(
                 "must specify a specific pinned override version because workflow with id {} has \
                  behavior {} and is not yet pinned to any version",

@@ -61,7 +61,7 @@ pub struct ImportedRun {
 impl State {
     /// The state of an imported run before its first events arrive.
     #[must_use]
-    pub fn importing(run: ImportedRun) -> Self {
+    pub fn for_import(run: ImportedRun) -> Self {
         let mut state = State {
             info: Info {
                 namespace: run.namespace,

@@ -38,7 +38,7 @@ impl State {
             "at most one permit of an owner waits, and those of a closed run have an end",
             self.permits.is_empty()
                 || match scope {
-                    EntryScope::Changed => self.permits.changed().all(is_sound),
+                    EntryScope::Changed => self.permits.changed_values().all(is_sound),
                     EntryScope::All => self.permits.values().all(is_sound),
                 },
         );
@@ -62,7 +62,9 @@ impl State {
             ($map:ident.$event_id:ident) => {
                 self.$map.is_empty()
                     || match scope {
-                        EntryScope::Changed => self.$map.changed().all(|e| is_written(e.$event_id)),
+                        EntryScope::Changed => {
+                            self.$map.changed_values().all(|e| is_written(e.$event_id))
+                        }
                         EntryScope::All => self.$map.values().all(|e| is_written(e.$event_id)),
                     }
             };

@@ -550,7 +550,7 @@ impl Message {
 
     /// Builds the reply that the child has started, now or on an earlier delivery of this message.
     #[must_use]
-    pub fn started(&self, run_id: RunId) -> Message {
+    pub fn started_answer(&self, run_id: RunId) -> Message {
         let header = match &self.body {
             Body::StartChild { request, .. }
             | Body::StartVersionedChild { request, .. }
@@ -570,7 +570,7 @@ impl Message {
 
     /// Builds the success reply. None if the sender does not wait for one.
     #[must_use]
-    pub fn done(&self) -> Option<Message> {
+    pub fn success_answer(&self) -> Option<Message> {
         match self.body {
             Body::Signal { .. } => Some(self.answer(Body::SignalAnswer { failed: 0 })),
             Body::Cancel { answer: true, .. } => {

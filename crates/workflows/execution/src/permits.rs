@@ -175,9 +175,9 @@ impl Transaction<'_> {
     /// The keys in [`State::permits`] to check: the workflow, and the activities whose permits this change may affect.
     fn changed_owners(&self) -> BTreeSet<i64> {
         let state = &*self.state;
-        let touched = state.activities.touched().chain(state.permits.touched());
+        let touched = state.activities.touched_keys().chain(state.permits.touched_keys());
         let mut owners: BTreeSet<i64> = touched.copied().chain([WORKFLOW]).collect();
-        owners.extend(state.permits.due(self.wall_clock()));
+        owners.extend(state.permits.due_keys(self.wall_clock()));
         if self.permit_check != PermitCheck::Touched || !state.is_running() {
             owners.extend(state.permits.iter().map(|(owner, _)| *owner).chain(state.all_owners()));
         }

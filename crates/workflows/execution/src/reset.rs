@@ -94,7 +94,7 @@ pub struct ResetState {
 
 /// The event types that the request excludes from being reapplied, from both its current and its deprecated field.
 #[must_use]
-pub fn excluded(request: &ResetWorkflowExecutionRequest) -> BTreeSet<i32> {
+pub fn excluded_event_types(request: &ResetWorkflowExecutionRequest) -> BTreeSet<i32> {
     #[allow(deprecated)]
     let by_type: &[Exclude] = match request.reset_reapply_type() {
         ResetReapplyType::Signal => &[Exclude::Update],
@@ -299,7 +299,7 @@ impl ResetState {
             }),
         );
         tx.fail_started_activities(&started, &request.reason);
-        let excluded = excluded(request);
+        let excluded = excluded_event_types(request);
         if !excludes_all(&excluded) {
             let takes = |exclude: Exclude| !excluded.contains(&(exclude as i32));
             let mut takes = ReapplyRules {

@@ -23,7 +23,7 @@ use everspan_proto::common::SearchAttributes;
 use everspan_types::{NamespaceId, RunId, Time};
 
 pub use self::{attach::ATTACHED_MAX, seen::LongPollToken};
-pub use crate::standalone_id::{SCHEDULED_EVENT_ID, StandaloneKind, id_of, unknown};
+pub use crate::standalone_id::{SCHEDULED_EVENT_ID, StandaloneKind, id_of, not_found_error};
 
 use crate::{convert::attributes_without_nil, state::Info};
 

@@ -66,7 +66,7 @@ pub fn id_of(workflow_id: &str) -> &str {
 
 /// The `NOT_FOUND` error for a standalone execution with this workflow ID.
 #[must_use]
-pub fn unknown(workflow_id: &str) -> Error {
+pub fn not_found_error(workflow_id: &str) -> Error {
     let name = StandaloneKind::of(workflow_id).map_or("workflow", StandaloneKind::name);
     Error::not_found(format!("{name} not found for ID: {}", id_of(workflow_id)))
 }

@@ -722,7 +722,7 @@ fn golden_schedule_rows() {
         ..SchedulePatch::default()
     };
     change(at(2), &|tx| tx.apply(&trigger(0, 2)));
-    change(at(3), &|tx| tx.started(1, RunId(Uuid::from_u128(3))));
+    change(at(3), &|tx| tx.record_start(1, RunId(Uuid::from_u128(3))));
     // Buffer one, allow all.
     change(at(4), &|tx| tx.apply(&trigger(2, 4)));
     change(at(5), &|tx| tx.apply(&trigger(6, 5)));
@@ -779,7 +779,7 @@ fn golden_standalone_rows() {
         name: "standalone-rows",
         version: VERSION,
     };
-    kind.check(&sample.stored(), &rows, |rows| {
+    kind.check(&sample.stored_state(), &rows, |rows| {
         State::from_rows(rows.iter().map(|(key, value)| (&key[..], &value[..])))
     });
 }
@@ -801,7 +801,7 @@ fn golden_standalone_operation_rows() {
         name: "standalone-operation-rows",
         version: VERSION,
     };
-    kind.check(&sample.stored(), &rows, |rows| {
+    kind.check(&sample.stored_state(), &rows, |rows| {
         State::from_rows(rows.iter().map(|(key, value)| (&key[..], &value[..])))
     });
 }
@@ -821,7 +821,7 @@ fn golden_command_rows() {
         name: "command-rows",
         version: VERSION,
     };
-    kind.check(&sample.stored(), &rows, |rows| {
+    kind.check(&sample.stored_state(), &rows, |rows| {
         State::from_rows(rows.iter().map(|(key, value)| (&key[..], &value[..])))
     });
 }

@@ -223,7 +223,7 @@ impl Model {
         assert_eq!(fold::durable(&folded), fold::durable(&self.state), "history == state");
         let read =
             State::from_rows(self.rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice()))).unwrap();
-        let mut stored = self.state.stored();
+        let mut stored = self.state.stored_state();
         // A soft change may have left these.
         stored.info.workflow_task_stamp = read.info.workflow_task_stamp;
         stored.info.sticky.clone_from(&read.info.sticky);

@@ -170,7 +170,7 @@ impl World {
                 self.running.insert(id.clone(), Workflow { number, run_id, ends_at });
                 self.taken.push(id);
                 self.most_at_once = self.most_at_once.max(self.running.len());
-                self.transact(|t| t.started(number, run_id));
+                self.transact(|t| t.record_start(number, run_id));
             }
             Body::EndScheduled { first_run_id, is_terminate, .. } => {
                 assert_eq!(is_terminate, self.policy == Policy::TerminateOther);
@@ -193,7 +193,7 @@ impl World {
             attributes: Some(Attributes::WorkflowExecutionCompletedEventAttributes(attributes)),
             ..Default::default()
         };
-        self.transact(|t| t.closed(workflow.number, id, workflow.run_id, &event));
+        self.transact(|t| t.record_close(workflow.number, id, workflow.run_id, &event));
     }
 
     /// Runs everything that happens until `end`, in order.
@@ -407,7 +407,7 @@ fn schedule_transaction_limits_starts_to_fit_one_log_entry() {
             let number = message.sender.initiated_event_id;
             ScheduleTransaction::new(&mut world.state, now)
                 .unwrap()
-                .started(number, RunId(Uuid::nil()));
+                .record_start(number, RunId(Uuid::nil()));
         }
         (started, turns) = (started + messages, turns + 1);
         now = everspan_execution::next_deadline(&world.state).unwrap();

@@ -397,7 +397,7 @@ fn callbacks_receive_operation_outcome_as_workflow_close_event() {
         let Body::Complete(completion) = &message.body else { panic!("{}", message.name()) };
         assert_eq!(completion.request_id, "of the caller");
         assert_eq!(completion.event.event_type(), EventType::WorkflowExecutionFailed);
-        let CompletionResult::Unsuccessful { failure, is_canceled } = completion.ended() else {
+        let CompletionResult::Unsuccessful { failure, is_canceled } = completion.result() else {
             panic!()
         };
         assert_eq!((failure.message.as_str(), is_canceled), ("enough", false));

@@ -87,7 +87,7 @@ impl Work {
     }
 
     fn take(&mut self, id: &str) {
-        let activity = self.state.activities.named(id).unwrap();
+        let activity = self.state.activities.by_activity_id(id).unwrap();
         let (event, stamp) = (activity.scheduled_event_id, activity.stamp);
         self.change(|t| t.start_activity(event, stamp, &Poller::default()));
     }

@@ -106,7 +106,7 @@ fn a_closing_workflow_refuses_only_new_updates() {
 #[test]
 fn rejected_update_writes_nothing() {
     let mut run = TestRun::idle(Limits::default());
-    let before = run.state.stored();
+    let before = run.state.stored_state();
     let admitted = run.request_update("u").unwrap();
     assert!(admitted.is_soft);
     assert!(matches!(admitted.tasks.as_slice(), [TaskChange::Add(_)]));
@@ -116,7 +116,7 @@ fn rejected_update_writes_nothing() {
     assert!(done.is_soft);
     assert!(matches!(done.updates[0].what, UpdateEvent::Rejected(_)));
     assert_eq!(run.state.update_status("u"), None);
-    let mut after = run.state.stored();
+    let mut after = run.state.stored_state();
     after.info.workflow_task_stamp = before.info.workflow_task_stamp;
     assert_eq!(before, after);
 }

@@ -52,7 +52,10 @@ fn worker_version_gets_no_tasks_until_it_is_current() {
     world.take(&mut state, "1").unwrap();
     assert_eq!(state.versioning.transition, Some(Some(version("1"))));
     world.complete(&mut state, "1", Behavior::Pinned, vec![]);
-    assert_eq!((state.pinned(), &state.versioning.transition), (Some(&version("1")), &None));
+    assert_eq!(
+        (state.pinned_version(), &state.versioning.transition),
+        (Some(&version("1")), &None)
+    );
 }
 
 #[test]
@@ -80,7 +83,7 @@ fn pinned_run_keeps_its_version_and_is_notified_of_new_one_once() {
     let on = Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(on);
     let on = command(CommandType::ContinueAsNewWorkflowExecution, on);
     let mut next = world.complete(&mut state, "1", Behavior::Pinned, vec![on]).next.unwrap();
-    assert_eq!(next.state.pinned(), Some(&version("1")));
+    assert_eq!(next.state.pinned_version(), Some(&version("1")));
     next.state.info.first_task_at = None;
     world.signal(&mut next.state);
     world.take(&mut next.state, "1").unwrap();
@@ -161,9 +164,9 @@ fn versioning_override_pins_run_permanently_or_for_one_task() {
     assert!(world.take(&mut state, "1").is_err());
     world.take(&mut state, "2").unwrap();
     world.complete(&mut state, "2", Behavior::AutoUpgrade, vec![]);
-    assert_eq!(state.pinned(), Some(&version("2")), "whatever its workers say");
+    assert_eq!(state.pinned_version(), Some(&version("2")), "whatever its workers say");
     world.set_override(&mut state, None).unwrap();
-    assert_eq!(state.pinned(), None);
+    assert_eq!(state.pinned_version(), None);
     world.signal(&mut state);
     world.take(&mut state, "1").unwrap();
     world.complete(&mut state, "1", Behavior::Pinned, vec![]);
@@ -182,7 +185,7 @@ fn versioning_override_pins_run_permanently_or_for_one_task() {
     world.take(&mut state, "2").unwrap();
     world.complete(&mut state, "2", Behavior::Pinned, vec![]);
     assert!(state.versioning.pin.is_none());
-    assert_eq!(state.pinned(), Some(&version("2")), "as its workers there say");
+    assert_eq!(state.pinned_version(), Some(&version("2")), "as its workers there say");
 }
 
 #[test]
@@ -388,7 +391,8 @@ fn step(world: &mut World, dice: &mut Dice, state: &mut State, seed: u64) {
     let waiting = waiting_tasks(state);
     let task = waiting.iter().find(|task| matches!(task.task, TaskRef::Workflow { .. }));
     let task = task.unwrap_or_else(|| panic!("seed {seed}: no task waits"));
-    let (pinned_to, offered_in) = (state.pinned().cloned(), world.broker_queue(state, &task.queue));
+    let (pinned_to, offered_in) =
+        (state.pinned_version().cloned(), world.broker_queue(state, &task.queue));
     let mut takers = Vec::new();
     for build_id in ["", "1", "2"] {
         let mut tried = state.clone();

@@ -418,6 +418,6 @@ impl RunSteps {
 
     /// The open timer that fires first.
     pub fn next_timer(&self) -> Option<&RunStep> {
-        self.open(StepKind::Timer).min_by_key(|step| step.due())
+        self.open(StepKind::Timer).min_by_key(|step| step.fire_time())
     }
 }

@@ -69,7 +69,7 @@ pub fn point(steps: &RunSteps, event: Option<i64>) -> Option<i64> {
 }
 
 /// Adds up steps of the same kind and name, in the order of their first.
-pub fn counted<'s>(steps: impl Iterator<Item = (StepKind, &'s str, usize)>) -> StepCounts {
+pub fn count_steps<'s>(steps: impl Iterator<Item = (StepKind, &'s str, usize)>) -> StepCounts {
     let (mut positions, mut all) = (HashMap::new(), StepCounts::new());
     for (kind, name, count) in steps {
         let position = *positions.entry((kind, name)).or_insert_with(|| {
@@ -137,7 +137,7 @@ impl ResetBase<'_> {
             StepKind::Activity if (1..point).contains(&step.started_event) => Some(E::StaysFailed),
             StepKind::Activity if (1..point).contains(&step.cancel_event) => Some(E::StaysFailed),
             StepKind::Activity => Some(again),
-            StepKind::Timer if step.due().is_some_and(|due| due <= self.now) => {
+            StepKind::Timer if step.fire_time().is_some_and(|due| due <= self.now) => {
                 Some(E::FiresAtOnce)
             }
             StepKind::Timer => Some(E::GoesOn),
@@ -180,7 +180,7 @@ impl ResetBase<'_> {
                 all.entry(effect).or_default().push((step.kind, name(step), 1));
             }
         }
-        all.into_iter().map(|(effect, steps)| (effect, counted(steps.into_iter()))).collect()
+        all.into_iter().map(|(effect, steps)| (effect, count_steps(steps.into_iter()))).collect()
     }
 
     /// How many names the completed steps have that a reset to `point` repeats. A loop adds none.

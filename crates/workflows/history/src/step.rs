@@ -141,7 +141,7 @@ impl RunStep {
     }
 
     /// When a timer fires.
-    pub fn due(&self) -> Option<Time> {
+    pub fn fire_time(&self) -> Option<Time> {
         (self.kind == StepKind::Timer).then(|| self.begun + self.timeout.unwrap_or_default())
     }
 }

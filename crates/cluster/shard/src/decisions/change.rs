@@ -130,7 +130,7 @@ impl Run {
         }
         out.effects.extend(t.cancel_commands.iter().cloned().map(Effect::CancelAttempt));
         self.record_wake(shard, t.next_worker_check, &mut out.batch);
-        let has_other_waits = self.state.permits.touched().next().is_some()
+        let has_other_waits = self.state.permits.touched_keys().next().is_some()
             && self.record.as_ref().is_some_and(|r| list_record::has_other_waits(r, &self.state));
         self.record_rows(shard, out);
         if has_other_waits {

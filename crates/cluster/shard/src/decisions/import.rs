@@ -58,7 +58,7 @@ pub(crate) fn begin_import(
     if let Some(open) = current.as_ref().filter(|c| c.is_running() && !is_closed) {
         return Err(id_in_use(&of.workflow_id, open));
     }
-    let mut run = Run::new(State::importing(of.clone()));
+    let mut run = Run::new(State::for_import(of.clone()));
     let mut out = Outcome::default();
     // The run counts as open from its first row on.
     let open = usage::of_run(&run.state.info).open;

@@ -28,7 +28,7 @@ pub fn start_child(
     let mut out = Outcome::default();
     let run = begin_child(shard, now, new_run, message, &mut out)?;
     out.runs.push(run);
-    shard.messages.post(&shard.store, &message.started(new_run), &mut out);
+    shard.messages.post(&shard.store, &message.started_answer(new_run), &mut out);
     Ok(out)
 }
 
@@ -228,7 +228,7 @@ impl Run {
             | Body::ReviewPermits => {}
         }
         if self.received_earlier(shard, message)?
-            && let Some(answer) = message.done()
+            && let Some(answer) = message.success_answer()
         {
             shard.messages.post(&shard.store, &answer, &mut out);
             return Ok(out);
@@ -255,7 +255,7 @@ impl Run {
             {
                 message.not_found()
             }
-            Ok(()) => message.done(),
+            Ok(()) => message.success_answer(),
             Err(Error::InvalidArgument(_)) => message.too_many_signals(),
             // An unreadable row is not a missing one.
             Err(e @ (Error::Internal(_) | Error::Damaged(_) | Error::Unavailable(_))) => {
@@ -287,7 +287,7 @@ impl Run {
         // after them, since messages are numbered in batch order.
         out.append_earlier(begun);
         out.runs.push(child);
-        shard.messages.post(&shard.store, &message.started(new_run), &mut out);
+        shard.messages.post(&shard.store, &message.started_answer(new_run), &mut out);
         Ok(out)
     }
 

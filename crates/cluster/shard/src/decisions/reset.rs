@@ -6,7 +6,9 @@ mod later_runs;
 
 use everspan_execution::{
     gate::fingerprint,
-    reset::{ResetState, excluded, excludes_all, kept_for_reapplying, operations_after},
+    reset::{
+        ResetState, excluded_event_types, excludes_all, kept_for_reapplying, operations_after,
+    },
     state::{Info, ResetTo},
 };
 use everspan_proto::{
@@ -115,7 +117,7 @@ impl Run {
             let queue = self.state.workflow_queue();
             operation.check(&queue.name, |version| shard.store.routing.has(&queue, version))?;
         }
-        let excluded = excluded(r);
+        let excluded = excluded_event_types(r);
         let (mut after, continued) = if excludes_all(&excluded) {
             Default::default()
         } else {

@@ -293,10 +293,10 @@ impl Run {
         let mut out = Outcome::default();
         let taken = self.change_schedule(shard, now, &mut out, |tx| {
             match &message.body {
-                Body::ChildStarted { run_id, .. } => tx.started(number, *run_id),
+                Body::ChildStarted { run_id, .. } => tx.record_start(number, *run_id),
                 Body::ChildNotStarted { .. } | Body::Missing { .. } => tx.not_started(number),
                 Body::ChildClosed { first_run_id, event, .. } => {
-                    tx.closed(number, &message.sender.workflow_id, *first_run_id, event);
+                    tx.record_close(number, &message.sender.workflow_id, *first_run_id, event);
                 }
                 _ => return Err(schedule_not_found()),
             }

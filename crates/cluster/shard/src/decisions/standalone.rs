@@ -3,7 +3,7 @@
 
 use everspan_execution::{
     Ctx, State, Transition,
-    standalone::{SCHEDULED_EVENT_ID, StandaloneKind, id_of, unknown},
+    standalone::{SCHEDULED_EVENT_ID, StandaloneKind, id_of, not_found_error},
 };
 use everspan_proto::{history::HistoryEvent, workflowservice as api};
 use everspan_storage::Batch;
@@ -91,7 +91,7 @@ impl Run {
     pub(crate) fn refuse_standalone(&self, call: &Call) -> Error {
         match call.standalone_start() {
             Some(start) => self.standalone_already_started(start.kind),
-            None => unknown(self.workflow_id()),
+            None => not_found_error(self.workflow_id()),
         }
     }
 

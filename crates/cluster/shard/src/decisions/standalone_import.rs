@@ -3,7 +3,7 @@
 use everspan_execution::{
     State,
     import::{ImportedRun, copy_standalone},
-    standalone::unknown,
+    standalone::not_found_error,
 };
 use everspan_proto::history::History;
 use everspan_storage::Batch;
@@ -29,7 +29,7 @@ use crate::{
 /// `NOT_FOUND` unless the run is a standalone execution.
 pub(crate) fn export_standalone(shard: &Shard, key: RunKey<'_>) -> Result<StandaloneRows> {
     let run = shard.store.find(key)?.filter(|run| run.state.is_standalone());
-    let run = run.ok_or_else(|| unknown(key.workflow_id))?;
+    let run = run.ok_or_else(|| not_found_error(key.workflow_id))?;
     let events = run.all_events(shard, &Batch::default())?;
     let prefix = keys::run(key.run_id);
     let rows = shard.store.scan(&prefix, &keys::past(&prefix), usize::MAX)?;

@@ -102,7 +102,7 @@ impl Run {
         now: Time,
         out: &mut Outcome,
     ) -> Result<()> {
-        let open = self.state.updates.unfinished().filter(|update| update.is_open());
+        let open = self.state.updates.unfinished_values().filter(|update| update.is_open());
         let mut event_ids: Vec<i64> = open.map(|update| update.accepted_event_id).collect();
         event_ids.retain(|id| self.stream_polls.get(id) == Some(&false));
         let is_full = event_ids.len() >= shard.limits.updates_in_flight_max;
@@ -123,7 +123,7 @@ impl Run {
             return Ok(0);
         }
         let mut polls = BTreeMap::new();
-        for update in self.state.updates.unfinished().filter(|update| update.is_open()) {
+        for update in self.state.updates.unfinished_values().filter(|update| update.is_open()) {
             let event_id = update.accepted_event_id;
             let known = self.stream_polls.get(&event_id).copied();
             polls.insert(

@@ -1,7 +1,7 @@
 //! Finds the run for a call or a message.
 
 use everspan_execution::{
-    State, message::Message, standalone::unknown, state::update::UpdateRecord,
+    State, message::Message, standalone::not_found_error, state::update::UpdateRecord,
 };
 use everspan_types::{Error, NamespaceId, Result, RunId, rpc::RpcSubject};
 
@@ -102,7 +102,7 @@ impl ShardStore {
             (call, None) if call.subject() == RpcSubject::Schedule => {
                 Err(Error::not_found("schedule not found"))
             }
-            (_, None) => Err(unknown(workflow_id)),
+            (_, None) => Err(not_found_error(workflow_id)),
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) struct OpenWork<'e> {
 impl<'e> OpenWork<'e> {
     /// Finds nothing in an invalid history, which the server refuses.
     pub(super) fn of(events: &'e [HistoryEvent], namespace: &str) -> Self {
-        let mut state = State::importing(ImportedRun {
+        let mut state = State::for_import(ImportedRun {
             namespace: NamespaceId(Uuid::nil()),
             namespace_name: namespace.to_owned(),
             workflow_id: String::new(),

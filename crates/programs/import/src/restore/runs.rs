@@ -281,7 +281,7 @@ impl Copying<'_> {
     }
 
     fn empty_state(&self, run: &WorkflowExecution, run_id: RunId) -> State {
-        State::importing(import::ImportedRun {
+        State::for_import(import::ImportedRun {
             namespace: self.old_id,
             namespace_name: self.from.namespace.to_owned(),
             workflow_id: run.workflow_id.clone(),

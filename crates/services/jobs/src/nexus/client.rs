@@ -350,7 +350,7 @@ fn completion_of(completion: &Completion, header: &mut HeaderMap) -> Result<Byte
         set(header, CLOSE_TIME, &Time::from_proto(closed).to_proto().to_string());
     }
     add_links(header, &completion.link.as_ref().and_then(link::to_nexus));
-    match completion.ended() {
+    match completion.result() {
         CompletionResult::Succeeded(result) => {
             set(header, STATE, "succeeded");
             Ok(content::write(Some(&result), header))

@@ -10,7 +10,7 @@ use std::{
 
 use actix_web::{HttpResponse, http::StatusCode, web};
 use everspan_history::reset::{
-    self, FailedStep, ResetBase, ResetEffect, RetryPlan, StepCounts, counted,
+    self, FailedStep, ResetBase, ResetEffect, RetryPlan, StepCounts, count_steps,
 };
 use everspan_types::rpc::Needs;
 use futures::{StreamExt, stream};
@@ -174,7 +174,7 @@ pub(super) fn total_effects<'p>(
         let steps = steps.iter().map(|(kind, name, count)| (*kind, name.as_str(), *count));
         all.entry(*effect).or_default().extend(steps);
     }
-    all.into_iter().map(|(effect, steps)| (effect, counted(steps.into_iter()))).collect()
+    all.into_iter().map(|(effect, steps)| (effect, count_steps(steps.into_iter()))).collect()
 }
 
 /// Draws a hidden field with a JSON value. JSON keeps any ID intact on its way through the browser.

@@ -206,7 +206,7 @@ fn waiting_sentence(
     }
     match steps.next_timer() {
         Some(step) => {
-            let left = step.due().unwrap_or(now).since(now);
+            let left = step.fire_time().unwrap_or(now).since(now);
             timer(step).plain(format!(", {} left", time::took(left)))
         }
         None if is_whole => Sentence::new("Waiting for a signal or update"),

@@ -213,7 +213,7 @@ pub(crate) mod tests {
             fired(8, 1_000, 7),
         ]);
         let next = steps.next_timer().unwrap();
-        assert_eq!((&*next.name, next.due()), ("short", Some(at(5_000))));
+        assert_eq!((&*next.name, next.fire_time()), ("short", Some(at(5_000))));
     }
 
     #[test]

@@ -123,7 +123,7 @@ fn pieces(step: &RunStep, of: &Timeline<'_>) -> Vec<Piece> {
         },
         StepKind::Timer => {
             let is_on = step.is_open() && of.closed.is_none();
-            let due = if is_on { step.due().unwrap_or(end).max(of.now) } else { end };
+            let due = if is_on { step.fire_time().unwrap_or(end).max(of.now) } else { end };
             vec![Piece::Timer(begun, due, is_on)]
         }
         StepKind::Child if is_held(of.troubles, step) => vec![Piece::Held(begun, end)],
@@ -187,7 +187,7 @@ fn row(step: &RunStep, of: &Timeline<'_>) -> Row {
         n => format!("{what}, {n} attempts"),
     };
     let end = step.closed.or(of.closed).unwrap_or(of.now);
-    let took = match (step.kind, step.due()) {
+    let took = match (step.kind, step.fire_time()) {
         (StepKind::Signal | StepKind::SentSignal | StepKind::LocalActivity, _) => String::new(),
         (StepKind::Timer, Some(due)) if is_on => format!("{} left", time::took(due.since(of.now))),
         _ => time::took(end.since(step.begun)),

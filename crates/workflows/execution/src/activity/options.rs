@@ -62,7 +62,7 @@ pub fn select(state: &State, which: Selector<'_>) -> Result<Vec<i64>> {
     let event = |activity: &Activity| activity.scheduled_event_id;
     let activities = state.activities.values();
     let ids: Vec<i64> = match which {
-        Selector::Id(id) => state.activities.named(id).map(event).into_iter().collect(),
+        Selector::Id(id) => state.activities.by_activity_id(id).map(event).into_iter().collect(),
         Selector::Type(name) => activities.filter(|a| a.activity_type == name).map(event).collect(),
         Selector::All => activities.map(event).collect(),
     };

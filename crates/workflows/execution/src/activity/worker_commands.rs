@@ -40,7 +40,7 @@ impl Transaction<'_> {
         let ids: Vec<i64> = if state.is_running() {
             self.woken_attempts
                 .take()
-                .unwrap_or_else(|| state.activities.touched().copied().collect())
+                .unwrap_or_else(|| state.activities.touched_keys().copied().collect())
         } else {
             state.control_queues.iter().map(|(id, _)| *id).collect()
         };

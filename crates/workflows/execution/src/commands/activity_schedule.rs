@@ -73,7 +73,7 @@ pub(super) fn apply(
             ),
         ));
     }
-    if tx.state.activities.named(&a.activity_id).is_some() {
+    if tx.state.activities.by_activity_id(&a.activity_id).is_some() {
         return Err(CommandError::task(
             Cause::ScheduleActivityDuplicateId,
             format!(

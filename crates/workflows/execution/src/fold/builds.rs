@@ -58,7 +58,7 @@ impl State {
     /// Adds the version of a pinned run to `BuildIds`, then the builds from workers that use the older
     /// versioning.
     pub(super) fn record_versioned_builds(&mut self, build_id: Option<&String>) {
-        let pinned = self.pinned().map(|version| json_string(&format!("pinned:{version}")));
+        let pinned = self.pinned_version().map(|version| json_string(&format!("pinned:{version}")));
         let fields = &mut self.info.search_attributes.indexed_fields;
         let known = quoted_names(fields.get("BuildIds"));
         let known = known.into_iter().filter(|name| name.starts_with("\"unversioned:"));

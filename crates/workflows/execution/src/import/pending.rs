@@ -37,7 +37,8 @@ impl State {
             }
         }
         for pending in &description.pending_activities {
-            let id = self.activities.named(&pending.activity_id).map(|a| a.scheduled_event_id);
+            let id =
+                self.activities.by_activity_id(&pending.activity_id).map(|a| a.scheduled_event_id);
             if let Some(activity) = id.and_then(|id| self.activities.get_mut(&id)) {
                 activity.continue_from(pending);
             }

@@ -80,7 +80,7 @@ fn copy_state(run: &ImportedRun, original: &State) -> State {
         next_event_id: old.next_event_id,
         last_task_id: old.last_task_id,
         transitions: old.transitions.clamp(0, i32::MAX.into()),
-        ..State::importing(run.clone()).info
+        ..State::for_import(run.clone()).info
     };
     let mut state = State { info, ..State::default() };
     if let Some(activity) = original.the_activity() {

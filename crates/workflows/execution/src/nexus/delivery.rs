@@ -136,7 +136,7 @@ impl Transaction<'_> {
     /// Times out and retries the external callbacks that are due. This also applies to a closed run.
     pub fn wake_deliveries(&mut self) {
         let now = self.wall_clock();
-        for n in self.state.deliveries.due(now) {
+        for n in self.state.deliveries.due_keys(now) {
             let phase = self.state.deliveries.get(&n).map(|delivery| &delivery.request.phase);
             if matches!(phase, Some(Phase::Taken { .. })) {
                 self.delivery_failed(n, &no_answer());

@@ -94,7 +94,7 @@ pub enum CompletionResult {
 impl Completion {
     /// The result in this completion.
     #[must_use]
-    pub fn ended(&self) -> CompletionResult {
+    pub fn result(&self) -> CompletionResult {
         if let Some(failure) = of_close(&self.event) {
             let is_canceled = self.event.event_type() == EventType::WorkflowExecutionCanceled;
             return CompletionResult::Unsuccessful { failure: Box::new(failure), is_canceled };
@@ -199,7 +199,7 @@ impl Transaction<'_> {
             let began = self.state.clock(completion.start_time).min(self.ctx.now);
             self.nexus_started(id, &completion.token, links, began);
         }
-        match completion.ended() {
+        match completion.result() {
             CompletionResult::Unsuccessful { failure, is_canceled } => {
                 self.close_nexus(id, *failure, is_canceled);
             }

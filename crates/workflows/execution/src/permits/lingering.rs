@@ -30,7 +30,7 @@ impl State {
     pub fn lingering_attempt(&self, which: ActivityRef<'_>) -> Option<i64> {
         self.info.close_time?;
         let activity = match which {
-            ActivityRef::Id(id) => self.activities.named(id)?,
+            ActivityRef::Id(id) => self.activities.by_activity_id(id)?,
             ActivityRef::Token(token) => self.activity_of(token)?,
         };
         Some(activity.scheduled_event_id).filter(|id| self.permits.contains(id))

@@ -79,7 +79,7 @@ impl<'a> PermitPlan<'a> {
             Stage::Running { .. } => {
                 let is_plain = |own: &Permits| {
                     !own.is_reset
-                        && own.waiting().is_none()
+                        && own.waiting_permit().is_none()
                         && own.lost.is_empty()
                         && own.reserved.is_empty()
                         && own.standing.phase == PermitPhase::Steady
@@ -135,7 +135,8 @@ impl<'a> PermitPlan<'a> {
             return;
         }
         let was_offered = self.next.admits_offer();
-        let was_waiting = self.next.waiting().is_some() || !self.next.standing.yielded.is_empty();
+        let was_waiting =
+            self.next.waiting_permit().is_some() || !self.next.standing.yielded.is_empty();
         let inherited = self.next.inherited.clone();
         self.release(|permit| inherited.contains(&permit.gate));
         let needed = limits.map(|limits| gates(self.state, limits, self.owner)).unwrap_or_default();
@@ -211,7 +212,7 @@ impl<'a> PermitPlan<'a> {
         let PermitStanding { yielded, phase, .. } = &self.next.standing;
         // This node may not know their limits yet.
         needed.extend(yielded.iter().map(|permit| permit.gate.clone()));
-        let resumes = self.next.waiting().is_none() && *phase != PermitPhase::Standby;
+        let resumes = self.next.waiting_permit().is_none() && *phase != PermitPhase::Standby;
         let yielded_at = |gate: &GateId| yielded.iter().position(|permit| permit.gate == *gate);
         let is_missing = |gate: &GateId| match yielded_at(gate) {
             Some(_) => resumes,
@@ -221,7 +222,7 @@ impl<'a> PermitPlan<'a> {
         let Some((gate, later)) = first.and_then(|at| needed.get(at..)?.split_first()) else {
             return;
         };
-        if self.next.waiting().is_some_and(|permit| permit.gate == *gate) {
+        if self.next.waiting_permit().is_some_and(|permit| permit.gate == *gate) {
             return;
         }
         let yield_delay = yielded_at(gate).and_then(|_| self.rate_yield_delay(gate, limits?));
@@ -230,7 +231,7 @@ impl<'a> PermitPlan<'a> {
         } else {
             // A first request has no permit at a later gate, so no two cohorts block each other.
             self.release(|permit| later.contains(&permit.gate) && permit.gate.rank() > gate.rank());
-            if self.next.waiting().is_some() {
+            if self.next.waiting_permit().is_some() {
                 return;
             }
             Permit::number(self.state.info.transitions, self.owner)

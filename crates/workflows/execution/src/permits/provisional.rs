@@ -111,7 +111,7 @@ impl PermitPlan<'_> {
         if phase.deadline().is_none_or(|until| until > self.now) {
             return;
         }
-        let waiting = self.next.waiting().cloned();
+        let waiting = self.next.waiting_permit().cloned();
         self.next.standing.phase = match (phase, waiting) {
             (PermitPhase::Offered { .. }, None) => {
                 self.next.reserved.clear();
@@ -157,7 +157,7 @@ impl PermitPlan<'_> {
         let is_closed = |gate: &GateId| {
             limits.and_then(|all| gate.permit_count(all)) == Some(PermitCount::AtMost(0))
         };
-        own.standing.phase = if own.waiting().is_some() {
+        own.standing.phase = if own.waiting_permit().is_some() {
             match (phase, keep_for) {
                 (PermitPhase::Steady, Some(time)) => PermitPhase::Keeping { until: now + time },
                 (PermitPhase::Offered { .. } | PermitPhase::Standby, _) => PermitPhase::Steady,
@@ -183,7 +183,7 @@ impl PermitPlan<'_> {
     }
 
     pub(super) fn yield_intent(&self, permit: &Permit) -> PermitIntent {
-        match self.next.waiting() {
+        match self.next.waiting_permit() {
             None => PermitIntent::Standby,
             Some(_) if self.next.reserved.contains(&permit.gate.limit) => PermitIntent::KeepStart,
             Some(_) => PermitIntent::Yield,

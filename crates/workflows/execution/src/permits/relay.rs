@@ -9,7 +9,7 @@ use crate::gate::{GateCall, PermitId, PermitPart, ReleaseRelay};
 impl PermitPlan<'_> {
     /// Releases the owner's permits through a relay, if it holds several and waits for none.
     pub(super) fn release_by_relay(&mut self) {
-        if !self.declares || self.next.permits.len() < 2 || self.next.waiting().is_some() {
+        if !self.declares || self.next.permits.len() < 2 || self.next.waiting_permit().is_some() {
             return;
         }
         let (info, mut held) = (&self.state.info, std::mem::take(&mut self.next.permits));

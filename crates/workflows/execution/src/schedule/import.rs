@@ -118,7 +118,7 @@ impl ScheduleTransaction<'_> {
             self.now = event.event_time.as_ref().map_or(now, Time::from_proto).min(now);
             self.take_due();
             self.now = now;
-            self.closed(number, &workflow_id, run_id, event);
+            self.record_close(number, &workflow_id, run_id, event);
         }
         Ok(())
     }

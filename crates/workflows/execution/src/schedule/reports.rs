@@ -14,7 +14,7 @@ use crate::{
 
 impl ScheduleTransaction<'_> {
     /// Handles the start of an action's workflow.
-    pub fn started(&mut self, number: i64, run_id: RunId) {
+    pub fn record_start(&mut self, number: i64, run_id: RunId) {
         let progress = &mut self.schedule.progress;
         let Some(starting) = progress.starting.remove(&number) else { return };
         progress.actions += 1;
@@ -49,14 +49,14 @@ impl ScheduleTransaction<'_> {
     }
 
     /// Handles the close of the last run of an action's workflow.
-    pub fn closed(
+    pub fn record_close(
         &mut self,
         number: i64,
         workflow_id: &str,
         first_run_id: RunId,
         event: &HistoryEvent,
     ) {
-        self.started(number, first_run_id);
+        self.record_start(number, first_run_id);
         let status = closing_status(event.event_type()).unwrap_or(Status::Unspecified);
         let progress = &mut self.schedule.progress;
         let running = progress.running.len();

@@ -23,7 +23,7 @@ impl Deref for Activities {
 impl Activities {
     /// The activity with this activity ID.
     #[must_use]
-    pub fn named(&self, activity_id: &str) -> Option<&Activity> {
+    pub fn by_activity_id(&self, activity_id: &str) -> Option<&Activity> {
         self.by_event.get(self.events.get(activity_id)?)
     }
 

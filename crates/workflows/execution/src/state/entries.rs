@@ -39,7 +39,7 @@ impl Entry for Permits {
     }
 
     fn is_unfinished(&self) -> bool {
-        self.waiting().is_some()
+        self.waiting_permit().is_some()
     }
 }
 

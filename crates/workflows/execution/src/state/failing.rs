@@ -168,10 +168,15 @@ impl State {
             && !is_near_limit
             && self.info.wake_at.is_some()
             && self.streaks.is_empty()
-            && !self.activities.changed().any(matters)
-            && !self.nexus.changed().any(|operation| operation.failing_since().is_some())
+            && !self.activities.changed_values().any(matters)
+            && !self.nexus.changed_values().any(|operation| operation.failing_since().is_some())
         {
-            return self.activities.changed().filter_map(long_at).min().map(|t| self.wall_clock(t));
+            return self
+                .activities
+                .changed_values()
+                .filter_map(long_at)
+                .min()
+                .map(|t| self.wall_clock(t));
         }
         let (mut words, mut next) = (Vec::new(), None);
         if self.is_active() {

@@ -186,7 +186,7 @@ pub struct StoredDetails(Option<Box<RunDetails>>);
 impl StoredDetails {
     /// Creates the copy for a run that was just decoded from this head row.
     #[must_use]
-    pub fn loaded(head: &[u8], info: &Info) -> Self {
+    pub fn from_head_row(head: &[u8], info: &Info) -> Self {
         Self(RunHead::is_split(head).then(|| info.to_details()))
     }
 

@@ -177,7 +177,7 @@ impl Permit {
 impl Permits {
     /// The permit that waits, if any.
     #[must_use]
-    pub fn waiting(&self) -> Option<&Permit> {
+    pub fn waiting_permit(&self) -> Option<&Permit> {
         self.permits.iter().find(|permit| !permit.is_held())
     }
 
@@ -201,7 +201,8 @@ impl Permits {
 
     /// True if the task may be in the backlog.
     pub(crate) fn admits_offer(&self) -> bool {
-        self.waiting().is_none() || matches!(self.standing.phase, PermitPhase::Confirming { .. })
+        self.waiting_permit().is_none()
+            || matches!(self.standing.phase, PermitPhase::Confirming { .. })
     }
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
@@ -241,7 +242,7 @@ impl State {
     /// The permit that `owner` waits for. `owner` is [`WORKFLOW`], or an activity's scheduled event ID.
     #[must_use]
     pub fn awaited_permit(&self, owner: i64) -> Option<&Permit> {
-        self.permits.get(&owner)?.waiting()
+        self.permits.get(&owner)?.waiting_permit()
     }
 
     /// True if the run has this permit, whether it is waiting, held or yielded.
@@ -274,7 +275,7 @@ impl State {
     /// The values of [`ATTRIBUTE`]: the number of each limit, and the address of each gate.
     #[must_use]
     pub fn awaited_gates(&self) -> Vec<String> {
-        let waiting = self.permits.unfinished().filter_map(Permits::waiting);
+        let waiting = self.permits.unfinished_values().filter_map(Permits::waiting_permit);
         let gates: BTreeSet<&GateId> = waiting.map(|permit| &permit.gate).collect();
         let limits: BTreeSet<u64> = gates.iter().map(|gate| gate.limit).collect();
         let addresses = gates.into_iter().take(GATES_MAX).map(GateId::address);
@@ -284,7 +285,7 @@ impl State {
     /// Adds [`ATTRIBUTE`] and [`WAITERS`] to the attributes of a description, if something waits.
     pub(crate) fn show_waiters(&self, shown: &mut SearchAttributes) {
         let waiters = self.permits.iter().filter_map(|(owner, own)| {
-            let gate = &own.waiting()?.gate;
+            let gate = &own.waiting_permit()?.gate;
             let activity = self.activities.get(owner);
             let activity =
                 activity.map(|a| format!(",\"activity\":{}", json_string(&a.activity_id)));

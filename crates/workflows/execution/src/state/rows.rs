@@ -261,7 +261,7 @@ impl State {
 
     /// The state as it would be decoded from its rows, without the data that is only in memory.
     #[must_use]
-    pub fn stored(&self) -> State {
+    pub fn stored_state(&self) -> State {
         let mut state = State { registry: Registry::default(), ..self.clone() };
         state.info.workflow_task.take_if(|t| t.is_speculative);
         state.restore_registry();

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Activity, State, nexus::Operation};
 use crate::{
     proto_serde,
-    standalone_id::{SCHEDULED_EVENT_ID, StandaloneKind, unknown},
+    standalone_id::{SCHEDULED_EVENT_ID, StandaloneKind, not_found_error},
 };
 
 /// The key of the one entry in [`State::standalone_activity`].
@@ -103,7 +103,7 @@ impl State {
 
     /// The `NOT_FOUND` error for a call that does not fit the type or state of this execution.
     pub(crate) fn not_found_error(&self) -> Error {
-        unknown(&self.info.workflow_id)
+        not_found_error(&self.info.workflow_id)
     }
 
     /// The data that only a standalone activity has.

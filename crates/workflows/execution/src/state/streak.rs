@@ -99,7 +99,7 @@ impl State {
     /// The open updates that have blocked another update: for each, its accepted event ID and when it first blocked
     /// one.
     pub(crate) fn blocking_updates(&self) -> impl Iterator<Item = (i64, Time)> {
-        let open = self.updates.unfinished().filter(|update| update.is_open());
+        let open = self.updates.unfinished_values().filter(|update| update.is_open());
         open.filter_map(|u| {
             Some((u.accepted_event_id, self.streaks.get(&u.accepted_event_id)?.since))
         })

@@ -257,17 +257,17 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
     }
 
     /// The entries that changed since the last write, and still exist.
-    pub fn changed(&self) -> impl Iterator<Item = &V> {
+    pub fn changed_values(&self) -> impl Iterator<Item = &V> {
         self.index.iter().flat_map(|index| index.touched.keys()).filter_map(|key| self.get(key))
     }
 
     /// The keys of the entries that changed or were removed since the last write.
-    pub fn touched(&self) -> impl Iterator<Item = &K> {
+    pub fn touched_keys(&self) -> impl Iterator<Item = &K> {
         self.index.iter().flat_map(|index| index.touched.keys())
     }
 
     /// The unfinished entries, in no particular order. It does not visit the others.
-    pub fn unfinished(&self) -> impl Iterator<Item = &V> {
+    pub fn unfinished_values(&self) -> impl Iterator<Item = &V> {
         let candidates = self.index.iter().flat_map(|index| {
             let others = index.unfinished.iter().filter(|key| !index.touched.contains_key(key));
             index.touched.keys().chain(others)
@@ -278,7 +278,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
     /// Sum of the sizes of all entries. It visits only the changed ones.
     pub fn bytes(&self) -> usize {
         let Some(index) = &self.index else { return 0 };
-        index.bytes + self.changed().map(Entry::bytes).sum::<usize>()
+        index.bytes + self.changed_values().map(Entry::bytes).sum::<usize>()
     }
 
     /// The earliest deadline of all entries.
@@ -290,7 +290,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
     }
 
     /// Keys of the entries whose deadline has passed at `now`, in order.
-    pub fn due(&self, now: Time) -> Vec<K> {
+    pub fn due_keys(&self, now: Time) -> Vec<K> {
         let Some(index) = &self.index else { return Vec::new() };
         let is_due = |key: &&K| {
             let deadline = self.get(*key).and_then(Entry::deadline);
@@ -495,14 +495,14 @@ mod tests {
                 }
                 let all = || map.iter().filter_map(|(key, due)| Some((*key, due.deadline()?)));
                 prop_assert_eq!(map.first_deadline(), all().map(|(_, at)| at).min());
-                let mut unfinished: Vec<u64> = map.unfinished().map(|due| due.0).collect();
+                let mut unfinished: Vec<u64> = map.unfinished_values().map(|due| due.0).collect();
                 let mut scanned: Vec<u64> = map.values().map(|due| due.0).filter(|n| *n < 4).collect();
                 unfinished.sort_unstable();
                 scanned.sort_unstable();
                 prop_assert_eq!(unfinished, scanned);
                 for now in (0..9).map(Time::from_millis) {
                     let due: Vec<Key> = all().filter(|(_, at)| *at <= now).map(|(k, _)| k).collect();
-                    prop_assert_eq!(map.due(now), due);
+                    prop_assert_eq!(map.due_keys(now), due);
                 }
             }
         }
@@ -519,8 +519,8 @@ mod tests {
             map.get_mut(&Key(count / 2)).unwrap().0 = 5;
             map.remove(&Key(1)).unwrap();
             assert_eq!(map.first_deadline(), Some(Time::from_millis(2)));
-            assert_eq!(map.due(Time::from_millis(2)), [Key(2)]);
-            assert_eq!(map.unfinished().count(), 2);
+            assert_eq!(map.due_keys(Time::from_millis(2)), [Key(2)]);
+            assert_eq!(map.unfinished_values().count(), 2);
             map.release_savepoint();
             assert_eq!(take_rows(&mut map).len(), 2);
             COMPARISONS.get()

@@ -55,13 +55,13 @@ impl State {
     /// Number of updates that are admitted or accepted, but not completed.
     #[must_use]
     pub fn updates_in_flight(&self) -> usize {
-        let accepted = self.updates.unfinished().filter(|u| u.is_open()).count();
+        let accepted = self.updates.unfinished_values().filter(|u| u.is_open()).count();
         self.registry.len() + accepted
     }
 
     /// Number of updates that count against the limit of a run.
     pub(crate) fn updates_total(&self) -> usize {
-        let admitted = self.updates.unfinished().filter(|u| !u.is_accepted()).count();
+        let admitted = self.updates.unfinished_values().filter(|u| !u.is_accepted()).count();
         self.registry.len() + self.updates.len() - admitted
     }
 }

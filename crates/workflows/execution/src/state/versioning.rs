@@ -183,7 +183,7 @@ impl State {
 
     /// The only version that may run the tasks, if the run is pinned.
     #[must_use]
-    pub fn pinned(&self) -> Option<&Version> {
+    pub fn pinned_version(&self) -> Option<&Version> {
         self.version().filter(|_| self.behavior() == Behavior::Pinned)
     }
 
@@ -209,13 +209,13 @@ impl State {
     pub fn ramps(&self) -> bool {
         self.info.previous_started_event_id == 0
             && self.versioning.initial == Initial::UseRampingVersion as i32
-            && self.pinned().is_none()
+            && self.pinned_version().is_none()
     }
 
     /// The name of the queue in which a task for `queue` waits: that of the pinned version if it applies, or else
     /// `queue` itself.
     pub(crate) fn queue_of(&self, queue: &str, is_activity: bool) -> String {
-        match self.pinned() {
+        match self.pinned_version() {
             Some(version) if !is_activity || !self.versioning.elsewhere.contains(queue) => {
                 version.queue(queue)
             }

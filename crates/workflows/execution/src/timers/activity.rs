@@ -29,7 +29,7 @@ impl Transaction<'_> {
         };
         let ids = match self.state.the_activity() {
             Some(activity) => vec![activity.scheduled_event_id],
-            None => self.state.activities.due(now),
+            None => self.state.activities.due_keys(now),
         };
         let mut due: Vec<(Time, i64, Option<TimeoutType>)> = Vec::new();
         for id in ids {

@@ -17,7 +17,7 @@ impl Transaction<'_> {
     /// Handles due deadlines of operations.
     pub(super) fn wake_nexus(&mut self) {
         let now = self.ctx.now;
-        for id in self.state.nexus.due(now) {
+        for id in self.state.nexus.due_keys(now) {
             let Some(operation) = self.state.nexus.get(&id) else { continue };
             let over = operation.timeouts().filter(|(at, _)| *at <= now).min();
             if let Some((_, kind)) = over {

@@ -15,7 +15,7 @@ pub(super) fn deadline(state: &State) -> Option<Time> {
 
 impl Transaction<'_> {
     pub(super) fn wake_user_timers(&mut self) {
-        let due = self.state.timers.due(self.ctx.now).into_iter();
+        let due = self.state.timers.due_keys(self.ctx.now).into_iter();
         let mut due: Vec<(Time, i64, String)> = due
             .filter_map(|id| {
                 let timer = self.state.timers.get(&id)?;

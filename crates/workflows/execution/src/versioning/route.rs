@@ -48,14 +48,16 @@ impl State {
     /// True if the run stays on its version, so that the worker that caches it may get the next task.
     #[must_use]
     pub fn stays(&self, routing: &Routing) -> bool {
-        self.pinned().is_some() || self.version() == self.target(routing).version.as_ref()
+        self.pinned_version().is_some() || self.version() == self.target(routing).version.as_ref()
     }
 
     /// True if workers of a pinned run's version now poll an activity task queue that they did not poll
     /// before.
     #[must_use]
     pub fn has_late_workers(&self, routing: &Routing) -> bool {
-        let Some(version) = self.pinned().filter(|_| self.is_running()) else { return false };
+        let Some(version) = self.pinned_version().filter(|_| self.is_running()) else {
+            return false;
+        };
         let mut queues = self.versioning.elsewhere.iter();
         queues.any(|queue| routing.has(&self.activity_queue(queue), version))
     }
@@ -64,13 +66,13 @@ impl State {
     /// queue.
     #[must_use]
     pub fn may_recheck_workers(&self) -> bool {
-        self.pinned().is_some() && !self.versioning.elsewhere.is_empty()
+        self.pinned_version().is_some() && !self.versioning.elsewhere.is_empty()
     }
 
     /// When to check again whether workers of the pinned version poll the queue of a waiting activity. The interval
     /// grows with the time that the activity has waited.
     pub(crate) fn next_worker_check(&self, now: Time) -> Option<Time> {
-        self.pinned().filter(|_| self.is_running())?;
+        self.pinned_version().filter(|_| self.is_running())?;
         let elsewhere = &self.versioning.elsewhere;
         let earliest = self.wall_clock(now + RECHECK_INTERVAL_MIN);
         // If the run wakes before that, it checks then.
@@ -91,7 +93,7 @@ impl State {
             TaskRef::Workflow { .. } => {
                 let is_sticky = self.info.workflow_task.as_ref().is_some_and(|t| t.is_sticky);
                 let by = version_of(poller, is_sticky);
-                match self.pinned() {
+                match self.pinned_version() {
                     Some(version) => by.as_ref() == Some(version),
                     None => by == self.target(routing).version,
                 }
@@ -99,7 +101,7 @@ impl State {
             TaskRef::Activity { scheduled_event_id, .. } => {
                 let Some(activity) = self.activities.get(scheduled_event_id) else { return true };
                 let by = version_of(poller, false);
-                match self.pinned() {
+                match self.pinned_version() {
                     Some(version) if !self.versioning.elsewhere.contains(&activity.task_queue) => {
                         by.as_ref() == Some(version)
                     }
@@ -119,7 +121,7 @@ impl State {
     /// routing.
     fn is_queue_outdated(&self, routing: &Routing, queue: &str) -> bool {
         let polls = |version: &Version| routing.has(&self.activity_queue(queue), version);
-        self.pinned()
+        self.pinned_version()
             .is_some_and(|version| polls(version) == self.versioning.elsewhere.contains(queue))
     }
 
@@ -192,8 +194,8 @@ impl Transaction<'_> {
     /// already there. A speculative task records nothing, since it may be discarded. Its completion carries the
     /// version.
     pub(crate) fn follow_worker(&mut self, target: VersionTarget) {
-        let is_there =
-            self.state.pinned().is_some() || self.state.version() == target.version.as_ref();
+        let is_there = self.state.pinned_version().is_some()
+            || self.state.version() == target.version.as_ref();
         let is_kept = self.state.info.workflow_task.as_ref().is_some_and(|t| !t.is_speculative);
         if !is_there && is_kept {
             self.with_rerouting(|tx| {
@@ -243,7 +245,7 @@ impl Transaction<'_> {
     /// Records which activity task queues the workers of the run's version poll. If that changed, waiting
     /// activities move to other workers.
     pub(crate) fn record_activity_queues<'q>(&mut self, queues: impl Iterator<Item = &'q str>) {
-        if self.state.pinned().is_none() {
+        if self.state.pinned_version().is_none() {
             return;
         }
         let queues: BTreeSet<&str> = queues.collect();

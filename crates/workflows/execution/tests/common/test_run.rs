@@ -89,13 +89,13 @@ impl TestRun {
             };
         }
         let rows = self.rows.iter().map(|(key, value)| (&key[..], &value[..]));
-        assert_eq!(State::from_rows(rows).unwrap(), self.state.stored());
+        assert_eq!(State::from_rows(rows).unwrap(), self.state.stored_state());
         self.last = t;
     }
 
     /// Drops all that is only in memory, as a restart of the node does.
     pub(crate) fn crash(&mut self) {
-        self.state = self.state.stored();
+        self.state = self.state.stored_state();
         self.offered = waiting_tasks(&self.state);
     }
 

@@ -29,7 +29,7 @@ impl Model {
         assert_eq!(ended.event_type(), EventType::WorkflowExecutionTerminated);
 
         let info = &old.info;
-        let mut state = State::importing(ImportedRun {
+        let mut state = State::for_import(ImportedRun {
             namespace: info.namespace,
             namespace_name: "n".into(),
             workflow_id: info.workflow_id.clone(),

@@ -8,7 +8,7 @@ use everspan_proto::{
     workflow::{PendingChildExecutionInfo, WorkflowExecutionInfo},
 };
 
-use super::{ResetBase, ResetEffect, StepCounts, counted, ends_with_parent};
+use super::{ResetBase, ResetEffect, StepCounts, count_steps, ends_with_parent};
 use crate::step::{RunStep, StepEnd, StepKind, StepOutcome};
 
 /// Most names in the text of a warning.
@@ -45,7 +45,7 @@ impl ResetWarning {
         steps: impl Iterator<Item = (StepKind, &'s str, usize)>,
         after: &'static str,
     ) -> Option<Self> {
-        let steps = counted(steps);
+        let steps = count_steps(steps);
         (!steps.is_empty()).then_some(Self { before, subject: WarningSubject::Steps(steps), after })
     }
 

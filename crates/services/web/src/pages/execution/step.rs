@@ -137,7 +137,7 @@ impl SelectedStep {
             ("Started", details.started),
             ("Ended", step.closed.filter(|_| !is_instant)),
             ("Next attempt", details.next_attempt),
-            ("Fires", step.due().filter(|_| step.is_open() && shown.is_open)),
+            ("Fires", step.fire_time().filter(|_| step.is_open() && shown.is_open)),
         ];
         let has_failed = step.end() == StepEnd::Failed || details.failure.is_some();
         html! {
