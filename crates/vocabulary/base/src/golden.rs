@@ -69,7 +69,8 @@ impl RecordKind<'_> {
             "{}: the stored bytes of `{}` have changed.\n\
              - If version {} was never released, run `cargo xtask golden` to update the file.\n\
              - If it was released, data directories contain it. Keep the file, give the record version \
-             {}, and let the new code read both versions. See docs/internals/formats.md.\n\
+             {}, and let the new code read both versions. A new version ends in a `Tagged` member, so that \
+             later fields need only a tag. See docs/internals/formats.md.\n\
              was: {}\n\
              now: {}",
             current.display(),
