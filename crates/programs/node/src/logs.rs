@@ -31,6 +31,9 @@ const RENAMED: &[(&str, &[&str])] = &[
     ("everspan_peers::line", &["everspan_peers::connection"]),
     ("everspan_node::patrol", &["everspan_node::integrity_check"]),
     ("everspan_server::patrol", &["everspan_node::integrity_check"]),
+    ("everspan_node::twins", &["everspan_node::duplicate_processes"]),
+    ("everspan_server::twins", &["everspan_node::duplicate_processes"]),
+    ("everspan_shard::mail", &["everspan_shard::messages"]),
     ("everspan_shard::shard::gates", &["everspan_shard::gates"]),
     ("everspan_shard::shard::wait_sweep", &["everspan_shard::wait_checks"]),
     (
@@ -39,7 +42,7 @@ const RENAMED: &[(&str, &[&str])] = &[
             "everspan_shard::shard",
             "everspan_shard::alarm",
             "everspan_shard::gates",
-            "everspan_shard::mail",
+            "everspan_shard::messages",
             "everspan_shard::store",
             "everspan_shard::summaries",
             "everspan_shard::wait_checks",
@@ -143,6 +146,10 @@ mod tests {
         assert_eq!(
             with_renamed_crates("warn,everspan_page::visit=debug,everspan_server::run=info"),
             "warn,everspan_web::visit=debug,everspan_node::serve=info"
+        );
+        assert_eq!(
+            with_renamed_crates("everspan_shard::mail::outbox=debug,everspan_node::twins=off"),
+            "everspan_shard::messages::outbox=debug,everspan_node::duplicate_processes=off"
         );
         assert!(with_renamed_crates("everspan_server=off").contains("everspan_node=off"));
     }
