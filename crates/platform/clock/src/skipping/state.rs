@@ -42,7 +42,7 @@ pub enum SkipDecision {
     Skip(Time),
 }
 
-/// The callers that hold time, and those that release it. Durations are times of [`monotonic_time`](crate::monotonic_time),
+/// The callers that hold time, and those that release it. Durations are times of [`crate::monotonic_time`],
 /// which is never skipped.
 #[derive(Debug, Default)]
 pub struct Skipping {

@@ -11,8 +11,8 @@ use everspan_types::{Result, plain_queue};
 use super::Frontend;
 
 impl Frontend {
-    /// The task queues of a namespace that workers poll, or in which tasks wait. Costs two requests to each shard and to
-    /// each node, and reads no executions.
+    /// The task queues of a namespace that workers poll, or in which tasks wait. Costs two requests to each shard and
+    /// to each node, and reads no executions.
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_broker::Brokers::polled_queues`] and
