@@ -17,7 +17,14 @@ use toml_edit::DocumentMut;
 /// Highest number of lines in a file.
 const LINES_MAX: usize = 900;
 /// The manual stays below this number of words, as `wc -w` counts them.
-const WORDS_LIMIT: usize = 60_000;
+const WORDS_LIMIT: usize = 52_000;
+/// These pages do not count, because they grow with the product and nobody reads them whole.
+const REFERENCE_LISTS: [&str; 4] = [
+    "docs/reference/commands.md",
+    "docs/reference/log-messages.md",
+    "docs/reference/metrics.md",
+    "docs/reference/tables.md",
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
@@ -416,7 +423,7 @@ fn the_manual_has_every_warning_and_error() {
 fn manual_stays_within_word_limit() {
     let words: usize = sources()
         .iter()
-        .filter(|(name, _)| name.starts_with("docs/"))
+        .filter(|(name, _)| name.starts_with("docs/") && !REFERENCE_LISTS.contains(&name.as_str()))
         .map(|(_, text)| text.split_whitespace().count())
         .sum();
     assert!(words < WORDS_LIMIT, "{words} words: move details into doc comments");
