@@ -167,7 +167,7 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
     server.release, server.environment = None, {}
     server.restart()
     command(server, "backup", "--to", str(tmp_path / "newer"))
-    with pytest.raises(AssertionError, match="the backup needs protocol 16"):
+    with pytest.raises(AssertionError, match="the backup needs protocol 17"):
         command(restored, "restore", "--from", str(tmp_path / "newer"))
     server.release = release_0_4()
     with pytest.raises(pytest.fail.Exception, match="protocol"):

@@ -24,6 +24,7 @@ from disks import (
     restarted,
 )
 from support import harness
+from support.segments import TINY_SEGMENTS
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("EVERSPAN_ADDRESS") and not os.environ.get("EVERSPAN_BIN")),
@@ -43,13 +44,17 @@ def disk(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[pa
 
 
 @pytest.fixture
-def server(tmp_path: pathlib.Path, disk: pathlib.Path) -> Iterator[harness.Process]:
+def server(
+    request: pytest.FixtureRequest, tmp_path: pathlib.Path, disk: pathlib.Path
+) -> Iterator[harness.Process]:
     """A server on that disk; its log is elsewhere."""
     own = harness.process(tmp_path, disk / "data")
+    own.environment = dict(getattr(request, "param", {}))
     with own.killed_afterwards():
         yield own
 
 
+@pytest.mark.parametrize("server", [{}, TINY_SEGMENTS], ids=["plain", "segments"], indirect=True)
 def test_full_disk(server: harness.Process, disk: pathlib.Path) -> None:
     """It refuses what it cannot keep and says that the disk is full; once there is room it
     goes on by itself; nothing that was acknowledged is lost, not even by a kill -9."""

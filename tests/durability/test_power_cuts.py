@@ -23,6 +23,7 @@ from disks import Client
 from nodes import cluster as make
 from support import harness
 from support.polling import until
+from support.segments import TINY_SEGMENTS
 from support.timing import sized
 
 pytestmark = pytest.mark.skipif(
@@ -169,13 +170,16 @@ def check(address: str, acknowledged: dict[str, bytes]) -> None:
     client.start()
 
 
+@pytest.mark.parametrize("segments", [{}, TINY_SEGMENTS], ids=["plain", "segments"])
 @pytest.mark.parametrize("number", range(CUTS))
-def test_power_cut(number: int, image: pathlib.Path, tmp_path: pathlib.Path) -> None:
+def test_power_cut(
+    number: int, segments: dict[str, str], image: pathlib.Path, tmp_path: pathlib.Path
+) -> None:
     """A node starts by itself on what the disk has, and everything acknowledged is there."""
     print(f"EVERSPAN_SEED={SEED}")
     copy = tmp_path / "cut.img"
     node = harness.process(tmp_path, tmp_path / "disk" / "data")
-    node.environment = BUSY
+    node.environment = BUSY | segments
     with mounted(image, tmp_path / "disk"):
         node.start()
         acknowledged = cut(image, copy, [node], random.Random(SEED + number))

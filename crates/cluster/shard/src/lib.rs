@@ -130,6 +130,7 @@ pub use rows::{
     gate::GateMember,
     history::{Token as HistoryToken, decompress_row, seal, unpack_rows, unseal_rows},
     keys::SPARE_KINDS,
+    random_keys::RANDOM_KEYS,
     shard_message::ShardMessage,
 };
 pub use run::Run;

@@ -10,6 +10,7 @@ pub(crate) mod keys;
 pub(crate) mod list_record;
 pub(crate) mod notification;
 pub(crate) mod permit_index;
+pub(crate) mod random_keys;
 pub(crate) mod request;
 pub(crate) mod rewind;
 pub(crate) mod shard_message;

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::{Error, Ops, Result, Store};
+use crate::{Error, Ops, Result, SegmentSupport, Store};
 
 /// Switches the faults of a disk on and off. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
@@ -103,6 +103,15 @@ impl Store for SwitchedStore {
     fn write(&self, ops: Ops<'_>) -> Result<()> {
         self.check_room()?;
         self.store.write(ops)
+    }
+
+    fn segment_support(&self) -> SegmentSupport {
+        self.store.segment_support()
+    }
+
+    fn write_segments(&self, ops: Ops<'_>) -> Result<()> {
+        self.check_room()?;
+        self.store.write_segments(ops)
     }
 
     fn flush(&self) -> Result<()> {

@@ -4,6 +4,7 @@
 //! - [`Batch`] is one atomic change.
 //! - [`Store`] is the narrow trait of an engine: [`SqliteStore`] for new directories, [`SledStore`] for
 //!   earlier ones, and [`MemStore`], which loses unflushed rows. [`SwitchedStore`] can simulate a full disk.
+//! - [`SegmentedStore`] wraps an engine, and writes the changes of random keys together.
 //! - [`Table`] is a shard's view of its rows. It shows, newest first, proposed rows, committed rows, rows in
 //!   the current checkpoint, and stored rows.
 //! - [`RowCopy`] fills a table from another replica.
@@ -30,6 +31,7 @@ mod disk_switch;
 mod engine;
 mod mem;
 mod row_copy;
+mod segments;
 mod store;
 mod table;
 
@@ -42,7 +44,8 @@ pub use engine::{
 };
 pub use mem::MemStore;
 pub use row_copy::{Fetch, PageOutcome, RowCopy};
-pub use store::{Error, Ops, Result, Store, conformance};
+pub use segments::{RandomKeys, SegmentSizes, SegmentedStore};
+pub use store::{Error, Ops, Result, SegmentSupport, Store, conformance};
 pub use table::{
-    Checkpoint, GroupLength, LARGE_ROW_BYTES, ScanPart, Table, past, remove_rows, remove_some_rows,
+    Checkpoint, FilterBudget, GroupLength, LARGE_ROW_BYTES, ScanPart, Table, past, remove_rows,
 };

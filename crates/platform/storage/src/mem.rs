@@ -1,11 +1,14 @@
 //! An in-memory store that loses unflushed rows, for tests and the simulator.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, Range},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::{Error, Ops, Result, Store};
+use crate::{Error, Ops, Result, SegmentSupport, Store};
 
 /// An in-memory store that loses unflushed rows in a crash. The simulator uses it.
 #[derive(Debug, Default)]
@@ -18,6 +21,8 @@ struct MemRows {
     live: BTreeMap<Bytes, Bytes>,
     /// Old values of the rows written since the last flush, in write order.
     unflushed: Vec<(Bytes, Option<Bytes>)>,
+    /// The positions in `unflushed` that belong to one transaction.
+    transactions: Vec<Range<usize>>,
     /// Writes and flushes left before the store fails; `None`: it never fails.
     works_for: Option<u64>,
 }
@@ -56,9 +61,11 @@ impl MemStore {
         self.crash_keeping(0);
     }
 
-    /// Crashes, but keeps the first `kept` of the unflushed rows, as a real store may.
+    /// Crashes, but keeps the first `kept` of the unflushed rows, as a real store may. It keeps no part of a transaction.
     pub fn crash_keeping(&self, kept: usize) {
         let mut inner = self.inner.lock();
+        let torn = inner.transactions.drain(..).find(|rows| rows.contains(&kept));
+        let kept = torn.map_or(kept, |rows| rows.start);
         while inner.unflushed.len() > kept {
             let Some((key, old)) = inner.unflushed.pop() else { break };
             inner.set(&key, &old);
@@ -119,9 +126,26 @@ impl Store for MemStore {
         works
     }
 
+    fn segment_support(&self) -> SegmentSupport {
+        SegmentSupport::InUse
+    }
+
+    fn write_segments(&self, ops: Ops<'_>) -> Result<()> {
+        let mut inner = self.inner.lock();
+        let works = inner.step();
+        // About every second failed transaction is applied anyway.
+        if works.is_ok() || ops.len().is_multiple_of(2) {
+            let start = inner.unflushed.len();
+            inner.apply(ops);
+            inner.transactions.push(start..start + ops.len());
+        }
+        works
+    }
+
     fn flush(&self) -> Result<()> {
         let mut inner = self.inner.lock();
         inner.step()?;
+        inner.transactions.clear();
         inner.unflushed.clear();
         Ok(())
     }

@@ -1,6 +1,10 @@
 //! The interface of a store of rows.
 
 use bytes::Bytes;
+use everspan_base::ShardId;
+
+/// Rows that [`Store::remove_some`] deletes in one write.
+const REMOVE_BATCH: usize = 1_000;
 
 /// Errors of a store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +22,16 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Puts and deletes, in order.
 pub type Ops<'a> = &'a [(Bytes, Option<Bytes>)];
+
+/// Whether a store can hold the segments of a [`SegmentedStore`](crate::SegmentedStore).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SegmentSupport {
+    /// It has no transactions.
+    None,
+    /// It has never had segments, so earlier releases can open it.
+    Unused,
+    InUse,
+}
 
 /// An ordered map on disk. The trait is narrow so that engines can be exchanged. [`conformance`] checks what
 /// each must do.
@@ -72,6 +86,45 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// crash (measured with sled on a full disk).
     fn write(&self, ops: Ops<'_>) -> Result<()>;
 
+    /// Whether [`Store::write_segments`] works, and has been used.
+    fn segment_support(&self) -> SegmentSupport {
+        SegmentSupport::None
+    }
+
+    /// Like [`Store::write`], but in one transaction, which also makes earlier releases reject the database. Readers
+    /// see all of `ops` or none. So does a process after a crash, and then it also sees all earlier writes.
+    ///
+    /// # Errors
+    /// If the transaction failed. It may still have been applied, as a whole.
+    fn write_segments(&self, _ops: Ops<'_>) -> Result<()> {
+        Err(Error::Io("this database engine has no transactions".into()))
+    }
+
+    /// Deletes some rows of a shard, the applied index last. Returns true if more are left.
+    ///
+    /// # Errors
+    /// If the rows cannot be read or written. Some may be deleted by then; the call can be repeated.
+    fn remove_some(&self, shard: ShardId) -> Result<bool> {
+        let [start, end] = [shard.0, shard.0.saturating_add(1)].map(u32::to_be_bytes);
+        // In descending order, because the applied index has the lowest key.
+        let keys = match self.keys(&start, &end, REMOVE_BATCH, true) {
+            Err(Error::Corrupt(_)) => {
+                self.request_rebuild();
+                self.write(&[])?;
+                self.keys(&start, &end, REMOVE_BATCH, true)?
+            }
+            keys => keys?,
+        };
+        if keys.is_empty() {
+            self.flush()?;
+            return self.restored(&start, &end).map(|()| false);
+        }
+        let ops: Vec<_> = keys.into_iter().map(|key| (key, None)).collect();
+        self.write(&ops)?;
+        // One large sync at the end would hold up the syncs of the log.
+        self.flush().map(|()| true)
+    }
+
     /// Makes every write so far durable.
     ///
     /// # Errors
@@ -89,13 +142,22 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         1_000
     }
 
-    /// Frees part of the disk space of deleted rows, and computes part of a missing parity, in a few milliseconds.
-    /// Returns true if there is more to do.
+    /// Does a short step of background work: merges segments, frees the disk space of deleted rows, and computes a
+    /// missing parity. Returns true if there is more to do.
     ///
     /// # Errors
     /// If the database cannot be changed.
     fn tidy(&self) -> Result<bool> {
         Ok(false)
+    }
+
+    /// Applies some of the changes in segments, which keep the keys and old values of deleted rows. The first step has
+    /// no `position`. Returns the next step's, or `None` once all changes from before the first are applied.
+    ///
+    /// # Errors
+    /// If the database cannot be changed now. The step may be repeated.
+    fn empty_segments(&self, _position: Option<Bytes>) -> Result<Option<Bytes>> {
+        Ok(None)
     }
 
     /// Removes the bytes of deleted rows from a part of the files. The first step has no `position`. Returns the next

@@ -20,6 +20,7 @@ use everspan_base::{ShardId, panics::FatalSection};
 pub use self::{
     checkpoint::Checkpoint,
     ends::{GroupLength, past},
+    key_filter::FilterBudget,
     scan::ScanPart,
     size::LARGE_ROW_BYTES,
 };
@@ -54,6 +55,7 @@ pub struct Table {
     checkpoints: (u64, u64),
     /// Answers most reads of one kind of rows.
     lookups: Option<Lookups>,
+    filter_budget: FilterBudget,
     /// Where stored rows with ascending keys end.
     ends: Option<StoredEnds>,
     /// The first damage found since [`Table::take_damage`].
@@ -69,41 +71,13 @@ fn prefixed(shard: ShardId, key: &[u8]) -> Bytes {
     full.freeze()
 }
 
-/// Rows deleted in one write.
-const REMOVE_BATCH: usize = 1_000;
-
 /// Deletes all rows of a shard, the applied index last.
 ///
 /// # Errors
 /// If the rows cannot be read or written. Some may be deleted by then; the call can be repeated.
 pub fn remove_rows(store: &dyn Store, shard: ShardId) -> Result<()> {
-    while remove_some_rows(store, shard)? {}
+    while store.remove_some(shard)? {}
     Ok(())
-}
-
-/// One step of [`remove_rows`]. Returns true if another must follow.
-///
-/// # Errors
-/// See [`remove_rows`].
-pub fn remove_some_rows(store: &dyn Store, shard: ShardId) -> Result<bool> {
-    let (start, end) = (prefixed(shard, &[]), prefixed(ShardId(shard.0.saturating_add(1)), &[]));
-    // In descending order, because the applied index has the lowest key.
-    let keys = match store.keys(&start, &end, REMOVE_BATCH, true) {
-        Err(Error::Corrupt(_)) => {
-            store.request_rebuild();
-            store.write(&[])?;
-            store.keys(&start, &end, REMOVE_BATCH, true)?
-        }
-        keys => keys?,
-    };
-    if keys.is_empty() {
-        store.flush()?;
-        return store.restored(&start, &end).map(|()| false);
-    }
-    let ops: Vec<_> = keys.into_iter().map(|key| (key, None)).collect();
-    store.write(&ops)?;
-    // One large sync at the end would hold up the syncs of the log.
-    store.flush().map(|()| true)
 }
 
 impl Table {
@@ -139,16 +113,23 @@ impl Table {
             durable: applied,
             checkpoints: (0, 0),
             lookups: None,
+            filter_budget: FilterBudget::new(usize::MAX),
             ends: None,
             damage,
             is_index_lost,
         })
     }
 
+    /// Limits the memory of the filter that a later [`Table::expect_lookups`] creates.
+    #[must_use]
+    pub fn with_filter_budget(self, filter_budget: FilterBudget) -> Self {
+        Self { filter_budget, ..self }
+    }
+
     /// Prepares for frequent reads of single rows whose keys begin with `kind`. Most of them then need no read of
     /// the store, even if there is no such row.
     pub fn expect_lookups(&mut self, kind: u8) {
-        self.lookups = Some(Lookups::new(kind));
+        self.lookups = Some(Lookups::new(kind, self.filter_budget.clone()));
     }
 
     /// Forgets which of these rows are stored, and treats all of them as missing. Only the simulator plants this
@@ -301,7 +282,7 @@ impl Table {
     /// If the store cannot record it.
     pub fn forget_damage(&mut self) -> Result<()> {
         self.take_damage();
-        let (start, end) = (prefixed(self.shard, &[]), prefixed(self.shard, &[0xff]));
+        let [start, end] = [self.shard.0, self.shard.0.saturating_add(1)].map(u32::to_be_bytes);
         self.store.restored(&start, &end)
     }
 

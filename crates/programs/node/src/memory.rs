@@ -22,6 +22,8 @@ const SAMPLE_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Durat
 pub(crate) struct MemoryPlan {
     pub(crate) budget: usize,
     pub(crate) cache_bytes: u64,
+    /// Most bytes of all shards' filters of workflow IDs.
+    pub(crate) filter_bytes_max: usize,
     pub(crate) lag_bytes_max: usize,
     /// Most bytes of entries that the log keeps for a continuous backup; 0 without a store.
     pub(crate) kept_bytes_max: usize,
@@ -40,6 +42,7 @@ impl MemoryPlan {
         Self {
             budget,
             cache_bytes: config.storage.cache_bytes.min(budget as u64 / 12),
+            filter_bytes_max: budget / 16,
             // The log keeps four times as much while replicas copy rows.
             lag_bytes_max: config.cluster.lag_bytes_max.min(budget / 24),
             kept_bytes_max: config.store_url().map_or(0, |_| {

@@ -120,7 +120,11 @@ impl Scrubber {
         // Now the log drops what was committed at the first pass. In the database, a write between two steps may have
         // moved old bytes to a page that was done.
         let groups = self.step(|| self.scrub_log())?;
-        self.scrub_database(position.filter(|_| pass == 2), |page| record(2, page))?;
+        let position = position.filter(|_| pass == 2);
+        if position.is_none() {
+            self.empty_segments()?;
+        }
+        self.scrub_database(position, |page| record(2, page))?;
         progress.remove();
         if groups.is_empty() {
             info!(
@@ -134,6 +138,18 @@ impl Scrubber {
             );
         }
         Some(began)
+    }
+
+    /// Applies the deletions that wait in segments. That may write every page with random keys, so it happens only once.
+    fn empty_segments(&self) -> Option<()> {
+        let mut position = None;
+        loop {
+            let next = || self.database.empty_segments(position.clone()).map_err(|e| e.to_string());
+            position = self.step(next)?;
+            if position.is_none() {
+                return Some(());
+            }
+        }
     }
 
     fn scrub_database(&self, mut position: Option<usize>, record: impl Fn(usize)) -> Option<()> {

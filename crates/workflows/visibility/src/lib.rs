@@ -48,6 +48,7 @@ mod order;
 mod page;
 mod parse;
 mod plan;
+mod random_keys;
 mod record;
 mod record_totals;
 mod rows;
@@ -75,6 +76,7 @@ pub use page::{
     page_until, source_page,
 };
 pub use parse::{QUERY_BYTES_MAX, Query};
+pub use random_keys::{is_random_key, random_range_from};
 pub use record::Record;
 pub use record_totals::{
     RecordTotals, count_from_totals, is_record_key, record_key, records_after,

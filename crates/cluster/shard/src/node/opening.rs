@@ -6,7 +6,7 @@ use actix::{Actor, Addr, ArbiterHandle};
 use everspan_broker::Brokers;
 use everspan_execution::nexus::Endpoints;
 use everspan_replication::{Handle, RowsAt, Trace};
-use everspan_storage::{Store, Table, remove_some_rows};
+use everspan_storage::{FilterBudget, Store, Table};
 use everspan_types::{Error, Limits, Result, Routing, ShardId, concurrency::ConcurrencyLookup};
 use tokio::sync::oneshot;
 use tracing::info;
@@ -45,6 +45,8 @@ pub struct ShardOptions {
     pub checkpoint_bytes: usize,
     /// Bytes of rows in memory at which a shard refuses calls.
     pub table_bytes_max: usize,
+    /// The memory for the filters of workflow IDs.
+    pub filter_budget: FilterBudget,
     /// Calls that a namespace may have in progress at the node's shards before fair scheduling queues them. None means
     /// two for each shard thread, and at least four.
     pub calls_without_turn: Option<NonZeroUsize>,
@@ -145,11 +147,12 @@ impl Shards {
         if let Trace::Removed(_) = trace {
             // An earlier replica may have left gigabytes. No step may run on another thread, where it could outlive a
             // canceled call and delete new rows.
-            while remove_some_rows(&**store, id).map_err(|e| failed(e.to_string()))? {
+            while store.remove_some(id).map_err(|e| failed(e.to_string()))? {
                 tokio::task::yield_now().await;
             }
         }
-        let mut table = Table::open(id, store.clone()).map_err(|e| failed(e.to_string()))?;
+        let table = Table::open(id, store.clone()).map_err(|e| failed(e.to_string()))?;
+        let mut table = table.with_filter_budget(options.filter_budget.clone());
         if table.is_index_lost() {
             table.begin_after(log.compacted_index(group).map_err(|e| failed(e.to_string()))?);
             if trace == Trace::Nothing {

@@ -4,7 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use everspan_storage::remove_some_rows;
 use everspan_types::ShardId;
 use tracing::info;
 
@@ -24,7 +23,7 @@ impl Shards {
                 return true;
             }
             let (store, began) = (self.store(), Instant::now());
-            match tokio::task::spawn_blocking(move || remove_some_rows(&*store, id)).await {
+            match tokio::task::spawn_blocking(move || store.remove_some(id)).await {
                 Ok(Ok(true)) => tokio::time::sleep(began.elapsed().min(PAUSE_MAX)).await,
                 Ok(Ok(false)) => return true,
                 Ok(Err(error)) => {

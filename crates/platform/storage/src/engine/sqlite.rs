@@ -60,7 +60,7 @@ use self::{
     vacuum::{PageCounts, VacuumPace},
 };
 use super::unsynced;
-use crate::{Error, Ops, Result, Store};
+use crate::{Error, Ops, Result, SegmentSupport, Store};
 
 /// The database in its directory.
 pub(super) const FILE: &str = "rows.db";
@@ -68,6 +68,8 @@ pub(super) const FILE: &str = "rows.db";
 const REPAIRED: &str = "repaired.db";
 /// Format version of the tables, in the database's `user_version`.
 const FORMAT: i64 = 1;
+/// The format from the first segment on. The tables are the same, but an earlier release would miss rows.
+const SEGMENTS_FORMAT: i64 = 2;
 /// Page size in bytes. Larger pages waste space behind rows, smaller ones cost time.
 const PAGE: i64 = 8192;
 /// Bytes in the write-ahead log at which they are copied into the database. Both files are synced then, and a
@@ -118,6 +120,8 @@ pub struct SqliteStore {
     /// The next write renews the spares first.
     are_spares_due: AtomicBool,
     vacuum: Mutex<VacuumPace>,
+    /// The database has [`SEGMENTS_FORMAT`], or a transaction has tried to set it.
+    has_segments: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -151,7 +155,9 @@ impl SqliteStore {
             )),
             e @ Error::Io(_) => e,
         })?;
+        let format = sql::format(&db.writer.lock()).map_err(|e| failure(path, &e))?;
         Ok(Self {
+            has_segments: AtomicBool::new(format == SEGMENTS_FORMAT),
             path: path.to_owned(),
             options: options.clone(),
             is_torn: AtomicBool::new(db.is_torn),
@@ -291,10 +297,7 @@ impl SqliteStore {
             return Ok(());
         }
         // SQLite skips the copy if the log has nothing new, so write the first page again.
-        writer
-            .pragma_update(None, "user_version", FORMAT)
-            .and_then(|()| copy_wal(&writer))
-            .map_err(|e| self.failed(&e))
+        rewrite_first_page(&writer).and_then(|()| copy_wal(&writer)).map_err(|e| self.failed(&e))
     }
 }
 
@@ -302,6 +305,10 @@ impl SqliteStore {
 fn connect(path: &Path, options: &SqliteOptions) -> Result<Connections> {
     repair::finish(path).map_err(|e| io(path, &e))?;
     open::connect(path, options)
+}
+
+fn rewrite_first_page(writer: &Connection) -> rusqlite::Result<()> {
+    sql::set_format(writer, sql::format(writer)?)
 }
 
 /// Copies the write-ahead log into the database, as far as readers allow. It waits for none of them.
@@ -312,7 +319,7 @@ fn copy_wal(writer: &Connection) -> rusqlite::Result<()> {
 /// Leaves the database's file with the only copy of each page. Returns false if a reader prevents that for too long.
 fn drop_copies(writer: &Connection) -> rusqlite::Result<bool> {
     // With something to copy, SQLite also cuts the file after its last page.
-    writer.pragma_update(None, "user_version", FORMAT)?;
+    rewrite_first_page(writer)?;
     let is_busy: bool =
         writer.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
     // The next change of a cached page would write its old bytes back.
@@ -320,8 +327,17 @@ fn drop_copies(writer: &Connection) -> rusqlite::Result<bool> {
     Ok(!is_busy)
 }
 
-fn commit(db: &mut Connection, ops: Ops<'_>, spare_kinds: &[u8]) -> rusqlite::Result<()> {
+/// Applies changes in one transaction, which also raises the database's format to `format_min`.
+fn commit(
+    db: &mut Connection,
+    ops: Ops<'_>,
+    spare_kinds: &[u8],
+    format_min: i64,
+) -> rusqlite::Result<()> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    if format_min > FORMAT && sql::format(&tx)? < format_min {
+        sql::set_format(&tx, format_min)?;
+    }
     if spare_kinds.is_empty() {
         sql::write(&tx, ops)?;
     } else {
@@ -396,10 +412,28 @@ impl Store for SqliteStore {
                 if number > 0 {
                     self.empty_wal(db)?;
                 }
-                commit(&mut db.writer.lock(), some, self.spare_kinds())
+                commit(&mut db.writer.lock(), some, self.spare_kinds(), FORMAT)
                     .map_err(|e| self.failed(&e))?;
             }
             Ok(())
+        })
+    }
+
+    fn segment_support(&self) -> SegmentSupport {
+        match self.has_segments.load(Ordering::SeqCst) {
+            true => SegmentSupport::InUse,
+            false => SegmentSupport::Unused,
+        }
+    }
+
+    fn write_segments(&self, ops: Ops<'_>) -> Result<()> {
+        let _changes = self.changes.lock();
+        self.repair_after_failure()?;
+        self.renew_spares()?;
+        self.has_segments.store(true, Ordering::SeqCst);
+        self.with(|db| {
+            commit(&mut db.writer.lock(), ops, self.spare_kinds(), SEGMENTS_FORMAT)
+                .map_err(|e| self.failed(&e))
         })
     }
 

@@ -59,12 +59,10 @@ impl Checkpoint {
         ops_max: usize,
         between: impl FnMut() -> Result<()>,
     ) -> Result<()> {
-        if let Some(keys) = &self.keys {
-            keys.add(&self.rows);
-        }
+        let keys_due = self.keys.as_ref().map_or(0, |keys| keys.add(&self.rows));
         self.write_rows(store, ops_max, between)?;
         if let Some(keys) = &self.keys {
-            keys.add_stored(store, self.shard, ops_max.saturating_mul(KEYS_READ));
+            keys.add_stored(store, self.shard, ops_max.saturating_mul(KEYS_READ).max(keys_due));
         }
         Ok(())
     }
@@ -73,6 +71,12 @@ impl Checkpoint {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// True if it writes or deletes this row.
+    #[must_use]
+    pub fn has_changed(&self, key: &[u8]) -> bool {
+        self.rows.contains_key(key)
     }
 
     fn write_rows(

@@ -6,17 +6,23 @@
 //! - a filter of the stored keys. A key that it does not know has no stored row.
 //!
 //! Rows reach the store only through checkpoints. A checkpoint adds its keys to the filter before it writes them.
-//! Each checkpoint also adds some of the keys that were stored before the table was opened. Reads use the filter
-//! once it has all of them.
+//!
+//! A Bloom filter cannot forget a key. So it is built from the store when the table is opened, and again once a quarter
+//! of its keys are deleted. Each checkpoint reads some of the stored keys for that, and reads use the old filter until
+//! the new one is complete.
 
 use std::{ops::Bound, sync::Arc};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use everspan_base::ShardId;
 use foldhash::HashMap;
 use parking_lot::Mutex;
 
-use super::{Layer, key_filter::KeyFilter, prefixed};
+use super::{
+    Layer,
+    key_filter::{FilterBudget, KeyFilter, PART_KEYS_MIN},
+    prefixed,
+};
 use crate::{Result, Store};
 
 /// Most values kept in each of two generations.
@@ -25,6 +31,8 @@ const VALUES_MAX: usize = 2_048;
 const VALUE_BYTES_MAX: usize = 1 << 10;
 /// Rows read from the store at a time.
 const PAGE: usize = 256;
+/// Stored keys that a checkpoint reads for each key that it changes, so that a busy shard's filter keeps up.
+const KEYS_READ_PER_CHANGE: usize = 8;
 
 /// The lookups of one kind of rows.
 #[derive(Debug)]
@@ -35,9 +43,9 @@ pub(super) struct Lookups {
 }
 
 impl Lookups {
-    pub(super) fn new(kind: u8) -> Self {
-        let keys =
-            KeyIndex { filter: KeyFilter::default(), extent: KeyExtent::UpTo(vec![kind].into()) };
+    pub(super) fn new(kind: u8, budget: FilterBudget) -> Self {
+        let mut keys = KeyIndex { budget, complete: None, growing: None, deleted: 0 };
+        keys.begin_rebuild(kind, 0);
         let keys = Arc::new(StoredKeys { kind, index: Mutex::new(keys) });
         Self { kind, keys, values: Mutex::default() }
     }
@@ -82,7 +90,8 @@ impl Lookups {
     /// [`Table::forget_stored_keys`](super::Table::forget_stored_keys).
     pub(super) fn forget(&self) {
         *self.values.lock() = RecentValues::default();
-        *self.keys.index.lock() = KeyIndex { filter: KeyFilter::default(), extent: KeyExtent::All };
+        let mut index = self.keys.index.lock();
+        (index.complete, index.growing) = (Some(KeyFilter::new(index.budget.clone(), 0)), None);
     }
 }
 
@@ -100,73 +109,79 @@ pub(super) struct StoredKeys {
 
 #[derive(Debug)]
 struct KeyIndex {
-    filter: KeyFilter,
-    extent: KeyExtent,
-}
-
-/// Which of the keys that were stored before the table was opened are in the filter.
-#[derive(Clone, Debug, PartialEq)]
-enum KeyExtent {
-    /// Those before this one.
-    UpTo(Bytes),
-    All,
-    /// There are too many.
-    Unknown,
+    budget: FilterBudget,
+    /// The filter that has all stored keys.
+    complete: Option<KeyFilter>,
+    /// The filter that will replace it, and the first stored key that it may lack.
+    growing: Option<(KeyFilter, Bytes)>,
+    /// About how many keys of the newer filter have been deleted.
+    deleted: usize,
 }
 
 impl StoredKeys {
     fn may_have(&self, key: &[u8]) -> bool {
-        let index = self.index.lock();
-        index.extent != KeyExtent::All || index.filter.may_have(key)
+        self.index.lock().complete.as_ref().is_none_or(|filter| filter.may_have(key))
     }
 
-    /// Adds the keys of rows that are about to be stored.
-    pub(super) fn add(&self, rows: &Layer) {
+    /// Records the rows that are about to be stored. Returns how many stored keys should be read for them.
+    pub(super) fn add(&self, rows: &Layer) -> usize {
+        let mut changes = 0;
         let mut index = self.index.lock();
-        for (key, _) in of_kind(rows, self.kind).filter(|(_, value)| value.is_some()) {
-            index.add(key, self.kind);
+        index.rebuild_if_stale(self.kind);
+        for (key, value) in of_kind(rows, self.kind) {
+            index.record_change(key, value.is_some());
+            changes += 1;
         }
+        changes * KEYS_READ_PER_CHANGE
     }
 
-    /// Adds the next keys of the store, at most `limit`. A read that fails is tried again later.
+    /// Adds the next keys of the store to an incomplete filter, at most `limit`. A read that fails is tried again later.
     pub(super) fn add_stored(&self, store: &dyn Store, shard: ShardId, limit: usize) {
         let end = prefixed(shard, &[self.kind + 1]);
         let mut left = limit;
         while left > 0 {
-            let KeyExtent::UpTo(from) = self.index.lock().extent.clone() else { return };
-            let wanted = left.min(PAGE);
+            let from = self.index.lock().growing.as_ref().map(|(_, from)| prefixed(shard, from));
+            let (Some(from), requested) = (from, left.min(PAGE)) else { return };
             // Reads whole rows, because only that reports rows that damage may hide.
-            let Ok(rows) = store.scan(&prefixed(shard, &from), &end, wanted, false) else { return };
+            let Ok(rows) = store.scan(&from, &end, requested, false) else { return };
             left -= rows.len();
             let mut index = self.index.lock();
-            for (key, _) in &rows {
-                index.add(&key[4..], self.kind);
+            let Some((filter, from)) = &mut index.growing else { return };
+            rows.iter().for_each(|(key, _)| filter.add(&key[4..]));
+            match rows.get(requested - 1) {
+                Some((last, _)) => *from = [&last[4..], &[0]].concat().into(),
+                None => index.complete = index.growing.take().map(|(filter, _)| filter),
             }
-            if index.extent == KeyExtent::Unknown {
-                return;
-            }
-            let last = rows.last().filter(|_| rows.len() == wanted);
-            index.extent = last.map_or(KeyExtent::All, |(last, _)| {
-                let mut next = BytesMut::from(&last[4..]);
-                next.extend_from_slice(&[0]);
-                KeyExtent::UpTo(next.freeze())
-            });
         }
     }
 }
 
 impl KeyIndex {
-    /// Adds a key. A full filter also has keys that were deleted, so it is made again from the store. If the stored
-    /// keys alone fill it, there is no filter.
-    fn add(&mut self, key: &[u8], kind: u8) {
-        if self.extent == KeyExtent::Unknown || self.filter.add(key) {
-            return;
+    fn record_change(&mut self, key: &[u8], is_put: bool) {
+        if is_put {
+            let growing = self.growing.iter_mut().map(|(filter, _)| filter);
+            growing.chain(&mut self.complete).for_each(|filter| filter.add(key));
+        } else {
+            let newer = self.growing.as_ref().map(|(filter, _)| filter).or(self.complete.as_ref());
+            self.deleted += usize::from(newer.is_some_and(|filter| filter.may_have(key)));
         }
-        self.filter = KeyFilter::default();
-        self.extent = match self.extent {
-            KeyExtent::All => KeyExtent::UpTo(vec![kind].into()),
-            _ => KeyExtent::Unknown,
-        };
+    }
+
+    fn rebuild_if_stale(&mut self, kind: u8) {
+        let Some(added) = self.complete.as_ref().map(KeyFilter::len) else { return };
+        if self.growing.is_none() && self.deleted >= added.max(PART_KEYS_MIN) / 4 {
+            // The new filter also needs room for the keys that arrive until it is stale.
+            self.begin_rebuild(kind, added.saturating_sub(self.deleted) * 3 / 2);
+        }
+    }
+
+    fn begin_rebuild(&mut self, kind: u8, expected_keys: usize) {
+        if !self.budget.has_room_for(expected_keys) {
+            // Lookups read the store until the new filter is complete.
+            self.complete = None;
+        }
+        let filter = KeyFilter::new(self.budget.clone(), expected_keys);
+        (self.growing, self.deleted) = (Some((filter, vec![kind].into())), 0);
     }
 }
 

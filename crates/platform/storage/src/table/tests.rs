@@ -206,3 +206,26 @@ fn reading_new_ascending_keys_skips_database() {
     assert_eq!(checkpoint(&mut table), 2, "the store has one, and may have the other");
     assert!(table.scan(b"a", b"b", 9, false).unwrap().is_empty());
 }
+
+#[test]
+fn filter_memory_stays_level_while_old_keys_are_replaced_by_new_ones() {
+    const STORED: u32 = 20_000;
+    let (store, budget) = (Arc::new(MemStore::default()), FilterBudget::new(usize::MAX));
+    let table = Table::open(ShardId(7), store.clone()).unwrap();
+    let mut table = table.with_filter_budget(budget.clone());
+    table.expect_lookups(2);
+    let key = |number: u32| [&[2][..], &number.to_le_bytes()].concat();
+    for checkpoint in 0..400 {
+        let (mut batch, next) = (Batch::default(), (checkpoint + 1) * 500);
+        for number in checkpoint * 500..next {
+            batch.put(key(number), vec![1]);
+            number.checked_sub(STORED).into_iter().for_each(|old| batch.delete(key(old)));
+        }
+        table.apply(u64::from(checkpoint) + 1, batch);
+        table.begin_checkpoint().unwrap().write(&*store, 100).unwrap();
+        table.end_checkpoint(true);
+        let mut stored = (next.saturating_sub(STORED)..next).step_by(97);
+        assert!(stored.all(|number| table.get(&key(number)).unwrap().is_some()));
+        assert!(budget.bytes() < STORED as usize * 8, "{} bytes", budget.bytes());
+    }
+}

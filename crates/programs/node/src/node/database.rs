@@ -6,7 +6,7 @@ use std::{
 };
 
 use everspan_config::Config;
-use everspan_storage::{self as storage, Store};
+use everspan_storage::{self as storage, SegmentSizes, SegmentedStore, Store};
 use tracing::{error, warn};
 
 use super::{Error, sled_move, state};
@@ -14,6 +14,16 @@ use crate::DataDir;
 
 /// The longest that the check of pages delays a start, unless it finds damage.
 const START_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// If this variable is set, a few workflows cause segments and merges. It is for tests, and makes writes slow.
+const TINY_SEGMENTS: &str = "TEST_EVERSPAN_TINY_SEGMENTS";
+
+/// Lets the database write the random keys of shards together.
+pub(super) fn with_segments(store: Arc<dyn Store>) -> Arc<SegmentedStore> {
+    let is_tiny = std::env::var_os(TINY_SEGMENTS).is_some();
+    let sizes = if is_tiny { SegmentSizes::TINY } else { SegmentSizes::DEFAULT };
+    Arc::new(SegmentedStore::new(store, everspan_shard::RANDOM_KEYS, sizes))
+}
 
 /// Checks pages before any row is read. A single node checks all of them again in the background.
 fn check_first_pages(store: &dyn Store) -> storage::Result<()> {

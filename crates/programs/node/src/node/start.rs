@@ -15,12 +15,13 @@ use everspan_meta::MetaHandle;
 use everspan_peers::{PeerListener, Peers};
 use everspan_replication::Runner;
 use everspan_storage::{Store, SwitchedStore};
+use everspan_types::wire;
 use everspan_worker_faults::FaultPlan;
 
 use self::stores::EarlierStarts;
 use super::{
     Error, Node, archive, backup,
-    database::open_database,
+    database::{open_database, with_segments},
     log::open_log,
     ports::ClientPorts,
     standby, state,
@@ -90,6 +91,7 @@ impl Node {
         if let Some(switches) = faults::switches() {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
         }
+        let database = with_segments(database);
         let cores = machine_cores().min(memory.cores_max);
         let threads =
             NodeThreads::start(ThreadCounts::of(&config.threads, cores), config.cluster.is_set())?;
@@ -106,7 +108,9 @@ impl Node {
         };
         let log = open_log(config, data, &start.memory, ports.tls.as_ref()).await?;
         let earlier = EarlierStarts::read(&log, data);
-        let joined = start.join(log, database).await?;
+        let joined = start.join(log, database.clone()).await?;
+        let peers = joined.network.peers.clone();
+        database.allow_when(move || peers.protocol() >= wire::SEGMENTS);
         start.check_stores(&joined, &backup, earlier).await?;
         crate::concurrency::recount_after_recovery(&joined.meta, data).await;
         start.start_services(backup, faults, joined).await

@@ -72,6 +72,11 @@ impl NewDatabase {
         self.write(key, value).map_err(|e| failed(&self.path, &e))
     }
 
+    /// Gives it the format version of the database that it replaces.
+    pub(super) fn copy_format(&self, from: &Connection) -> rusqlite::Result<()> {
+        sql::set_format(&self.db, sql::format(from)?)
+    }
+
     pub(super) fn lacks(&self, key: &[u8]) -> rusqlite::Result<bool> {
         Ok(matches!(sql::get(&self.db, key)?, sql::RowLookup::Nothing))
     }

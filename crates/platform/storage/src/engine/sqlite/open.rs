@@ -6,8 +6,8 @@ use parking_lot::{Mutex, RwLock};
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 use super::{
-    BUSY, Connections, FILE, FORMAT, Lost, PAGE, READER_CACHE, SqliteOptions, WAL_RETAINED_BYTES,
-    failure, io,
+    BUSY, Connections, FILE, FORMAT, Lost, PAGE, READER_CACHE, SEGMENTS_FORMAT, SqliteOptions,
+    WAL_RETAINED_BYTES, failure, io,
     page::{WORD, number},
     sql,
 };
@@ -26,12 +26,11 @@ pub(super) fn connect(path: &Path, options: &SqliteOptions) -> Result<Connection
         }
         opened => (opened?, false),
     };
-    let format: i64 =
-        writer.query_row("PRAGMA user_version", [], |row| row.get(0)).map_err(failed)?;
-    if format != FORMAT {
+    let format = sql::format(&writer).map_err(failed)?;
+    if !(FORMAT..=SEGMENTS_FORMAT).contains(&format) {
         return Err(Error::Io(format!(
-            "{}: the tables have format {format}, but this release reads only format {FORMAT}; use the \
-             release that created them",
+            "{}: the tables have format {format}, but this release reads only formats up to \
+             {SEGMENTS_FORMAT}; use the release that created them",
             path.display()
         )));
     }
@@ -115,10 +114,9 @@ pub(super) fn open_to_write(file: &Path, journal_mode: &str) -> rusqlite::Result
 /// Creates missing tables.
 pub(super) fn create_tables(db: &mut Connection) -> rusqlite::Result<()> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    let format: i64 = tx.query_row("PRAGMA user_version", [], |row| row.get(0))?;
-    if format == 0 {
+    if sql::format(&tx)? == 0 {
         tx.execute_batch(sql::TABLES)?;
-        tx.pragma_update(None, "user_version", FORMAT)?;
+        sql::set_format(&tx, FORMAT)?;
     }
     tx.commit()
 }

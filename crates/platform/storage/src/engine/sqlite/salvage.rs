@@ -67,6 +67,7 @@ pub(super) fn copy_rows(path: &Path, file: &Path, db: &Connections) -> io::Resul
         damaged: BTreeSet::new(),
         unlinked: BTreeSet::new(),
     };
+    salvage.to.copy_format(&from).map_err(io::Error::other)?;
     let needed = spares::needed(&from, &[], END).map_err(io::Error::other)?;
     let spare_sums =
         needed.iter().map(|(key, value)| sql::row_sum(sql::sums(key, value))).collect();

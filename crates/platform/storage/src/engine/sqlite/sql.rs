@@ -154,6 +154,15 @@ pub(super) fn or_if_damaged<T>(read: Result<T>, substitute: T) -> Result<T> {
     }
 }
 
+/// The format version of the tables; 0 before they exist.
+pub(super) fn format(db: &Connection) -> Result<i64> {
+    db.query_row("PRAGMA user_version", [], |row| row.get(0))
+}
+
+pub(super) fn set_format(db: &Connection, format: i64) -> Result<()> {
+    db.pragma_update(None, "user_version", format)
+}
+
 pub(super) fn has_table(db: &Connection, name: &str) -> Result<bool> {
     db.prepare_cached("SELECT 1 FROM sqlite_schema WHERE name = ?1")?.exists([name])
 }

@@ -13,6 +13,7 @@ use everspan_meta::{GROUP as META_GROUP, MetaHandle};
 use everspan_peers::Peers;
 use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
 use everspan_shard::{ListEpochs, ReplicaServices, Routes, ShardTasks, Shards, Tally};
+use everspan_storage::FilterBudget;
 use everspan_types::{Limits, wire};
 
 use super::{JoinedCluster, Network, StartContext, no_thread};
@@ -112,6 +113,7 @@ impl StartContext<'_> {
             checkpoint_every: config.storage.checkpoint_interval_ms,
             checkpoint_bytes: config.storage.checkpoint_bytes,
             table_bytes_max: config.storage.table_bytes_max,
+            filter_budget: FilterBudget::new(self.memory.filter_bytes_max),
             calls_without_turn: std::num::NonZero::new(config.limits.calls_without_turn),
         };
         let services = ReplicaServices {
