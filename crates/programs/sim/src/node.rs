@@ -18,12 +18,12 @@ pub(crate) mod shard;
 mod snapshot;
 mod tampering;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_meta::replica::Input as MetaInput;
 use everspan_replication::{LogWrite, RaftNode as Log, faulty::FaultyFs};
 use everspan_shard::message::Input;
-use everspan_storage::Checkpoint;
+use everspan_storage::{Checkpoint, SegmentedStore, Store};
 use everspan_types::{Error, Routing, Time};
 
 use self::{
@@ -41,7 +41,6 @@ use crate::{
     record::Observations,
     sched::{Addr, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
-    store::SimStore,
 };
 
 /// Interval of Raft's ticks.
@@ -80,6 +79,7 @@ impl NodeContext<'_> {
 pub(crate) struct NodeProcess {
     pub(crate) shards: BTreeMap<u32, ShardShell>,
     pub(crate) meta: MetaShell,
+    pub(crate) store: Arc<SegmentedStore>,
     broker: BrokerShell,
     pub(crate) log: Log<FaultyFs>,
     pub(crate) post: Mailboxes,
@@ -121,7 +121,6 @@ impl NodeProcess {
     pub(crate) fn handle(
         &mut self,
         cx: &mut NodeContext<'_>,
-        store: &SimStore,
         event: NodeEvent,
     ) -> Result<bool, String> {
         match event {
@@ -138,7 +137,7 @@ impl NodeProcess {
                 if let Some(MailboxMessage::Checkpoint(id, checkpoint)) =
                     self.post.take(cx, Addr::Checkpoint)
                 {
-                    return Ok(self.checkpoint(cx, store, id, &checkpoint));
+                    return Ok(self.checkpoint(cx, id, &checkpoint));
                 }
             }
             NodeEvent::Dispatch(Addr::Meta) => {
@@ -227,14 +226,12 @@ impl NodeProcess {
         Ok(true)
     }
 
-    fn checkpoint(
-        &mut self,
-        cx: &mut NodeContext<'_>,
-        store: &SimStore,
-        id: u32,
-        checkpoint: &Checkpoint,
-    ) -> bool {
-        let outcome = checkpoint.write(store, cx.setup.checkpoint_ops);
+    fn checkpoint(&mut self, cx: &mut NodeContext<'_>, id: u32, checkpoint: &Checkpoint) -> bool {
+        let outcome = checkpoint.write(&*self.store, cx.setup.checkpoint_ops);
+        if outcome.is_ok() {
+            // As on a server, a failed step is repeated after the next checkpoint.
+            let _ = self.store.tidy();
+        }
         let is_written = outcome.is_ok();
         self.rows_fail = !is_written;
         if id == META {

@@ -153,6 +153,8 @@ pub(crate) struct Setup {
     pub(crate) limits_by_key: bool,
     /// Whether limits on workflows may keep only the newest run.
     pub(crate) debounces: bool,
+    /// Whether shards write random keys into tiny segments, once the protocol allows it.
+    pub(crate) has_segments: bool,
     /// True if the only limit is one on all activities, which never changes. Attempts last until they time out.
     pub(crate) limits_only_activities: bool,
 }
@@ -274,6 +276,7 @@ impl Setup {
             limits_only_workflows: false,
             limits_by_key: false,
             debounces: false,
+            has_segments: false,
             limits_only_activities: false,
             has_concurrency_limits: false,
             has_rates: false,

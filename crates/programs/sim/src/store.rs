@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_storage::{Error, MemStore, Ops, Result, Store};
+use everspan_storage::{Error, MemStore, Ops, Result, SegmentSupport, Store};
 use parking_lot::Mutex;
 
 /// A [`MemStore`] with faults.
@@ -101,6 +101,12 @@ impl SimStore {
         Err(Error::Corrupt(format!("the row with key {}", key.escape_ascii())))
     }
 
+    fn record_write(&self, ops: Ops<'_>, written: Result<()>) -> Result<()> {
+        self.record_outcome(written)?;
+        self.rotten.lock().retain(|key| !ops.iter().any(|(written, _)| written == key));
+        Ok(())
+    }
+
     fn record_outcome<T>(&self, written: Result<T>) -> Result<T> {
         self.has_failed.fetch_or(written.is_err(), Ordering::Relaxed);
         written
@@ -135,9 +141,15 @@ impl Store for SimStore {
     }
 
     fn write(&self, ops: Ops<'_>) -> Result<()> {
-        self.record_outcome(self.rows.write(ops))?;
-        self.rotten.lock().retain(|key| !ops.iter().any(|(written, _)| written == key));
-        Ok(())
+        self.record_write(ops, self.rows.write(ops))
+    }
+
+    fn segment_support(&self) -> SegmentSupport {
+        self.rows.segment_support()
+    }
+
+    fn write_segments(&self, ops: Ops<'_>) -> Result<()> {
+        self.record_write(ops, self.rows.write_segments(ops))
     }
 
     fn flush(&self) -> Result<()> {

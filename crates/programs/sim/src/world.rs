@@ -161,6 +161,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     let mut setup = Setup::draw(&mut rng, mutation);
     setup.has_concurrency_limits |= mutation.is_none() && seed % 4 == 3;
     setup.has_rates |= mutation.is_none() && seed % 12 == 7;
+    setup.has_segments = mutation.is_none() && seed % 7 < 3;
     setup.debounces |= mutation.is_none() && seed % 8 == 7;
     if mutation.is_none() && seed % 5 < 3 {
         setup.old_protocol = RELEASED_PROTOCOL - u8::from(seed % 5 == 2);
@@ -397,9 +398,8 @@ impl Simulation {
 
     fn node_event(&mut self, node: u64, event: NodeEvent) {
         let (machine, mut cx) = self.at(node);
-        let store = machine.store.clone();
         let Some(up) = &mut machine.up else { return };
-        match up.handle(&mut cx, &store, event) {
+        match up.handle(&mut cx, event) {
             Ok(true) => {}
             Ok(false) if machine.dies_on_error => self.power_off(node),
             Ok(false) => {}

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use everspan_peers::Nodes;
 use everspan_replication::{Config, RaftNode as Log, RetentionBug, faulty::FaultyFs};
-use everspan_types::{Time, incarnation::replica_id};
+use everspan_shard::RANDOM_KEYS;
+use everspan_storage::{SegmentSizes, SegmentedStore};
+use everspan_types::{Time, incarnation::replica_id, wire::SEGMENTS};
 
 use super::{
     LOG_TICK, LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, PURGE_INTERVAL,
@@ -146,7 +148,11 @@ impl Machine {
         let broker = BrokerShell::new(cx);
         let mut meta = MetaShell::open(&post, cx, &self.store, &mut log, self.versions.clone())?;
         meta.begin(&mut post, cx);
+        let store = SegmentedStore::new(self.store.clone(), RANDOM_KEYS, SegmentSizes::TINY);
+        let (has_segments, protocol) = (setup.has_segments, self.versions.protocol(setup));
+        store.allow_when(move || has_segments && protocol() >= SEGMENTS);
         let mut up = NodeProcess {
+            store: Arc::new(store),
             shards: BTreeMap::new(),
             meta,
             broker,
@@ -166,7 +172,7 @@ impl Machine {
             drops_proposal: false,
             takes_any_term: cx.has_mutation(Mutation::AnyTerm),
         };
-        up.open_replicas(cx, &self.store)?;
+        up.open_replicas(cx)?;
         self.up = Some(up);
         Ok(())
     }

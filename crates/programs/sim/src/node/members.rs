@@ -12,7 +12,7 @@ use everspan_shard::{PlainView, Shard, message::Input};
 use everspan_storage::{Table, remove_rows};
 use everspan_types::{ShardId, ShardPlacement, Time, initial_replicas, retention::Retention};
 
-use super::{Machine, NodeContext, NodeProcess, OpenError, meta::META, shard::ShardShell};
+use super::{NodeContext, NodeProcess, OpenError, meta::META, shard::ShardShell};
 use crate::{
     commands::nexus::endpoints,
     message::ShardCaller,
@@ -69,16 +69,15 @@ impl NodeProcess {
     pub(crate) fn open_replica(
         &mut self,
         cx: &mut NodeContext<'_>,
-        store: &std::sync::Arc<crate::store::SimStore>,
         id: u32,
     ) -> Result<(), OpenError> {
         let group = u64::from(id);
         let unread = |e| OpenError::Rows(id, format!("{e}"));
         if let Trace::Removed(_) = self.log.trace(group)? {
             // A crash may have interrupted the removal.
-            remove_rows(&**store, ShardId(id)).map_err(unread)?;
+            remove_rows(&*self.store, ShardId(id)).map_err(unread)?;
         }
-        let table = Table::open(ShardId(id), store.clone()).map_err(unread)?;
+        let table = Table::open(ShardId(id), self.store.clone()).map_err(unread)?;
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
         let initial_members = initial_replicas(&cx.setup.nodes(), ShardId(id));
         self.log.add_replica(group, rows, &initial_members)?;
@@ -106,17 +105,13 @@ impl NodeProcess {
     }
 
     /// Opens the replicas that are on disk, and those that belong here.
-    pub(crate) fn open_replicas(
-        &mut self,
-        cx: &mut NodeContext<'_>,
-        store: &std::sync::Arc<crate::store::SimStore>,
-    ) -> Result<(), OpenError> {
+    pub(crate) fn open_replicas(&mut self, cx: &mut NodeContext<'_>) -> Result<(), OpenError> {
         for id in 1..=cx.setup.all_shards() {
             // A replica that leaves is needed until it may be removed.
             let trace = self.log.trace(u64::from(id))?;
             let is_desired = self.post.routes.desired_nodes(ShardId(id)).contains(&cx.at.node);
             if trace == Trace::Replica || is_desired {
-                self.open_replica(cx, store, id)?;
+                self.open_replica(cx, id)?;
             }
         }
         Ok(())
@@ -127,7 +122,6 @@ impl NodeProcess {
     pub(crate) fn reconcile_replicas(
         &mut self,
         cx: &mut NodeContext<'_>,
-        machine: &Disk,
         others: &[(u64, Vec<GroupStatus>)],
     ) -> bool {
         let me = cx.at.node;
@@ -136,7 +130,7 @@ impl NodeProcess {
             let is_mine = desired.contains(&me);
             if is_mine && !self.shards.contains_key(&id) {
                 cx.sched.log(|| format!("a replica of shard {id} comes to node {me}"));
-                if self.open_replica(cx, &machine.store, id).is_err() {
+                if self.open_replica(cx, id).is_err() {
                     // The next call tries again.
                     return false;
                 }
@@ -164,7 +158,7 @@ impl NodeProcess {
             let committed = others.iter().filter_map(of_shard).max();
             let committed = committed.or(cx.has_mutation(Mutation::LeaveEarly).then_some(0));
             if let Some(committed) = committed
-                && !self.leave(cx, machine, id, committed)
+                && !self.leave(cx, id, committed)
             {
                 return false;
             }
@@ -184,7 +178,7 @@ impl NodeProcess {
     }
 
     /// Silences a replica, and removes it after [`SILENCE_TIMEOUT`].
-    fn leave(&mut self, cx: &mut NodeContext<'_>, machine: &Disk, id: u32, committed: u64) -> bool {
+    fn leave(&mut self, cx: &mut NodeContext<'_>, id: u32, committed: u64) -> bool {
         let (group, now) = (u64::from(id), cx.sched.now);
         let since = *self.leaving.entry(id).or_insert(now);
         self.log.silence(group, true);
@@ -202,17 +196,6 @@ impl NodeProcess {
         }
         let me = cx.at.node;
         cx.sched.log(|| format!("the replica of shard {id} on node {me} is no more"));
-        remove_rows(&*machine.store, ShardId(id)).is_ok()
-    }
-}
-
-/// The part of a machine that its process uses.
-pub(crate) struct Disk {
-    store: std::sync::Arc<crate::store::SimStore>,
-}
-
-impl Machine {
-    pub(crate) fn disk(&self) -> Disk {
-        Disk { store: self.store.clone() }
+        remove_rows(&*self.store, ShardId(id)).is_ok()
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everspan_meta::{Change, replica::MetaRequest};
 use everspan_shard::message::{Input, ShardRequest};
+use everspan_storage::Store;
 use everspan_types::{incarnation::is_former, wire};
 use uuid::Uuid;
 
@@ -169,6 +170,11 @@ impl Simulation {
                     let nobody = PeerRequestId { at: cx.at, number: u64::MAX, attempt: None };
                     up.post.request_local_meta(&mut cx, nobody, MetaRequest::Rows(0, from));
                 }
+            }
+            // A damaged row stays on disk behind its repaired value in a segment, until that is applied.
+            let mut position = None;
+            while let Ok(next @ Some(_)) = up.store.empty_segments(position) {
+                position = next;
             }
         }
     }

@@ -24,11 +24,10 @@ impl Simulation {
     pub(crate) fn reconcile_replicas(&mut self, node: u64) {
         let statuses = self.statuses(node);
         let (machine, mut cx) = self.at(node);
-        let disk = machine.disk();
         let placing = machine.versions.snapshot().placements.clone();
         let Some(up) = &mut machine.up else { return };
         up.post.routes.set_placed(placing);
-        if !up.reconcile_replicas(&mut cx, &disk, &statuses) && machine.dies_on_error {
+        if !up.reconcile_replicas(&mut cx, &statuses) && machine.dies_on_error {
             self.power_off(node);
         }
     }
