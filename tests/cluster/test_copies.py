@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 import requests
+from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
 
 from nodes import Cluster
@@ -66,6 +67,36 @@ async def test_a_node_that_was_away_copies_rows(forgetful: Cluster, crash: bool)
         assert description.id == i
     found = {w.id async for w in client.list_workflows("WorkflowType = 'Kept'")}
     assert found == set(ids)
+
+
+async def test_node_copies_a_small_shard_instead_of_replaying_overwritten_heartbeats(
+    tmp_path: pathlib.Path,
+) -> None:
+    retaining = FORGETFUL | {"EVERSPAN_CLUSTER_LAG_DISK_BYTES_MAX": str(1 << 30)}
+    with make(tmp_path, environment=retaining) as cluster:
+        one, two, three = cluster.nodes
+        three.kill9()
+        await asyncio.to_thread(cluster.await_leaders)
+        service = (await Client.connect(one.address)).workflow_service
+        queue = {"namespace": "default", "task_queue": {"name": "render"}}
+        start = api.StartActivityExecutionRequest(
+            activity_id="render", request_id="render", activity_type={"name": "Render"}, **queue
+        )
+        start.start_to_close_timeout.FromSeconds(3_600)
+        await service.start_activity_execution(start, retry=True)
+        task = await service.poll_activity_task_queue(api.PollActivityTaskQueueRequest(**queue))
+        for _ in range(80):
+            details = {"payloads": [{"data": os.urandom(400_000)}]}
+            heartbeat = api.RecordActivityTaskHeartbeatRequest(
+                namespace="default", task_token=task.task_token, details=details
+            )
+            await service.record_activity_task_heartbeat(heartbeat, retry=True)
+        reason = "a copy of the shard is smaller than the missed changes"
+        until(lambda: all(reason in node.log.read_text() for node in (one, two)), one.tail)
+        three.start()
+        await asyncio.to_thread(cluster.await_settled, dict.fromkeys([1, 2, 3], cluster.shards))
+        until(lambda: times(three, "copied the data") == 1, three.tail)
+        assert cluster.command("verify").stdout.count("the same on 1,2,3") == cluster.shards
 
 
 async def test_a_slow_copy_shows_its_progress_and_outlasts_the_writes(

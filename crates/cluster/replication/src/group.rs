@@ -11,6 +11,7 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt, env::FileSystem};
 
 use crate::{
     error::{Error, Result},
+    lag_age::LagAge,
     log::{APPEND_BYTES, Log, cost},
     members::{self, CLOSE, Members, Trace},
 };
@@ -128,6 +129,7 @@ pub(crate) struct RaftGroup {
     pub(crate) copying: BTreeMap<u64, u64>,
     /// Replicas that lack the entry at this index lag too far: no entries are retained on disk for them.
     pub(crate) given_up_at: u64,
+    pub(crate) lag_age: LagAge,
     /// For each replica: the first index of the latest chunk of retained entries sent to it, and the tick of that send.
     pub(crate) sent_retained: BTreeMap<u64, (u64, usize)>,
     /// Replicas that answered a heartbeat within [`COUNTED_TICKS`], and the ticks since. raft-rs forgets all answers at
@@ -240,6 +242,7 @@ impl RaftGroup {
             deferred_offer: None,
             copying: BTreeMap::new(),
             given_up_at: 0,
+            lag_age: LagAge::default(),
             sent_retained: BTreeMap::new(),
             answered: BTreeMap::new(),
             is_silent: false,

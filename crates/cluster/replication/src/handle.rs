@@ -119,6 +119,7 @@ pub(crate) enum LogCall {
         index: u64,
     },
     SetRetainedBytesMax(u64),
+    ReviewRetention(crate::RetentionReview),
     KeptBytes(oneshot::Sender<usize>),
     Extents {
         kept: Vec<(u64, u64)>,
@@ -306,6 +307,11 @@ impl Handle {
     /// Limits the disk space for entries that lagging replicas need. See [`crate::RaftNode::set_retained_bytes_max`].
     pub fn set_retained_bytes_max(&self, bytes: u64) {
         let _ = self.tx.send(LogCall::SetRetainedBytesMax(bytes));
+    }
+
+    /// See [`crate::RaftNode::review_retention`].
+    pub fn review_retention(&self, review: crate::RetentionReview) {
+        let _ = self.tx.send(LogCall::ReviewRetention(review));
     }
 
     /// Disk space of the entries that lagging replicas need, in bytes. The value may be a second old.

@@ -51,6 +51,7 @@ mod guard;
 mod handle;
 mod held;
 mod inspect;
+mod lag_age;
 mod log;
 mod members;
 mod metrics;
@@ -78,7 +79,7 @@ pub use node::{
     keeping::{EntryRange, LogExtent, MissingEntries},
     poll::BeforeWrite,
     recover::{OrphanedGroup, SUPERSEDED},
-    retention::RetentionBug,
+    retention::{RetentionBug, RetentionReview},
     write::{LogWrite, WriteOutcome},
 };
 pub use notes::EntryNote;

@@ -11,8 +11,9 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -31,7 +32,6 @@ struct RetainedFile {
     number: u64,
     bytes: AtomicU64,
     bytes_of_all: Arc<AtomicU64>,
-    is_expiring: AtomicBool,
 }
 
 impl RetainedFile {
@@ -80,15 +80,6 @@ impl RetainedChunk {
     pub(crate) fn file_number(&self) -> u64 {
         self.file.number
     }
-
-    /// Records that the next secure deletion must remove this chunk's file.
-    pub(crate) fn set_expiring(&self) {
-        self.file.is_expiring.store(true, Relaxed);
-    }
-
-    pub(crate) fn is_expiring(&self) -> bool {
-        self.file.is_expiring.load(Relaxed)
-    }
 }
 
 /// Writes the chunks of a node.
@@ -96,6 +87,8 @@ impl RetainedChunk {
 pub(crate) struct RetainedFiles {
     dir: PathBuf,
     newest: Weak<RetainedFile>,
+    /// When [`RetainedFiles::rotate_every`] last ended a file.
+    rotated_at: Duration,
     created: u64,
     bytes: Arc<AtomicU64>,
     pub(crate) bytes_max: u64,
@@ -103,7 +96,15 @@ pub(crate) struct RetainedFiles {
 
 impl RetainedFiles {
     pub(crate) fn new(dir: PathBuf) -> Self {
-        Self { dir, newest: Weak::new(), created: 0, bytes: Arc::default(), bytes_max: 0 }
+        let (newest, rotated_at) = (Weak::new(), Duration::ZERO);
+        Self { dir, newest, rotated_at, created: 0, bytes: Arc::default(), bytes_max: 0 }
+    }
+
+    /// Begins a new file once per `interval`, so that new chunks do not keep much older ones on disk.
+    pub(crate) fn rotate_every(&mut self, now: Duration, interval: Duration) {
+        if now.saturating_sub(self.rotated_at) >= interval {
+            (self.newest, self.rotated_at) = (Weak::new(), now);
+        }
     }
 
     /// The size of all files, including their released chunks.
@@ -137,7 +138,6 @@ impl RetainedFiles {
             number: self.created,
             bytes: AtomicU64::new(0),
             bytes_of_all: self.bytes.clone(),
-            is_expiring: AtomicBool::new(false),
         });
         self.newest = Arc::downgrade(&file);
         Ok(file)

@@ -323,6 +323,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                     }
                 }
                 LogCall::SetRetainedBytesMax(bytes) => self.node.set_retained_bytes_max(bytes),
+                LogCall::ReviewRetention(review) => self.node.review_retention(&review),
                 LogCall::KeptBytes(done) => drop(done.send(self.node.kept_bytes())),
                 LogCall::Extents { kept, done } => {
                     kept.into_iter().for_each(|(group, index)| self.node.keep_from(group, index));

@@ -3,10 +3,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, faulty::FaultyFs, message_len};
+use everspan_replication::{
+    Config, LogEvent, RaftNode, RetentionReview, RowsAt, faulty::FaultyFs, message_len,
+};
 
 use crate::common::{Disk, noise};
 
@@ -136,6 +138,14 @@ impl Cluster {
         self.nodes.each_ref().map(|node| node.log.retained_bytes())
     }
 
+    /// Entries may be 18 hours old.
+    fn review(&mut self, hour: u64, copy_bytes: u64) {
+        let [now, age_max] = [hour, 18].map(|hours| Duration::from_secs(hours * 3_600));
+        let review =
+            RetentionReview { now, age_max, copy_bytes: BTreeMap::from([(1, copy_bytes)]) };
+        self.nodes.iter_mut().for_each(|node| node.log.review_retention(&review));
+    }
+
     fn assert_caught_up(&self) {
         assert_eq!((self.copies(), self.retained_bytes_by_node()), (vec![], [0; 3]));
         assert!(self.nodes[2].data == self.nodes[1].data);
@@ -241,33 +251,54 @@ fn a_node_copies_three_shards_at_a_time_and_each_from_a_recent_index() {
 }
 
 #[test]
-fn only_the_second_secure_deletion_drops_retained_entries() {
-    for scrubs in [1, 2] {
+fn secure_deletions_keep_retained_entries_until_they_are_too_old() {
+    for (hours, is_kept) in [(18, true), (19, false)] {
         let mut cluster = Cluster::new(1, AMPLE);
-        for _ in 0..scrubs {
+        for hour in [0, 6, 12, hours] {
             cluster.write(1, 20);
+            cluster.review(hour, AMPLE);
             assert!(cluster.nodes[0].log.scrub().unwrap().is_empty());
         }
-        assert_eq!(cluster.retained_bytes_by_node()[0] == 0, scrubs == 2);
+        assert_eq!(cluster.retained_bytes_by_node()[..2].iter().all(|bytes| *bytes > 0), is_kept);
         cluster.reconnect();
-        assert_eq!(cluster.copies().len(), scrubs - 1);
+        assert_eq!(cluster.copies().is_empty(), is_kept);
+        cluster.copies().into_iter().for_each(|group| cluster.finish_copy(group));
+        cluster.assert_caught_up();
     }
 }
 
 #[test]
-fn secure_deletion_keeps_and_reports_entries_needed_by_a_shard_copy() {
+fn running_copy_keeps_old_entries_and_secure_deletion_reports_that() {
     let mut cluster = Cluster::new(1, AMPLE);
     cluster.write(1, 10);
     cluster.nodes[0].log.set_retained_bytes_max(0);
     assert_eq!(cluster.retained_bytes_by_node()[0], 0, "a full disk gets its space back at once");
     cluster.nodes[0].log.set_retained_bytes_max(AMPLE);
     cluster.reconnect();
-    for late in [vec![], vec![1]] {
+    for (hour, late) in [(0, vec![]), (19, vec![1])] {
         cluster.write(1, 20);
+        cluster.review(hour, 0);
         assert_eq!(cluster.nodes[0].log.scrub().unwrap(), late);
     }
     cluster.finish_copy(1);
     cluster.assert_caught_up();
+}
+
+#[test]
+fn replica_copies_a_shard_only_if_that_is_much_smaller_than_its_missed_entries() {
+    const MIB: u64 = 1 << 20;
+    for (missed_mib, copy_mib, copies) in [(20, 1, true), (20, 11, false), (12, 1, false)] {
+        let mut cluster = Cluster::new(1, AMPLE);
+        for seq in 1..=missed_mib {
+            cluster.nodes[0].log.propose(1, seq, vec![7; MIB as usize].into()).unwrap();
+            cluster.tick(1);
+        }
+        cluster.review(0, copy_mib * MIB);
+        cluster.reconnect();
+        assert_eq!(cluster.copies(), Vec::from_iter(copies.then_some(1)));
+        cluster.copies().into_iter().for_each(|group| cluster.finish_copy(group));
+        cluster.assert_caught_up();
+    }
 }
 
 #[test]

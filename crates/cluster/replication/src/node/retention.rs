@@ -1,9 +1,9 @@
 //! Retains on disk the entries that lagging replicas need and that do not fit into memory, and sends them.
 //!
 //! Followers retain them too, so a new leader can send them. A group gives up its lagging replicas when the files reach
-//! their limit, or at a secure deletion. Those replicas copy rows when they return.
+//! their limit, when a copy has become cheaper, or when the entries are too old. Those replicas copy rows when they return.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use everspan_base::incarnation::node_of;
 use raft::{ProgressState, StateRole};
@@ -11,7 +11,11 @@ use raft_engine::env::FileSystem;
 use tracing::warn;
 
 use super::RaftNode;
-use crate::{group::RaftGroup, retained::RetainedChunk};
+use crate::{
+    group::RaftGroup,
+    lag_age::{LagSample, LagVerdict},
+    retained::RetainedChunk,
+};
 
 /// Most chunks on their way to one node. This bounds the memory of a catch-up, and the reads of one poll.
 const CHUNKS_IN_FLIGHT: usize = 4;
@@ -19,6 +23,22 @@ const CHUNKS_IN_FLIGHT: usize = 4;
 const RESEND_TICKS: usize = 5;
 /// Ticks between two reports of how far the lagging replicas have come.
 const ANNOUNCE_TICKS: usize = 10;
+
+/// Fewest retained bytes of a group that are replaced by a copy. A copy has fixed costs, and its size is an estimate.
+const COPY_THRESHOLD_MIN: u64 = 16 << 20;
+/// A file takes new entries for this part of the maximum age.
+const FILE_AGE_DIVISOR: u32 = 18;
+
+/// The input of [`RaftNode::review_retention`].
+#[derive(Clone, Debug)]
+pub struct RetentionReview {
+    /// The time of a monotonic clock.
+    pub now: Duration,
+    /// How long entries are kept for a replica that does not fetch them.
+    pub age_max: Duration,
+    /// The approximate size of a copy of each group's rows, in bytes. Other groups have no limit of this kind.
+    pub copy_bytes: BTreeMap<u64, u64>,
+}
 
 /// A deliberate bug. Only the simulator plants one, to prove that its checks find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,14 +95,11 @@ impl<F: FileSystem> RaftNode<F> {
             log.release(unneeded);
             log.compact(if retains { index.min(unneeded) } else { index });
             let entries = log.next_chunk(index);
-            let Some(first) = entries.first().map(|entry| entry.index) else { return };
+            if entries.is_empty() {
+                return;
+            }
             match self.retained.write(log.before, entries) {
-                Ok(chunk) => {
-                    if first <= group.scrub_mark {
-                        chunk.set_expiring();
-                    }
-                    log.retain(chunk);
-                }
+                Ok(chunk) => log.retain(chunk),
                 Err(error) => {
                     log.compact(index);
                     group.give_up_lagging(id, &error.to_string());
@@ -107,23 +124,40 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Drops the files with entries that were committed at the previous secure deletion. Returns the groups that keep
-    /// such files for a copy.
-    pub(super) fn drop_expired_chunks(&mut self) -> Vec<u64> {
-        let mut late = Vec::new();
+    /// Drops retained entries that are too old, or that exceed twice the size of a copy. Call it every few seconds.
+    ///
+    /// A running copy keeps its entries, because it would start again.
+    pub fn review_retention(&mut self, review: &RetentionReview) {
+        self.retained.rotate_every(review.now, review.age_max / FILE_AGE_DIVISOR);
         for (id, group) in &mut self.groups {
-            if !group.raw.store().retained.iter().any(RetainedChunk::is_expiring) {
+            let shared_index = group.unneeded_index();
+            let missing_bytes: u64 = group.raw.store().retained_sizes_after(shared_index).sum();
+            let sample = LagSample {
+                shared_index,
+                is_lagging: shared_index < group.checkpointed,
+                has_retained: missing_bytes > 0,
+            };
+            group.lag_age.observe(review.now, review.age_max, sample);
+            if !group.fetching.is_empty() {
                 continue;
             }
-            if group.fetching.is_empty() {
-                group.give_up_lagging(*id, "the replica lagged throughout a secure deletion");
-            } else {
-                late.push(*id);
+            let copy_bytes = review.copy_bytes.get(id).copied().unwrap_or(u64::MAX);
+            if missing_bytes > copy_bytes.saturating_mul(2).max(COPY_THRESHOLD_MIN) {
+                group
+                    .give_up_lagging(*id, "a copy of the shard is smaller than the missed changes");
+            } else if group.lag_age.verdict == LagVerdict::Expired {
+                group
+                    .give_up_lagging(*id, "they may contain deleted data, and are too old to keep");
             }
         }
-        let chunks = self.groups.values().flat_map(|group| &group.raw.store().retained);
-        chunks.for_each(RetainedChunk::set_expiring);
-        late
+    }
+
+    /// The groups that retain entries beyond the maximum age, for a copy or a replica that is catching up.
+    pub(super) fn groups_with_old_entries(&self) -> Vec<u64> {
+        let is_old = |group: &RaftGroup| {
+            group.lag_age.verdict != LagVerdict::Recent && !group.raw.store().retained.is_empty()
+        };
+        self.groups.iter().filter(|(_, group)| is_old(group)).map(|(id, _)| *id).collect()
     }
 
     /// If this replica leads, tells the followers which entries no replica needs.

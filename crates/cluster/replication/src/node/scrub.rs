@@ -19,8 +19,9 @@ const BATCH_BYTES: usize = 8 << 20;
 impl<F: FileSystem> RaftNode<F> {
     /// Copies what the groups still need to new files, and deletes all others.
     ///
-    /// First it drops the entries that were committed at the previous call, even if a replica lacks them and must
-    /// then fetch rows. It keeps those that the rows, the backup or a fetching replica need, and returns their groups.
+    /// First it drops the entries that were committed at the previous call. Those that a replica lacks move to the
+    /// retained files, which [`RaftNode::review_retention`] drops by age. It keeps the entries that the rows, the backup
+    /// or a fetching replica need. It returns their groups, and those whose retained entries are beyond their age.
     ///
     /// The disk needs room for twice [`RaftNode::memory_bytes`], because raft-engine panics if the copy fails.
     ///
@@ -33,7 +34,7 @@ impl<F: FileSystem> RaftNode<F> {
         // This write is never empty, so a disk that refuses writes gives an error before the copy.
         self.compactions.entry(0).or_default();
         self.write()?;
-        let mut late = self.drop_expired_chunks();
+        let mut late = self.groups_with_old_entries();
         self.drop_marked_entries()?;
         // A new thread has no cached block of another log: see `RaftGroup::open`.
         self.guarded(|engine| {
@@ -67,9 +68,7 @@ impl<F: FileSystem> RaftNode<F> {
             }
             self.guarded(|engine| engine.write(&mut batch, true))?;
             for (id, index) in starts {
-                if let Some(group) = self.groups.get_mut(&id) {
-                    group.raw.mut_store().compact(index);
-                }
+                self.evict_entries(id, index);
                 self.compact_within_limit(id);
             }
         }

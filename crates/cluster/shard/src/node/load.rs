@@ -54,6 +54,25 @@ impl Shards {
         self.backups().clone()
     }
 
+    /// The approximate stored size of each local replica, in bytes. It reads the sizes of the database's files.
+    ///
+    /// Hashing spreads workflows evenly over the slots. Only a leader knows if a few large histories outweigh that.
+    #[must_use]
+    pub fn estimated_copy_bytes(&self) -> BTreeMap<ShardId, u64> {
+        let (database_bytes, map) = (self.store().size_on_disk(), self.map().latest());
+        let meters = self.meters().lock().clone();
+        let local = meters.iter().filter(|(id, _)| self.addr(**id).is_some());
+        let local: Vec<_> = local
+            .map(|(id, meter)| (*id, u64::from(map.slots(*id).len()), meter.bytes()))
+            .collect();
+        let slot_bytes =
+            database_bytes / local.iter().map(|(_, slots, _)| slots).sum::<u64>().max(1);
+        let estimate = |(id, slots, history_bytes): (ShardId, u64, u64)| {
+            (id, (slots * slot_bytes).max(history_bytes.min(database_bytes)))
+        };
+        local.into_iter().map(estimate).collect()
+    }
+
     pub(crate) fn local_sizes(&self) -> NodeSizes {
         let routes = self.routes();
         let (me, status) = (routes.peers().me(), routes.peers().status());

@@ -174,6 +174,7 @@ impl StartContext<'_> {
         });
         let (tasks, heartbeats) = (self.tasks.clone(), self.tasks.on(&self.threads.peers));
         let integrity_check_interval = self.config.storage.patrol_interval_ms;
+        let scrub_interval = self.config.storage.scrub_interval_ms;
         let reserve = self.config.storage.reserve_bytes;
         let retained_bytes_max = self.config.cluster.lag_disk_bytes_max;
         let is_alone = !crate::cluster::names_others(self.config);
@@ -194,7 +195,7 @@ impl StartContext<'_> {
                 "disk space",
                 crate::disk_space::follow(
                     placement.clone(),
-                    log,
+                    log.clone(),
                     dir.clone(),
                     reserve,
                     retained_bytes_max,
@@ -210,6 +211,10 @@ impl StartContext<'_> {
                 crate::data_dir::standby_mark::follow(meta.clone(), dir),
             );
             tasks.spawn_loop("placement", placement.run());
+            tasks.spawn_loop(
+                "log retention",
+                crate::log_retention::follow(shards.clone(), log, scrub_interval),
+            );
             tasks.spawn_loop("disk failover", shards.clone().lead_elsewhere_while_rows_fail());
             tasks.spawn_loop(
                 "slow node failover",
