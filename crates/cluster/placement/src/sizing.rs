@@ -2,6 +2,8 @@
 //!
 //! A shard splits if it is too large, or if the cluster has too few shards for its cores. Load is no reason: slots
 //! spread it evenly, so a single busy shard is usually a single busy workflow. Only operators merge.
+//!
+//! Each moved run rewrites several pages of a large shard. So shards split for cores early, and rarely later.
 
 use std::{
     cmp::Reverse,
@@ -24,6 +26,8 @@ const SHARDS_PER_CORE: u32 = 2;
 const CORE_SHARDS_MAX: (u32, u32) = (32, 1_024);
 /// Most shards for the sake of their size: for each node, and in all.
 const SIZE_SHARDS_MAX: (u32, u32) = (128, 4_096);
+/// Bytes of history above which a shard is not split for more cores, unless that is less than twice `bytes_min`.
+const CORE_SPLIT_BYTES_MAX: u64 = 1 << 30;
 /// A split did not help if one half has less than one part in this many of the bytes.
 const HALF_SHARE_MIN: u64 = 10;
 /// Free bytes that a node needs for a split, besides twice the shard's history.
@@ -57,6 +61,8 @@ pub enum SplitBlocker {
     Disk(u64),
     /// The cores need more shards, but all are too small.
     Small,
+    /// The cores need more shards, but a split would take too long.
+    Costly,
     /// This shard is too large, but a merge made it, or its last split did not help.
     Held(ShardId),
     /// This shard is too large, but the cluster has as many shards as it may.
@@ -75,6 +81,11 @@ impl fmt::Display for SplitBlocker {
             Self::Small => {
                 write!(f, "no shard that can be split has shards.bytes_min of history yet")
             }
+            Self::Costly => write!(
+                f,
+                "the shards are too large to be split automatically for more cores; if CPU time is short, run \
+                 `everspan cluster split`"
+            ),
             Self::Held(shard) => {
                 write!(
                     f,
@@ -234,8 +245,11 @@ impl SizingView<'_> {
             .max_by_key(|(id, _, bytes)| (*bytes, Reverse(*id)))
             .map(|(id, _, bytes)| (id, SplitReason::Size { bytes, bytes_max }));
         // A small shard needs no more cores. So a new cluster stays as it was founded, and can take a restore.
+        let cheap_bytes = bytes_min..=CORE_SPLIT_BYTES_MAX.max(bytes_min.saturating_mul(2));
         let by_cores = all()
-            .filter(|(_, slots, bytes)| count < desired && *slots > 1 && *bytes >= bytes_min)
+            .filter(|(_, slots, bytes)| {
+                count < desired && *slots > 1 && cheap_bytes.contains(bytes)
+            })
             .filter(|(id, ..)| hold(*id).is_none_or(|hold| !hold.is_indivisible))
             .max_by_key(|(id, slots, bytes)| (*slots, *bytes, Reverse(*id)))
             .map(|(id, ..)| {
@@ -246,7 +260,11 @@ impl SizingView<'_> {
             (Some((shard, _)), _) => self.short_of_disk(shard, measured).map(SplitBlocker::Disk),
             (None, Some((shard, ..))) if has_room => Some(SplitBlocker::Held(shard)),
             (None, Some((shard, ..))) => Some(SplitBlocker::Limit(shard)),
-            (None, None) => (count < desired).then_some(SplitBlocker::Small),
+            (None, None) if count >= desired => None,
+            (None, None) if all().all(|(.., bytes)| bytes > *cheap_bytes.end()) => {
+                Some(SplitBlocker::Costly)
+            }
+            (None, None) => Some(SplitBlocker::Small),
         };
         SplitOutlook { desired_shards: desired, next, blocker }
     }

@@ -38,7 +38,7 @@ impl SizedCluster {
             policy,
             founded,
             nodes: (1..=nodes).map(|id| (id, node.clone())).collect(),
-            slot_bytes: MIB,
+            slot_bytes: MIB / 4,
             huge_bytes: 0,
             is_settled: true,
             timer: SplitTimer::default(),
@@ -118,7 +118,21 @@ fn shard_count_grows_with_cpu_cores_up_to_a_limit() {
     assert_eq!(cluster.settle(), (20, None));
     cluster.node(1).cores = 1;
     assert_eq!(cluster.settle(), (20, None), "only operators merge");
-    assert_eq!(SizedCluster::new(3, 96, 4).settle(), (96, None));
+    assert_eq!(
+        SizedCluster { slot_bytes: MIB, ..SizedCluster::new(3, 96, 16) }.settle(),
+        (96, None)
+    );
+}
+
+#[test]
+fn new_node_splits_no_shard_above_one_gibibyte_unless_the_minimum_is_larger() {
+    let mut cluster = SizedCluster::new(3, 2, 4);
+    assert_eq!(cluster.settle(), (12, None));
+    cluster.slot_bytes = 2 * MIB;
+    cluster.add_node();
+    assert_eq!(cluster.settle(), (12, Some(SplitBlocker::Costly)));
+    cluster.policy.bytes_min = 2 * GIB;
+    assert_eq!(cluster.settle(), (16, None));
 }
 
 #[test]
@@ -163,7 +177,7 @@ fn merged_shards_do_not_split_until_cores_or_data_grow() {
     cluster.merge();
     assert_eq!(cluster.settle(), (8, Some(SplitBlocker::Held(ShardId(1)))));
     cluster.add_node();
-    assert_eq!(cluster.settle().0, 10);
+    assert_eq!(cluster.settle().0, 8, "they are too large to be split for cores");
     cluster.slot_bytes *= 2;
     assert_eq!(cluster.settle(), (32, None));
     // A merge under an earlier release.
@@ -198,7 +212,7 @@ fn no_split_during_upgrade_outage_backup_moves_or_low_disk() {
     assert_eq!(blocker(&|c| drop(c.nodes.remove(&3))), Some(SplitBlocker::Absent(3)));
     assert_eq!(blocker(&|c| c.node(2).is_backing_up = true), Some(SplitBlocker::Backup));
     assert_eq!(blocker(&|c| c.is_settled = false), Some(SplitBlocker::Moves));
-    for free in [None, Some(8 * GIB)] {
+    for free in [None, Some(2 * GIB)] {
         assert_eq!(blocker(&|c| c.node(3).disk_free_bytes = free), Some(SplitBlocker::Disk(3)));
     }
 }

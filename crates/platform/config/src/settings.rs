@@ -489,10 +489,11 @@ settings! {
         /// Whether a cluster splits shards automatically, one at a time. A single node without a cluster never does.
         /// Set this and the next three the same on all nodes.
         auto_split: bool = true;
-        /// History size, in bytes, below which a shard is not split to use more cores.
+        /// History size, in bytes, below which a shard is not split to use more cores. Neither is it above 1 GiB, or
+        /// above twice this size if that is more.
         bytes_min: u64 = 64 << 20, in KIB..=1_024 * GIB;
-        /// Bytes of history above which a shard is split.
-        bytes_max: u64 = 10 << 30, in KIB..=1_024 * 1_024 * GIB;
+        /// Bytes of history above which a shard is split. That can take days: `everspan cluster split` has an estimate.
+        bytes_max: u64 = 64 << 30, in KIB..=1_024 * 1_024 * GIB;
         /// How long all nodes must be online, with no replicas or slots moving, before each automatic split, in
         /// milliseconds.
         split_after_ms: Duration = Duration::from_secs(60), in 0..=24 * HOUR_MS;

@@ -5,11 +5,13 @@
 
 mod args;
 mod backup;
+mod counts;
 mod drill;
 mod membership;
 mod namespace_restore;
 mod set_nodes;
 mod slot_progress;
+mod split_estimate;
 mod standby;
 mod tables;
 mod verify;
@@ -126,7 +128,17 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             client.remove_node(RemoveNodeRequest { node: *node }).await.map_err(user_message)?;
             finish_change(args, &mut client).await
         }
-        ClusterCommand::Split { shard, no_wait } => {
+        ClusterCommand::Split { shard, no_wait, dry_run } => {
+            let cluster = fetch_cluster(&mut client).await?;
+            let runs = counts::of_all_namespaces(&args.node, "").await;
+            let estimate = split_estimate::describe(&cluster, *shard, runs);
+            if *dry_run && estimate.is_empty() {
+                return Err("there is no such shard with several hash slots".into());
+            }
+            ProgressLog::of(args).say(estimate);
+            if *dry_run {
+                return finish_change(args, &mut client).await;
+            }
             let request = SplitShardsRequest { shard: shard.unwrap_or(0) };
             client.split_shards(request).await.map_err(user_message)?;
             if !no_wait {

@@ -1,4 +1,4 @@
-//! The thread that writes checkpoints of all replicas on a node, and returns free disk space.
+//! The thread that writes checkpoints of all replicas on a node, and does the database's background work.
 //!
 //! A sync of the log waits for the checkpoint's syncs, since both use the same disk. So a checkpoint that is not
 //! urgent writes in short steps, and pauses after each. A caller then waits for one step at most.
@@ -14,12 +14,16 @@ use std::{
 use everspan_memory::{Fill, Pool, budget};
 use everspan_storage::{Checkpoint, Store};
 use everspan_types::{Error, Result};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::debug;
 
-/// How often the database checks for free disk space to return, while there are no checkpoints.
+use super::transfer_turns::TransferDiskShare;
+use crate::rows::keys;
+
+/// How often the database checks for background work, while there are no checkpoints.
 const TIDY_INTERVAL: Duration = Duration::from_secs(10);
-/// Pause between two steps of returning space.
+/// Shortest pause between two steps of that work.
 const TIDY_STEP_DELAY: Duration = Duration::from_millis(50);
 /// Most rows that a checkpoint writes at once while it may still pause.
 const STEP_ROWS: usize = 2_000;
@@ -40,6 +44,7 @@ pub(crate) struct Checkpoints {
     fail: watch::Receiver<bool>,
     /// Time after which a checkpoint stops pausing, and the size in bytes from which it never pauses.
     pacing: (Duration, usize),
+    transfers: Arc<Mutex<TransferDiskShare>>,
 }
 
 struct QueuedCheckpoint {
@@ -62,17 +67,29 @@ impl Checkpoints {
             .name("checkpoint".into())
             .spawn(move || run(&*store, &inbox, &report_failure))
             .map_err(|e| Error::internal(format!("cannot start the checkpoint thread: {e}")))?;
-        Ok(Self { jobs, fail, pacing: (pacing_time(every), bytes) })
+        Ok(Self { jobs, fail, pacing: (pacing_time(every), bytes), transfers: Arc::default() })
     }
 
     /// Queues a checkpoint.
-    pub(crate) fn write(&self, checkpoint: Checkpoint, written: OnWritten) {
+    pub(crate) fn write(&self, checkpoint: Checkpoint, mut written: OnWritten) {
+        if checkpoint.has_changed(keys::SLOT_RECORD) {
+            let transfers = self.transfers.clone();
+            written = Box::new(move |outcome, took| {
+                transfers.lock().record(everspan_clock::monotonic_time(), took);
+                written(outcome, took);
+            });
+        }
         let (time, bytes) = self.pacing;
         let pacing = if checkpoint.bytes() < bytes { time } else { Duration::ZERO };
         let job = QueuedCheckpoint { checkpoint, written, paced_until: Instant::now() + pacing };
         if let Err(mpsc::SendError(job)) = self.jobs.send(job) {
             (job.written)(Err("the checkpoint thread has stopped".into()), Duration::ZERO);
         }
+    }
+
+    /// True while splits and merges must leave the disk to requests.
+    pub(crate) fn must_transfers_pause(&self) -> bool {
+        self.transfers.lock().is_used_up(everspan_clock::monotonic_time())
     }
 
     /// A watch channel that is true while the most recent checkpoint has failed.
@@ -160,13 +177,14 @@ impl StepClock {
     }
 }
 
-/// Releases some disk space of deleted rows. Returns the delay before the next step.
+/// Merges some segments, and returns some disk space of deleted rows. The result is the delay before the next step.
 fn tidy(store: &dyn Store) -> Duration {
+    let began = Instant::now();
     match store.tidy() {
-        Ok(true) => TIDY_STEP_DELAY,
+        Ok(true) => (began.elapsed() * REST_FACTOR).clamp(TIDY_STEP_DELAY, PACING_MAX),
         Ok(false) => TIDY_INTERVAL,
         Err(error) => {
-            debug!(%error, "the database cannot release unused disk space");
+            debug!(%error, "the database cannot merge segments or release unused disk space");
             TIDY_INTERVAL
         }
     }

@@ -324,6 +324,10 @@ impl Shards {
     /// Orders the shards that this node leads to begin their planned slot transfers. The receiver must respond first,
     /// since nobody serves slots in transit.
     async fn give_slots(&self) {
+        // An order that is not repeated expires within seconds.
+        if self.checkpoints().must_transfers_pause() {
+            return;
+        }
         let routes = self.routes();
         let me = routes.peers().me();
         let given = self.moves().into_iter().map(|SlotMove { slots, from, to }| async move {

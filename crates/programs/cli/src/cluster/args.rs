@@ -60,7 +60,8 @@ pub(crate) enum ClusterCommand {
         /// Node ID
         node: u64,
     },
-    /// Split each shard by moving half of its hash slots to a new shard, and wait until that is done
+    /// Split each shard by moving half of its hash slots to a new shard, and wait until that is done.
+    /// Prints an estimate of the cost first
     Split {
         /// Split only this shard
         #[arg(long)]
@@ -68,6 +69,9 @@ pub(crate) enum ClusterCommand {
         /// Return immediately; `everspan cluster status` shows the progress
         #[arg(long)]
         no_wait: bool,
+        /// Print only the estimate, and split nothing
+        #[arg(long, conflicts_with = "no_wait")]
+        dry_run: bool,
     },
     /// Merge every second shard into a neighbour, and wait until that is done
     Merge {

@@ -1,30 +1,24 @@
 //! `everspan cluster promote`, `switch-over` and `unshipped`.
 
-use std::{fmt::Write, time::Duration};
+use std::fmt::Write;
 
 use clap::Args;
 use everspan_admin_api::{
     ListUnshippedRequest, PromoteRequest, Promoted, SwitchOverRequest, SwitchedOver,
 };
 use everspan_client::{
-    connect::{self, Client, KeyUse, NodeArgs},
+    connect::{self, Client, NodeArgs},
     terminal::escape,
-};
-use everspan_proto::workflowservice::{
-    self as api, workflow_service_client::WorkflowServiceClient,
 };
 use everspan_types::{Time, duration};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::ProgressLog;
+use super::{ProgressLog, counts};
 use crate::{
     backup::{lost_work::LostWork, when::from_rfc3339},
     plural::pluralize,
 };
-
-/// Longest delay of a promotion for counting workflows.
-const COUNT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Flags of `everspan cluster promote`.
 #[derive(Debug, Args)]
@@ -86,27 +80,9 @@ fn failure(status: Status) -> String {
 
 /// The work that a promotion takes charge of, in words.
 pub(super) async fn open_work(node: &NodeArgs) -> String {
-    match tokio::time::timeout(COUNT_WAIT_MAX, count_open(node)).await {
-        Ok(Some(count)) => format!("all namespaces, with {},", pluralize(count, "open workflow")),
-        _ => "all namespaces".into(),
-    }
-}
-
-async fn count_open(node: &NodeArgs) -> Option<i64> {
-    let connection = node.connection(false, KeyUse::Released).await.ok()?;
-    let mut client = WorkflowServiceClient::new(connection);
-    let (mut list, mut count) = (api::ListNamespacesRequest::default(), 0);
-    loop {
-        let page = client.list_namespaces(list.clone()).await.ok()?.into_inner();
-        for info in page.namespaces.into_iter().filter_map(|found| found.namespace_info) {
-            let query = "ExecutionStatus IN ('Running', 'Paused')".into();
-            let request = api::CountWorkflowExecutionsRequest { namespace: info.name, query };
-            count += client.count_workflow_executions(request).await.ok()?.into_inner().count;
-        }
-        if page.next_page_token.is_empty() {
-            return Some(count);
-        }
-        list.next_page_token = page.next_page_token;
+    match counts::of_all_namespaces(node, "ExecutionStatus IN ('Running', 'Paused')").await {
+        Some(count) => format!("all namespaces, with {},", pluralize(count, "open workflow")),
+        None => "all namespaces".into(),
     }
 }
 
