@@ -16,7 +16,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +28,18 @@ FILL_BATCH = 10_000
 BYTES_PER_WORKFLOW, BYTES_FIXED = 10_000, 4 << 30
 # How long the cluster's status may stay the same while a step waits.
 STALL_SECONDS_MAX = 900
+STEPS = {
+    "fill": "Fill",
+    "upgrade": "Rolling upgrade",
+    "kill": "Kill and absence",
+    "catch-up": "Catch-up",
+    "restart": "Rolling restart",
+    "disk": "Disk replacement",
+    "node": "Fourth node",
+    "split": "Split",
+    "signals": "Signals",
+    "verify": "Verification",
+}
 COLUMNS = [
     "Step".ljust(len("Kill and absence")),
     "Time, s",
@@ -85,11 +97,27 @@ def pending_change(status: dict[str, Any], nodes: int) -> str:
 
 
 @dataclass
+class Progress:
+    """What earlier runs have done in a directory."""
+
+    filled: int = 0
+    paid: list[int] = field(default_factory=list)
+
+    @staticmethod
+    def read(directory: Path) -> "Progress":
+        file = directory / "progress.json"
+        return Progress(**json.loads(file.read_text())) if file.exists() else Progress()
+
+    def write(self, directory: Path) -> None:
+        (directory / "progress.json").write_text(json.dumps(asdict(self)))
+
+
+@dataclass
 class Scenario:
     options: argparse.Namespace
     cluster: LocalCluster
     shop: go_driver.Request
-    open_orders: int = 0
+    progress: Progress
     step: str = "Start"
     shown_at: float = 0
 
@@ -116,11 +144,12 @@ class Scenario:
             await asyncio.sleep(0.5)
 
     async def fill(self) -> None:
-        began, total = time.monotonic(), self.options.workflows
-        for first in range(0, total, FILL_BATCH):
-            done = self.open_orders = min(first + FILL_BATCH, total)
+        began, earlier, total = time.monotonic(), self.progress.filled, self.options.workflows
+        for first in range(earlier, total, FILL_BATCH):
+            done = self.progress.filled = min(first + FILL_BATCH, total)
             await self.shop({"open": list(range(first, done))})
-            left = (time.monotonic() - began) * (total - done) / done
+            self.progress.write(self.cluster.directory)
+            left = (time.monotonic() - began) * (total - done) / (done - earlier)
             self.show(f"{done:,} of {total:,} workflows, about {left / 60:.0f} min left")
 
     async def kill(self) -> None:
@@ -132,7 +161,8 @@ class Scenario:
             await asyncio.sleep(began + self.options.absence * done / total - time.monotonic())
 
     async def catch_up(self) -> None:
-        self.cluster.start(3)
+        if 3 not in self.cluster.running:
+            self.cluster.start(3)
         await self.settle()
 
     async def restart_all(self) -> None:
@@ -157,7 +187,8 @@ class Scenario:
         await self.settle()
 
     async def add_node(self) -> None:
-        self.cluster.start(4)
+        if 4 not in self.cluster.running:
+            self.cluster.start(4)
         await self.settle()
 
     async def split(self) -> None:
@@ -165,12 +196,15 @@ class Scenario:
         await self.settle()
 
     async def signal_old(self) -> None:
-        count = min(self.options.signals, self.open_orders)
+        paid = set(self.progress.paid)
+        count = min(len(paid) + self.options.signals, self.progress.filled)
         # Order 0 has a long history.
-        numbers = [0, *random.Random(1).sample(range(1, self.open_orders), count - 1)]
-        self.show(f"waking {count:,} workflows")
+        chosen = [0, *random.Random(1).sample(range(1, self.progress.filled), count - 1)]
+        numbers = [number for number in chosen if number not in paid][: self.options.signals]
+        self.show(f"waking {len(numbers):,} workflows")
         await self.shop({"pay": numbers})
-        self.open_orders -= count
+        self.progress.paid += numbers
+        self.progress.write(self.cluster.directory)
 
     async def verify(self) -> None:
         self.show("comparing all replicas")
@@ -191,8 +225,8 @@ class Scenario:
         seconds, used = time.monotonic() - began, self.cluster.totals() - before
         tally, peak = await self.shop({"report": True}), self.cluster.take_peak_bytes()
         errors = tally["errors"] or []
-        if tally["open_orders"] != self.open_orders:
-            errors.append(f"{tally['open_orders']} workflows are open, not {self.open_orders}")
+        if tally["open_orders"] != (expected := self.progress.filled - len(self.progress.paid)):
+            errors.append(f"{tally['open_orders']} workflows are open, not {expected}")
         if peak > self.options.memory_mib << 20:
             errors.append("a node exceeded its memory budget")
         self.show("")
@@ -205,28 +239,30 @@ async def run(options: argparse.Namespace, cluster: LocalCluster) -> AsyncIterat
         "SHARDS_COUNT": options.shards,
         "NODE_MEMORY_BYTES": options.memory_mib << 20,
     }
-    for node in INITIAL_NODES:
+    nodes = [*INITIAL_NODES, *([4] if cluster.data(4).exists() else [])]
+    for node in nodes:
         cluster.start(node)
     async with asyncio.timeout(STALL_SECONDS_MAX):
-        while not all([cluster.is_ready(node) for node in INITIAL_NODES]):
+        while not all([cluster.is_ready(node) for node in nodes]):
             await asyncio.sleep(0.2)
     addresses = map(cluster.address, (*INITIAL_NODES, 4))
     async with go_driver.running("shop", f"-interval={1 / options.rate:f}s", *addresses) as shop:
-        scenario = Scenario(options, cluster, shop)
+        scenario = Scenario(options, cluster, shop, Progress.read(cluster.directory))
         await scenario.settle()
-        for name, step in {
-            "Fill": scenario.fill,
-            **({"Rolling upgrade": scenario.upgrade} if options.upgrade_from else {}),
-            "Kill and absence": scenario.kill,
-            "Catch-up": scenario.catch_up,
-            "Rolling restart": scenario.restart_all,
-            "Disk replacement": scenario.replace_disk,
-            "Fourth node": scenario.add_node,
-            "Split": scenario.split,
-            "Signals": scenario.signal_old,
-            "Verification": scenario.verify,
-        }.items():
-            yield await scenario.measure(name, step)
+        steps = {
+            "fill": scenario.fill,
+            **({"upgrade": scenario.upgrade} if options.upgrade_from else {}),
+            "kill": scenario.kill,
+            "catch-up": scenario.catch_up,
+            "restart": scenario.restart_all,
+            "disk": scenario.replace_disk,
+            "node": scenario.add_node,
+            "split": scenario.split,
+            "signals": scenario.signal_old,
+            "verify": scenario.verify,
+        }
+        for name in filter(options.steps.__contains__, steps):
+            yield await scenario.measure(STEPS[name], steps[name])
 
 
 def positive(text: str) -> int:
@@ -244,6 +280,12 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--split-all", action="store_true", help="split all shards instead of one")
     parser.add_argument("--keep", action="store_true", help="keep the nodes' data")
+    parser.add_argument(
+        "--reuse", action="store_true", help="keep the data in --dir itself, and continue with it"
+    )
+    parser.add_argument(
+        "--steps", nargs="+", choices=STEPS, default=list(STEPS), help="run only these steps"
+    )
     parser.add_argument(
         "--withhold-mib", type=positive, help="memory to occupy, so that the page cache is smaller"
     )
@@ -270,14 +312,13 @@ async def report(options: argparse.Namespace, cluster: LocalCluster) -> bool:
         print(result.row(), flush=True)
         errors.update(f"{result.name}: {error}" for error in result.errors)
         largest = max(largest, *(path.stat().st_size for path in cluster.databases()))
-    print(
-        f"\nThe largest database had {largest / 1e6:,.0f} MB, with {options.workflows:,} workflows "
-        f"and {options.missed_mb:,} MB of payloads."
-    )
+    filled = Progress.read(cluster.directory).filled
+    print(f"\nThe largest database had {largest / 1e6:,.0f} MB, with {filled:,} workflows.")
     for error, count in errors.items():
         print(f"{error} ({count} times)", file=sys.stderr)
+    replicas = "all replicas are equal" if "verify" in options.steps else "no replica was compared"
     passed = (
-        "Passed: no workflow was lost, no call failed, all replicas are equal, "
+        f"Passed: no workflow was lost, no call failed, {replicas}, "
         f"and no node exceeded {options.memory_mib:,} MiB."
     )
     print(f"Failed. Errors: {errors.total():,}." if errors else passed)
@@ -290,15 +331,23 @@ def main() -> None:
     for program in (options.server, first, "go"):
         if not shutil.which(program):
             parser().error(f"{program} is missing, or is not a program")
-    needed = options.workflows * BYTES_PER_WORKFLOW + BYTES_FIXED
     if not options.dir.is_dir():
         parser().error(f"{options.dir} is not a directory")
+    filled = Progress.read(options.dir).filled if options.reuse else 0
+    if not filled and "fill" not in options.steps:
+        parser().error("--steps needs fill, or --reuse with a filled --dir")
+    if "kill" in options.steps and "catch-up" not in options.steps:
+        parser().error("the step kill needs the step catch-up")
+    unfilled = max(options.workflows - filled, 0) if "fill" in options.steps else 0
+    needed = unfilled * BYTES_PER_WORKFLOW + BYTES_FIXED
     if (free := shutil.disk_usage(options.dir).free) < needed:
         parser().error(f"{options.dir} has {free >> 20:,} MiB free, and needs {needed >> 20:,}")
     print("Building the Go worker", file=sys.stderr)
     go_driver.build()
     _withheld = b"\x01" * ((options.withhold_mib or 0) << 20)
-    directory = Path(tempfile.mkdtemp(prefix="large-cluster-", dir=options.dir)).resolve()
+    directory = options.dir.resolve()
+    if not options.reuse:
+        directory = Path(tempfile.mkdtemp(prefix="large-cluster-", dir=directory))
     print(f"The nodes' logs are in {directory}", file=sys.stderr)
     ports = list(range(options.first_port, options.first_port + 12))
     cluster = LocalCluster(str(shutil.which(first)), directory, ports, {})
@@ -311,7 +360,7 @@ def main() -> None:
         print("\nInterrupted. The nodes have stopped.", file=sys.stderr)
         sys.exit(128 + signal.SIGINT)
     finally:
-        for node in () if options.keep else (*INITIAL_NODES, 4):
+        for node in () if options.keep or options.reuse else (*INITIAL_NODES, 4):
             shutil.rmtree(cluster.data(node), ignore_errors=True)
 
 

@@ -38,6 +38,8 @@ class LocalCluster:
     # Three for each node.
     ports: list[int]
     settings: dict[str, object]
+    # Node 1 runs without cluster settings.
+    is_single: bool = False
     running: dict[int, subprocess.Popen[bytes]] = field(default_factory=dict)
     stopped_counters: Counter[str] = field(default_factory=Counter)
     peak_bytes: int = 0
@@ -58,6 +60,8 @@ class LocalCluster:
             "CLUSTER_NODES": ",".join(f"{n}={self.address(n, PEER)}" for n in INITIAL_NODES),
             "LOG_FORMAT": "json",
         }
+        if self.is_single:
+            del settings["CLUSTER_NODE_ID"], settings["CLUSTER_ADDRESS"], settings["CLUSTER_NODES"]
         # Inherited settings could point these nodes to a real cluster or backup.
         env = {f"EVERSPAN_{name}": str(value) for name, value in settings.items()}
         command = [self.binary, "server", "--config", os.devnull]

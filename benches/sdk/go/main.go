@@ -3,6 +3,7 @@
 //	driver work -text FILE [-pollers N] ADDRESS...
 //	driver relay -delay 500us LISTEN=TARGET...
 //	driver shop [-interval 100ms] ADDRESS...
+//	driver turnover ADDRESS...
 //
 // All commands print a line when they are ready. Then they answer each line of JSON on standard
 // input with one on standard output, until the input ends.
@@ -17,9 +18,9 @@ import (
 )
 
 func main() {
-	commands := map[string]func([]string) error{"work": work, "relay": relay, "shop": runShop}
+	commands := map[string]func([]string) error{"work": work, "relay": relay, "shop": runShop, "turnover": runTurnover}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		log.Fatal("expected the command work, relay or shop")
+		log.Fatal("expected the command work, relay, shop or turnover")
 	}
 	if err := commands[os.Args[1]](os.Args[2:]); err != nil {
 		log.Fatal(err)

@@ -78,9 +78,14 @@ func openOrder(ctx context.Context, c client.Client, number int) error {
 			TimerId: firstTimerID, StartToFireTimeout: durationpb.New(orderTimeout(number)),
 		}},
 	}
-	err = retry(ctx, func() error {
+	return completeTask(ctx, c, started.EagerWorkflowTask.TaskToken, timer)
+}
+
+// completeTask answers a workflow task with one command.
+func completeTask(ctx context.Context, c client.Client, token []byte, only *command.Command) error {
+	err := retry(ctx, func() error {
 		_, err := c.WorkflowService().RespondWorkflowTaskCompleted(ctx, &api.RespondWorkflowTaskCompletedRequest{
-			Namespace: "default", TaskToken: started.EagerWorkflowTask.TaskToken, Commands: []*command.Command{timer},
+			Namespace: "default", TaskToken: token, Commands: []*command.Command{only},
 		}, uncompressed)
 		return err
 	})

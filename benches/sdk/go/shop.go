@@ -55,13 +55,10 @@ type shop struct {
 	period *period
 }
 
-// runShop runs a worker and a steady load, with one client that balances over all addresses.
-func runShop(arguments []string) error {
-	flags := flag.NewFlagSet("shop", flag.ExitOnError)
-	interval := flags.Duration("interval", 100*time.Millisecond, "time between two workflows of the steady load")
-	flags.Parse(arguments)
+// startWorker runs a worker, and returns its client, which balances over all addresses.
+func startWorker(addresses []string) (client.Client, error) {
 	nodes, state := manual.NewBuilderWithScheme("nodes"), resolver.State{}
-	for _, address := range flags.Args() {
+	for _, address := range addresses {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
 	}
 	nodes.InitialState(state)
@@ -71,7 +68,7 @@ func runShop(arguments []string) error {
 		ConnectionOptions: client.ConnectionOptions{DialOptions: []grpc.DialOption{grpc.WithResolvers(nodes), grpc.WithNoProxy()}},
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	noise := make([]byte, 1_000_000)
 	rand.Read(noise)
@@ -79,7 +76,16 @@ func runShop(arguments []string) error {
 	w.RegisterWorkflow(Steps)
 	w.RegisterWorkflow(Order)
 	w.RegisterActivity(&reader{base64.StdEncoding.EncodeToString(noise)})
-	if err := w.Start(); err != nil {
+	return c, w.Start()
+}
+
+// runShop runs a worker and a steady load.
+func runShop(arguments []string) error {
+	flags := flag.NewFlagSet("shop", flag.ExitOnError)
+	interval := flags.Duration("interval", 100*time.Millisecond, "time between two workflows of the steady load")
+	flags.Parse(arguments)
+	c, err := startWorker(flags.Args())
+	if err != nil {
 		return err
 	}
 	s := &shop{client: c, period: &period{}}
