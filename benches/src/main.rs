@@ -318,7 +318,7 @@ mod tests {
 
     /// CI has no time for `cargo xtask train`, which runs these.
     #[test]
-    fn training_command_lines_parse() {
+    fn every_benchmark_command_line_in_training_file_parses() {
         for line in include_str!("../training.txt").lines() {
             let words = ["benches"].into_iter().chain(line.split(' ')).chain(["--stop-gently"]);
             assert_eq!(Cli::try_parse_from(words).err().map(|e| e.to_string()), None, "{line}");

@@ -321,7 +321,7 @@ fn compatibility_page_lists_every_rpc_once_with_correct_status() {
 }
 
 #[test]
-fn the_tests_of_each_feature_exist() {
+fn test_files_listed_for_each_feature_in_coverage_file_exist() {
     let coverage = manifest("tests/coverage.toml");
     for (what, files) in coverage["features"].as_table_like().unwrap().iter() {
         let files = files.as_array().unwrap();
@@ -390,7 +390,7 @@ fn message(text: &str) -> String {
 }
 
 #[test]
-fn the_manual_has_every_warning_and_error() {
+fn every_logged_warning_and_error_is_documented_in_the_manual() {
     let mut there = BTreeSet::new();
     for (name, text) in sources() {
         let is_product = name.starts_with("crates/") && !name.starts_with("crates/programs/sim/");
@@ -541,7 +541,7 @@ fn locks_in_a_field(line: &str) -> bool {
 
 /// The guard lives until the end of the whole literal, so the other fields' locks nest inside it.
 #[test]
-fn no_struct_literal_takes_a_lock() {
+fn no_mutex_is_locked_inside_a_struct_literal() {
     assert!(locks_in_a_field("    usage: *self.usage.lock(),"));
     assert!(!locks_in_a_field("    let usage: Usage = *self.usage.lock();"));
     for (name, text) in sources().iter().filter(|(name, _)| name.contains("/src/")) {

@@ -27,7 +27,7 @@ fn partition() -> PartitionKey {
 }
 
 #[test]
-fn golden_broker_requests() {
+fn golden_broker_request_encoding_is_unchanged() {
     let offer = Offer {
         queue: queue(),
         shard: ShardId(7),
@@ -97,7 +97,7 @@ fn golden_broker_requests() {
 }
 
 #[test]
-fn golden_broker_answers() {
+fn golden_broker_response_encoding_is_unchanged() {
     let poller = PollerInfo {
         identity: "worker".into(),
         last_access: everspan_types::Time::from_millis(9),

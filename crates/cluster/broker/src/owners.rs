@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn only_other_nodes_that_returned_or_recovered_count_as_back() {
+    fn only_peers_that_reappear_or_stop_being_slow_are_reported_as_returned() {
         let (all, without) = (View::of([1, 2, 3]), View::of([1, 3]));
         assert_eq!(came_back(&without, &all, 1), [2]);
         assert_eq!(came_back(&all.clone().with_slow([2]), &all, 1), [2]);
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn undelivered_task_is_retried_at_its_owner_then_triggers_a_shard_reread() {
+    fn undelivered_task_is_resent_to_queue_owner_then_triggers_a_backlog_reread() {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         let (queue, owner) = queue(&owners);
         let task = Offer { queue, ..offer(7, 1, 3, "") };

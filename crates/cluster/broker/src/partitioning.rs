@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shard_has_a_partition_whatever_the_layout_says() {
+    fn every_shard_maps_to_a_partition_even_with_an_inconsistent_layout() {
         let layout = |homes: &[u64], shards: &[u32]| {
             Partitioning::with_layout(PartitionLayout {
                 homes: homes.into(),

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn returning_owners_plan_replaces_the_one_made_in_its_absence() {
+    fn partition_plan_of_returning_queue_owner_replaces_plan_made_in_its_absence() {
         for meanwhile in [Partitioning::WHOLE, Partitioning::plain(4)] {
             let (owner, other) = (Plans::default(), Plans::default());
             owner.decide(T0, &queue(), Partitioning::plain(2));

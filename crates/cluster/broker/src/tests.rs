@@ -207,7 +207,7 @@ impl QueueHarness {
 }
 
 #[test]
-fn many_shards_do_not_multiply_the_rows_read() {
+fn backlog_rows_read_barely_grow_with_shard_count() {
     let rows_read = |shards: u32| {
         let mut world = QueueHarness::new(shards);
         (1..=45_000).for_each(|n| world.store(offer(n as u32 % shards + 1, n, 3, "")));
@@ -427,7 +427,7 @@ fn stale_task_consumes_neither_a_poll_nor_rate_limit() {
 }
 
 #[test]
-fn task_offered_again_during_a_stale_start_is_still_dispatched() {
+fn task_resubmitted_while_its_stale_copy_is_being_started_is_still_dispatched() {
     let mut harness = QueueHarness::new(1);
     harness.poll();
     // This offer's change is never committed. The next leader schedules the same task.
@@ -440,7 +440,7 @@ fn task_offered_again_during_a_stale_start_is_still_dispatched() {
 }
 
 #[test]
-fn task_offered_twice_is_queued_once_with_its_latest_shard() {
+fn task_submitted_twice_is_queued_once_with_its_latest_shard() {
     let mut harness = QueueHarness::new(2);
     harness.poll();
     harness.tick(Duration::from_secs(60));

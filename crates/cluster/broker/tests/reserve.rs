@@ -53,7 +53,7 @@ fn failed_reservation_frees_the_poll_for_a_later_offer_of_the_task() {
 
 proptest! {
     #[test]
-    fn poll_reservations_change_neither_dispatch_order_nor_rate(
+    fn reserving_polls_for_tasks_changes_neither_dispatch_order_nor_rate(
         rate in prop::option::of(0u8..4),
         key_rate in prop::option::of(0u8..3),
         steps in prop::collection::vec((any::<bool>(), 0u64..600, 1u8..4, 0u8..3), 0..60),

@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_answer_does_not_wait_for_a_long_one() {
+    fn short_response_is_not_delayed_by_a_long_response() {
         let (out, batches) = FrameSender::new();
         let reply =
             |id, size| Frame { id, body: vec![7; size].into(), ..Frame::of(FrameKind::Answer) };

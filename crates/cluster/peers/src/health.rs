@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_network_is_slow_only_if_all_links_are() {
+    fn node_blames_its_own_network_only_if_links_to_all_peers_are_slow() {
         let verdict = |processor: u64, queueing: u64, trips: [u64; 2]| {
             let millis = Duration::from_millis;
             let mut monitor = HealthMonitor::new(millis(100));

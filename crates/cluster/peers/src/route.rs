@@ -92,13 +92,13 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_replaces_a_dead_or_lossy_link() {
+    fn traffic_is_relayed_through_another_node_if_direct_link_is_dead_or_lossy() {
         assert_eq!(choice("xx", ""), Relay);
         assert_eq!(choice("s..s....ss..s.s", ""), Relay);
     }
 
     #[test]
-    fn a_relay_does_not_help_a_node_that_is_down_or_slow() {
+    fn relay_is_not_chosen_if_peer_is_also_down_or_slow_through_the_relay() {
         assert_eq!(choice("x", "x"), Direct);
         assert_eq!(choice("x.", ""), Undecided, "it has just started");
         assert_eq!(choice(&"s".repeat(25), &"s".repeat(25)), Direct);

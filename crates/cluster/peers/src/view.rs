@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_node_owns_no_hashes_unless_it_is_the_only_node() {
+    fn slow_node_is_assigned_no_keys_unless_it_is_the_only_node() {
         let (slow, without) = (View::of([1, 2, 3]).with_slow([2]), View::of([1, 3]));
         assert!((0..99).all(|n| slow.owner_of_part(n, n % 4) == without.owner_of_part(n, n % 4)));
         assert!(slow.has(2));
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_node_reassigns_only_the_hashes_that_it_owned() {
+    fn removing_a_node_reassigns_only_the_keys_that_it_owned() {
         let (all, fewer) = (View::of([1, 2, 3]), View::of([1, 3]));
         let mut owned = [0; 4];
         for hash in 0..3_000_u32 {

@@ -101,7 +101,7 @@ async fn until_quiet() {
 }
 
 #[tokio::test]
-async fn idle_nodes_talk_to_few_others_and_still_notice_changes() {
+async fn idle_nodes_contact_few_peers_and_still_notice_peer_state_changes() {
     let mut nodes = futures::future::join_all((1..=NODES).map(node)).await;
     for node in &nodes {
         for other in &nodes {

@@ -304,7 +304,7 @@ fn unreachable_node_keeps_its_copyset_and_replicas() {
 }
 
 #[test]
-fn figures_for_fatal_node_pairs_and_repair_rounds_stay_within_bounds() {
+fn figures_for_quorum_losing_node_pairs_and_repair_rounds_stay_within_bounds() {
     for nodes in [9, 30, 100] {
         let mut cluster = GrowingCluster::new(1, nodes, nodes as u32 * 16, 3, 0);
         let founded = cluster.fatal_pairs();

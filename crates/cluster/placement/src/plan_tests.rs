@@ -99,7 +99,7 @@ fn new_nodes_get_an_equal_share_of_replicas_and_leaders() {
 }
 
 #[test]
-fn shards_have_as_many_replicas_as_the_operator_wants() {
+fn replica_count_of_shards_follows_configured_replication_factor() {
     let mut world = ClusterModel::new(6, 12);
     world.settle();
     let counts = |world: &ClusterModel| -> BTreeSet<usize> {
@@ -132,7 +132,7 @@ fn drained_node_ends_without_replicas_or_leaders() {
 }
 
 #[test]
-fn with_too_few_nodes_a_drained_one_keeps_its_replicas_and_leads_nothing() {
+fn drained_node_keeps_replicas_but_leads_no_shard_if_too_few_nodes_remain() {
     let mut world = ClusterModel::new(3, 6);
     world.nodes.entry(3).or_default().state = MemberState::Draining;
     world.settle();
@@ -185,7 +185,7 @@ fn leaderless_shards_stay_in_place_and_do_not_block_other_repairs() {
 }
 
 #[test]
-fn with_most_nodes_drained_replicas_stay() {
+fn replicas_stay_on_draining_nodes_when_most_nodes_are_draining() {
     let mut world = ClusterModel::new(3, 6);
     for node in [2, 3] {
         world.nodes.entry(node).or_default().state = MemberState::Draining;
@@ -307,7 +307,7 @@ fn moves_to_a_full_node_do_not_block_other_moves() {
 }
 
 #[test]
-fn no_optional_move_starts_while_the_move_limit_is_reached() {
+fn no_rebalancing_starts_while_concurrent_replica_moves_are_at_the_limit() {
     let mut world = ClusterModel::new(4, 8);
     for shard in world.shards.values_mut().take(MOVES_MAX) {
         shard.is_settled = false;

@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn only_dynamic_config_values_that_differ_from_behaviour_are_reported() {
+    fn only_dynamic_config_values_that_server_does_not_honour_are_reported() {
         let quiet = translate_pairs(&[
             ("frontend.enableUpdateWorkflowExecution", "true"),
             ("frontend.ListWorkersEnabled", "True"),

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oldest_handshake_is_dropped_at_limit() {
+    fn oldest_pending_handshake_is_dropped_when_too_many_are_pending() {
         let handshakes = Handshakes::new(2);
         let silent = || handshakes.make(pending::<()>()).boxed_local();
         let ended = |one: &mut LocalBoxFuture<'_, Option<()>>| one.now_or_never().is_some();

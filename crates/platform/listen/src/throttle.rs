@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_throttle_allows_each_problem_once() {
+    fn log_throttle_suppresses_repeats_of_the_same_message() {
         let seldom = LogThrottle::new();
         assert!(seldom.may_log("one") && seldom.may_log("other"));
         assert!(!seldom.may_log("one") && !seldom.may_log("other"));

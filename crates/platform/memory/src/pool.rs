@@ -129,7 +129,7 @@ mod tests {
     const BUDGET: usize = 100_000;
 
     #[test]
-    fn a_node_evicts_before_it_throttles_and_throttles_before_it_refuses() {
+    fn rising_memory_pressure_first_evicts_runs_then_throttles_then_rejects_calls() {
         let shrinks_from = |pool: Pool| {
             let share = |used| pool.share(BUDGET, Pressure::of(used, BUDGET));
             (0..BUDGET).find(|used| share(*used) < share(0))

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_upload_without_a_response_is_repeated() {
+    async fn upload_is_retried_when_server_does_not_respond() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/object", listener.local_addr().unwrap());
         let _bucket = tokio::spawn(async move {

@@ -209,7 +209,7 @@ mod tests {
     use crate::{MemStore, SledOptions, SledStore, Store, remove_rows};
 
     #[test]
-    fn pages_of_large_rows_stay_small() {
+    fn table_copy_puts_fewer_rows_in_a_page_when_rows_are_large() {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::open_store(&dir.path().join("store"), None, 1 << 20).unwrap();
         let (mut table, mut large) = (Table::open(ShardId(1), store).unwrap(), Batch::default());

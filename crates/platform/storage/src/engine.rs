@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_read_as_damaged_after_database_is_set_aside() {
+    fn reads_report_corruption_after_damaged_database_is_replaced_by_an_empty_one() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("store");
         std::fs::create_dir(&path).unwrap();

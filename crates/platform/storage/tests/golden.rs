@@ -6,7 +6,7 @@ use everspan_base::golden::RecordKind;
 use everspan_storage::Batch;
 
 #[test]
-fn golden_batches() {
+fn golden_write_batch_encoding_is_unchanged() {
     let mut sample = Batch::default();
     sample.put(&b"key"[..], &b"value"[..]);
     sample.delete(&b"gone"[..]);

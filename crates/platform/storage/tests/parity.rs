@@ -220,7 +220,7 @@ fn parity_is_recomputed_after_write_by_earlier_release() {
 
 /// The tables `spares` and `parity`, the latter without its empty cells.
 #[test]
-fn golden_spares_and_parity() {
+fn golden_redundant_copy_and_parity_encoding_is_unchanged() {
     let sample = Model::from([
         ("\0\0\0\x01o1".into(), "message".into()),
         (key(1), vec![7; 70].into()),
@@ -248,7 +248,7 @@ fn golden_spares_and_parity() {
 
 /// With or without a parity, as on a single node and in a cluster.
 #[test]
-fn a_lost_write_that_is_noticed_leaves_no_outdated_row() {
+fn detected_lost_page_write_never_yields_outdated_rows() {
     let (dir, mut model) = filled();
     let (old, old_leaves) = (fs::read(dir.path().join("rows.db")).unwrap(), pages(&dir, LEAVES));
     change(&open(dir.path()), &mut model, 1);

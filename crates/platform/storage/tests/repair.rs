@@ -204,7 +204,7 @@ fn writes_to_a_failing_disk() {
 }
 
 #[test]
-fn a_repair_on_a_full_disk_leaves_the_old_database() {
+fn repair_on_a_full_disk_keeps_the_old_database() {
     let (faults, written) = repair_with_each("full", |left| {
         for name in left.names() {
             assert!(name.starts_with("rows.db"), "{name} takes room");
@@ -216,7 +216,7 @@ fn a_repair_on_a_full_disk_leaves_the_old_database() {
 }
 
 #[test]
-fn a_repair_with_an_io_error_loses_nothing() {
+fn io_error_during_database_repair_loses_no_rows() {
     let (faults, written) = repair_with_each("error", |left| left.check(&left.disk()));
     assert!(faults > 40 && written * 2 > faults, "{written} of {faults}");
 }
@@ -251,7 +251,7 @@ fn emptied(dir: &Path, megabytes: u8) -> SqliteStore {
 }
 
 #[test]
-fn the_file_of_an_idle_database_shrinks() {
+fn idle_database_file_shrinks_after_rows_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let store = emptied(dir.path(), 30);
     while store.tidy().unwrap() {}
@@ -260,7 +260,7 @@ fn the_file_of_an_idle_database_shrinks() {
 }
 
 #[test]
-fn the_file_shrinks_once_a_reader_is_done() {
+fn database_file_shrinks_once_a_concurrent_reader_finishes() {
     let dir = tempfile::tempdir().unwrap();
     let store = emptied(dir.path(), 30);
     let reader = Connection::open(dir.path().join("rows.db")).unwrap();
@@ -275,7 +275,7 @@ fn the_file_shrinks_once_a_reader_is_done() {
 
 /// Earlier releases freed the pages in the write-ahead log, and left the file as it was.
 #[test]
-fn the_file_shrinks_after_a_restart() {
+fn database_file_shrinks_after_a_restart() {
     let (old, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let _open = emptied(old.path(), 30);
     let db = Connection::open(old.path().join("rows.db")).unwrap();
@@ -303,7 +303,7 @@ fn tidies_on_a_failing_disk() {
 }
 
 #[test]
-fn a_power_cut_while_the_file_shrinks_loses_nothing() {
+fn power_cut_while_database_file_shrinks_loses_no_rows() {
     let prepare = |dir: &Path| drop(emptied(dir, 4));
     let check = |left: &RepairLeftovers| {
         for dir in [left.after_power_cut(true), left.disk()] {

@@ -160,7 +160,7 @@ fn writes_during_structure_check_trigger_no_rebuild() {
 }
 
 #[test]
-fn a_spare_restores_a_missing_row_unless_an_earlier_release_deleted_it() {
+fn redundant_copy_restores_a_missing_row_unless_an_earlier_release_deleted_it() {
     let dir = filled(b"o");
     let db = Connection::open(dir.path().join("rows.db")).unwrap();
     let delete = |n| db.execute("DELETE FROM rows WHERE k = ?1", [&row(n).0[..]]).unwrap();

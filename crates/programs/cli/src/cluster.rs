@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn meta_voter_can_be_spared_only_if_other_voters_form_majority() {
+    fn metadata_voter_is_dispensable_only_if_other_voters_form_majority() {
         let node =
             |id, is_meta_voter, is_there| Node { id, is_meta_voter, is_there, ..Node::default() };
         let of =

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_suggested_by_duplicate_run_refusal_resolve_it() {
+    fn each_flag_suggested_in_duplicate_run_error_resolves_the_conflict() {
         let flags = [
             ("--twins end", DuplicateRunPolicy::End),
             ("--twins run", DuplicateRunPolicy::Run),

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn run_cannot_migrate_if_its_termination_would_affect_others() {
+    fn run_cannot_migrate_if_terminating_it_would_cancel_work_it_started() {
         let mut described = DescribeWorkflowExecutionResponse::default();
         let child = |policy: ParentClosePolicy| PendingChildExecutionInfo {
             workflow_id: "payment".into(),

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn workflow_family_migrates_fully_and_never_runs_on_both_servers() {
+    fn parent_and_child_workflows_migrate_fully_and_never_run_on_both_servers() {
         let new = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Open };
         for size in 1..5 {
             let mut family = vec![new; size];
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn child_that_closes_or_continues_during_migration_does_not_block_family() {
+    fn child_that_closes_or_continues_during_migration_does_not_block_related_runs() {
         let new = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Open };
         for change in [SourceStatus::Closed, SourceStatus::Continued, SourceStatus::Ended] {
             for at in 0..8 {

@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn row_generations_change_after_older_release_used_data_dir() {
+    fn derived_data_is_marked_outdated_after_older_release_used_data_dir() {
         let dir = tempfile::tempdir().unwrap();
         let generations = || DataDir::open(dir.path(), None).unwrap().generations();
         let first = generations();

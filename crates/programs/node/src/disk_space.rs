@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retained_log_entries_never_use_disk_reserve() {
+    fn retained_log_entries_never_use_reserved_disk_space() {
         let room = |free, retained| DiskSpace::new(100_000, free, 1_000).room_to_retain(retained);
         assert_eq!([room(90_000, 0), room(5_000, 0), room(3_000, 2_000)], [10_000, 2_000, 2_000]);
         assert_eq!([room(1_000, 2_000), room(900, 0)], [1_000, 0]);

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_members_wait_for_listen_period_before_creating_cluster() {
+    fn initial_members_delay_cluster_creation_even_when_all_have_answered() {
         for hosts in [&["a"][..], &["a", "b", "c"]] {
             let mut watch = watch_of(hosts);
             watch.record_answers([1, 2, 3]);

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_queue_drops_its_oldest_lines() {
+    fn full_log_queue_drops_its_oldest_lines() {
         let mut queue = LineQueue::default();
         let dropped = ["a", "b", "c"].map(|text| queue.push(text.repeat(QUEUE_BYTES_MAX / 2)));
         assert_eq!(dropped, [0, 0, 1]);

@@ -115,12 +115,12 @@ mod tests {
     }
 
     #[test]
-    fn a_ctrl_c_that_a_wrapper_repeats_counts_once() {
+    fn ctrl_c_forwarded_again_by_a_wrapper_process_counts_once() {
         assert_eq!(accepted_arrivals(&[0, 0, 5, 1_000, 1_005]), [0, 1_000]);
     }
 
     #[test]
-    fn duplicates_do_not_postpone_the_second_ctrl_c() {
+    fn duplicate_signals_do_not_delay_recognition_of_a_second_ctrl_c() {
         assert_eq!(accepted_arrivals(&[0, 100, 200, 300]), [0, 300]);
     }
 }

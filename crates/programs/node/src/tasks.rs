@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn stopping_releases_what_the_tasks_hold() {
+    async fn stopping_background_tasks_drops_the_resources_they_hold() {
         let (tasks, storage) = (BackgroundTasks::new(Handle::current()), Arc::new(()));
         let held = storage.clone();
         tasks.on(&Handle::current()).spawn_loop("holder", async move {

@@ -10,7 +10,7 @@ use everspan_node::{DataDir, data_dir::FORMAT};
 const FORMATS: std::ops::RangeInclusive<u32> = 1..=FORMAT;
 
 #[test]
-fn golden_identity() {
+fn golden_identity_file_of_every_format_is_readable() {
     for format in FORMATS {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
         let file = golden.join(format!("everspan.v{format}.json"));

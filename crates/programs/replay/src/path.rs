@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workflow_path_distinguishes_local_activities_by_type_only() {
+    fn local_activities_are_compared_by_type_and_not_by_completion_time() {
         let path = |kind: &str, time: u8| {
             let data = format!(r#"{{"activity_type":"{kind}","complete_time":{time}}}"#).into();
             let payloads = vec![Payload { data, ..Payload::default() }];

@@ -16,7 +16,7 @@ fn is_within(traffic: Traffic, max: Traffic) -> bool {
 }
 
 #[test]
-fn traffic_stays_flat_from_nine_nodes_to_a_hundred() {
+fn traffic_per_workflow_and_per_idle_node_stays_flat_from_9_to_100_nodes() {
     let reports = [9, 30, 100].map(|nodes| measure_scale(nodes).unwrap());
     let table = ScaleReport::table(&reports);
     println!("{table}");

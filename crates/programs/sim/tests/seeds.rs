@@ -86,7 +86,7 @@ fn is_found(mutation: Mutation) -> bool {
 }
 
 #[test]
-fn each_planted_bug_is_found_by_its_checks() {
+fn simulation_detects_each_deliberately_injected_bug() {
     let remaining = std::sync::Mutex::new(MUTATIONS.iter());
     let search = || {
         let own = std::iter::from_fn(|| remaining.lock().unwrap().next());
@@ -101,14 +101,14 @@ fn each_planted_bug_is_found_by_its_checks() {
 }
 
 #[test]
-fn each_check_has_a_planted_bug() {
+fn each_invariant_check_has_an_injected_bug_that_triggers_it() {
     let is_tested = |check| MUTATIONS.iter().any(|mutation| mutation.checks().contains(check));
     let untested: Vec<_> = CHECKS.iter().filter(|check| !is_tested(*check)).collect();
     assert!(untested.is_empty(), "add rows to setup/mutations.rs for {untested:?}");
 }
 
 #[test]
-fn each_call_check_detects_acknowledged_call_without_effect() {
+fn simulation_detects_acknowledged_but_ignored_calls_of_every_kind() {
     let mut blind = checked_calls();
     let last = (0..5 * PROVOKED_SEEDS_MAX).find(|seed| {
         let found = run(*seed, Some(Mutation::IgnoreCalls), false).violations;

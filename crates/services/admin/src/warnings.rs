@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_named_zone_with_a_majority_is_critical() {
+    fn zone_is_flagged_as_critical_only_if_it_is_named_and_holds_a_majority() {
         assert_eq!(critical_zone(&["a", "b", "b"]), Some("b"));
         for zones in [&["a", "b", "c"][..], &["", "", "a"], &["a"], &["a", "a", "b", "b", "c"]] {
             assert_eq!(critical_zone(zones), None);

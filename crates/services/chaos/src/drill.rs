@@ -273,7 +273,7 @@ mod tests {
 
     /// The encoding that all releases use.
     #[test]
-    fn golden_drill_messages() {
+    fn golden_drill_message_encoding_is_unchanged() {
         let join = |kind| DrillPeerRequest::Join(drill(kind, &[2, 3]));
         let kinds = [DrillKind::StepBack, DrillKind::CutOff, DrillKind::Stop];
         MessageSamples::default()
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_off_drill_is_enforced_by_the_other_nodes() {
+    fn network_isolation_drill_is_enforced_by_peers_of_the_isolated_node() {
         let cut = drill(DrillKind::CutOff, &[2]);
         assert_eq!(cut.part(1), DrillPart::CutOff([2].into()));
         assert_eq!(cut.part(2), DrillPart::Watch);

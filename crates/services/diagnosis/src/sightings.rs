@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_primary_remembers_only_the_workers_that_poll_it() {
+    fn new_primary_forgets_workers_that_are_not_polling_it() {
         let (mut all, now) = (after_task("key", None), Time::ZERO + POLL_MAX);
         let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Activity, name: "q".into() };
         all.begin_poll(now, &queue, &Poller { identity: "here".into(), ..Poller::default() }, None);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_own_heartbeats_keep_worker_present_in_queue() {
+    fn worker_heartbeat_refreshes_only_that_workers_presence_in_task_queue() {
         let later = Time::ZERO + POLL_MAX;
         for (key, changed) in [("key", later), ("another", Time::ZERO)] {
             let mut all = after_task(key, None);

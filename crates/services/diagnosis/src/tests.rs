@@ -68,7 +68,7 @@ fn sentences(listing: &StuckListing) -> Vec<String> {
 }
 
 #[test]
-fn a_worker_is_gone_only_if_its_silence_has_no_other_reason() {
+fn silent_worker_is_reported_gone_only_if_it_is_neither_busy_nor_draining() {
     for (why, poll, heartbeat, sign, is_gone) in [
         ("it polls", Some(poll(1, 50, false)), None, 900, false),
         ("its poll just broke off", Some(poll(0, 29, false)), None, 900, false),
@@ -97,7 +97,7 @@ fn a_worker_is_gone_only_if_its_silence_has_no_other_reason() {
 }
 
 #[test]
-fn a_worker_stays_busy_as_long_as_it_has_an_attempt() {
+fn silent_worker_is_reported_busy_while_it_runs_an_activity_attempt() {
     let report = StuckReport { failing: Vec::new(), waiting: vec![waiting_runs("video", 2)] };
     let workers = vec![WorkerRuns { namespace: NAMESPACE, runs: 1, attempt: attempt(900) }];
     let held = [StuckFacts { workers, ..report.clone().into() }];
@@ -114,7 +114,7 @@ fn a_worker_stays_busy_as_long_as_it_has_an_attempt() {
 }
 
 #[test]
-fn a_ramping_version_without_workers_is_named() {
+fn diagnosis_names_ramping_version_that_has_no_workers() {
     let [one, two] =
         ["1", "2"].map(|id| Version { deployment: "shop".into(), build_id: id.into() }.queue("q"));
     let facts = [StuckReport { failing: Vec::new(), waiting: vec![waiting_runs("q", 1)] }.into()];

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_series_survives_unresponsive_shard_and_expires_when_empty() {
+    fn backlog_metric_survives_unresponsive_shard_and_expires_when_queue_is_empty() {
         let (mut figures, mail_queue) = (BacklogFigures::default(), queue(1, "mail"));
         let version = Version { deployment: "shop".into(), build_id: "1.0".into() };
         let mut round = |at, one, two| {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn namespace_with_many_queues_does_not_displace_series_of_another() {
+    fn namespace_with_many_queues_does_not_displace_metrics_of_another() {
         let crowd = (0..SERIES_MAX + 5).map(|n| (queue(1, &n.to_string()), 2));
         let answers =
             vec![(ShardId(1), report(crowd)), (ShardId(2), report([(queue(2, "mail"), 1)]))];

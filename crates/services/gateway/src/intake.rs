@@ -92,7 +92,7 @@ mod tests {
     use crate::write_buffer::tests::WakeCounter;
 
     #[test]
-    fn reading_resumes_only_after_calls_of_previous_round_have_begun() {
+    fn connection_pauses_reading_at_byte_limit_until_accepted_calls_have_started() {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Arc::new(Intake::default()));
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn read_round_without_calls_resumes_on_next_poll() {
+    fn connection_paused_at_byte_limit_resumes_promptly_if_no_calls_are_pending() {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Intake::default());
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);

@@ -63,7 +63,7 @@ mod tests {
 
     /// The encoding that all releases use.
     #[test]
-    fn golden_frontend_requests() {
+    fn golden_frontend_request_encoding_is_unchanged() {
         let namespace = NamespaceId(uuid::Uuid::from_u128(1));
         let (id, raw) = (RunId(uuid::Uuid::from_u128(2)), Bytes::from_static(b"message"));
         MessageSamples::default()
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_frontend_answers() {
+    fn golden_frontend_response_encoding_is_unchanged() {
         use everspan_types::{TaskKind, Time};
 
         use everspan_diagnosis::sightings::{PollState, WorkerSighting};

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn receiver_that_rejects_an_event_counts_as_alive() {
+    fn notification_receiver_that_rejects_an_event_still_counts_as_reachable() {
         let is_alive = |code| StatusCode::from_u16(code).is_ok_and(is_receiver_alive);
         assert!([200, 204, 400, 409, 413, 422].into_iter().all(is_alive));
         assert!(![302, 401, 404, 429, 500, 503].into_iter().any(is_alive));

@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_errors_group_keeps_identity_when_its_filter_changes() {
+    fn catch_all_error_group_keeps_its_identity_when_its_filter_changes() {
         let of = |subject: &str, detail: &str, filter: &str| {
             let [subject, detail, filter] = [subject, detail, filter].map(String::from);
             identity(&StuckGroup { subject, detail, filter, ..StuckGroup::default() })
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_watch_gives_workers_time_to_reconnect() {
+    fn missing_worker_alerts_are_delayed_at_startup_so_workers_can_reconnect() {
         let waits = |cause, age, limit| {
             is_premature(cause, Duration::from_secs(age), Duration::from_secs(limit))
         };

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_does_not_see_the_rules_of_others() {
+    fn namespace_does_not_see_fault_rules_of_other_namespaces() {
         let plan = plan(&["namespace=a, queue=secret: reset", "none"]);
         assert_eq!(plan.of_namespace("a"), plan);
         assert_eq!(plan.of_namespace("b").to_string(), "none (seed 1)");

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn all_rule_enables_default_faults_and_allows_overrides() {
+    fn all_keyword_enables_default_faults_and_allows_overrides() {
         let rates = rule("all, slow-call=0%, no-cache").rates;
         assert_eq!(rates.of(InjectedFault::SlowCall), 0);
         assert_eq!(rates.of(InjectedFault::Reset), 0);

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_backup_file() {
+    fn golden_backup_file_encoding_is_unchanged() {
         let kind = RecordKind {
             manifest_dir: env!("CARGO_MANIFEST_DIR"),
             name: "backup-file",

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_keep_their_digits() {
+    fn json_numbers_in_payloads_keep_their_exact_digits() {
         for text in ["12345678901234567890123", "[0.12345678901234567891]", "{\"a\":1e400}"] {
             let payload = of("json/plain", text);
             if text.contains("400") {
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_would_be_read_as_a_payload_are_written_in_full() {
+    fn json_values_that_resemble_a_payload_are_not_written_in_shorthand() {
         for text in [
             r#"{"metadata":{"encoding":"anNvbi9wbGFpbg=="},"data":"MQ=="}"#,
             r#"{"_protoMessageType":"a.B"}"#,
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_have_no_short_form() {
+    fn payloads_with_binary_data_invalid_json_or_extra_metadata_have_no_shorthand() {
         assert!(shorten(&of("binary/plain", "x")).is_none());
         assert!(shorten(&of("json/plain", "{no json")).is_none());
         assert!(shorten(&Payload::default()).is_none());

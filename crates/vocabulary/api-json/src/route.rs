@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_decoded_after_the_path_is_split() {
+    fn path_segments_are_percent_decoded_after_the_path_is_split() {
         assert_eq!(
             describe_match("POST", "/namespaces/a%20b/workflows/x%2Fy+z/signal/%C3%A4"),
             "SignalWorkflowExecution namespace=a b workflow_execution.workflow_id=x/y+z signal_name=ä"
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_segment_is_an_empty_field() {
+    fn empty_path_segment_sets_request_field_to_empty_string() {
         assert_eq!(
             describe_match("GET", "/namespaces/n/workflows/"),
             "DescribeWorkflowExecution namespace=n execution.workflow_id="

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_any_size_is_serialised_once() {
+    fn encoding_serialises_a_value_only_once_whatever_its_size() {
         for length in [2 << 20, 5_000, 3, SCRATCH_MAX, 0] {
             let value = CountedBytes(vec![7; length].into(), Cell::new(0));
             assert_eq!(decode(1, &encode(1, &value)), Ok(value.0));

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_reports_earlier_changes_of_shared_state() {
+    fn caught_panic_reports_whether_shared_state_was_changed_before_it() {
         for has_changed_shared_state in [false, true, false] {
             let result = contain(PanicScope::Run, || {
                 drop(FatalSection::enter());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_propagates_from_a_fatal_section_or_without_a_hook() {
+    fn panic_is_not_caught_inside_a_fatal_section_or_without_the_panic_hook() {
         let in_section = || {
             let _fatal = FatalSection::enter();
             panic_with_hook();

@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tagged_member_can_gain_a_field() {
+    fn adding_a_field_to_a_tagged_value_is_backward_and_forward_compatible() {
         let newer = to_bytes(&(Tagged(Newer { added: "text".into() }), 7_u8));
         assert_eq!(from_bytes(&newer).ok(), Some((Tagged(()), 7_u8)));
         let older = to_bytes(&(Tagged(()), 7_u8));

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_history_differs_from_none() {
+    fn empty_and_absent_history_stay_distinct_after_round_trip() {
         for history in [None, Some(History::default())] {
             let response = PollWorkflowTaskQueueResponse { history, ..Default::default() };
             let encoded = response.encode_to_vec();

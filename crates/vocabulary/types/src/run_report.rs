@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_activity_errors() {
+    fn golden_activity_error_encoding_is_unchanged() {
         let (sample, manifest_dir) = (errors_after(5), env!("CARGO_MANIFEST_DIR"));
         let kind = RecordKind { manifest_dir, name: "activity-errors", version: VERSION };
         let rows = vec![(Vec::new(), sample.to_bytes())];

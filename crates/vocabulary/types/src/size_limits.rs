@@ -304,7 +304,7 @@ mod tests {
     };
 
     #[test]
-    fn size_overrides_scale_dependent_limits() {
+    fn overriding_a_size_limit_scales_the_limits_derived_from_it() {
         let configured = Limits::default();
         assert_eq!(configured.blob_size_max, PAYLOAD_BYTES_DEFAULT);
         assert!(matches!(configured.with_sizes(SizeOverrides::default()), Cow::Borrowed(_)));

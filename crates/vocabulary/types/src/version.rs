@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn ramp_routes_its_percentage_and_keeps_ids_as_it_grows() {
+    fn ramping_version_gets_its_percentage_of_workflows_and_keeps_them_as_it_grows() {
         let ids: Vec<String> = (0..20_000).map(|n| format!("order-{n}")).collect();
         let mut before = BTreeSet::new();
         for percentage in [0.0, 0.5, 10.0, 50.0, 90.0, 100.0_f32] {
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_may_ask_for_the_ramping_version() {
+    fn run_that_requests_ramping_version_gets_it_even_at_zero_percent() {
         let ramp = |version: Option<Version>| {
             Some(Ramp { target: VersionTarget { version, revision: 2 }, percentage: 0.0 })
         };

@@ -16,7 +16,7 @@ fn kind<'a>(name: &'a str, rows: &Rows) -> RecordKind<'a> {
 
 /// Errors as nodes send them to each other.
 #[test]
-fn golden_errors() {
+fn golden_error_encoding_is_unchanged() {
     let (what, failure) = (|| "why".to_owned(), Some(Box::default()));
     MessageSamples::default()
         .and([
@@ -69,7 +69,7 @@ fn golden_errors() {
 }
 
 #[test]
-fn golden_task_tokens() {
+fn golden_task_token_encoding_is_unchanged() {
     let token = |task| TaskToken {
         namespace: NamespaceId(Uuid::from_u128(1)),
         workflow_id: "order-ü".into(),
@@ -90,7 +90,7 @@ fn golden_task_tokens() {
 }
 
 #[test]
-fn golden_query_tokens() {
+fn golden_query_token_encoding_is_unchanged() {
     let sample = QueryToken {
         namespace: NamespaceId(Uuid::from_u128(1)),
         workflow_id: "order".into(),
@@ -102,7 +102,7 @@ fn golden_query_tokens() {
 }
 
 #[test]
-fn golden_nexus_tokens() {
+fn golden_nexus_token_encoding_is_unchanged() {
     let (namespace, run_id) = (NamespaceId(Uuid::from_u128(1)), RunId(Uuid::from_u128(2)));
     let sample = NexusToken {
         of_worker: NamespaceId(Uuid::from_u128(3)),

@@ -109,7 +109,7 @@ mod tests {
     };
 
     #[test]
-    fn division_query_uses_its_own_attribute_names_and_matches_only_its_records() {
+    fn query_in_namespace_division_uses_its_attribute_names_and_matches_only_its_records() {
         let record = |id: &str, division: Option<&str>| Record {
             workflow_id: id.into(),
             workflow_type: "Charge".into(),

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn run_duration_classes_cover_all_durations_without_gaps() {
+    fn run_duration_buckets_cover_all_durations_without_gaps() {
         for class in 1..=u8::MAX {
             assert_eq!(class_of(shortest(class)), class);
             assert_eq!(class_of(shortest(class) - 1), class - 1);

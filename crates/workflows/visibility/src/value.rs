@@ -219,7 +219,7 @@ mod tests {
 
     /// Whatever type a payload keeps, filters find its value.
     #[test]
-    fn payload_keeps_its_type_only_if_filters_read_the_same_value() {
+    fn search_attribute_payload_keeps_unregistered_type_only_if_filters_read_same_value() {
         use AttributeType as T;
         let kinds = [T::Keyword, T::Text, T::KeywordList, T::Int, T::Double, T::Bool, T::Datetime];
         let values = ["\"a\"", "[\"a\"]", "1", "1.5", "true", "\"2026-01-02T03:04:05Z\""];

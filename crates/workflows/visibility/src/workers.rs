@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_filters_are_refused() {
+    fn malformed_worker_filters_are_rejected() {
         for text in ["TaskQueue =", "where TaskQueue = 'q'", "TaskQueue = 'q' LIMIT 1", "  "] {
             let refused = WorkerQuery::parse(text);
             assert!(matches!(refused, Err(Error::InvalidArgument(_))), "{text}");

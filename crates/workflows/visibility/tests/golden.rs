@@ -66,7 +66,7 @@ fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
 
 /// The rows have no version of their own. The first one is a record.
 #[test]
-fn golden_extra_index() {
+fn golden_parent_root_and_start_time_index_encoding_is_unchanged() {
     let sample = vec![record(2, Some(Time::from_millis(3_000_000)))];
     let all = rows(PREFIX, &sample[0]).into_iter().take(1).chain(extra_rows(EXTRA, &sample[0]));
     let rows: GoldenRows = all.map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
@@ -84,7 +84,7 @@ fn golden_extra_index() {
 }
 
 #[test]
-fn golden_value_index() {
+fn golden_attribute_value_index_encoding_is_unchanged() {
     let sample = vec![record(2, None)];
     let all = rows(PREFIX, &sample[0]).into_iter().take(1).chain(value_rows(VALUES, &sample[0]));
     let rows: GoldenRows = all.map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
@@ -98,7 +98,7 @@ fn golden_value_index() {
 
 /// The answers of shards on other nodes.
 #[test]
-fn golden_list_answers() {
+fn golden_list_response_encoding_is_unchanged() {
     let records = vec![record(1, None), record(2, Some(Time::from_millis(3_000)))];
     MessageSamples::default()
         .and([Ok::<_, everspan_types::Error>(ListPage { records, next: None })])
@@ -106,7 +106,7 @@ fn golden_list_answers() {
 }
 
 #[test]
-fn golden_list_rows() {
+fn golden_visibility_record_encoding_is_unchanged() {
     let sample = vec![record(1, None), record(2, Some(Time::from_millis(3_000)))];
     let rows: GoldenRows = sample
         .iter()
@@ -122,7 +122,7 @@ fn golden_list_rows() {
 }
 
 #[test]
-fn golden_page_tokens() {
+fn golden_page_token_encoding_is_unchanged() {
     let records = [record(1, None), record(2, Some(Time::from_millis(3_000)))];
     let all_rows: GoldenRows = records
         .iter()
@@ -147,7 +147,7 @@ fn golden_page_tokens() {
 
 /// The query and the reply of a count by keywords.
 #[test]
-fn golden_grouped_counts() {
+fn golden_grouped_count_encoding_is_unchanged() {
     let groups = [
         CountGroup::Status(1),
         CountGroup::Division(None),

@@ -61,7 +61,7 @@ fn grouped_count_is_exact_up_to_group_limit_and_merges_the_rest() {
 }
 
 #[test]
-fn a_run_with_several_keywords_is_in_each_group_and_once_in_the_total() {
+fn run_with_several_keywords_counts_in_each_group_but_once_overall() {
     let several = Value::KeywordList(vec!["ab".into(), "ac".into(), "ab".into()]);
     let values = [Some(several), Some(Value::Keyword("ab".into())), None];
     let records: Vec<_> = values.into_iter().enumerate().map(|(n, v)| record(n, v)).collect();
@@ -84,7 +84,7 @@ fn a_run_with_several_keywords_is_in_each_group_and_once_in_the_total() {
 }
 
 #[test]
-fn only_counts_group_by_keyword_and_only_workflow_type_uses_totals() {
+fn group_by_keyword_is_only_for_counts_and_is_precomputed_only_for_workflow_type() {
     assert!(parse("ExecutionStatus = 'Failed' GROUP BY WorkflowType").has_totals());
     assert!(!parse("GROUP BY TaskQueue").has_totals());
     assert!(!parse("GROUP BY ExecutionStatus").groups_by_keyword());

@@ -167,7 +167,7 @@ fn list_merge_fetches_few_records_beyond_page_size() {
 }
 
 #[test]
-fn a_run_that_closes_between_two_rounds_is_listed_once() {
+fn run_that_closes_between_two_fetches_from_its_shard_is_listed_once() {
     let (open, closed) = (record(5, false, "q"), record(5, true, "q"));
     let mut first = Table::of(&[open.clone(), record(2, true, "q"), record(1, true, "q")]);
     let (empty, query) = (Table::default(), query(""));

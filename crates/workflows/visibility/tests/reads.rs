@@ -85,7 +85,7 @@ fn with_attribute(n: u128, name: &str, value: Value) -> Record {
 }
 
 #[test]
-fn numbers_and_task_queues_are_found_without_a_scan() {
+fn filters_on_numbers_and_task_queues_need_no_full_scan() {
     let record = |n: u32| {
         let mut record = with_attribute(n.into(), "MyInt", Value::Int(n.into()));
         record.search_attributes.insert("MyDatetime".into(), Value::Datetime((n * 1_000).into()));
@@ -278,7 +278,7 @@ fn legacy_open_and_closed_list_requests_apply_their_filters() {
 }
 
 #[test]
-fn foreign_page_tokens_are_rejected_and_merging_no_pages_is_empty() {
+fn malformed_page_tokens_are_rejected_and_merging_no_pages_gives_empty_page() {
     for raw in [&b""[..], b"x", b"{\"CloseTime\":1}", &[1; 80]] {
         let message = "unable to deserialize page token";
         assert_eq!(PageToken::from_bytes(raw), Err(Error::invalid(message)));

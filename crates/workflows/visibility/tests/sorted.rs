@@ -165,7 +165,7 @@ proptest! {
 }
 
 #[test]
-fn a_sorted_page_reads_few_rows() {
+fn fetching_a_sorted_page_reads_few_database_rows() {
     // Ten runs start each second. They last from a millisecond to nine minutes, and every seventh is open.
     let nth =
         |n: usize| run(n, n as u64 * 100_000, (!n.is_multiple_of(7)).then_some(1_000 << (n % 20)));

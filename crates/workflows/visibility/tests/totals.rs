@@ -98,7 +98,7 @@ proptest! {
     })]
 
     #[test]
-    fn counts_from_stored_totals_match_counts_of_records(records in records()) {
+    fn precomputed_counts_match_counting_the_records(records in records()) {
         let table = table_of(&records);
         for text in QUERIES {
             let query = Query::parse(text, &|_| None).unwrap();
@@ -125,7 +125,7 @@ proptest! {
 }
 
 #[test]
-fn total_of_zero_records_has_no_row() {
+fn precomputed_count_that_drops_to_zero_is_not_stored() {
     let mut total = RecordTotals::default();
     total.add(1, 1);
     assert!(total.to_row().is_some());
@@ -134,7 +134,7 @@ fn total_of_zero_records_has_no_row() {
 }
 
 #[test]
-fn filters_on_workflow_id_or_start_time_cannot_use_stored_totals() {
+fn filters_on_workflow_id_or_start_time_cannot_use_precomputed_counts() {
     let table = Table::default();
     assert_eq!(counts_from_totals(&table, ""), Some(Counts::new()));
     for text in
@@ -146,7 +146,7 @@ fn filters_on_workflow_id_or_start_time_cannot_use_stored_totals() {
 
 /// Totals of runs that each have a type of their own would hold up the shard for as long as all records.
 #[test]
-fn count_does_not_use_stored_totals_when_there_are_too_many() {
+fn count_query_ignores_precomputed_counts_when_there_are_too_many() {
     let record = |n: u32| Record {
         namespace: NAMESPACE,
         run_id: RunId(Uuid::from_u128(n.into())),

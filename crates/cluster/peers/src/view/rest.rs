@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_watches_two_others_in_a_cluster_of_any_size() {
+    fn idle_node_sends_heartbeats_to_only_two_peers_at_any_cluster_size() {
         for nodes in [3, 9, 30, 100] {
             let mut table = calm(nodes - 1, nodes);
             let later = T0 + 100 * SILENCE_MAX;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_mark_a_silent_node_unreachable_when_its_watcher_does() {
+    fn all_nodes_mark_a_silent_node_unreachable_when_the_peer_monitoring_it_does() {
         let (mut watcher, mut other) = (calm(1, 9), calm(5, 9));
         let (late, gone) = (T0 + LATE_AFTER, T0 + SILENCE_MAX);
         assert_eq!(round(&mut watcher, late, &[2]).len(), 8, "all get the news");
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_node_is_reported_even_if_its_watchers_fail_too() {
+    fn failed_node_is_reported_even_if_the_peers_monitoring_it_fail_too() {
         let (mut table, silent) = (calm(1, 9), [2, 3, 4]);
         for step in 1..=2 {
             round(&mut table, T0 + step * LATE_AFTER, &silent);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_stops_sends_heartbeats_to_all() {
+    fn stopping_node_sends_heartbeats_to_all_peers() {
         let mut table = calm(1, 9);
         table.open(false);
         table.review(T0);

@@ -72,7 +72,7 @@ fn clusters(count: u32, states: &[State]) -> impl Iterator<Item = Vec<State>> {
 }
 
 #[test]
-fn concurrent_stops_preserve_a_majority_whenever_waiting_can() {
+fn nodes_stopping_concurrently_wait_if_that_preserves_a_shard_majority() {
     for states in [3, 5].into_iter().flat_map(|n| clusters(n, &[Gone, Lags, Serves, Waits, Leaves]))
     {
         let count = |kinds: &[State]| states.iter().filter(|state| kinds.contains(state)).count();
@@ -117,7 +117,7 @@ fn shards_with_one_or_two_replicas_never_block_a_stop() {
 }
 
 #[test]
-fn full_damaged_or_starting_replica_does_not_let_another_node_stop() {
+fn node_may_not_stop_if_quorum_would_rely_on_full_damaged_or_starting_replica() {
     let whole = report(1, &[Leaves, Serves, Serves]);
     assert!(may_stop(&whole));
     let (mut full, mut damaged, mut starting) = (whole.clone(), whole.clone(), whole);
@@ -155,7 +155,7 @@ fn starting_node_is_ready_once_it_reaches_the_commit_index_at_its_start() {
 }
 
 #[test]
-fn a_node_is_not_ready_before_the_others_reach_it() {
+fn starting_node_is_not_ready_until_its_peers_can_reach_it() {
     for presence in [None, Some(Presence { misses_me: true, ..Presence::default() })] {
         let mut reported = report(3, &[Serves, Serves, Serves]);
         reported.presences.insert(2, presence);
@@ -164,7 +164,7 @@ fn a_node_is_not_ready_before_the_others_reach_it() {
 }
 
 #[test]
-fn only_shards_with_a_quorum_in_which_the_node_votes_delay_readiness() {
+fn readiness_waits_only_for_shards_that_have_a_quorum_and_this_node_as_voter() {
     assert!(!is_ready(&report(3, &[Gone, Lags, Lags])), "they elect a leader");
     assert!(is_ready(&report(3, &[Gone, Gone, Lags])));
     let mut learns = report(3, &[Serves, Serves, Lags]);
@@ -188,7 +188,7 @@ fn lagging_node_does_not_become_ready_when_its_leader_is_silent() {
 }
 
 #[test]
-fn emptied_node_is_ready_after_recovery_once_it_has_copied_its_shards() {
+fn node_that_lost_its_data_is_ready_once_it_has_copied_its_shards() {
     for (state, expected) in [(Lags, false), (Serves, true)] {
         let mut reported = report(3, &[Serves, Gone, state]);
         reported.assigned.insert(SHARD, 3);

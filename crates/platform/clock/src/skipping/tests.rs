@@ -76,7 +76,7 @@ fn unlocked_time_skips_only_while_client_awaits_result() {
 }
 
 #[test]
-fn manual_unlock_skips_time_after_delay_without_waiting_client() {
+fn manual_unlock_skips_time_after_a_delay_even_if_no_client_awaits_a_result() {
     let mut skipping = locked_state();
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(4_900), 0), SkipDecision::Stays);
@@ -157,7 +157,7 @@ fn sleep_of_abandoned_activity_does_not_unlock_time() {
 }
 
 #[test]
-fn sleep_of_test_keeps_skipping_time_after_activities_end() {
+fn sleep_call_from_test_code_keeps_skipping_time_after_activities_end() {
     type Steps = fn(&mut Skipping);
     let cases: [(&str, Steps, Steps); 5] = [
         ("nobody else acts", |_| {}, |_| {}),

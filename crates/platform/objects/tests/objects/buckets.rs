@@ -117,7 +117,7 @@ async fn missing_bucket_is_reported_as_unavailable() {
 }
 
 #[tokio::test]
-async fn errors_have_no_secrets() {
+async fn storage_error_messages_do_not_leak_credentials() {
     let mock = Mock::start().await;
     let reply = "<Error><Code>Denied</Code><Message>not \x1b hidden-secret</Message><Sent>hidden</Sent></Error>";
     mock.state().faults =
@@ -154,7 +154,7 @@ async fn create_recognises_its_own_object_after_lost_replies() {
 }
 
 #[tokio::test]
-async fn store_without_conditional_writes_fails_probe_but_accepts_objects() {
+async fn bucket_without_conditional_writes_is_detected_and_still_accepts_objects() {
     for conditions in [Conditions::Ignored, Conditions::Rejected] {
         let mock = Mock::start().await;
         mock.state().conditions = conditions;
@@ -169,7 +169,7 @@ async fn store_without_conditional_writes_fails_probe_but_accepts_objects() {
 }
 
 #[tokio::test]
-async fn create_stays_conditional_after_successful_probe() {
+async fn create_never_falls_back_to_plain_write_once_conditional_writes_are_confirmed() {
     let mock = Mock::start().await;
     let store = mock.open(URL, &S3_KEYS);
     mock.state().faults.push_back(Fault::LoseReply);
@@ -180,7 +180,7 @@ async fn create_stays_conditional_after_successful_probe() {
 }
 
 #[tokio::test]
-async fn a_failing_store_gets_three_attempts() {
+async fn failing_bucket_request_is_attempted_three_times() {
     let mock = Mock::start().await;
     let store = mock.open(URL, &S3_KEYS);
     mock.state().faults = vec![Fault::Reply(500, error("InternalError")); 5].into();
@@ -238,7 +238,7 @@ async fn slow_down_responses_are_retried_for_several_seconds() {
 }
 
 #[tokio::test]
-async fn store_limited_to_one_write_per_second_per_object_works() {
+async fn conditional_create_works_on_bucket_limited_to_one_write_per_second_per_object() {
     let mock = Mock::start().await;
     mock.state().written_at = Some([].into());
     let store = mock.open(URL, &S3_KEYS);
@@ -248,7 +248,7 @@ async fn store_limited_to_one_write_per_second_per_object_works() {
 }
 
 #[tokio::test]
-async fn a_bucket_with_object_lock_gets_checksums_and_one_probe() {
+async fn bucket_with_object_lock_gets_checksums_and_is_probed_only_once() {
     let mock = Mock::start().await;
     let store = mock.open(URL, &S3_KEYS);
     store.put("a", body("1")).await.unwrap();

@@ -57,7 +57,7 @@ async fn check(store: &ObjectStore) -> bool {
 }
 
 #[tokio::test]
-async fn directory_store_meets_contract() {
+async fn directory_backend_passes_object_store_conformance_checks() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("file://{}", dir.path().display());
     let store = ObjectStore::open(&url, &StoreOptions::default()).unwrap();
@@ -67,7 +67,7 @@ async fn directory_store_meets_contract() {
 
 /// With `EVERSPAN_TEST_STORE=URL` and the cloud's variables, this checks an empty prefix of a real store instead.
 #[tokio::test]
-async fn s3_store_meets_contract() {
+async fn s3_backend_passes_object_store_conformance_checks() {
     if let Ok(url) = std::env::var("EVERSPAN_TEST_STORE") {
         let options = StoreOptions { variables: std::env::vars().collect(), ..Default::default() };
         let honours = check(&ObjectStore::open(&url, &options).unwrap()).await;
@@ -82,7 +82,7 @@ async fn s3_store_meets_contract() {
 }
 
 #[tokio::test]
-async fn google_store_meets_contract() {
+async fn google_backend_passes_object_store_conformance_checks() {
     let mock = Mock::start().await;
     let account =
         r#"{"disable_oauth": true, "private_key": "", "private_key_id": "", "client_email": ""}"#;
@@ -90,7 +90,7 @@ async fn google_store_meets_contract() {
 }
 
 #[tokio::test]
-async fn azure_store_meets_contract() {
+async fn azure_backend_passes_object_store_conformance_checks() {
     let mock = Mock::start().await;
     assert!(check(&mock.open("abfss://bucket@account.dfs.core.windows.net", &[AZURE_KEY])).await);
     assert!(mock.state().requests.iter().all(|request| request.contains("SharedKey account:")));
@@ -98,7 +98,7 @@ async fn azure_store_meets_contract() {
 
 /// Microsoft's emulator checks signatures and headers, which the mock does not. Outside CI, Node.js may be missing.
 #[tokio::test]
-async fn azurite_store_meets_contract() {
+async fn azurite_emulator_passes_object_store_conformance_checks() {
     let script = "../../../tests/azurite/serve.mjs";
     let server =
         Command::new("node").arg(script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();

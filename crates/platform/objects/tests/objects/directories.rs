@@ -18,7 +18,7 @@ fn open(path: &Path, creates_directory: bool) -> ObjectStore {
 }
 
 #[tokio::test]
-async fn only_a_writer_creates_the_directory_and_only_once() {
+async fn root_directory_is_created_only_by_a_writer_and_not_recreated_after_removal() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("new/store");
     let (reader, writer) = (open(&root, false), open(&root, true));
@@ -38,7 +38,7 @@ async fn only_a_writer_creates_the_directory_and_only_once() {
 }
 
 #[tokio::test]
-async fn leftovers_of_a_crash_are_hidden_and_removed_when_old() {
+async fn staging_files_left_by_a_crash_are_not_listed_and_are_removed_when_old() {
     let dir = tempfile::tempdir().unwrap();
     let staging = dir.path().join(".staging");
     fs::create_dir(&staging).unwrap();
@@ -54,7 +54,7 @@ async fn leftovers_of_a_crash_are_hidden_and_removed_when_old() {
 }
 
 #[tokio::test]
-async fn a_listing_removes_leftovers_after_five_minutes() {
+async fn listing_removes_staging_files_older_than_five_minutes() {
     let dir = tempfile::tempdir().unwrap();
     let leftover = dir.path().join(".staging/old");
     fs::create_dir(dir.path().join(".staging")).unwrap();

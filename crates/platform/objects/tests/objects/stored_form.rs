@@ -73,7 +73,7 @@ fn forge(stored: &[u8], at: usize, mask: u8) -> Vec<u8> {
 }
 
 #[test]
-fn golden_object() {
+fn golden_stored_object_encoding_is_unchanged() {
     let fixture = Fixture::new();
     let store = fixture.open(None, false).unwrap();
     let rows = vec![(b"a".to_vec(), fixture.seal(&store, b"a body"))];
@@ -168,7 +168,7 @@ fn encrypted_store_reads_unencrypted_object_only_if_allowed() {
 }
 
 #[test]
-fn bodies_are_compressed_and_bounded() {
+fn object_bodies_are_compressed_and_oversized_ones_are_rejected() {
     let fixture = Fixture::new();
     let store = fixture.open(Some(KEY), false).unwrap();
     assert!(fixture.seal(&store, &vec![7; 1 << 20]).len() < 1_000);

@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn conforms_and_reads_back_after_reopening() {
+    fn sled_store_passes_conformance_checks_and_keeps_data_after_reopening() {
         for mode in [SledMode::LowSpace, SledMode::HighThroughput] {
             let dir = tempfile::tempdir().unwrap();
             let store = SledStore::open_in_mode(dir.path(), &OPTIONS, mode).unwrap();
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_written_again_after_a_failed_sync() {
+    fn database_files_are_rewritten_after_a_failed_fsync() {
         let dir = tempfile::tempdir().unwrap();
         let value = vec![7u8; 3 << 20];
         let store = SledStore::open(dir.path(), &OPTIONS).unwrap();
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_row_is_an_error_that_names_it() {
+    fn reading_a_damaged_row_fails_with_an_error_that_names_the_row() {
         let dir = tempfile::tempdir().unwrap();
         let store = SledStore::open(dir.path(), &OPTIONS).unwrap();
         store.damage(b"k");

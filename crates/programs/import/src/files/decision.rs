@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn later_history_file_replaces_only_read_only_or_untouched_run() {
+    fn newer_history_file_replaces_imported_run_only_if_read_only_or_untouched() {
         let relations = [Relation::Earlier, Relation::Same, Relation::Later, Relation::Differs(1)];
         for stage in [ImportStage::None, ImportStage::Begun, ImportStage::Copy] {
             for (relation, flags) in relations.into_iter().flat_map(|r| (0..4).map(move |f| (r, f)))

@@ -247,13 +247,13 @@ mod tests {
     }
 
     #[test]
-    fn golden_standalone_restore_progress() {
+    fn golden_standalone_restore_progress_encoding_is_unchanged() {
         let progress = StandaloneProgress { done: 3 };
         check("restore-standalones", &progress, progress.entry());
     }
 
     #[test]
-    fn golden_restore_record() {
+    fn golden_restore_record_encoding_is_unchanged() {
         let record = RestoreRecord {
             namespace: "shop".into(),
             query: "WorkflowType = 'Order'".into(),

@@ -118,7 +118,7 @@ fn buffered_action_superseded_under_cancel_other_is_not_restored() {
 }
 
 #[test]
-fn snapshot_from_description_keeps_action_delayed_by_jitter() {
+fn schedule_rebuilt_from_describe_response_keeps_action_delayed_by_jitter() {
     let original = with_jitter("old");
     let next = original.actions_after(at(100)).next().unwrap();
     let info =
@@ -134,7 +134,7 @@ fn snapshot_from_description_keeps_action_delayed_by_jitter() {
 }
 
 #[test]
-fn overlap_policy_selects_actions_to_backfill_on_undo() {
+fn undoing_migration_backfills_actions_according_to_overlap_policy() {
     let owed = |policy| owed(&schedule(policy), &ScheduleSnapshot::default());
     assert_eq!(owed(Policy::BufferAll), [(110, 140)]);
     assert_eq!(owed(Policy::Skip), [(110, 110)]);
@@ -143,7 +143,7 @@ fn overlap_policy_selects_actions_to_backfill_on_undo() {
 }
 
 #[test]
-fn undo_does_not_backfill_actions_that_original_schedule_still_has() {
+fn undoing_migration_does_not_backfill_actions_that_original_schedule_still_has() {
     let manual = |seconds| DueAction { is_manual: true, ..due_action(seconds) };
     let range = |after| Backfill { after: at(after), end: at(50), policy: 0 };
     let buffer = vec![manual(10), due_action(90)];
@@ -155,7 +155,7 @@ fn undo_does_not_backfill_actions_that_original_schedule_still_has() {
 }
 
 #[test]
-fn actions_backfilled_on_undo_count_against_remaining_actions() {
+fn actions_backfilled_when_undoing_migration_count_against_remaining_actions() {
     let mut copy =
         ScheduleSnapshot { buffer: vec![due_action(100)], ..schedule(Policy::BufferAll) };
     let limited =

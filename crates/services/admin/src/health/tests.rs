@@ -92,7 +92,7 @@ fn a_replica_that_lacks_a_few_large_entries_degrades_the_cluster() {
 }
 
 #[test]
-fn cluster_is_unavailable_when_only_idle_leader_remains() {
+fn cluster_is_unavailable_when_only_one_of_three_nodes_remains() {
     let alone = cluster(3).without(2).without(3);
     assert_eq!(alone.summary(), "unavailable no_majority:0");
     assert!(alone.assess().serves_nothing && !cluster(3).without(3).assess().serves_nothing);
@@ -110,7 +110,7 @@ fn full_disk_finding_does_not_advise_recovery() {
 }
 
 #[test]
-fn moves_and_drains_are_healthy_unless_drain_cannot_finish() {
+fn cluster_stays_healthy_during_replica_moves_and_drains_unless_drain_is_stuck() {
     let mut moving = cluster(4);
     moving.desired.insert(ShardId(1), vec![1, 2, 4]);
     assert_eq!(moving.summary(), "healthy");

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn worker_rate_limit_is_remembered_as_long_as_its_poller() {
+    fn worker_rate_limit_expires_after_poller_ttl_unless_repeated() {
         let queue = |name: &str| QueueKey {
             namespace: NamespaceId(Uuid::nil()),
             kind: TaskKind::Activity,

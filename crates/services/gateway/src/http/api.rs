@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn path_and_query_may_fill_the_same_message() {
+    fn path_and_query_parameters_can_set_fields_of_the_same_nested_message() {
         let execution = r#"{"workflowId":"w","runId":"r"}"#;
         let answer = format!(r#"{{"workflowExecutionInfo":{{"execution":{execution}}}}}"#);
         assert_eq!(

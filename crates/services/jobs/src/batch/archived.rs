@@ -92,7 +92,7 @@ mod tests {
     const DESCRIBE: &str = "DescribeWorkflowExecution";
 
     #[test]
-    fn archived_batch_skips_runs_already_deleted() {
+    fn batch_job_over_archived_runs_skips_runs_already_deleted() {
         let info = |id: &str| WorkflowExecutionInfo {
             execution: Some(WorkflowExecution {
                 workflow_id: id.into(),

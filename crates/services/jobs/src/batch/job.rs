@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_job_starts_first_call_at_any_rate() {
+    fn batch_job_starts_first_call_immediately_even_with_extreme_rate_limit() {
         for per_second in [f64::MIN_POSITIVE, 1e-30, 0.5, 1e300] {
             let mut job =
                 Job::new(T0, Pace { per_second, at_once: 1, ..PACE }, BatchProgress::default());

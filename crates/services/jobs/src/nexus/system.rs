@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_during_a_soft_deletion_is_retried() {
+    fn failed_precondition_is_retryable_only_during_soft_deletion() {
         assert_eq!(refusal("own", Status::failed_precondition("no"), true), "UNAVAILABLE");
         assert_eq!(refusal("own", Status::failed_precondition("no"), false), "BAD_REQUEST");
     }

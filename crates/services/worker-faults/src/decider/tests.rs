@@ -155,14 +155,14 @@ fn no_cache_fault_defers_eviction_of_sleeping_workflow() {
 }
 
 #[test]
-fn final_replay_discards_the_closing_task_once() {
+fn final_replay_fault_discards_the_last_workflow_task_once() {
     let (mut decider, key) = (decider("final-replay"), workflow("w"));
     let discards = [STEP, SLEEP, CLOSE, CLOSE].map(|task| decider.task(&key, task).discard);
     assert_eq!(discards, [None, None, Some(InjectedFault::FinalReplay), None]);
 }
 
 #[test]
-fn concurrent_calls_get_each_refusal_once() {
+fn concurrent_call_does_not_make_an_already_refused_call_fail_again() {
     let (mut decider, key) = (decider("unavailable, exhausted"), workflow("w"));
     let request = |fingerprint| ClientCall { fingerprint, ..call("Signal", true) };
     assert!(decider.call(&key, request(0)).refusal.is_some());
@@ -193,7 +193,7 @@ fn delaying_faults_use_at_most_half_of_each_timeout() {
 }
 
 #[test]
-fn no_task_times_out_in_the_second_half_of_a_timeout() {
+fn no_task_timeout_is_injected_after_half_of_the_run_timeout() {
     let (mut decider, key) = (decider("task-timeout"), workflow("w"));
     let run_deadline = Some(Time::from_millis(10_000));
     decider.learn_timeouts(&key, &RunTimeouts { run_deadline, ..RunTimeouts::default() });
@@ -220,7 +220,7 @@ fn repeated_message_bytes_are_limited_per_workflow() {
 }
 
 #[test]
-fn faults_enabled_by_all_rule_use_brief_delays() {
+fn faults_enabled_only_by_the_all_keyword_use_brief_delays() {
     for (rule, is_brief) in [("all=100%", true), ("all, late-message, final-replay", false)] {
         let (mut decider, key) = (decider(rule), workflow("w"));
         assert_eq!(decider.delay(&key, InjectedFault::LateMessage) == BRIEF_DELAY, is_brief);
@@ -231,7 +231,7 @@ fn faults_enabled_by_all_rule_use_brief_delays() {
 }
 
 #[test]
-fn with_final_replay_only_tasks_with_local_activities_time_out() {
+fn final_replay_fault_limits_injected_timeouts_to_tasks_with_local_activities() {
     let (mut decider, key) = (decider("task-timeout, final-replay"), workflow("w"));
     let local = TaskSummary { has_local_activities: true, ..STEP };
     let discards = [STEP, local, local, CLOSE, CLOSE].map(|task| decider.task(&key, task).discard);

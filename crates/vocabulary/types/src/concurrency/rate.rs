@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn several_rates_are_sorted_and_have_different_periods() {
+    fn rate_list_is_sorted_by_period_and_rejects_duplicate_periods() {
         for (typed, shown) in [("100,000/day, 500/min", "500/1m + 100000/1d"), ("off", "unlimited")]
         {
             let rates: StartRates = typed.parse().unwrap();

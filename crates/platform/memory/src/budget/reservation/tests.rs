@@ -47,7 +47,7 @@ fn heavy_connection_waits_for_memory_while_light_one_is_served() {
 }
 
 #[test]
-fn a_namespace_with_many_connections_leaves_room_for_another() {
+fn namespace_with_many_connections_cannot_take_all_response_memory() {
     let budget = hundred_mb();
     let response = |namespace: &Arc<Holder>| Claim {
         namespace: Some(namespace.clone()),
@@ -87,7 +87,7 @@ fn requests_wait_for_memory_while_table_pool_is_overfull() {
 }
 
 #[test]
-fn waiting_calls_leave_room_for_workers_and_for_other_connections() {
+fn waiting_calls_of_one_connection_leave_memory_for_workers_and_other_connections() {
     let (budget, crowd, other) = (hundred_mb(), Arc::default(), Arc::default());
     let call = |connection: &Arc<Holder>, urgency| {
         budget.try_reserve(Claim { pool: Pool::Calls, ..request(connection, MB, urgency) }).ok()

@@ -46,7 +46,7 @@ fn damage(dir: &tempfile::TempDir, find: &[u8], with: &[u8]) {
 }
 
 #[test]
-fn conforms_and_reads_back_after_reopening() {
+fn sqlite_store_passes_conformance_checks_and_keeps_data_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     crate::conformance(&store);
@@ -265,7 +265,7 @@ fn unverified_repair_file_from_earlier_release_is_discarded() {
 }
 
 #[test]
-fn files_are_written_again_after_a_failed_sync() {
+fn database_files_are_rewritten_after_a_failed_fsync() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     store.write(&[put("a", "1")]).unwrap();
@@ -315,7 +315,7 @@ fn files_have(dir: &tempfile::TempDir, text: &str) -> bool {
 }
 
 #[test]
-fn a_scrub_removes_deleted_rows_and_keeps_all_others() {
+fn secure_deletion_erases_deleted_rows_and_keeps_all_others() {
     // Earlier releases had it off.
     for secure_delete in ["OFF", "FAST"] {
         let dir = tempfile::tempdir().unwrap();

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn vacuum_steps_shrink_only_for_long_free_list() {
+    fn vacuum_frees_fewer_pages_per_step_when_free_list_is_very_long() {
         assert_eq!(steps(200, i64::MAX), [0; 3]);
         assert_eq!(steps(15_000, i64::MAX), [STEP_PAGES; 3]);
         assert_eq!(steps(1_500_000, i64::MAX), [11, 0, 11]);

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn update_is_repeated_only_if_its_id_was_generated() {
+    fn duplicate_update_fault_applies_only_to_updates_with_generated_ids() {
         let id = Uuid::new_v4().to_string();
         for made_up in ["", &id] {
             let again = repeated_update(&update(made_up)).unwrap().request.unwrap().meta.unwrap();

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_table_tokens() {
+    fn golden_table_page_token_encoding_is_unchanged() {
         let (now, run_id) = (Time::from_millis(1_797_938_009_377), RunId(Uuid::from_u128(7)));
         let record = Record { run_id, start_time: now, close_time: Some(now), ..Record::default() };
         let positions = [
