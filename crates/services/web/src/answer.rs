@@ -49,7 +49,7 @@ fn response_builder(visit: &Visit, status: StatusCode) -> HttpResponseBuilder {
     answer
 }
 
-/// Adds cookies to an answer.
+/// Adds `Set-Cookie` headers to an HTTP response.
 pub(crate) fn with_cookies(
     mut answer: HttpResponse,
     cookies: impl IntoIterator<Item = String>,
@@ -91,7 +91,7 @@ pub(crate) async fn problem(
     page(visit, &frame, &problem.into().screen())
 }
 
-/// Marks where [`streamed_page`] inserts its pieces.
+/// The placeholder in a page's HTML at which [`streamed_page`] inserts the HTML fragments that it streams.
 pub(crate) const GROWS_HERE: PreEscaped<&str> = PreEscaped("<!--here-->");
 
 /// Responds with a page whose `pieces` are streamed in at [`GROWS_HERE`] as they become ready.

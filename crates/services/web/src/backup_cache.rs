@@ -17,7 +17,7 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 struct CachedStatus {
-    /// The outcome of the last call, and its time.
+    /// The time and result of the last request for the backup status. The result is `None` if the request failed.
     last: Option<(Instant, Option<BackupStatus>)>,
     is_loading: bool,
 }
@@ -33,8 +33,8 @@ impl CachedStatus {
 pub(crate) struct BackupCache(watch::Sender<CachedStatus>);
 
 impl BackupCache {
-    /// Returns the cached status if it is younger than `age`, and otherwise fetches a new one. If that takes longer
-    /// than `wait`, returns an older one. The caller must check the user's role.
+    /// Returns the cached backup status if it is younger than `age`, and otherwise fetches a new one. If fetching takes
+    /// longer than `wait`, returns the older status. The caller must check the user's role.
     pub(crate) async fn get(
         &self,
         mut admin: everspan_admin_api::AdminClient<LocalChannel>,

@@ -16,7 +16,7 @@ pub(crate) fn members(cluster: &Cluster) -> impl Iterator<Item = &Node> {
     cluster.nodes.iter().filter(|node| node.state != "removed")
 }
 
-/// True if a node should have a replica of a shard, or still votes there.
+/// True if a node should have a replica of the shard, or is still a voter in the shard's Raft group.
 pub(crate) fn needs(shard: &Shard, node: u64) -> bool {
     shard.wanted.contains(&node) || shard.voters.contains(&node)
 }
@@ -28,7 +28,8 @@ pub(crate) fn has_majority(cluster: &Cluster) -> bool {
     cluster.is_single_node || (most_answer && !cluster.lacks_next_meta_voters())
 }
 
-/// Picks at most `max` shards to display, sorted by ID. Leaderless and moving shards are preferred, then the busiest.
+/// Picks at most `max` shards to display, sorted by ID. Shards without a leader or with a move in progress are
+/// preferred, then the busiest.
 pub(crate) fn notable(cluster: &Cluster, max: usize) -> Vec<&Shard> {
     let mut shards: Vec<&Shard> = cluster.shards.iter().collect();
     if shards.len() > max {
@@ -50,12 +51,12 @@ pub(crate) fn notable(cluster: &Cluster, max: usize) -> Vec<&Shard> {
 pub(crate) mod samples {
     use super::*;
 
-    /// A node that answers.
+    /// Builds a test node that responds to requests.
     pub(crate) fn node(id: u64) -> Node {
         Node { id, state: "up".into(), is_there: true, protocol: 8, ..Node::default() }
     }
 
-    /// A shard that node 1 leads, with replicas on nodes 1 to 3.
+    /// Builds a test shard that node 1 leads, with replicas on nodes 1 to 3.
     pub(crate) fn shard(id: u32) -> Shard {
         Shard {
             id,
@@ -69,7 +70,7 @@ pub(crate) mod samples {
         }
     }
 
-    /// Three nodes that answer, with some shards.
+    /// Builds a test cluster with three responding nodes and this many shards.
     pub(crate) fn cluster(shards: u32) -> Cluster {
         Cluster {
             name: "production".into(),

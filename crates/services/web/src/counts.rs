@@ -14,7 +14,7 @@ const CACHE_TTL_MIN: Duration = Duration::from_secs(2);
 const CACHE_TTL_FACTOR: u32 = 30;
 /// Time after which an unfinished count is considered lost, and may be started again.
 const COUNTING_MAX: Duration = Duration::from_secs(120);
-/// Most counts in memory.
+/// Most queries whose execution counts are cached.
 const KEPT_MAX: usize = 500;
 
 /// Numbers of executions by their status.
@@ -30,9 +30,9 @@ pub(crate) struct CountQuery {
 
 #[derive(Debug)]
 struct KnownCount {
-    /// `None` until the first count has succeeded.
+    /// The cached numbers of executions by status. `None` until the first count has succeeded.
     counts: Option<Arc<StatusCounts>>,
-    /// When the next count may begin.
+    /// The earliest time at which this query's executions may be counted again.
     until: Instant,
 }
 
@@ -49,8 +49,8 @@ impl CountCache {
         self.all().get(query)?.counts.clone()
     }
 
-    /// Returns true if the caller should run the count, because none is fresh or in progress. It must then call
-    /// [`Self::end`].
+    /// Returns true if the caller should count the query's executions, because no count is fresh or in progress. The
+    /// caller must then call [`Self::end`].
     pub(crate) fn begin(&self, query: &CountQuery, now: Instant) -> bool {
         let mut all = self.all();
         if !all.contains_key(query) && all.len() >= KEPT_MAX {
@@ -66,8 +66,8 @@ impl CountCache {
         is_due
     }
 
-    /// Records the result of a count. After a failure (`None`) the old numbers stay. Either way, the next count is
-    /// delayed.
+    /// Caches the result of counting a query's executions. After a failure (`None`) the old numbers stay. Either way,
+    /// the query's next count is delayed.
     pub(crate) fn end(
         &self,
         query: &CountQuery,

@@ -30,7 +30,8 @@ pub(crate) struct Change {
     pub(crate) sent: FormFields,
 }
 
-/// A [`Visit`] or a [`Change`] that needs no authentication. Forged forms are still refused.
+/// An extractor that wraps a [`Visit`] (a request's context) or a [`Change`] (a submitted form) without requiring
+/// authentication. Forged forms are still refused.
 #[derive(Debug)]
 pub(crate) struct Public<T>(pub(crate) T);
 

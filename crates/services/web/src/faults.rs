@@ -15,8 +15,8 @@ use crate::{
 /// Most fault markers in one row of the timeline.
 const MARKS_MAX: usize = 200;
 
-/// The faults of a namespace, and of one of its workflows. `None` if the server injects none, or the user may not see
-/// them.
+/// Fetches the injected faults of a namespace, and of one of its workflows. `None` if the server injects none, or the
+/// user may not see them.
 async fn list(visit: &Visit, namespace: &str, workflow_id: &str) -> Option<InjectedFaults> {
     if !visit.site.options.has_faults {
         return None;
@@ -52,12 +52,12 @@ pub(crate) async fn banner(visit: &Visit, namespace: &str) -> Markup {
     }
 }
 
-/// The faults that fired during a run.
+/// The injected faults that fired during a run, for display on its timeline.
 #[derive(Debug, Default)]
 pub(crate) struct RunFaults {
     /// The faults that fired, by fault name.
     rows: BTreeMap<String, Vec<WorkflowFault>>,
-    /// True if the server has dropped faults that may be of this run.
+    /// True if the server has discarded old fault records that may belong to this run.
     is_cut: bool,
 }
 
@@ -103,7 +103,7 @@ impl RunFaults {
         }
     }
 
-    /// Draws a note if the rows omit some faults.
+    /// Draws a note if the timeline does not mark every injected fault that fired.
     pub(crate) fn omissions(&self) -> Markup {
         html! {
             @if self.rows.values().any(|fired| fired.len() > MARKS_MAX) {

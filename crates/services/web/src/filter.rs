@@ -14,7 +14,7 @@ use crate::{
 /// Operators that mark a search text as a filter rather than a name.
 const SIGNS: [char; 3] = ['=', '<', '>'];
 const WORDS: [&str; 5] = [" IN ", " IS ", " BETWEEN ", " STARTS_WITH ", " NOT "];
-/// Most ID prefixes, and most types, in the filter for a partial name.
+/// Most workflow ID prefixes, and most type names, in the filters that a search for a partial name builds.
 pub(crate) const NAMES_MAX: usize = 30;
 /// The hint in a search box. Its example works for every kind of execution, without custom search attributes.
 pub(crate) const PLACEHOLDER: &str = "ID, type, or filter: ExecutionStatus = 'Failed'";
@@ -40,12 +40,12 @@ pub(crate) const STATES: [(StateChoice, &str, &str, &[&str]); 5] = [
 ];
 
 impl StateChoice {
-    /// The choice with this name in URLs.
+    /// Parses the name of a status tab, as it appears in URLs.
     pub(crate) fn read(name: &str) -> Self {
         STATES.iter().find(|state| state.1 == name).map_or(Self::All, |state| state.0)
     }
 
-    /// Sums the counts of the statuses that this choice selects.
+    /// Sums the execution counts of the statuses that this tab selects.
     pub(crate) fn count(self, counts: &StatusCounts) -> u64 {
         match self.statuses() {
             [] => counts.values().sum(),
@@ -72,12 +72,12 @@ pub(crate) struct Search {
     /// The text in the search box: a filter, or a name.
     pub(crate) text: String,
     pub(crate) state: StateChoice,
-    /// A name from [`STARTED`], or the earliest start time to include.
+    /// The start time condition: the name of a preset in [`STARTED`], or the earliest start time to include.
     pub(crate) started: String,
     pub(crate) hides_children: bool,
 }
 
-/// True if a text is a filter, not a name.
+/// True if a search text is a list filter expression rather than an ID or type name.
 fn is_filter(text: &str) -> bool {
     let upper = text.to_ascii_uppercase();
     text.contains(SIGNS)
@@ -91,7 +91,7 @@ impl Search {
         *self == Self::default()
     }
 
-    /// True if the user typed a name, or a part of one.
+    /// True if the search text is all or part of an ID or type name, rather than a filter expression.
     pub(crate) fn is_name(&self) -> bool {
         !self.text.trim().is_empty() && !is_filter(self.text.trim())
     }
@@ -141,7 +141,8 @@ impl Search {
         (filters, is_cut || types.len() > NAMES_MAX)
     }
 
-    /// Adds the search's other conditions to `typed`, which comes from [`Self::exact`] or [`Self::partial`].
+    /// Builds the complete list filter. Adds the conditions on status, start time and child workflows to `typed`, the
+    /// filter that [`Self::exact`] or [`Self::partial`] built from the search text.
     pub(crate) fn whole(&self, typed: &str, now: Time) -> String {
         let statuses: Vec<String> = self.state.statuses().iter().map(|s| quote(s)).collect();
         let state =
@@ -149,12 +150,13 @@ impl Search {
         join_conditions(typed, state.into_iter().chain(self.scope(now)))
     }
 
-    /// Like [`Self::whole`], but without the status condition. The counts by status use it.
+    /// Builds the list filter like [`Self::whole`], but without the status condition, for counting executions by
+    /// status.
     pub(crate) fn of_all_states(&self, typed: &str, now: Time) -> String {
         join_conditions(typed, self.scope(now))
     }
 
-    /// The conditions on the start time and on child workflows.
+    /// Builds the search's filter conditions on the start time and on hiding child workflows.
     fn scope(&self, now: Time) -> Vec<String> {
         let top_level = self.hides_children.then(|| "ParentWorkflowId IS NULL".to_owned());
         self.since(now).into_iter().chain(top_level).collect()

@@ -136,15 +136,15 @@ pub(crate) struct Frame {
     /// The page's namespace, or the user's initial namespace if the page has none.
     namespace: String,
     namespaces: Vec<String>,
-    /// Missing if the user may not see it.
+    /// The state of the cluster; `None` if the user may not see it.
     cluster: Option<Cluster>,
     backup: Option<BackupStatus>,
     stuck: u64,
     /// Number of task queues with waiting tasks that no worker polls.
     unpolled: u64,
-    /// The banner of injected faults.
+    /// The banner that says that fault injection is on; empty if it is off.
     faults: Markup,
-    /// Number of schedules that skip starts behind a stuck workflow.
+    /// Number of schedules that skip starts because an earlier workflow of theirs is stuck.
     blocked: u64,
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn first(namespaces: &[String]) -> String {
     found.map_or(DEFAULT, String::as_str).to_owned()
 }
 
-/// The cluster, if the user may see it.
+/// Fetches the state of the cluster, if the user may see it.
 pub(crate) async fn cluster(visit: &Visit) -> Option<Cluster> {
     if !visit.may(Needs::Read, None) {
         return None;
@@ -184,7 +184,7 @@ fn health(cluster: &Cluster) -> (Mark, String) {
     }
 }
 
-/// ID of the element of [`health_link`].
+/// The HTML ID of the sidebar link that shows how many nodes are connected ([`health_link`]).
 pub(crate) const HEALTH: &str = "nodes-answer";
 
 /// Draws the number of connected nodes as a link to the cluster page.
@@ -193,13 +193,14 @@ pub(crate) fn health_link(namespace: &str, cluster: &Cluster) -> Markup {
     html! { a id=(HEALTH) href=(Address::within(namespace, &["cluster"]).get()) { (mark.silent()) (text) } }
 }
 
-/// Awaits sidebar data for at most [`PART_WAIT`], then returns the default. Without a majority, calls may take seconds.
+/// Awaits sidebar data for at most [`PART_WAIT`], then returns the default value. While a majority of nodes is
+/// unreachable, calls may take seconds.
 async fn soon<T: Default>(part: impl Future<Output = T>) -> T {
     tokio::time::timeout(PART_WAIT, part).await.unwrap_or_default()
 }
 
 impl Frame {
-    /// Fetches the data for the layout. `namespace` is that of the page, if it has one.
+    /// Fetches the data for the sidebar and the banners. `namespace` is the page's namespace, if it has one.
     pub(crate) async fn read(visit: &Visit, namespace: Option<&str>) -> Self {
         let backup = visit.backup(BACKUP_AGE, BACKUP_WAIT);
         let (mut namespaces, cluster, backup) =

@@ -14,21 +14,21 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// Most bytes of cookies in one intermediate redirect. The rest of the 4 kB is for its other headers.
+/// Most bytes of cookies in one intermediate redirect. The rest of nginx's 4 kB header limit is for other headers.
 const STEP_BYTES_MAX: usize = 3_500;
 /// Most bytes of cookies and redirect URL in the final response, which may also have all headers of a page.
 const LAST_BYTES_MAX: usize = 3_000;
 /// Bytes that a `Set-Cookie` header takes in addition to its value.
 const HEADER_BYTES: usize = "set-cookie: \r\n".len();
-/// How long a browser may take to fetch all its cookies.
+/// How long a browser may take to follow the redirects that deliver its session cookies.
 pub(crate) const HANDOVER_TTL: Duration = Duration::from_secs(60);
-/// Most cookie handovers in progress. A further one evicts the oldest.
+/// Most cookie handovers (redirect chains that deliver large cookies) in progress. A further one evicts the oldest.
 const HANDOVERS_MAX: usize = 1_000;
 
-/// Where the browser goes once it has all cookies. Sent between nodes.
+/// Where the browser goes once it has received all its session cookies. This type is sent between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HandoverTarget {
-    /// Repeats the request to this URL that needed a token renewal, with its method and body.
+    /// Repeats the request to this URL, with its method and body, after the user's token was renewed.
     Repeat(String),
     /// Opens this page, after a sign-in with the identity provider.
     Page(String),
@@ -47,12 +47,13 @@ impl HandoverTarget {
     }
 }
 
-/// One response of a cookie handover. Sent between nodes.
+/// One response in a cookie handover, the chain of redirects that delivers cookies too large for a single response.
+/// This type is sent between nodes.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandoverStep {
     /// Values of `Set-Cookie`.
     pub(crate) cookies: Vec<String>,
-    /// Where the browser goes afterwards. Set only in the last step.
+    /// Where the browser goes once it has all cookies. Set only in the last response of the redirect chain.
     pub(crate) destination: Option<HandoverTarget>,
 }
 
@@ -81,7 +82,7 @@ pub(crate) fn steps(values: Vec<Vec<String>>, destination: HandoverTarget) -> Ve
     steps
 }
 
-/// The handovers that this node has begun, the oldest first.
+/// The cookie handovers (redirect chains that deliver large cookies) that this node has begun, the oldest first.
 #[derive(Default)]
 pub(crate) struct Handovers(Mutex<VecDeque<Handover>>);
 
@@ -98,7 +99,8 @@ impl fmt::Debug for Handovers {
 }
 
 impl Handovers {
-    /// Stores the steps of a handover, and returns the secret with which a browser fetches them.
+    /// Stores the responses of a redirect chain that delivers cookies, and returns the secret with which a browser
+    /// fetches them.
     pub(crate) fn keep(&self, now: Instant, steps: Vec<HandoverStep>) -> Uuid {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|one| now < one.since + HANDOVER_TTL);
@@ -110,7 +112,8 @@ impl Handovers {
         secret
     }
 
-    /// Returns step `number` of the handover with this secret. Fetching the last step removes the handover.
+    /// Returns response `number` of the cookie-delivering redirect chain with this secret. Fetching the last response
+    /// removes the chain.
     pub(crate) fn step(&self, now: Instant, secret: Uuid, number: u8) -> Option<HandoverStep> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at =
@@ -129,7 +132,7 @@ mod tests {
     use crate::session::ReaderSession;
 
     #[test]
-    fn cookie_handover_responses_fit_header_limit_for_any_token_size() {
+    fn cookies_split_over_redirects_fit_header_limit_for_any_token_size() {
         let sizes = [0, 40, 900, 1_500, 2_600, 3_000, 3_001, 5_000, 9_000, 12_000];
         let tokens = sizes.map(|size| "x".repeat(size));
         let tokens = || tokens.iter().map(|token| Some(token.as_str()).filter(|t| !t.is_empty()));
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn cookie_handover_ends_after_last_step_expiry_or_eviction() {
+    fn cookie_redirect_chain_is_forgotten_once_finished_expired_or_evicted() {
         let (handovers, now) = (Handovers::default(), Instant::now());
         let two = || steps(vec![vec!["x".repeat(3_200)]], HandoverTarget::Page("/".into()));
         let has = |now, secret, number| handovers.step(now, secret, number).is_some();

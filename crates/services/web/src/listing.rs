@@ -41,7 +41,7 @@ pub(crate) struct Listed {
     pub(crate) info: Option<WorkflowExecutionInfo>,
 }
 
-/// A page of a list.
+/// One page of an execution list.
 #[derive(Debug, Default)]
 pub(crate) struct ListedPage {
     pub(crate) rows: Vec<Listed>,
@@ -128,7 +128,7 @@ pub(crate) fn took(
 }
 
 impl ExecutionKind {
-    /// The URL path segment, such as "workflows".
+    /// The URL path segment for this kind of execution, such as "workflows".
     pub(crate) fn segment(self) -> &'static str {
         match self {
             Self::Workflow => "workflows",
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_closed_has_a_duration() {
+    fn listed_execution_has_duration_only_once_closed() {
         let at = |seconds| Some(prost_types::Timestamp { seconds, nanos: 0 });
         let info =
             WorkflowExecutionInfo { start_time: at(5), close_time: at(7), ..Default::default() };

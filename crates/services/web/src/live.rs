@@ -53,7 +53,8 @@ pub(crate) async fn show(visit: Visit, mut view: impl View + 'static) -> HttpRes
     answer::page(&visit, &frame, &screen)
 }
 
-/// What was last sent to a browser: the page's layout variant, and a hash of each part.
+/// What a stream of live updates last sent to the browser: the page's layout variant, and a hash of each replaceable
+/// HTML element.
 #[derive(Debug, Default)]
 struct SentParts(Option<&'static str>, HashMap<String, u64>);
 
@@ -65,7 +66,7 @@ fn hash(text: &str) -> u64 {
 }
 
 impl SentParts {
-    /// Builds an event with the parts that changed since the last call; `None` if nothing changed.
+    /// Builds a server-sent event with the page's HTML elements that changed since the last call; `None` if none did.
     fn news(&mut self, screen: &Screen) -> Option<String> {
         let is_other = self.0.replace(screen.form) != Some(screen.form);
         let is_new = |(id, html): &&(String, maud::Markup)| {
@@ -90,7 +91,7 @@ struct Following<V> {
 }
 
 impl<V: View> Following<V> {
-    /// Waits for the next event. `None` if the server stops, or the user has lost access.
+    /// Waits for the next server-sent event of a live page. `None` if the server stops, or the user has lost access.
     async fn next(&mut self) -> Option<String> {
         if self.is_over {
             return None;

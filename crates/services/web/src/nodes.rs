@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::handover::{HandoverStep, Handovers};
 
-/// Longest wait for another node. It may have to ask the identity provider twice, for 10 s each.
+/// Timeout of a sign-in request to another node. That node may have to ask the identity provider twice, for 10 s each.
 const ANSWER_MAX: Duration = Duration::from_secs(25);
 
 /// A request from another node's web UI. Used since protocol 9: see [`wire::SIGN_INS`].
@@ -20,7 +20,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(25);
 enum WebPeerRequest {
     /// Renews a refresh token. The answer is a `Result<ProviderTokens, SignInError>`.
     Renew(String),
-    /// Asks for a step of the handover with this secret. The answer is an `Option<HandoverStep>`.
+    /// Asks for one response, by number, of the cookie-delivering redirect chain with this secret. The answer is an
+    /// `Option<HandoverStep>`.
     Step(Uuid, u8),
 }
 
@@ -82,12 +83,13 @@ impl PageNodes {
         provider.renew(refresh).await
     }
 
-    /// Keeps the steps of a handover here. Returns this node's ID, and the secret with which a browser gets them.
+    /// Stores on this node the responses of a redirect chain that delivers cookies. Returns this node's ID, and the
+    /// secret with which a browser fetches them.
     pub(crate) fn keep(&self, steps: Vec<HandoverStep>) -> (u64, Uuid) {
         (self.peers.me(), self.handovers.keep(Instant::now(), steps))
     }
 
-    /// Fetches a step of a cookie handover from the node that stores it.
+    /// Fetches one response of a cookie-delivering redirect chain from the node that stores it.
     pub(crate) async fn step(&self, node: u64, secret: Uuid, number: u8) -> Option<HandoverStep> {
         if node == self.peers.me() {
             return self.handovers.step(Instant::now(), secret, number);
@@ -113,16 +115,16 @@ mod tests {
     use super::*;
     use crate::handover::HandoverTarget;
 
-    /// The encoding that all releases use.
+    /// Pins the wire encoding of the web UI's requests between nodes, which all releases must share.
     #[test]
-    fn golden_web_ui_requests() {
+    fn golden_web_ui_peer_request_encoding_is_unchanged() {
         let requests =
             [WebPeerRequest::Renew("r".into()), WebPeerRequest::Step(Uuid::from_u128(1), 2)];
         MessageSamples::default().and(requests).check(env!("CARGO_MANIFEST_DIR"), "page-questions");
     }
 
     #[test]
-    fn golden_page_answers() {
+    fn golden_web_ui_peer_response_encoding_is_unchanged() {
         let text = || "text".to_owned();
         let tokens =
             ProviderTokens { identity: Some("i".into()), access: Some("a".into()), refresh: None };

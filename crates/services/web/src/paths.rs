@@ -38,7 +38,7 @@ pub(crate) fn with_prefix(path: &str) -> String {
     format!("{}{path}", PREFIX.get().map_or("", String::as_str))
 }
 
-/// Everything except the characters that URLs never encode.
+/// The characters that are percent-encoded in URLs: all except ASCII letters, digits and `-._~`.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The escape character put before IDs that browsers would treat as a relative path, and before IDs that begin with it.
 const SIGN: char = '~';
@@ -81,7 +81,7 @@ impl Address {
         Self::at(&format!("{ROOT}/{page}"))
     }
 
-    /// The URL of a route.
+    /// Starts a URL from one of the web UI's route paths.
     pub(crate) fn at(path: &str) -> Self {
         Self(with_prefix(path))
     }

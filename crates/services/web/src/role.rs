@@ -1,4 +1,4 @@
-//! The banner of all pages of a cluster that is not a primary.
+//! The banner shown on every page of a cluster that is not the primary, such as a standby.
 
 use maud::{Markup, html};
 
@@ -10,8 +10,8 @@ use crate::{
 /// ID of the banner's element.
 pub(crate) const BANNER: &str = "role";
 
-/// Draws the banner with the cluster's role; empty on a primary. All users see it, since every refused call reveals the
-/// same.
+/// Draws the banner with the cluster's role, such as standby; empty on a primary. All users see it, since every refused
+/// call reveals the role anyway.
 pub(crate) fn banner(visit: &Visit) -> Markup {
     html! {
         div id=(BANNER) {

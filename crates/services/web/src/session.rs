@@ -16,13 +16,14 @@ use crate::{
     },
 };
 
-/// Usual size of each cookie when a long value is split. One such cookie fits into one response of a handover.
+/// Usual size of each cookie when a long value is split. One such cookie fits into one of the redirects that deliver
+/// session cookies.
 pub(crate) const PART_BYTES: usize = 3_000;
 /// Longest value of one cookie. Browsers drop cookies of over 4,096 bytes.
 const PART_BYTES_MAX: usize = 3_800;
 /// Most bytes of tokens that a sign-out request carries. nginx refuses a request with 8 kB of cookies.
 const SIGN_OUT_BYTES_MAX: usize = 7_500;
-/// The placeholder stored for an ID token that is also the user's key.
+/// The placeholder stored instead of the ID token if the user calls RPCs with that same token.
 const SAME_AS_KEY: &str = "key";
 /// The placeholder stored for an ID token that was too long to keep.
 const LEFT_OUT: &str = "none";
@@ -36,7 +37,7 @@ const SIGN_IN_MAX: u32 = 3_600;
 pub(crate) enum SessionCookie {
     /// The API key or token with which the user calls RPCs.
     Key,
-    /// The refresh token, with which the key is renewed.
+    /// The refresh token, with which the user's token for RPCs is renewed.
     Renewal,
     /// The ID token, which identifies the user to the provider at sign-out.
     Identity,
@@ -140,8 +141,8 @@ fn handover_name(id: u32) -> String {
     format!("everspan-handover-{id}")
 }
 
-/// Builds the cookie that stores a handover's secret, or deletes it for `None`. It has `SameSite=Lax`, because the
-/// handover may follow the provider's redirect.
+/// Builds the cookie with the secret that a browser needs to fetch its session cookies through redirects, or deletes it
+/// for `None`. It has `SameSite=Lax`, because those redirects may follow one from the identity provider.
 pub(crate) fn set_handover(id: u32, secret: Option<Uuid>, is_secure: bool) -> String {
     let age = if secret.is_some() { handover::HANDOVER_TTL.as_secs() } else { 0 };
     let value = secret.map(|secret| secret.simple().to_string()).unwrap_or_default();
@@ -149,7 +150,7 @@ pub(crate) fn set_handover(id: u32, secret: Option<Uuid>, is_secure: bool) -> St
     cookie(&handover_name(id), &value, SIGN_IN_COOKIES, &more, is_secure)
 }
 
-/// The secret of a handover, if it began in this browser.
+/// Reads the secret for fetching session cookies through redirects, if redirect chain `id` began in this browser.
 pub(crate) fn handover(request: &HttpRequest, id: u32) -> Option<Uuid> {
     request_cookie(request, &handover_name(id))?.parse().ok()
 }
@@ -179,8 +180,8 @@ pub(crate) struct ReaderSession<'s> {
 }
 
 impl ReaderSession<'_> {
-    /// The cookies in the order in which they are set. The refresh token comes last, so that until a browser has the
-    /// whole new key, its other tabs request the same renewal and get the same cookies.
+    /// The session's cookies in the order in which they are set. The refresh token comes last, so that until a browser
+    /// has all of the new token for RPCs, its other tabs request the same renewal and get the same cookies.
     fn values(&self) -> [(SessionCookie, Option<&str>); 3] {
         let Self { key, renewal, identity } = *self;
         [
@@ -208,7 +209,8 @@ impl ReaderSession<'_> {
         self.values().iter().map(|(kept, value)| kept.set(*value, is_secure)).collect()
     }
 
-    /// Like [`Self::begin`], but leaves the cookies of missing tokens unchanged.
+    /// Builds the `Set-Cookie` values that renew this session. Unlike [`Self::begin`], it leaves the cookies of missing
+    /// tokens unchanged.
     pub(crate) fn renew(&self, is_secure: bool) -> Vec<Vec<String>> {
         let values = self.values().into_iter().filter(|(_, value)| value.is_some());
         values.map(|(kept, value)| kept.set(value, is_secure)).collect()

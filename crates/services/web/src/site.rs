@@ -38,9 +38,9 @@ pub struct PageOptions {
 #[derive(Clone, Debug)]
 pub struct CodecOptions {
     pub url: Url,
-    /// True if browsers send it the user's token or API key.
+    /// True if browsers send the codec server the user's token or API key.
     pub passes_token: bool,
-    /// True if browsers send it their cookies for its address.
+    /// True if browsers include their cookies for the codec server in requests to it.
     pub includes_credentials: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Shows the server's verdicts on what is stuck, as sentences and as a list. It decides nothing.
+//! Shows the server's reports on stuck executions, as sentences and as a list. It does not decide what is stuck.
 
 use everspan_types::{
     Time,
@@ -12,9 +12,10 @@ use crate::{
     pieces::{line::Sentence, mark::Mark, text, time},
 };
 
-/// Most causes that are listed individually.
+/// Most causes of stuck executions that are listed individually.
 const LINES_MAX: usize = 100;
-/// Number of causes shown at first. The others are collapsed, so that the search stays on the first screen.
+/// Number of causes of stuck executions shown at first. The others are collapsed, so that the search box stays on the
+/// first screen.
 const LINES_OPEN: usize = 3;
 
 /// Describes why a group of executions is stuck or delayed.
@@ -23,7 +24,7 @@ pub(crate) fn line(group: &StuckGroup, now: Time) -> Sentence {
     Sentence::new(before).strong(&group.subject).plain(after)
 }
 
-/// Like [`line()`], but with a link to the task queue if the cause is a lack of workers.
+/// Describes why a group of executions is stuck like [`line()`], but links to the task queue if it lacks workers.
 pub(crate) fn line_with_link(namespace: &str, group: &StuckGroup, now: Time) -> Sentence {
     if !matches!(group.cause, StuckCause::NoWorker | StuckCause::WorkersBusy) {
         return line(group, now);
@@ -33,7 +34,7 @@ pub(crate) fn line_with_link(namespace: &str, group: &StuckGroup, now: Time) -> 
     Sentence::new(before).link(&group.subject, to).plain(after)
 }
 
-/// Suggests a fix for a group's cause, such as starting a worker.
+/// Suggests a fix for a group of stuck or delayed executions, such as starting a worker.
 pub(crate) fn hint(group: &StuckGroup) -> Sentence {
     Sentence::new(match group.cause {
         StuckCause::WorkerGone => {
@@ -58,7 +59,7 @@ fn about(count: u64, is_estimate: bool) -> String {
     format!("{}{}", if is_estimate { "about " } else { "" }, text::number(count))
 }
 
-/// Draws one entry of the list of causes, with its count, age and link.
+/// Draws one entry of the list of reasons why executions are stuck, with its count, age and link.
 fn item(mark: Mark, line: &Sentence, figures: (&str, Time, Time), to: (&str, &str)) -> Markup {
     let ((count, since, now), (address, label)) = (figures, to);
     html! {
@@ -157,7 +158,8 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
     }
 }
 
-/// Longest filter in the tab's link. Encoded, it stays below the 8 kB that proxies take.
+/// Longest filter in the link of the tab for stuck executions. URL-encoded, it stays below the 8 kB that proxies
+/// accept.
 const TAB_FILTER_BYTES_MAX: usize = 2_500;
 
 /// The tab that leads to the stuck executions, if there are any.
@@ -183,7 +185,8 @@ pub(crate) fn tab(namespace: &str, stuck: &StuckListing) -> Markup {
     }
 }
 
-/// Draws links to the standalone activities and Nexus operations with a cause, for when its filter finds no workflow.
+/// Draws links that apply a filter for stuck executions to standalone activities and Nexus operations, for when it
+/// finds no workflow.
 pub(crate) fn other_kinds(namespace: &str, filter: &str) -> Markup {
     let of = |segment| Address::within(namespace, &[segment]).with("query", filter).get();
     html! {
@@ -212,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn stuck_tab_link_is_truncated_and_says_so() {
+    fn stuck_tab_link_with_many_causes_stays_under_8_kb_and_notes_truncation() {
         let link = tab("shop", &listing(vec![mail_queue_group(); 800])).into_string();
         assert!(link.len() < 8_000 && link.contains("800"), "{link}");
         assert!(link.contains("largest"));

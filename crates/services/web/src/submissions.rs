@@ -15,7 +15,7 @@ const KEPT_MAX: usize = 4_096;
 pub(crate) struct Submissions(Mutex<VecDeque<Uuid>>);
 
 impl Submissions {
-    /// Remembers an ID. False if it was known.
+    /// Remembers the request ID of a form submission. Returns false if the ID was already known.
     pub(crate) fn insert(&self, id: Uuid) -> bool {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.contains(&id) {

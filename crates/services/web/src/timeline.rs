@@ -17,7 +17,8 @@ use maud::{Markup, html};
 
 use crate::{pieces::text, run::trouble::Trouble};
 
-/// Most steps that get a row each. Beyond that, steps with the same name share a row.
+/// Most steps (activities, timers and so on) that get a timeline row each. Beyond that, steps with the same name share
+/// a row.
 const ROWS_MAX: usize = 40;
 
 /// What a timeline is drawn from.
@@ -31,7 +32,7 @@ pub(crate) struct Timeline<'t> {
     /// Whether idle time is collapsed.
     pub(crate) folds: bool,
     pub(crate) faults: &'t crate::faults::RunFaults,
-    /// The first event of the step whose panel is open.
+    /// The ID of the first event of the step (such as an activity) whose details panel is open.
     pub(crate) selected: Option<i64>,
 }
 

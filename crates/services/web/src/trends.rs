@@ -13,14 +13,14 @@ pub(crate) const COMPLETED: [&str; 2] = ["Completed", "ContinuedAsNew"];
 /// Most types of activities that a ranking compares.
 const ACTIVITY_TYPES_MAX: usize = 1_000;
 
-/// A range of time that users can choose.
+/// A time range that users can choose for a workflow type's charts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TrendRange {
-    /// Its name in URLs.
+    /// The time range's name in URLs.
     pub(crate) name: &'static str,
     pub(crate) label: &'static str,
     step_seconds: u64,
-    /// Number of intervals. It is even, so that the axis has a label in its middle.
+    /// Number of intervals that the time range is split into. It is even, so that the axis has a label in its middle.
     steps: usize,
 }
 
@@ -33,7 +33,7 @@ pub(crate) const RANGES: [TrendRange; 5] = [
 ];
 
 impl TrendRange {
-    /// The range with this name, or 24 hours.
+    /// The time range with this name in URLs, or 24 hours if the name is unknown.
     pub(crate) fn read(name: &str) -> Self {
         RANGES.into_iter().find(|range| range.name == name).unwrap_or(RANGES[1])
     }
@@ -56,7 +56,7 @@ pub(crate) struct Intervals {
 }
 
 impl Intervals {
-    /// When an interval begins.
+    /// The start time of the interval with this index.
     pub(crate) fn start(&self, number: usize) -> Time {
         self.from + self.step * number as u32
     }
@@ -100,20 +100,21 @@ pub(crate) struct IntervalRuns {
     pub(crate) started: usize,
     pub(crate) closed: usize,
     pub(crate) failed: usize,
-    /// Durations of those that completed, in seconds.
+    /// Durations of the runs that completed in this interval, in seconds.
     pub(crate) seconds: Vec<f64>,
 }
 
-/// The runs of a type over time.
+/// The statistics of one workflow type's runs, per time interval.
 #[derive(Debug)]
 pub(crate) struct Trend {
     pub(crate) intervals: Intervals,
     pub(crate) runs: Vec<IntervalRuns>,
     /// Number of runs that were read.
     pub(crate) read: usize,
-    /// Number of leading intervals for which not all closed runs were read. Their starts are incomplete too.
+    /// Number of earliest time intervals for which not all closed runs were read. Their counts of starts are incomplete
+    /// too.
     pub(crate) lacks_closes: usize,
-    /// Number of leading intervals for which not all started runs were read.
+    /// Number of earliest time intervals for which not all started runs were read.
     pub(crate) lacks_starts: usize,
 }
 
@@ -159,11 +160,11 @@ pub(crate) struct ActivityFigures {
     pub(crate) failed_attempts: usize,
     /// A recent failure message: the first one that was read.
     pub(crate) message: String,
-    /// Durations of those that completed, in seconds.
+    /// Durations of the activities of this type that completed, in seconds.
     pub(crate) seconds: Vec<f64>,
 }
 
-/// The activities of a workflow type, by their type.
+/// The statistics of one workflow type's activities, by activity type.
 #[derive(Debug, Default)]
 pub(crate) struct ActivityRanking {
     pub(crate) types: BTreeMap<String, ActivityFigures>,
@@ -172,7 +173,8 @@ pub(crate) struct ActivityRanking {
 }
 
 impl ActivityRanking {
-    /// The figures of a type. `None` if the ranking has no room for it, and so becomes a sample.
+    /// Returns the statistics of an activity type, and adds the type if it is new. If the ranking already has
+    /// `ACTIVITY_TYPES_MAX` other types, returns `None` and marks the ranking as incomplete.
     pub(crate) fn figures_of(&mut self, name: &str) -> Option<&mut ActivityFigures> {
         if self.types.len() < ACTIVITY_TYPES_MAX {
             return Some(self.types.entry(name.to_owned()).or_default());
@@ -182,7 +184,7 @@ impl ActivityRanking {
         figures
     }
 
-    /// The types with completed activities, the highest 95th percentile first.
+    /// The activity types with completed activities, sorted by the 95th percentile of their duration, highest first.
     pub(crate) fn slowest(&self) -> Vec<(&str, &ActivityFigures, Percentiles)> {
         let timed = self.types.iter().filter_map(|(name, figures)| {
             Some((name.as_str(), figures, Percentiles::of(figures.seconds.iter().copied())?))
@@ -192,7 +194,7 @@ impl ActivityRanking {
         timed
     }
 
-    /// The types with failed attempts, the most first.
+    /// The activity types with failed attempts, sorted by the number of those, highest first.
     pub(crate) fn most_failing(&self) -> Vec<(&str, &ActivityFigures)> {
         let failing = self.types.iter().filter(|(_, figures)| figures.failed_attempts > 0);
         let mut failing: Vec<_> = failing.map(|(name, figures)| (name.as_str(), figures)).collect();
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn activity_ranking_becomes_sample_beyond_type_limit() {
+    fn activity_ranking_is_marked_incomplete_when_it_has_too_many_types() {
         let mut ranking = ActivityRanking::default();
         assert!((0..ACTIVITY_TYPES_MAX).all(|n| ranking.figures_of(&n.to_string()).is_some()));
         assert!(ranking.figures_of("7").is_some() && !ranking.is_sample);

@@ -73,7 +73,8 @@ pub(crate) struct Visit {
     pub(crate) host: String,
     /// For a request for live updates: the time at which the page was rendered.
     pub(crate) live: Option<Time>,
-    /// The verdicts on concurrency limits that this request has asked for, by namespace.
+    /// Caches, by namespace, the server's reports of stalled or deadlocked concurrency limits that this request has
+    /// fetched.
     limit_verdicts: Arc<Mutex<HashMap<String, SharedVerdicts>>>,
 }
 
@@ -112,7 +113,8 @@ impl Visit {
         self.backend.stuck(&self.sender, namespace).await
     }
 
-    /// Fetches the verdicts on a namespace's concurrency limits. All rows of a list share one round of requests.
+    /// Asks the server which of a namespace's concurrency limits are stalled or deadlocked. All rows of a list share
+    /// one round of requests.
     pub(crate) async fn limit_verdicts(&self, namespace: &str) -> Arc<LimitVerdicts> {
         if self.role().is_some() {
             return Arc::default();
@@ -131,7 +133,7 @@ impl Visit {
         verdicts.await
     }
 
-    /// Fetches the verdicts on why one execution is not progressing. `run` is its ID and its run ID.
+    /// Asks the server why one execution is not progressing. `run` is its ID and its run ID.
     pub(crate) async fn run_verdicts(
         &self,
         namespace: &str,
@@ -144,7 +146,8 @@ impl Visit {
         self.backend.run_verdicts(&self.sender, namespace, subject, run).await
     }
 
-    /// The errors of the earlier attempts of a workflow's activity, by its scheduled event.
+    /// Fetches the errors of the earlier attempts of a workflow's activity. `activity` is the ID of its scheduled
+    /// event.
     pub(crate) async fn activity_errors(
         &self,
         namespace: &str,
@@ -154,7 +157,7 @@ impl Visit {
         self.backend.activity_errors(&self.sender, namespace, run, activity).await
     }
 
-    /// The limit that a history of this size will soon reach, if any.
+    /// The history size or length limit that a run with this many events and bytes will soon reach, if any.
     pub(crate) fn near_limit(&self, namespace: &str, events: i64, bytes: i64) -> Option<NearLimit> {
         self.backend.near_limit(namespace, events, bytes)
     }
@@ -210,8 +213,8 @@ impl Visit {
         self.request_id.to_string()
     }
 
-    /// A copy for redisplaying a form whose change may already have been applied. It keeps the form's ID, so submitting
-    /// it again is deduplicated.
+    /// Copies the request's context for redisplaying a form whose change may already have been applied. The copy keeps
+    /// the form's ID, so submitting the form again is deduplicated.
     pub(crate) fn for_resubmission(&self, sent: &FormFields) -> Self {
         Self { form_token: self.form_token.for_resubmission(sent), ..self.clone() }
     }
@@ -298,8 +301,8 @@ impl Visit {
         self.backend.call(request, &self.sender).await
     }
 
-    /// Makes a refusal caused by the cluster's role non-retryable. Clients retry a standby's refusal, since their
-    /// address may soon lead to the primary, but the web UI's address will not.
+    /// Marks an error as non-retryable if the cluster refused the call because it is not the primary. Clients retry a
+    /// standby's refusal, since their address may soon lead to the primary, but the web UI's address will not.
     fn final_if_by_role(&self, status: Status) -> Status {
         let is_by_role = self.role().is_some_and(|role| role.has_caused(&status));
         if is_by_role { Status::failed_precondition(status.message()) } else { status }
@@ -319,7 +322,7 @@ impl Visit {
         self.site.histories.of(&(self.backend.namespace_id(&run.namespace), run.clone()))
     }
 
-    /// The cluster's role, unless it is a primary.
+    /// The cluster's role, such as standby; `None` if it is the primary.
     pub(crate) fn role(&self) -> Option<PassiveRole> {
         self.backend.role()
     }
@@ -333,7 +336,7 @@ impl Visit {
         self.site.backup.get(self.admin(), age, wait).await
     }
 
-    /// The admin service, on the user's behalf.
+    /// A client of the admin service that calls it on the user's behalf.
     pub(crate) fn admin(&self) -> everspan_admin_api::AdminClient<LocalChannel> {
         everspan_admin_api::AdminClient::new(LocalChannel::new(
             self.backend.clone(),
@@ -341,7 +344,7 @@ impl Visit {
         ))
     }
 
-    /// True if the user has a role, in one namespace or in all.
+    /// True if the user has the role that `needs` names, in the given namespace or, for `None`, in all.
     pub(crate) fn may(&self, needs: Needs, namespace: Option<&str>) -> bool {
         self.sender.may(needs, namespace)
     }

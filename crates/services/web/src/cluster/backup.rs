@@ -14,10 +14,10 @@ const SILENT_SECONDS_MAX: u64 = 150;
 /// The status of the backup or of a standby, with advice for the operator.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct BackupFinding {
-    /// The status icon; `None` if all is well.
+    /// The warning icon to show; `None` if the backup or standby is healthy.
     pub(crate) mark: Option<Mark>,
     pub(crate) line: Sentence,
-    /// What an operator does next; may be empty. Commands are in backticks.
+    /// Advice for the operator, with commands in backticks; may be empty.
     pub(crate) advice: String,
 }
 
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backup_finding_is_flagged_only_in_problem_states() {
+    fn backup_status_gets_warning_icon_only_in_problem_states() {
         let mark = |role: &str, state: &str| {
             let (role, state) = (role.into(), state.into());
             of_backup(&BackupStatus { role, state, ..BackupStatus::default() }).mark

@@ -1,4 +1,4 @@
-//! Describes a drill and its effect on requests.
+//! Describes a drill (a deliberate outage that tests failover) and its effect on requests.
 
 use std::time::Duration;
 
@@ -7,18 +7,19 @@ use everspan_admin_api::{Cluster, DrillAction, DrillProgress, KnownDrill};
 use super::replica::node_names;
 use crate::pieces::{line::Sentence, text, time};
 
-/// The drill in progress, if any.
+/// The drill (a deliberate test outage) in progress, if any.
 pub(crate) fn current(cluster: &Cluster) -> Option<&KnownDrill> {
     cluster.drill.as_ref().filter(|drill| drill.progress.as_ref().is_none_or(|p| !p.is_over))
 }
 
-/// True if the drill in progress explains why a node does not respond, including while the node recovers.
+/// True if a running drill (a deliberate test outage) explains why a node does not respond, including while the node
+/// recovers.
 pub(super) fn silences(cluster: &Cluster, node: u64) -> bool {
     current(cluster)
         .is_some_and(|drill| drill.action() != DrillAction::StepBack && drill.nodes.contains(&node))
 }
 
-/// Describes what a drill in progress does, and its effect on requests so far.
+/// Describes what a running drill (a deliberate test outage) does, and its effect on requests so far.
 pub(super) fn line(drill: &KnownDrill) -> Sentence {
     let (before, after) = match drill.action() {
         _ if drill.seconds_left == 0 => ("A drill is ending, and is waiting for ", ""),
@@ -42,8 +43,8 @@ pub(super) fn line(drill: &KnownDrill) -> Sentence {
         .plain(calls.unwrap_or_default())
 }
 
-/// Describes how the last drill ended, and returns whether it succeeded. `None` unless the responding node supervised
-/// one recently.
+/// Describes how the last drill (a deliberate test outage) ended, and returns whether it succeeded. `None` unless the
+/// node that reported the cluster's state supervised a drill recently.
 pub(crate) fn outcome(cluster: &Cluster) -> Option<(String, bool)> {
     let last = cluster.drill.as_ref()?.progress.as_ref().filter(|progress| progress.is_over)?;
     let how = match last.ended_because.as_str() {
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn node_cut_off_by_running_drill_is_not_an_urgent_problem() {
+    fn node_cut_off_by_running_outage_drill_is_not_an_urgent_problem() {
         let progress = DrillProgress {
             calls: 120,
             failed: 1,
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn node_still_down_after_drill_is_an_urgent_problem() {
+    fn node_still_down_after_outage_drill_is_an_urgent_problem() {
         let cluster = cluster_in_drill(DrillProgress { is_over: true, ..DrillProgress::default() });
         let (line, is_well) = outcome(&cluster).unwrap_or_default();
         assert!(line.ends_with("Replicas were missing a minute later") && !is_well, "{line}");

@@ -23,15 +23,15 @@ const LINES_MAX: usize = 3;
 /// The action or section that the web UI links to beside a [`ClusterReason`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextStep {
-    /// Replace this node.
+    /// Links to the form for replacing the node with this ID.
     Replace(u64),
-    /// Remove this node.
+    /// Links to the form for removing the node with this ID.
     Remove(u64),
     AddNode,
     EndDrill,
-    /// See the shards.
+    /// Links to the shard table of the cluster page.
     Shards,
-    /// See the continuous backup.
+    /// Links to the backup section of the cluster page.
     Backup,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct ClusterReason {
     pub(crate) line: Sentence,
     /// A percentage, such as disk usage or progress; may be empty.
     pub(crate) much: String,
-    /// How long it has lasted, or how much remains; may be empty.
+    /// How long the problem or change has lasted, or how much of it remains; may be empty.
     pub(crate) time: String,
     pub(crate) next: Option<NextStep>,
 }
@@ -60,9 +60,10 @@ impl ClusterReason {
 /// The summary sentence above the list of cluster problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterHeadline {
-    /// The good news, such as "Every shard has a leader". Empty if a shard has no leader.
+    /// The part of the headline that says what works, such as "Every shard has a leader". Empty if a shard has no
+    /// leader.
     pub(crate) calm: String,
-    /// The problems that need an operator; may be empty.
+    /// The part of the headline that names the problems that need an operator; may be empty.
     pub(crate) waits: String,
 }
 
@@ -183,12 +184,13 @@ fn join_clauses(clauses: &[String], goes_on: bool) -> String {
     }
 }
 
-/// Shards that own slots but have no leader. A new shard has no executions until it gets slots, so it does not count.
+/// The shards that own slots (hash values of workflow IDs) but have no leader. A new shard has no executions until it
+/// gets slots, so it does not count.
 fn leaderless(cluster: &Cluster) -> impl Iterator<Item = &Shard> {
     cluster.shards.iter().filter(|shard| shard.leader == 0 && shard.slots > 0)
 }
 
-/// Nodes that do not respond, unless a drill explains that.
+/// The nodes that do not respond, except those that a drill (a deliberate test outage) has taken down.
 fn silent(cluster: &Cluster) -> impl Iterator<Item = &Node> {
     members(cluster).filter(|node| !node.is_there && !drill::silences(cluster, node.id))
 }
@@ -275,7 +277,8 @@ fn full_disks(cluster: &Cluster) -> Vec<ClusterReason> {
     members(cluster).filter(|node| is_full(node)).map(line).collect()
 }
 
-/// The health check's findings that no more specific line already reports.
+/// Lists the findings of the cluster health check that the cluster page does not already report in a more specific
+/// line.
 fn other_findings(cluster: &Cluster) -> Vec<ClusterReason> {
     let has_line = |found: &&HealthFinding| match found.cause.as_str() {
         "node_down" | "draining" | "role" | "replica_lags" => true,

@@ -18,7 +18,7 @@ pub(crate) enum Presence {
 }
 
 impl Presence {
-    /// The verb phrase in a sentence such as "Node 1 leads shard 2".
+    /// The node's role for a shard as a verb phrase, such as "leads" in "Node 1 leads shard 2".
     pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Nothing => "has no replica of",
@@ -29,7 +29,7 @@ impl Presence {
         }
     }
 
-    /// The CSS class of its cell in the cluster map.
+    /// The CSS class of a cell with this replica role in the cluster map (a grid of nodes and shards).
     pub(crate) fn class(self) -> &'static str {
         match self {
             Self::Nothing => "none",
@@ -59,7 +59,7 @@ pub(crate) fn presence(node: &Node, shard: &Shard) -> Presence {
     }
 }
 
-/// Names of nodes in a sentence: "node 3", "nodes 2 and 3".
+/// Formats node IDs for use in a sentence: "node 3", "nodes 2 and 3".
 pub(super) fn node_names(nodes: &[u64]) -> String {
     let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
     match names.as_slice() {

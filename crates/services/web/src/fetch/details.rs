@@ -16,22 +16,22 @@ const QUERY_MAX: Duration = Duration::from_secs(15);
 /// Minimum interval between two queries from one page. After a failed query, [`QUERY_RETRY_DELAY`] applies.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const QUERY_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The lowest event ID that can complete a workflow task. Before it, no workflow code has run.
+/// The lowest ID that a `WorkflowTaskCompleted` event can have. In a shorter history, no workflow code has run.
 const FIRST_COMPLETION: i64 = 4;
 
-/// A page's copy of a workflow's current details. Workflow tasks change them, so they are queried again after new
-/// events.
+/// A page's cached copy of the "current details" text that a workflow's code sets. Workflow tasks change that text, so
+/// it is queried again after new events.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentDetails {
     pub(crate) metadata: CodeMetadata,
-    /// Run ID and number of events at the latest query.
+    /// The run ID and the history length at the time of the latest query for the current details.
     read_at: (String, i64),
     next_query: Time,
     query: Option<JoinHandle<Option<CodeMetadata>>>,
 }
 
 impl CurrentDetails {
-    /// True while a query awaits its reply.
+    /// True while a query for the workflow's current details awaits its reply.
     pub(crate) fn is_pending(&self) -> bool {
         self.query.is_some()
     }

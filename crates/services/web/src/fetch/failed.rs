@@ -21,7 +21,7 @@ use crate::{
 /// Number of runs that are read or reset concurrently.
 pub(crate) const AT_ONCE: usize = 8;
 
-/// Failed runs with one cause, the latest first. Each is the latest run of its workflow.
+/// The failed runs that share one failure cause, the latest first. Each is the latest run of its workflow.
 #[derive(Debug)]
 pub(crate) struct FailureGroup {
     pub(crate) key: String,
@@ -33,13 +33,13 @@ pub(crate) struct FailureGroup {
 #[derive(Debug, Default)]
 pub(crate) struct FailureScan {
     listed: Vec<Listed>,
-    /// Number of listed runs that were read.
+    /// How many of the listed failed runs the scan has examined so far.
     pub(crate) read: usize,
-    /// True if the filter has more failed runs than were listed.
+    /// True if more failed runs match the filter than the scan listed.
     pub(crate) is_cut: bool,
     /// The groups found so far, the largest first.
     pub(crate) groups: Vec<FailureGroup>,
-    /// Runs whose workflow has a later run: a retry, or another start.
+    /// Number of failed runs whose workflow has a later run, from a retry or another start.
     pub(crate) superseded: usize,
     /// The number of runs that could not be read, and the last error.
     pub(crate) unread: Option<(usize, Status)>,
@@ -79,7 +79,7 @@ impl FailureScan {
         Ok(Self { is_cut: !found.next.is_empty(), listed: found.rows, ..Self::default() })
     }
 
-    /// True if all listed runs were read.
+    /// True if the scan has examined every failed run that it listed.
     pub(crate) fn is_done(&self) -> bool {
         self.read == self.listed.len()
     }

@@ -21,12 +21,12 @@ use everspan_history::METADATA_QUERY as METADATA;
 /// How long a form waits for the handler names. They are only suggestions, so the wait is short.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The lists of handlers in a `WorkflowMetadata`.
+/// The JSON key of the list of query handlers in a `WorkflowMetadata`.
 pub(crate) const QUERIES: &str = "queryDefinitions";
 pub(crate) const SIGNALS: &str = "signalDefinitions";
 pub(crate) const UPDATES: &str = "updateDefinitions";
 
-/// An SDK's `WorkflowMetadata`, as JSON or encoded. Empty if no worker gave it.
+/// A workflow's `WorkflowMetadata` from its SDK, as a JSON or codec-encoded payload. Empty if no worker replied.
 #[derive(Debug, Default)]
 pub(crate) struct CodeMetadata(Payload);
 
@@ -55,7 +55,7 @@ impl CodeMetadata {
         payload::decoded_or(&self.0, PayloadFormat::Handler(name), found.unwrap_or_default())
     }
 
-    /// The current details in Markdown; empty if there are none.
+    /// The "current details" text that the workflow's code has set, in Markdown; empty if there is none.
     pub(crate) fn details(&self) -> String {
         payload::decoded_or(
             &self.0,

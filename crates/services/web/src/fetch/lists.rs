@@ -36,7 +36,7 @@ fn status_counts(groups: impl IntoIterator<Item = (Vec<Payload>, i64)>) -> Statu
     groups.into_iter().filter_map(one).collect()
 }
 
-/// Fetches a page of a list. `after` is [`ListedPage::next`], or empty.
+/// Fetches one page of an execution list. `after` is the previous page's [`ListedPage::next`] token, or empty.
 pub(crate) async fn page(
     visit: &Visit,
     kind: ExecutionKind,

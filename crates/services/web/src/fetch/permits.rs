@@ -19,21 +19,23 @@ use crate::{
     visit::Visit,
 };
 
-/// Most gates that are queried for the page of one execution.
+/// Most concurrency-limit queues (one per limit and key) that are queried for the page of one execution.
 const GATES_MAX: usize = 10;
-/// How long a render waits for a gate's description.
+/// How long a render waits for the server to describe the queue of a concurrency limit.
 const GATE_WAIT: Duration = Duration::from_secs(1);
 
-/// How much detail to fetch about an execution's waits for permits.
+/// How much detail to fetch about the concurrency limits for which an execution is queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitDetail {
-    /// For a list row: only the permit holders of the first gate.
+    /// For a list row: fetches only who holds the permits of the first concurrency limit that the execution waits for.
     Row,
-    /// For the execution's page: the permit holders of each gate, and the position in its queue.
+    /// For the execution's page: fetches who holds the permits of each concurrency limit that the execution waits for,
+    /// and the execution's position in each queue.
     Page,
 }
 
-/// Adds the gate's description, with its permit holders, to `wait` if it arrives in time.
+/// Asks the server who holds the permits of the concurrency limit that `wait` is queued for, and stores the reply in
+/// `wait` if it arrives in time.
 async fn complete(visit: &Visit, wait: &mut PermitWait, position_of: &str) {
     let request = DescribeConcurrencyLimitRequest {
         namespace: wait.namespace.clone(),
@@ -51,8 +53,8 @@ async fn complete(visit: &Visit, wait: &mut PermitWait, position_of: &str) {
     }
 }
 
-/// Returns the verdicts on the stalled or deadlocked queues that `waits` are in. If the check fails or times out, sets
-/// `lacks_verdict` on the other waits.
+/// Returns the server's reports of stalled or deadlocked concurrency-limit queues that any of `waits` is in. If that
+/// check is incomplete or times out, sets `lacks_verdict` on the waits that no report covers.
 async fn stuck_queue_verdicts(visit: &Visit, waits: &mut [PermitWait]) -> Vec<StuckGroup> {
     let Some(first) = waits.first() else { return Vec::new() };
     let verdicts = tokio::time::timeout(GATE_WAIT, visit.limit_verdicts(&first.namespace)).await;
@@ -66,7 +68,8 @@ async fn stuck_queue_verdicts(visit: &Visit, waits: &mut [PermitWait]) -> Vec<St
     groups.iter().filter(|group| waits.iter().any(|wait| wait.is_in(group))).cloned().collect()
 }
 
-/// Lists the permits that a workflow and its activities wait for, preceded by any verdicts on their queues.
+/// Lists the concurrency limits that a workflow and its activities wait for. Reports that one of those limits is
+/// stalled or deadlocked come first.
 pub(crate) async fn troubles(
     visit: &Visit,
     run: &RunName,
@@ -95,7 +98,8 @@ pub(crate) async fn troubles(
     groups.chain(waits.into_iter().map(trouble)).collect()
 }
 
-/// Returns the state of a standalone activity that waits for a permit, or else `state` unchanged.
+/// Returns a state that describes the wait if a standalone activity is queued by a concurrency limit, and otherwise
+/// `state` unchanged.
 pub(crate) async fn of_activity(
     visit: &Visit,
     run: &RunName,

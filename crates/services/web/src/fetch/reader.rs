@@ -23,7 +23,7 @@ const PAGE: i32 = 500;
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(60);
 const SHRINK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The next events, or `None` at the end.
+/// The result of reading the next page of history events. It holds `None` at the end of the history.
 type EventPage = Result<Option<Vec<HistoryEvent>>, Status>;
 
 fn pager(run: &RunName, size: i32, token: Bytes) -> HistoryPager {
@@ -40,7 +40,7 @@ async fn backward(visit: &Visit, pager: &mut HistoryPager) -> EventPage {
     pager.backward(|request| async move { visit.call(&request).await }).await
 }
 
-/// The latest events, newest first.
+/// Fetches a run's latest history events, newest first.
 pub(crate) async fn latest(
     visit: &Visit,
     run: &RunName,
@@ -49,7 +49,7 @@ pub(crate) async fn latest(
     Ok(backward(visit, &mut pager(run, count, Bytes::new())).await?.unwrap_or_default())
 }
 
-/// The first event, with the run's input.
+/// Fetches a run's first history event, which has its input.
 pub(crate) async fn first(visit: &Visit, run: &RunName) -> Result<Option<HistoryEvent>, Status> {
     Ok(first_with_source(visit, run).await?.0)
 }
@@ -80,7 +80,8 @@ pub(crate) async fn first_with_source(
     }
 }
 
-/// Waits until the run has more than `known` events. Pass the same `token` to the next call, which resumes there.
+/// Waits until the run's history has more than `known` events. `token` is a page token that this call updates, so that
+/// the next call resumes where it stopped.
 pub(crate) async fn news(
     visit: &Visit,
     run: &RunName,
@@ -113,7 +114,7 @@ fn shrink_cache(visit: &Visit) {
     });
 }
 
-/// Reads the history into `shared` until its steps cover the first `length` events.
+/// Reads more of a run's history into the cache entry `shared`, until the entry covers the first `length` events.
 async fn read_on(
     visit: &Visit,
     run: &RunName,
@@ -153,8 +154,8 @@ async fn read_on(
     Ok(())
 }
 
-/// Returns the cached steps of a run with `length` events. They may be incomplete: what cannot be read in time is read
-/// in the background.
+/// Returns the cached steps (activities, timers, children and so on) of a run with `length` events. They may be
+/// incomplete: events that cannot be read in time are read in the background.
 pub(crate) async fn steps(visit: &Visit, run: &RunName, length: i64) -> SharedHistory {
     let shared = visit.history(run);
     if shared.get().steps.next > length {
@@ -171,7 +172,7 @@ pub(crate) async fn steps(visit: &Visit, run: &RunName, length: i64) -> SharedHi
     shared
 }
 
-/// All steps of a run, however long that takes.
+/// Returns all steps (activities, timers, children and so on) of a run, however long reading its history takes.
 pub(crate) async fn all_steps(
     visit: &Visit,
     run: &RunName,
@@ -196,7 +197,7 @@ pub(crate) async fn uncached_steps(
     Ok((steps, last))
 }
 
-/// Events from `first` to `last`, in order.
+/// Fetches a run's history events with IDs from `first` to `last`, in order.
 pub(crate) async fn range(
     visit: &Visit,
     run: &RunName,

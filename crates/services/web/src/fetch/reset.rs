@@ -14,7 +14,7 @@ use crate::{
     visit::Visit,
 };
 
-/// The latest run with a run's workflow ID.
+/// Describes the latest run of the workflow that `run` belongs to.
 pub(crate) async fn latest_run(
     visit: &Visit,
     run: &RunName,
@@ -23,7 +23,7 @@ pub(crate) async fn latest_run(
     Ok(watch::describe(visit, &latest).await?.workflow_execution_info.unwrap_or_default())
 }
 
-/// Like [`latest_run`], but with an empty run ID if the latest run is deleted.
+/// Describes a workflow's latest run like [`latest_run`], but returns an empty description if that run is deleted.
 pub(crate) async fn latest_or_deleted(
     visit: &Visit,
     run: &RunName,
@@ -34,7 +34,7 @@ pub(crate) async fn latest_or_deleted(
     }
 }
 
-/// The run ID in a description.
+/// The run ID of a described workflow execution; empty if it has none.
 pub(crate) fn run_id(info: &WorkflowExecutionInfo) -> &str {
     info.execution.as_ref().map_or("", |execution| &execution.run_id)
 }

@@ -1,4 +1,5 @@
-//! Reads table rows of live and archived runs, within a time limit and a row limit.
+//! Reads runs and their activities, live and archived, as table rows for statistics, within a time limit and a row
+//! limit.
 
 use std::{ops::Range, time::Duration};
 
@@ -9,15 +10,16 @@ use tonic::Status;
 
 use crate::{pieces::time, trends::Intervals, visit::Visit};
 
-/// Time after which a scan requests no further page.
+/// Time after which a table scan stops requesting further pages of rows.
 const SCAN_TIME: Duration = Duration::from_secs(4);
 /// How long after [`SCAN_TIME`] a scan still waits for the page that it has requested.
 const LAST_PAGE_WAIT: Duration = Duration::from_secs(6);
-/// After a read that returned fewer rows than this, a scan requests [`GROWTH`] times as many intervals at once.
+/// After a read that returned fewer rows than this, a table scan covers [`GROWTH`] times as many time intervals in its
+/// next read.
 const FEW_ROWS: usize = 4_000;
 const GROWTH: usize = 4;
 
-/// A callback for each row. It gets the requested columns and the row's index in them.
+/// A callback for each row of a table scan. It gets the requested columns and the row's index in them.
 pub(crate) type RowReader<'r, const N: usize> = &'r mut dyn FnMut(&[TableColumn; N], usize);
 
 /// Reads a timestamp from one row of a column.
@@ -25,7 +27,7 @@ pub(crate) fn time_in(column: &TableColumn, row: usize) -> Option<Time> {
     Some(Time::from_nanos(u64::try_from(column.integer(row)?).ok()?.checked_mul(1_000)?))
 }
 
-/// The filter for runs with a time in a range.
+/// Builds a list filter that matches runs whose time field `field` is in the range `times`.
 pub(crate) fn within(field: &str, times: &Range<Time>) -> String {
     let [from, until] = [times.start, times.end].map(|at| quote(&time::iso(at)));
     format!("{field} >= {from} AND {field} < {until}")
@@ -81,7 +83,8 @@ impl<'t, const N: usize> TableScan<'t, N> {
         }
     }
 
-    /// Passes the rows that match `filter` to `add`. Returns false if the scan's time or row limit cut the read short.
+    /// Passes the table rows that match `filter` to `add`. Returns false if the scan's time or row limit ended the read
+    /// early.
     pub(crate) async fn read(
         &mut self,
         filter: &str,
@@ -117,7 +120,8 @@ impl<'t, const N: usize> TableScan<'t, N> {
         Ok(false)
     }
 
-    /// Like [`Self::read`], for open runs. They have their own limits, so the scan keeps its full time for closed runs.
+    /// Reads the table rows of open runs like [`Self::read`], but under separate limits, so that the scan keeps its
+    /// full time for closed runs.
     pub(crate) async fn read_open(
         &mut self,
         (filter, rows_max): (&str, usize),

@@ -31,7 +31,7 @@ const RECENT: i32 = 50;
 /// Number of latest events that are searched for the reason why a run closed.
 const LAST: i32 = 10;
 
-/// Fetches the server's verdicts on why a workflow is not progressing. Empty for a closed one, without a request.
+/// Asks the server why a workflow is not progressing. For a closed workflow, returns nothing and makes no request.
 pub(crate) async fn verdicts(
     visit: &Visit,
     run: &RunName,
@@ -43,7 +43,8 @@ pub(crate) async fn verdicts(
     visit.run_verdicts(&run.namespace, RpcSubject::Workflow, (&run.id, &run.run)).await
 }
 
-/// Returns the state of a standalone execution according to the server's verdict, or `state` if there is none.
+/// Asks the server why a standalone execution is stuck or delayed, and returns that reason as its state. Returns
+/// `state` unchanged if the server reports nothing.
 pub(crate) async fn state_with_verdict(
     visit: &Visit,
     subject: RpcSubject,

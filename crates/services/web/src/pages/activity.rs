@@ -1,4 +1,4 @@
-//! One standalone activity.
+//! The page of one standalone activity.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{activity::activity_execution_outcome::Value, workflowservice as api};

@@ -49,7 +49,7 @@ pub(super) async fn has_archive(visit: &Visit, namespace: &str) -> bool {
 struct ArchiveParameters {
     query: String,
     state: String,
-    /// The day on which the runs closed, in UTC.
+    /// The day (in UTC) on which the listed runs closed.
     day: String,
     /// The page token; empty for the first page.
     after: String,

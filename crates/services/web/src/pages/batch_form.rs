@@ -78,7 +78,7 @@ impl Bulk {
         }
     }
 
-    /// True if the operation also applies to closed executions. For all others, the server skips those.
+    /// True if the batch operation also applies to closed executions. Other operations skip closed executions.
     fn changes_closed(self) -> bool {
         self == Self::Reset
     }

@@ -22,7 +22,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Most lost attempts that one click retries. The button stays for the remaining ones.
+/// Most activity attempts of a lost worker that one click retries. The button stays for the remaining ones.
 const ATTEMPTS_MAX: usize = 200;
 /// The actions on a workflow, each the last path segment of its route.
 const BUTTONS: [&str; 6] =
@@ -68,8 +68,8 @@ pub(super) fn retry_now<'a>(
     form::button("Retry now", to, &visit.form_token, &[("attempts", &attempts)])
 }
 
-/// Fails the attempts that the form of [`retry_now`] lists, so that they are retried. `workflow_id` is empty for a
-/// standalone activity.
+/// Fails the activity attempts that the submitted [`retry_now`] form lists, so that the server retries them.
+/// `workflow_id` is empty for a standalone activity.
 pub(super) async fn retry_lost_attempts(
     visit: &Visit,
     run: &RunName,

@@ -20,7 +20,7 @@ use crate::{
     visit::Visit,
 };
 
-/// The list that a form belongs to.
+/// The list page, such as that of API keys, whose entries a form creates, changes or deletes.
 pub(super) struct Collection {
     /// The list's path segment after the namespace.
     pub(super) segment: &'static str,
@@ -32,14 +32,14 @@ pub(super) struct Collection {
 pub(super) struct FormRequest {
     pub(super) visit: Visit,
     pub(super) namespace: String,
-    /// The entry that the path names; empty if it names none.
+    /// The ID of the list entry that the URL path names; empty if it names none.
     pub(super) id: String,
-    /// Empty until the form is submitted.
+    /// The submitted form fields; empty until the form is submitted.
     pub(super) sent: FormFields,
     pub(super) is_submitted: bool,
 }
 
-/// The parts of a [`ConfirmationForm`] that differ between these forms.
+/// The parts of a [`ConfirmationForm`] that differ between the forms that create, change or delete a list entry.
 pub(super) struct FormContent {
     pub(super) title: String,
     pub(super) text: Markup,
@@ -80,7 +80,8 @@ impl FormOutcome {
     }
 }
 
-/// One form of a [`Collection`]. An error of either function replaces the form with a page about the problem.
+/// A form that creates, changes or deletes one entry of a [`Collection`], such as an API key. If either function fails,
+/// an error page replaces the form.
 pub(super) trait EntryForm: 'static {
     const COLLECTION: Collection;
 
@@ -91,7 +92,8 @@ pub(super) trait EntryForm: 'static {
     async fn submit(request: &FormRequest) -> Result<FormOutcome, Status>;
 }
 
-/// The routes of a form. The variable segments of `path` are the namespace and, if there is one, the entry.
+/// Builds the GET and POST routes of a form. The variable segments of `path` are the namespace and, optionally, the ID
+/// of the list entry that the form changes.
 pub(super) fn resource<F: EntryForm>(path: String) -> Resource {
     web::resource(path).route(web::get().to(show::<F>)).route(web::post().to(submit::<F>))
 }

@@ -41,7 +41,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .service(collection::resource::<forms::RemoveLimit>(format!("{root}/{{limit}}/remove")));
 }
 
-/// The limits of a namespace.
+/// Fetches the concurrency limits of a namespace.
 pub(super) async fn all(
     visit: &Visit,
     namespace: &str,
@@ -55,7 +55,8 @@ pub(super) async fn all(
     Ok(visit.admin().list_concurrency_limits(request).await?.into_inner().limits)
 }
 
-/// The limits on the activities of a queue, with their usage. For a queue without any, no shard is read.
+/// Fetches the concurrency limits on a task queue's activities, with their usage. If the queue has no limits, no shard
+/// is read.
 pub(super) async fn of_queue(
     visit: &Visit,
     namespace: &str,
@@ -69,7 +70,7 @@ pub(super) async fn of_queue(
     Ok(all(visit, namespace, true).await?.into_iter().filter(is_own).collect())
 }
 
-/// Parses a limit's number from a path segment.
+/// Parses the number that identifies a concurrency limit from a URL path segment.
 fn number_in(segment: &str) -> Result<u64, Status> {
     let number = segment.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| Status::not_found("there is no such concurrency limit"))
@@ -82,7 +83,7 @@ fn amount(permits: Option<u32>) -> String {
     permits.map_or_else(|| "unlimited".to_owned(), text::number)
 }
 
-/// Describes a limit in a sentence, such as "At most 3 per key, with 2 overrides".
+/// Describes a concurrency limit in a sentence, such as "At most 3 per key, with 2 overrides".
 pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
     let is_by_key = limit.scope.as_ref().is_some_and(ConcurrencyScope::is_by_key);
     let each = if is_by_key { " for each key" } else { "" };
@@ -112,8 +113,8 @@ fn mark(holder_count: u64) -> Mark {
     if holder_count > 0 { Mark::Works } else { Mark::Waits }
 }
 
-/// Draws the cells with the admitted and queued counts. Each has its own label, because narrow screens hide the table
-/// header.
+/// Draws the table cells that say how much work a concurrency limit has admitted and queued. Each cell has its own
+/// label, because narrow screens hide the table header.
 fn counts(counts: Option<(u64, u64)>) -> Markup {
     let (holders, waiters) = match counts {
         Some((holders, waiters)) => (text::number(holders), text::number(waiters)),

@@ -20,12 +20,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(SIGN_IN_COOKIES, web::to(next));
 }
 
-/// The query parameters that track a browser's progress in a cookie handover. Proxies log URLs, so the secret is in a
-/// cookie instead.
+/// The query parameters that track a browser's progress through the redirects that deliver its session cookies. Proxies
+/// log URLs, so the secret for fetching them is in a cookie instead.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct HandoverPosition {
-    /// Identifies the cookie with the secret. Each tab may have its own.
+    /// Identifies the cookie that holds the secret for this chain of redirects. Each browser tab may have its own.
     id: u32,
     node: u64,
     step: u8,
@@ -96,7 +96,7 @@ async fn next(
     answer::with_cookies(answer, cookies)
 }
 
-/// Builds the final response of a cookie handover, which takes the browser to its destination.
+/// Builds the last of the responses that deliver session cookies, which takes the browser to its destination.
 pub(super) fn arrive(visit: &Visit, destination: HandoverTarget) -> HttpResponse {
     match destination {
         HandoverTarget::Repeat(to) => answer::same_request(&to),

@@ -35,7 +35,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{ROOT}/{{namespace}}/deployments/{{name}}"), web::get().to(one));
 }
 
-/// Describes a deployment.
+/// Fetches the description of a worker deployment.
 pub(super) async fn describe(
     visit: &Visit,
     namespace: &str,
@@ -53,7 +53,7 @@ struct DeploymentPage {
 /// The queues that workers of each version polled, by build ID.
 type VersionQueues = BTreeMap<String, BTreeSet<String>>;
 
-/// A version's ID within its deployment.
+/// The build ID of a worker deployment version, which identifies it within its deployment.
 fn build_id(version: &WorkerDeploymentVersionSummary) -> &str {
     version.deployment_version.as_ref().map_or("", |version| &version.build_id)
 }

@@ -34,7 +34,7 @@ use crate::{
 const LIST: &str = "endpoints";
 const COLLECTION: Collection =
     Collection { segment: LIST, title: "Nexus endpoints", sidebar_entry: SidebarEntry::Endpoints };
-/// Most endpoints of the list.
+/// Most Nexus endpoints that the list page shows.
 const ROWS: i32 = 1_000;
 /// The path segment that stands in for the ID when an endpoint is created.
 const NEW: &str = "new";
@@ -140,7 +140,7 @@ impl EndpointList {
 /// The values of the endpoint form.
 #[derive(Debug, Default)]
 struct EndpointWords {
-    /// Version that the user has seen; 0 for a new one.
+    /// The version of the Nexus endpoint when the form was shown; 0 for a new endpoint.
     version: i64,
     name: String,
     is_external: bool,

@@ -79,7 +79,7 @@ struct Execution {
 struct Seen {
     run: RunName,
     is_open: bool,
-    /// Number of events.
+    /// Number of events in the run's history.
     length: i64,
     first: Option<HistoryEvent>,
     source: reader::HistorySource,
@@ -204,7 +204,7 @@ impl View for Execution {
     }
 }
 
-/// Returns a [`Trouble`] for each of these child workflows that is stuck.
+/// Returns a [`Trouble`] (an entry of the page's list of problems) for each of these child workflows that is stuck.
 async fn stuck_children(visit: &Visit, children: Vec<RunName>) -> Vec<Trouble> {
     let find_trouble = |run: RunName| async move {
         let described = watch::describe(visit, &run).await.ok()?;

@@ -30,7 +30,8 @@ use crate::{
 
 /// Number of rows on one page.
 const ROWS: i32 = 30;
-/// Extra rows that live updates fetch, because new executions may have appeared since the page was loaded.
+/// Number of extra list rows that live updates fetch, because new executions may have appeared since the page was
+/// loaded.
 const ROWS_MORE: i32 = 10;
 /// How long a render waits for the states of the listed executions. Later results arrive as live updates.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(70);
@@ -58,11 +59,11 @@ struct ListParameters {
     query: String,
     state: String,
     started: String,
-    /// "hidden" to leave out child workflows.
+    /// The value "hidden" leaves child workflows out of the list.
     children: String,
-    /// The name of a sort order: see [`sort`].
+    /// The name of the list's sort order, as defined in [`sort`].
     sort: String,
-    /// Search attributes to show: see [`columns`].
+    /// The comma-separated search attributes to show as columns: see [`columns`].
     columns: String,
     /// The kind of execution chosen in the search form. If it differs from the path's, the request is redirected.
     kind: String,
@@ -71,7 +72,7 @@ struct ListParameters {
     /// The token of this page. `back` holds the tokens of the earlier pages.
     after: String,
     back: String,
-    /// Number of executions before this page.
+    /// Number of executions on the earlier pages of the list.
     skipped: u32,
     /// The SDK language of the quickstart that an empty namespace shows.
     sdk: String,
@@ -106,7 +107,7 @@ async fn show(
         .await)
 }
 
-/// An execution with its state.
+/// A row of the execution list: an execution with its current state.
 #[derive(Clone, Debug)]
 struct KnownRow {
     listed: Listed,
@@ -122,7 +123,7 @@ struct Found {
     typed: String,
     /// A note on what a partial name search left out; may be empty.
     cut: String,
-    /// Number of executions at the latest check for newer ones.
+    /// Number of matching executions when the page last checked for newly started ones.
     total: u64,
     newer: usize,
     /// True if the list is of workflows, and older ones may be in an archive.
@@ -238,7 +239,7 @@ impl Executions {
         Ok(Found { rows, next: page.next, typed, cut, total: 0, newer: 0, has_archive, attributes })
     }
 
-    /// Returns the rows with the current state of their executions.
+    /// Returns the execution list's rows, updated with the current state of each execution.
     async fn refresh_rows(&self, visit: &Visit, rows: &[KnownRow]) -> Vec<KnownRow> {
         let until = visit.details_until(RENDER_WAIT_MAX);
         let refresh = |row: &KnownRow| {
@@ -259,7 +260,8 @@ impl Executions {
         future::join_all(rows.iter().map(refresh)).await
     }
 
-    /// Counts the executions that started after the page was loaded. They are announced, and do not displace its rows.
+    /// Counts the executions that started after the page was loaded. The page announces their number, and keeps its
+    /// rows.
     async fn find_newer(&self, visit: &Visit, found: &mut Found, counts: Option<&StatusCounts>) {
         let Some(since) = visit.live.filter(|_| self.params.after.is_empty()) else { return };
         let total = counts.map_or(0, |counts| counts.values().sum());
@@ -275,7 +277,7 @@ impl Executions {
         Address::within(&self.namespace, &[self.kind.segment()])
     }
 
-    /// The URL of the same search with another state tab.
+    /// The URL of the same search on another status tab.
     fn with_state(&self, state: &str) -> String {
         self.first_page(state, self.order())
     }
@@ -284,12 +286,13 @@ impl Executions {
         sort::read(&self.params.sort)
     }
 
-    /// The URL of the same search with this state and order.
+    /// The URL of the first page of the same search, with this status tab and sort order.
     fn first_page(&self, state: &str, order: ListOrder) -> String {
         self.search_address(state, order).with("columns", &self.params.columns).get()
     }
 
-    /// Like [`Self::first_page`], but without the chosen columns.
+    /// The URL of the same search with this status tab and sort order. Unlike [`Self::first_page`], it omits the chosen
+    /// search attribute columns.
     fn search_address(&self, state: &str, order: ListOrder) -> Address {
         let address =
             self.address().with("query", &self.search.text).with("sort", sort::name(order));

@@ -34,8 +34,8 @@ pub(super) struct FailureSummary {
 }
 
 impl FailureSummary {
-    /// Starts or continues the scan for causes. Like the list's rows, it covers only the runs found when the page was
-    /// loaded.
+    /// Starts or continues the scan that groups failed runs by cause. Like the list below the summary, it covers only
+    /// the runs found when the page was loaded.
     pub(super) async fn refresh(&mut self, visit: &Visit, namespace: &str, filter: &str) {
         let until: Instant = visit.details_until(RENDER_WAIT_MAX);
         if self.scan.is_none() {
@@ -102,7 +102,7 @@ pub(super) fn causes(
     }
 }
 
-/// Returns sentences that say which failed runs a scan's groups omit.
+/// Returns sentences that say which failed runs are missing from the summary by cause.
 pub(super) fn gaps(scan: &FailureScan) -> Vec<String> {
     let mut gaps = Vec::new();
     if scan.superseded > 0 {

@@ -20,10 +20,10 @@ const NAMESPACE: &str = "NAMESPACE";
 
 /// The quickstart for one SDK language.
 struct Sdk {
-    /// Its name in URLs.
+    /// The SDK language's name in URLs.
     key: &'static str,
     name: &'static str,
-    /// Title and text of each step. The title of a file ends with its name.
+    /// The title and text of each quickstart step. If a step shows a source file, its title ends with the file name.
     steps: &'static [(&'static str, &'static str)],
     /// Text replacements that make the programs use a namespace other than the default.
     named: &'static [(&'static str, &'static str)],
@@ -116,7 +116,7 @@ const SDKS: [Sdk; 6] = [
 ];
 
 impl Sdk {
-    /// Fills the server's address and the namespace into a step's text.
+    /// Fills the server's address and the namespace into the text of a quickstart step.
     fn text(&self, step: &str, address: &str, namespace: &str) -> String {
         let text = step.trim_end().replace(ADDRESS, address);
         if namespace == "default" {

@@ -30,7 +30,7 @@ const ROWS: i64 = 100;
 const FOLDED_ROWS: i64 = 500;
 /// Number of newer events shown above the event that a link points to.
 const ABOVE: i64 = 20;
-/// Most of an event's data that the page shows, in bytes.
+/// Most bytes of a history event's data that the page shows.
 const DATA_MAX: usize = 16 << 10;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -48,9 +48,9 @@ pub(super) struct HistoryParameters {
     latest: String,
     /// The ID of the event that is expanded.
     event: String,
-    /// "shown" if the timeline should not collapse idle time.
+    /// The value "shown" keeps the timeline from collapsing idle time.
     idle: String,
-    /// The first event of the step that is open in the timeline.
+    /// The ID of the first event of the step (such as an activity) that is selected in the timeline.
     step: String,
 }
 
@@ -63,7 +63,7 @@ impl HistoryParameters {
         self.step.trim().parse().ok()
     }
 
-    /// URL of this page with another step open, or with none.
+    /// URL of this workflow page with the timeline step that begins at event `step` selected, or with none.
     pub(super) fn step_address(&self, run: &RunName, step: Option<i64>) -> String {
         let address = Address::within(&run.namespace, &["workflows", &run.id, &run.run]);
         let address = address.with("idle", &self.idle).with("latest", &self.latest);
@@ -99,7 +99,7 @@ pub(super) fn data_address(run: &RunName, event: i64) -> String {
     format!("{}/data/{event}", paths::run(&run.namespace, &run.id, &run.run, ""))
 }
 
-/// A page of events, the latest first.
+/// One page of a run's history events, the latest first.
 #[derive(Debug, Default)]
 pub(super) struct EventTable {
     events: Vec<HistoryEvent>,
@@ -110,7 +110,7 @@ pub(super) struct EventTable {
 }
 
 impl EventTable {
-    /// Reads the page that was asked for.
+    /// Fetches the page of history events that the query parameters select.
     pub(super) async fn read(
         visit: &Visit,
         run: &RunName,

@@ -57,7 +57,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .service(collection::resource::<RevokeKey>(format!("{root}/{{id}}/revoke")));
 }
 
-/// A time in the form of RFC 3339; `None` if there is none.
+/// Parses an RFC 3339 timestamp; `None` if the text is not one.
 pub(super) fn read_time(text: &str) -> Option<Time> {
     let at = text.parse::<Timestamp>().ok()?;
     Some(Time::from_millis(u64::try_from(at.as_millisecond()).ok()?))

@@ -222,7 +222,7 @@ impl EntryForm for AddSubscription {
     }
 }
 
-/// The form that confirms `action` on the subscription in the address.
+/// Builds the form that confirms `action` on the notification subscription that the URL names.
 async fn confirmation(
     request: &FormRequest,
     action: &'static str,

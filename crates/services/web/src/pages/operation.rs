@@ -1,4 +1,4 @@
-//! One standalone Nexus operation.
+//! The page of one standalone Nexus operation.
 
 use actix_web::web;
 use everspan_proto::workflowservice::{

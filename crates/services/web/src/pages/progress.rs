@@ -16,7 +16,7 @@ use crate::{
 /// Most running activities that a page shows.
 const RUNNING_MAX: usize = 5;
 
-/// Draws the summary and details that an execution started with, and its `current` details.
+/// Draws the summary and details texts that an execution was started with, and the `current` details that its code set.
 pub(super) fn texts(metadata: Option<&UserMetadata>, current: &str) -> Markup {
     let summary = payload::prose(metadata.and_then(|m| m.summary.as_ref()));
     let details = payload::prose(metadata.and_then(|m| m.details.as_ref()));
@@ -74,7 +74,7 @@ pub(super) fn activities(
     html! { div #running { (list(&running, now)) } }
 }
 
-/// Running activities, each with its worker, heartbeat, progress and deadline.
+/// Draws running activities, each with its worker, heartbeat, progress and deadline.
 pub(super) fn list(running: &[RunningActivity<'_>], now: Time) -> Markup {
     let (shown, others) = running.split_at(running.len().min(RUNNING_MAX));
     html! {

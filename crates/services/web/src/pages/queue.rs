@@ -41,8 +41,8 @@ use crate::{
 const WAITING: i32 = 10;
 /// Interval at which the waiting executions are listed again. A namespace allows few list requests per second.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout for listing the waiting executions. A search for one kind may read all open executions if another kind
-/// waits.
+/// Timeout for listing the executions that wait in a task queue. A search for one kind of execution may read all open
+/// executions if the waiting tasks belong to another kind.
 const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// Each kind of task with its task queue type in the API.
@@ -65,7 +65,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct QueueParameters {
-    /// "all" to list all workers, or empty for the first few.
+    /// The value "all" lists all of the queue's workers. If empty, only the first few are shown.
     workers: String,
 }
 
@@ -102,7 +102,7 @@ struct QueuePage {
     waiting: Option<WaitingList>,
 }
 
-/// The queue's description and figures for one kind of task.
+/// A task queue's description and statistics for one kind of task, such as activity tasks.
 struct KindOfTasks {
     kind: TaskKind,
     figures: ListedQueue,
@@ -156,7 +156,8 @@ impl View for QueuePage {
     }
 }
 
-/// Computes a queue's figures for one kind of task. Verdicts, such as a lack of workers, are taken from `whole`.
+/// Computes a task queue's statistics for one kind of task. The problems that the server found, such as a lack of
+/// workers, are taken from `whole`, the entry for the entire queue.
 fn of_kind(
     kind: TaskKind,
     described: &api::DescribeTaskQueueResponse,

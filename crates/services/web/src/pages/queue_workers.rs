@@ -23,7 +23,7 @@ pub(super) struct WorkerRow {
     identity: String,
     version: String,
     sdk: String,
-    /// The worker's used task slots, and its total.
+    /// The worker's number of task slots in use, and its total number of task slots.
     slots: Option<(i32, i32)>,
     seen: Time,
 }

@@ -28,7 +28,7 @@ use crate::{
 
 /// Number of rows on one page.
 const ROWS: usize = 100;
-/// Age of its oldest task from which a queue counts as behind.
+/// A task queue counts as behind once its oldest task is this old.
 const BACKLOG_AGE_THRESHOLD: Duration = Duration::from_secs(10);
 /// Smallest difference between tasks added and taken per second that counts as falling behind or catching up.
 const LAG_MIN: f64 = 0.1;
@@ -64,9 +64,9 @@ async fn worker(
 /// What a task queue lacks. The variants are sorted most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum QueueNeed {
-    /// No worker takes some of its tasks.
+    /// The queue needs a worker, because none takes some of its tasks.
     Worker,
-    /// Its workers do not keep up with its tasks.
+    /// The queue needs more workers, because the present ones do not keep up with its tasks.
     MoreWorkers,
     Nothing,
 }
@@ -97,12 +97,12 @@ pub(super) fn pace(per_second: f64) -> String {
     }
 }
 
-/// The server's verdict on a queue, if it has one of this cause.
+/// The problem with this cause that the server reported for a task queue, if any.
 pub(super) fn verdict(queue: &ListedQueue, cause: StuckCause) -> Option<&StuckGroup> {
     queue.verdicts.iter().map(|(_, verdict)| verdict).find(|verdict| verdict.cause == cause)
 }
 
-/// Words a verdict without the queue's name, for display beside that name.
+/// Describes a task queue's problem without naming the queue, for display beside its name.
 fn about_it(verdict: &StuckGroup, now: Time) -> String {
     let (before, after) = verdict.words(now);
     match before.strip_suffix(" of queue ") {
@@ -111,7 +111,7 @@ fn about_it(verdict: &StuckGroup, now: Time) -> String {
     }
 }
 
-/// Derives a queue's status from its figures and verdicts.
+/// Derives a task queue's status from its statistics and the problems that the server reported for it.
 pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     let is = |need, mark, tone, line: String| QueueState { need, mark, tone, line };
     if let Some(verdict) = verdict(queue, StuckCause::NoWorker) {
@@ -149,7 +149,7 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     }
 }
 
-/// Draws the table headers for a queue's figures.
+/// Draws the table headers for a task queue's statistics.
 pub(super) fn figure_heads() -> Markup {
     html! {
         th { "State" }
@@ -161,7 +161,7 @@ pub(super) fn figure_heads() -> Markup {
     }
 }
 
-/// The cells with a queue's figures.
+/// Draws the table cells with a task queue's statistics.
 pub(super) fn figures(queue: &ListedQueue, state: &QueueState, now: Time) -> Markup {
     let workers = if state.need == QueueNeed::Worker { state.tone.class() } else { "" };
     html! {
@@ -180,7 +180,7 @@ pub(super) fn figures(queue: &ListedQueue, state: &QueueState, now: Time) -> Mar
 }
 
 impl QueueState {
-    /// The icon of its row.
+    /// Draws the status icon for a task queue's table row.
     pub(super) fn icon(&self) -> Markup {
         self.mark.silent()
     }
@@ -192,7 +192,7 @@ impl QueueState {
 struct QueueListParameters {
     /// A substring to search for in queue names.
     query: String,
-    /// Number of queues before this page.
+    /// Number of task queues on the earlier pages of the list.
     skipped: u32,
 }
 
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_status_reflects_backlog_rates_limits_and_verdicts() {
+    fn queue_status_reflects_backlog_rates_limits_and_reported_problems() {
         for (queue, need, line) in [
             (queue(12, 0, 0, (212.4, 212.4)), QueueNeed::Nothing, "Keeping up"),
             (queue(4, 3, 1, (61.0, 50.0)), QueueNeed::Nothing, "Keeping up"),

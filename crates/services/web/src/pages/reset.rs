@@ -60,7 +60,8 @@ pub(super) fn offers_retry(
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ResetParameters {
-    /// The ID of the event to repeat. The default is the failed step, or else the last workflow task.
+    /// The ID of the event that the reset goes back to. The default is the failed step (such as an activity), or else
+    /// the last workflow task.
     event: String,
 }
 
@@ -170,7 +171,7 @@ fn later_run_warning(run: &RunName, latest: &WorkflowExecutionInfo) -> Option<Se
     (run_id(latest) != run.run).then_some(line)
 }
 
-/// What a reset does to the steps, a line for each effect.
+/// Draws what a reset would do to the run's steps (activities, child workflows and so on), one line for each effect.
 pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
     let words = |effect: ResetEffect| match effect {
         ResetEffect::RunsAgain => (Mark::Works, "Runs again"),
@@ -199,10 +200,10 @@ struct ResetForm<'f> {
     base: ResetBase<'f>,
     /// The plan for a retry from the point of failure. Only a failed run has one.
     plan: Option<RetryPlan<'f>>,
-    /// The event that the user chose to repeat, if any.
+    /// The ID of the event that the user chose to reset to, if any.
     event: Option<i64>,
     point: i64,
-    /// ID of the workflow's latest run.
+    /// The run ID of the workflow's latest run.
     latest: &'f str,
     /// How the run closed.
     cause: Option<Sentence>,
@@ -244,7 +245,8 @@ impl ResetForm<'_> {
         }
     }
 
-    /// What the user should know about the failed step, if the retry goes back to it.
+    /// A note for the user if the retry resets to the point of failure, but the failed step is only a guess or the
+    /// workflow's own code failed.
     fn remark(&self) -> Option<Sentence> {
         match self.plan.filter(|_| self.event.is_none())?.failed {
             FailedStep::Certain(_) => None,
@@ -360,7 +362,7 @@ impl ResetForm<'_> {
     }
 }
 
-/// True if `latest` began with a reset of `run` to `point`.
+/// True if the run `latest` was created by resetting `run` to the event `point`.
 async fn is_reset_of(
     visit: &Visit,
     run: &RunName,

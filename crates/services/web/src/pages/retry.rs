@@ -66,18 +66,18 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 #[serde(default)]
 struct RetryParameters {
     query: String,
-    /// The key of a cause. Without it, the page lists the causes.
+    /// The key of the failure cause whose runs are to be retried. If it is empty, the page lists the causes.
     cause: String,
 }
 
-/// A run in the form: its workflow ID, its run ID, the event to reset to, and its warnings.
+/// A run that the retry form lists: its workflow ID, its run ID, the event to reset to, and the reset's warnings.
 type RetryTarget = (String, String, i64, String);
 
 /// The reset point of one failed run, and a preview of its retry.
 struct PlannedRetry {
     point: i64,
     preview: ResetPreview,
-    /// True if the workflow's own code failed, rather than a step.
+    /// True if the workflow's own code failed, rather than an activity, child workflow or Nexus operation.
     is_code: bool,
     /// True if the failed step runs again with its original input and options.
     keeps_input: bool,

@@ -72,7 +72,7 @@ struct ShownSchedule<'s> {
     running: Vec<(Listed, RunState)>,
     /// The schedule's start times in the next 24 hours.
     day: Vec<Time>,
-    /// Set if it skips starts behind a stuck workflow.
+    /// Set if the schedule skips starts because an earlier workflow of it is stuck.
     blocked: Option<BlockedSchedule>,
 }
 

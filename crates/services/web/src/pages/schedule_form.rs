@@ -55,7 +55,7 @@ struct TypedSchedule {
     queue: String,
     workflow_id: String,
     input: String,
-    /// When it starts workflows, one cron or interval rule per line.
+    /// When the schedule starts workflows, as one cron or interval rule per line.
     rules: String,
     zone: String,
     overlap: String,
@@ -63,7 +63,7 @@ struct TypedSchedule {
     spread: String,
     from: String,
     until: String,
-    /// Starts that are left; empty for no limit.
+    /// How many more workflows the schedule may start; empty for no limit.
     left: String,
     pauses: bool,
     notes: String,
@@ -353,7 +353,8 @@ async fn show_edit_form(Segments([namespace, id]): Segments<2>, visit: Visit) ->
     edit_form(&visit, (&namespace, &id), None, &FieldErrors::default(), "").await
 }
 
-/// The form for a schedule, with what was typed, or else with its present values.
+/// Shows the form that edits a schedule, filled with the user's `typed` values, or else with the schedule's current
+/// ones.
 async fn edit_form(
     visit: &Visit,
     (namespace, id): (&str, &str),

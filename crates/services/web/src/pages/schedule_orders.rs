@@ -28,7 +28,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Most matching times that the server returns for one range.
+/// Most start times of a schedule that the server returns for one time range.
 const TIMES_MAX: usize = 1_000;
 
 /// An operation on a schedule that needs confirmation.

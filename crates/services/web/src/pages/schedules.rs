@@ -42,7 +42,7 @@ const RENDER_INTERVAL: Duration = Duration::from_secs(5);
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(60);
 /// Number of future times in a schedule's list entry. A schedule with this many may have more on the same day.
 const LISTED: usize = 5;
-/// Most matching times that the server returns for one day.
+/// Most start times of a schedule that the server returns for one day.
 const TIMES_MAX: usize = 1_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -101,7 +101,7 @@ pub(super) fn has_failed(action: &ScheduleActionResult) -> bool {
     matches!(action.start_workflow_status(), Status::Failed | Status::TimedOut)
 }
 
-/// Times of a schedule, without those that have passed.
+/// Converts a schedule's start times, and drops those that have passed.
 pub(super) fn ahead(times: &[prost_types::Timestamp], now: Time) -> Vec<Time> {
     times.iter().map(Time::from_proto).filter(|at| *at > now).collect()
 }
@@ -188,7 +188,7 @@ impl ScheduleList {
         Ok((found.schedules, BASE64_URL_SAFE_NO_PAD.encode(&found.next_page_token)))
     }
 
-    /// Finds the times of the next day for schedules whose entry does not have them all.
+    /// Fetches the start times in the next 24 hours for schedules whose list entry may not have them all.
     async fn find_days(&mut self, visit: &Visit, entries: &[ScheduleListEntry]) {
         let (now, until) = (visit.now, visit.details_until(RENDER_WAIT_MAX));
         let (namespace, days) = (&self.namespace, &self.days);
@@ -355,7 +355,7 @@ impl ScheduleList {
     }
 }
 
-/// The icon of a schedule.
+/// Draws the icon that shows whether a schedule is active or paused.
 pub(super) fn state_icon(is_paused: bool) -> Markup {
     let (name, label) = if is_paused { ("pause", "Paused") } else { ("clock", "Active") };
     html! { svg."i soft" role="img" aria-label=(label) { use href={ "#" (name) } {} } }

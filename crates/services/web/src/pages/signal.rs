@@ -132,7 +132,7 @@ async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     }
 }
 
-/// Sends an update, and gives its outcome, or why there is none yet.
+/// Sends an update to a workflow, and returns its outcome, or why there is none yet.
 async fn update(
     visit: &Visit,
     run: &RunName,

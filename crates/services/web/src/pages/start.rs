@@ -64,8 +64,8 @@ struct NewWorkflow {
 #[derive(Debug)]
 struct OriginalRun {
     name: RunName,
-    /// Its input and options. Headers and callbacks are omitted because they belong to its caller, and a cron schedule
-    /// because it would run twice.
+    /// The original run's input and options. Headers and callbacks are omitted because they belong to that run's
+    /// caller, and a cron schedule because it would run twice.
     request: StartRequest,
 }
 

@@ -30,7 +30,7 @@ use crate::{
 
 /// Most events that one request reads.
 const EVENTS_MAX: i64 = 500;
-/// Size of batches at which a response ends, in bytes.
+/// A response with a workflow stream's batches ends once it holds this many bytes of them.
 const BYTES_MAX: usize = 2 << 20;
 /// Timeout of a query. It outlasts that of a sticky queue whose worker is gone.
 const QUERY_MAX: Duration = Duration::from_secs(15);
@@ -69,9 +69,10 @@ pub(super) fn section(
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct StreamParameters {
-    /// The last event that the browser has.
+    /// The ID of the last history event that the browser has already received.
     after: u32,
-    /// The input of a poll query, in a codec's JSON. If set, the batch is fetched from a worker instead of the history.
+    /// The input of a query that polls a workflow stream, in a codec server's JSON format. If set, the stream's items
+    /// are fetched from a worker instead of the history.
     poll: String,
 }
 

@@ -25,7 +25,7 @@ use crate::{
 /// Most runs that the charts read. [`OPEN_RUNS_MAX`] limits the open ones among them.
 const RUNS_MAX: usize = 200_000;
 const OPEN_RUNS_MAX: usize = 50_000;
-/// Most activities that the rankings read.
+/// Most activities that are read to rank a workflow type's activity types.
 const ACTIVITIES_MAX: usize = 50_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {

@@ -27,24 +27,24 @@ const TEXT_ONLY: [&str; 4] = ["option", "textarea", "title", "text"];
 pub(crate) enum PayloadFormat<'f> {
     Whole,
     Brief,
-    /// Like `Brief`, without the quotes of a string.
+    /// Shows the payload on one line like `Brief`, but without the quotes around a string.
     Value,
     Plain,
     Markdown,
     Summary,
-    /// The type in a local activity's marker.
+    /// Shows the activity type that a local activity's marker records.
     ActivityType,
-    /// A heartbeat's details, with a progress bar.
+    /// Shows a heartbeat's details, with a progress bar.
     Progress,
-    /// The first line of a failure of this type.
+    /// Shows the first line of a failure that has this error type.
     Headline(&'f str),
-    /// A failure's message and stack trace.
+    /// Shows a failure's message and stack trace.
     Failure,
-    /// The current details in a `WorkflowMetadata`.
+    /// Shows the current details in a `WorkflowMetadata`.
     Details,
     /// The handler names in one list of a `WorkflowMetadata`, as options of a `datalist`.
     Handlers(&'f str),
-    /// This name if a `WorkflowMetadata` has such a handler, and otherwise nothing.
+    /// Shows this name if the payload, a `WorkflowMetadata`, has a handler with the name, and otherwise nothing.
     Handler(&'f str),
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn embed(payload: &Payload, format: PayloadFormat<'_>, fallback: &str
     ["", fallback, &reference, ""].join(DELIMITER.as_str())
 }
 
-/// True if a text contains an embedded payload. Such a text must not be truncated.
+/// True if a text has a payload embedded for the browser's codec to decode. Such a text must not be truncated.
 pub(crate) fn is_in(text: &str) -> bool {
     text.contains(DELIMITER.as_str())
 }
@@ -76,7 +76,7 @@ fn parts_without(text: &str, omitted: usize) -> impl Iterator<Item = &str> {
     parts.filter(move |(n, _)| n % 3 != omitted).map(|(_, part)| part)
 }
 
-/// Replaces each embedded payload in a text with its fallback.
+/// Replaces each codec-encoded payload that is embedded in a text with the fallback text shown until it is decoded.
 pub(crate) fn fallback(text: &str) -> String {
     parts_without(text, 2).collect()
 }

@@ -74,7 +74,7 @@ pub(crate) struct Field<'f> {
     pub(crate) label: &'f str,
     pub(crate) value: &'f str,
     pub(crate) placeholder: &'f str,
-    /// ID of a list with suggestions; may be empty.
+    /// The HTML ID of a `datalist` with suggestions for the field; may be empty.
     pub(crate) list: &'f str,
     /// The HTML input type, such as `datetime-local`.
     pub(crate) kind: &'f str,
@@ -173,7 +173,7 @@ fn field_error(id: &str, wrong: &str) -> Markup {
     html! { @if !wrong.is_empty() { p.wrong id={ (id) "-wrong" } role="alert" { (wrong) } } }
 }
 
-/// A field of several lines. `wrong` says what is wrong with it, and may be empty.
+/// Draws a multi-line text field. `wrong` is its validation error, or empty.
 pub(crate) fn lines(name: &str, label: &str, value: &str, wrong: &str) -> Markup {
     let id = id(name);
     html! {
@@ -184,12 +184,12 @@ pub(crate) fn lines(name: &str, label: &str, value: &str, wrong: &str) -> Markup
     }
 }
 
-/// A field for a JSON value.
+/// Draws a form field for a JSON value.
 pub(crate) fn json(name: &str, label: &str, value: &str) -> Markup {
     json_or(name, label, value, "")
 }
 
-/// A field for a JSON value, which may have an error.
+/// Draws a form field for a JSON value. `wrong` is its validation error, or empty.
 pub(crate) fn json_or(name: &str, label: &str, value: &str, wrong: &str) -> Markup {
     html! {
         (lines(name, label, value, wrong))
@@ -210,7 +210,8 @@ pub(crate) fn token(token: &FormToken) -> Markup {
     }
 }
 
-/// True if the user left a field of [`json`] as it was. `sent` is its [`FormFields::json`].
+/// True if the user did not edit a [`json`] form field. `shown` is the value that the form displayed, and `sent` the
+/// submitted one, from [`FormFields::json`].
 pub(crate) fn is_unchanged(sent: &str, shown: &str) -> bool {
     let shown = shown.replace("\r\n", "\n");
     sent == shown.trim() || sent == encoded::fallback(&shown).trim()
@@ -269,7 +270,8 @@ impl FormFields {
         }
     }
 
-    /// A hash of the form's address, ID and content. `None` if it has no ID.
+    /// Derives a request ID by hashing the form's URL, form ID and content, so that a duplicate submission gets the
+    /// same one. `None` if the form has no form ID.
     pub(crate) fn request_id(&self, address: &str) -> Option<Uuid> {
         if self.get(FORM_ID).is_empty() {
             return None;

@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 100;
 /// A parsed JSON value that keeps the original key order and number spelling.
 enum Node {
     Leaf(String),
-    /// Opening bracket, entries with their keys, closing bracket.
+    /// An array or object: its opening bracket, its entries with their keys, and its closing bracket.
     Group(char, Vec<(Option<String>, Node)>, char),
 }
 

@@ -24,7 +24,7 @@ impl Sentence {
         Self::default().plain(text)
     }
 
-    /// Adds words.
+    /// Appends plain text.
     pub(crate) fn plain(mut self, text: impl Into<String>) -> Self {
         let text = text.into();
         if !text.is_empty() {
@@ -45,7 +45,7 @@ impl Sentence {
         self
     }
 
-    /// Adds a time.
+    /// Appends a timestamp, which is shown relative to `now`.
     pub(crate) fn timestamp(mut self, time: Time, now: Time) -> Self {
         self.0.push(Word::Timestamp(time, now));
         self
@@ -86,7 +86,7 @@ impl Render for Sentence {
     }
 }
 
-/// Names in a sentence: "a", "a and b", "a, b and 3 more".
+/// Joins names for use in a sentence: "a", "a and b", "a, b and 3 more".
 pub(crate) fn names(all: &[String]) -> Sentence {
     const SHOWN: usize = 2;
     let shown = if all.len() == SHOWN + 1 { SHOWN + 1 } else { SHOWN };

@@ -17,9 +17,9 @@ pub(crate) enum Mark {
     /// Blocked until somebody intervenes.
     Stuck,
     Completed,
-    /// It failed or timed out.
+    /// The execution failed or timed out.
     Failed,
-    /// Somebody cancelled or terminated it.
+    /// The execution was cancelled or terminated.
     Ended,
     Paused,
 }
@@ -58,17 +58,17 @@ impl Render for Mark {
 pub(crate) enum Tone {
     #[default]
     Plain,
-    /// Less important, or over.
+    /// The text colour for what is less important or has ended.
     Soft,
-    /// For work in progress.
+    /// The text colour for work in progress.
     Now,
-    /// For something that needs intervention.
+    /// The text colour for something that needs intervention.
     Wait,
     Fail,
 }
 
 impl Tone {
-    /// The CSS class.
+    /// The CSS class of this text colour.
     pub(crate) fn class(self) -> &'static str {
         match self {
             Self::Plain => "",

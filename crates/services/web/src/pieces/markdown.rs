@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::{encoded, text};
 
-/// Longest text, in characters.
+/// Most characters of a Markdown text that are shown.
 const TEXT_MAX: usize = 4_000;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -13,7 +13,7 @@ enum Inline<'t> {
     Strong(&'t str),
     Emphasis(&'t str),
     Code(&'t str),
-    /// A label and its address.
+    /// A link's label and URL.
     Link(&'t str, &'t str),
 }
 

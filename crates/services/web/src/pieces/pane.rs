@@ -18,12 +18,12 @@ pub(crate) fn data(title: &str, payloads: &[Payload], rest: Option<&str>, absent
     }
 }
 
-/// A failure under a heading. It takes the full width of its grid.
+/// Draws a failure's stack trace under a heading, across the full width of the surrounding grid.
 pub(crate) fn failure(title: &str, trace: &str) -> Markup {
     html! { div.failure { header { h2 { (title) } } (stack_trace(trace)) } }
 }
 
-/// A failure that the user expands.
+/// Draws a failure's stack trace, collapsed until the user clicks its title.
 pub(crate) fn collapsed_failure(title: &str, trace: &str) -> Markup {
     html! { details.trace { summary { (title) } (stack_trace(trace)) } }
 }

@@ -17,7 +17,7 @@ use super::{
 const SHOWN_MAX: usize = 16 << 10;
 /// Largest encoded payload in a row of a list, in bytes. A page has a hundred rows.
 pub(crate) const ENCODED_BRIEF_MAX: usize = 16 << 10;
-/// Most of a payload that a row of a list shows, in characters.
+/// Most characters of a payload that a list row shows.
 const BRIEF_MAX: usize = 160;
 
 /// A payload's content, as far as the server can decode it.
@@ -63,8 +63,8 @@ pub(crate) fn needs_codec(payload: &Payload) -> bool {
     }
 }
 
-/// Returns `text`, the server's rendering of a payload. If the payload needs a codec, it is embedded, so that the
-/// browser replaces the text.
+/// Returns `text`, the server's rendering of a payload. If only a codec can read the payload, it is embedded in the
+/// result, so that the browser can decode it and replace the text.
 pub(crate) fn decoded_or(payload: &Payload, format: PayloadFormat<'_>, text: String) -> String {
     if needs_codec(payload) { embed(payload, format, &text) } else { text }
 }
@@ -89,7 +89,7 @@ fn line(payload: &Payload) -> String {
     }
 }
 
-/// Payloads on one line, cut to what a row has room for.
+/// Formats payloads on one line, truncated to fit in a list row.
 pub(crate) fn brief(payloads: &[Payload]) -> String {
     let one = |payload: &Payload| match payload.data.len() {
         ..=ENCODED_BRIEF_MAX => decoded_or(payload, PayloadFormat::Brief, line(payload)),
@@ -116,7 +116,7 @@ pub(crate) fn plain(payload: &Payload) -> String {
     }
 }
 
-/// The fields of a memo, of a header or of search attributes, in order of their names.
+/// Sorts the fields of a memo, a header or search attributes by name.
 pub(crate) fn fields<'p>(
     all: impl IntoIterator<Item = (&'p String, &'p Payload)>,
 ) -> BTreeMap<&'p str, &'p Payload> {
@@ -144,7 +144,7 @@ pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
     }
 }
 
-/// Payloads on one line of a page.
+/// Draws payloads on one line.
 pub(crate) fn inline(payloads: &[Payload]) -> Markup {
     html! {
         @for (n, payload) in payloads.iter().enumerate() {
@@ -154,13 +154,13 @@ pub(crate) fn inline(payloads: &[Payload]) -> Markup {
     }
 }
 
-/// A summary or details, which SDKs write in Markdown. `None` if there is no text.
+/// Renders the payload of a summary or details text, which SDKs write in Markdown. `None` if there is no text.
 pub(crate) fn prose(payload: Option<&Payload>) -> Option<Markup> {
     let text = display_text(payload?, PayloadFormat::Markdown);
     (!text.trim().is_empty()).then(|| markdown::draw(&text))
 }
 
-/// The payloads in a field that may be missing.
+/// The payloads of an optional message field as a slice; empty if the field is missing.
 pub(crate) fn list(payloads: Option<&Payloads>) -> &[Payload] {
     payloads.map_or(&[], |payloads| &payloads.payloads)
 }

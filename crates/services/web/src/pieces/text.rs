@@ -35,7 +35,7 @@ pub(crate) fn with_commands(text: &str) -> Markup {
     }
 }
 
-/// A button that copies a text.
+/// Draws a button that copies `text` to the clipboard. `what` names the text for screen readers.
 pub(crate) fn copy(text: &str, what: &str) -> Markup {
     html! {
         button.copy type="button" data-copy=(text) aria-label={ "Copy " (what) } { (icon("copy")) }
@@ -55,7 +55,7 @@ pub(crate) fn number(n: impl TryInto<u64>) -> String {
     out
 }
 
-/// A number of things: "1 shard", "17 shards".
+/// Formats a count with its noun in singular or plural: "1 shard", "17 shards".
 pub(crate) fn many(n: impl TryInto<u64>, one: &str) -> String {
     let n: u64 = n.try_into().unwrap_or(0);
     format!("{} {one}{}", number(n), if n == 1 { "" } else { "s" })

@@ -170,7 +170,8 @@ fn shortest(time: Time, now: Time) -> LocalTime {
     }
 }
 
-/// A time in its shortest form. The script chooses the format again, because "today" depends on the time zone.
+/// Draws a time in its shortest format. The browser's script chooses the format again, because "today" depends on the
+/// time zone.
 pub(crate) fn exact(time: Time, now: Time) -> Markup {
     let exact = shortest(time, now);
     html! { time datetime=(iso(time)) title=(full(time).in_utc()) data-time=(exact.epoch_ms()) { (exact.in_utc()) } }

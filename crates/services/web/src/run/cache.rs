@@ -26,20 +26,22 @@ const OPEN_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct ReadHistory {
     pub(crate) steps: RunSteps,
-    /// Positions from which reading can resume: the next event's ID, and its page token.
+    /// The positions from which reading the history can resume, each as the next event's ID and its page token.
     pub(crate) bookmarks: Vec<(i64, Bytes)>,
-    /// The ID after the last event that the bookmarks can reach; 0 until it is known.
+    /// The ID after the last event that the saved page tokens (`bookmarks`) can reach; 0 until it is known.
     pub(crate) end: i64,
     memory: Option<Reservation>,
 }
 
 impl ReadHistory {
-    /// Adds a bookmark. It copies the token, which would otherwise keep its whole page of events in memory.
+    /// Saves a position from which reading the history can resume. Copies the page token, which would otherwise keep
+    /// its whole page of events in memory.
     pub(crate) fn add_bookmark(&mut self, next_event: i64, token: &[u8]) {
         self.bookmarks.push((next_event, Bytes::copy_from_slice(token)));
     }
 
-    /// Applies events to the steps, and charges their memory to the node's pool for calls.
+    /// Updates the run's cached steps (activities, timers and so on) with more history events, and charges their size
+    /// to the node's memory budget for API calls.
     pub(crate) fn fold(&mut self, events: &[HistoryEvent]) {
         events.iter().for_each(|event| self.steps.fold_with(event, &WORDING));
         let memory = self.memory.get_or_insert_with(|| budget().force(Claim::new(Pool::Calls, 0)));
@@ -70,14 +72,14 @@ type HistoryKey = (Option<NamespaceId>, RunName);
 /// An LRU cache of recently viewed histories.
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
-    /// Each with the time of its last use. The least recently used comes first.
+    /// The cached histories, each with the time of its last use. The least recently used comes first.
     all: Mutex<LinkedHashMap<HistoryKey, (Instant, SharedHistory)>>,
-    /// Held by the one task that repeats [`Self::shrink`].
+    /// A lock held by the background task that repeats [`Self::shrink`], so that only one such task evicts histories.
     pub(crate) shrinking: tokio::sync::Mutex<()>,
 }
 
 impl Histories {
-    /// The history of a run; empty if none is in memory.
+    /// Returns the cached history of a run; empty if none is cached.
     pub(crate) fn of(&self, run: &HistoryKey) -> SharedHistory {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         let history = all.remove(run).map(|(_, history)| history).unwrap_or_default();
@@ -88,9 +90,9 @@ impl Histories {
         history
     }
 
-    /// Evicts the least recently used histories until the cache is within its budget. Those of open pages may exceed
-    /// it, but only one may while the node refuses calls for lack of memory. Returns true if a later call may evict
-    /// more.
+    /// Evicts the least recently used histories until the cache is within its memory budget. Histories that open pages
+    /// show may exceed the budget, but only one of them while the node refuses calls for lack of memory. Returns true
+    /// if a later call may evict more.
     pub(crate) fn shrink(&self) -> bool {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, mut sizes, mut held) = (Instant::now(), Vec::new(), Vec::new());

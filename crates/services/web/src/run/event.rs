@@ -21,7 +21,7 @@ use crate::pieces::{
 /// The description of a history event. It borrows the event's payloads and failure.
 #[derive(Debug, Default)]
 pub(crate) struct EventText<'e> {
-    /// What happened: "Activity scheduled".
+    /// The event's title, such as "Activity scheduled".
     pub(crate) what: &'static str,
     /// The event's subject: an activity's or a child's type, or a timer's or a signal's name.
     pub(crate) name: String,
@@ -55,12 +55,12 @@ impl<'e> EventText<'e> {
         self
     }
 
-    /// Data or failure on one line.
+    /// Summarizes the event on one line: its failure if it has one, and otherwise its payloads.
     pub(crate) fn brief(&self) -> String {
         self.failure.map_or_else(|| payload::brief(self.data), failure::headline)
     }
 
-    /// Data and failure in full.
+    /// The full text of the event's payloads and failure.
     pub(crate) fn whole(&self) -> String {
         let data = (!self.data.is_empty()).then(|| payload::whole(self.data));
         let parts = data.into_iter().chain(self.failure.map(failure::whole));
@@ -74,7 +74,7 @@ fn by(identity: &str) -> String {
     if identity.is_empty() { String::new() } else { format!("{BY}{identity}") }
 }
 
-/// An authenticated caller in words: "alice (token)".
+/// Formats an authenticated caller's name and kind, such as "alice (token)".
 pub(crate) fn principal(kind: &str, name: &str) -> String {
     match kind {
         // Their names say what they are.
@@ -121,7 +121,8 @@ fn type_name(name: Option<&everspan_proto::common::WorkflowType>) -> String {
     name.map(|t| t.name.clone()).unwrap_or_default()
 }
 
-/// The name of the step that event `first` began, or "event N" if the history has not been read that far.
+/// The name of the step (such as an activity) that began with event `first`, or "event N" if the history has not been
+/// read that far.
 fn of(steps: &RunSteps, first: i64) -> String {
     steps
         .by_event(first)

@@ -11,7 +11,7 @@ pub(crate) struct RunName {
 }
 
 impl RunName {
-    /// Converts it to the API's `WorkflowExecution`.
+    /// Converts the workflow ID and run ID to the API's `WorkflowExecution`.
     pub(crate) fn execution(&self) -> WorkflowExecution {
         WorkflowExecution { workflow_id: self.id.clone(), run_id: self.run.clone() }
     }

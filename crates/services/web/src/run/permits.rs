@@ -16,11 +16,12 @@ use crate::{
 pub(crate) const SEGMENT: &str = "concurrency";
 /// The search attribute by which filters find queued executions. Its values are `LIMIT` and `LIMIT/KEY`.
 pub(crate) const WAITS_FOR: &str = "EverspanWaitsFor";
-/// The search attribute in an execution's description that has a JSON text for each of its waits for a permit.
+/// The search attribute in an execution's description that lists, as one JSON text each, the execution's waits for
+/// concurrency limits.
 const WAITERS: &str = "EverspanWaiters";
-/// Most entries in the attribute [`WAITERS`].
+/// Most entries in the search attribute [`WAITERS`], which lists an execution's waits for concurrency limits.
 const WAITERS_MAX: usize = 100;
-/// Most permit holders that a status sentence names.
+/// Most holders of a concurrency limit's permits that the status of a waiting execution names.
 pub(crate) const HOLDERS_NAMED: u32 = 3;
 
 #[derive(Deserialize)]
@@ -36,24 +37,26 @@ pub(crate) struct PermitWait {
     pub(crate) namespace: String,
     pub(crate) limit: u64,
     pub(crate) key: String,
-    /// The IDs of the activities that wait; empty if the workflow itself does.
+    /// The IDs of the activities that wait for the concurrency limit; empty if the workflow itself waits.
     pub(crate) activities: Vec<String>,
     /// The type of the first waiting activity; empty for a standalone activity.
     name: String,
-    /// True if more activities may wait than the description lists.
+    /// True if more activities may wait for the concurrency limit than the execution's description lists.
     is_cut: bool,
-    /// True if the server failed to say, or to say in time, whether the queue is stalled or deadlocked.
+    /// True if the server did not report, or not in time, whether the concurrency limit's queue is stalled or
+    /// deadlocked.
     pub(crate) lacks_verdict: bool,
-    /// The limit and the gate, if the server described them.
+    /// The server's description of the concurrency limit and of this key's running and queued work, if it gave one.
     pub(crate) found: ConcurrencyLimitDescription,
 }
 
-/// True for the internal search attributes that record waits for permits. Tables of attributes omit them.
+/// True for the internal search attributes that record waits for concurrency limits. Tables of attributes omit them.
 pub(crate) fn is_attribute(name: &str) -> bool {
     matches!(name, WAITS_FOR | WAITERS)
 }
 
-/// Reads an execution's waits for permits from its search attributes. The gates' details are not filled in yet.
+/// Reads from an execution's search attributes which concurrency limits it waits for. Who holds their permits is not
+/// filled in yet.
 pub(crate) fn waits(
     namespace: &str,
     attributes: Option<&SearchAttributes>,
@@ -86,12 +89,13 @@ pub(crate) fn waits(
     waits
 }
 
-/// The URL of a limit, or of one of its keys.
+/// The URL of the page of a concurrency limit, or of one of its keys.
 pub(crate) fn address(namespace: &str, limit: u64, key: &str) -> String {
     Address::within(namespace, &[SEGMENT, &limit.to_string()]).with("key", key).get()
 }
 
-/// The name and URL of the execution that a running or queued member of a gate belongs to.
+/// The ID and URL of the workflow or standalone activity that `member` (running or queued work of a concurrency limit)
+/// belongs to.
 pub(crate) fn execution<'m>(namespace: &str, member: &'m GateMember) -> (&'m str, String) {
     let GateMember { workflow_id, activity_id, run_id, .. } = member;
     if workflow_id.is_empty() {
@@ -101,7 +105,8 @@ pub(crate) fn execution<'m>(namespace: &str, member: &'m GateMember) -> (&'m str
     }
 }
 
-/// Names what a gate's permits belong to: its key, or else the limit's task queue or type.
+/// Names what a concurrency limit's permits are counted for: `key`, or if that is empty, the limit's task queue or its
+/// activity or workflow type.
 fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
     match limit.scope.as_ref().filter(|_| key.is_empty()) {
         Some(scope) if !scope.activity_type.is_empty() => format!("type {}", scope.activity_type),
@@ -112,7 +117,7 @@ fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
 }
 
 impl PermitWait {
-    /// True if `group` reports that this wait's queue is stalled or deadlocked.
+    /// True if `group` reports that the concurrency-limit queue in which this execution waits is stalled or deadlocked.
     pub(crate) fn is_in(&self, group: &StuckGroup) -> bool {
         let (limit, key) = group.subject.split_once('/').unwrap_or((&group.subject, ""));
         matches!(group.cause, StuckCause::Deadlock | StuckCause::QueueStalled)
@@ -193,8 +198,8 @@ impl PermitWait {
         line.plain(format!(" and {} more", text::number(rest)))
     }
 
-    /// Describes the queue position and the limit, such as "Number 2 of 7 in the queue. The limit counts workflows of
-    /// type Order".
+    /// Describes the execution's position in the concurrency limit's queue, and the limit, such as "Number 2 of 7 in
+    /// the queue. The limit counts workflows of type Order".
     pub(crate) fn hint(&self) -> Sentence {
         let (Some(limit), Some(gate)) = (&self.found.limit, &self.found.gate) else {
             return Sentence::default();
@@ -233,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn permit_wait_mentions_failed_stall_check() {
+    fn concurrency_wait_text_says_when_server_could_not_check_for_stall() {
         let line = PermitWait { limit: 7, lacks_verdict: true, ..PermitWait::default() }.line();
         assert_eq!(
             line.text(),
@@ -242,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn permit_wait_names_permit_holders() {
+    fn concurrency_wait_text_names_executions_that_hold_the_permits() {
         let start = "Waiting for one of 3 permits of customer-42, held by ";
         assert_eq!(wait(3, &["a", "b", "c"], 3), format!("{start}a, b and c"));
         assert_eq!(wait(3, &["a", "a", "b"], 5), format!("{start}a, b and 2 more"));

@@ -39,7 +39,7 @@ fn deadline(started: Time, limit: Option<Duration>, expiration: Option<Time>) ->
 }
 
 impl<'a> RunningActivity<'a> {
-    /// Builds it from a workflow's pending activity; `None` unless an attempt is running.
+    /// Builds the running attempt from a workflow's pending activity; `None` unless an attempt is running.
     pub(crate) fn of(info: &'a PendingActivityInfo) -> Option<Self> {
         let started =
             time::read(info.last_started_time.as_ref()).filter(|_| is_running(info.state()))?;
@@ -59,7 +59,7 @@ impl<'a> RunningActivity<'a> {
         })
     }
 
-    /// Builds it from a standalone activity; `None` unless an attempt is running.
+    /// Builds the running attempt from a standalone activity; `None` unless an attempt is running.
     pub(crate) fn of_standalone(info: &'a ActivityExecutionInfo) -> Option<Self> {
         let runs = info.close_time.is_none() && is_running(info.run_state());
         let started = time::read(info.last_started_time.as_ref()).filter(|_| runs)?;

@@ -9,18 +9,18 @@ use everspan_history::{
 
 use crate::pieces::{line::Sentence, text};
 
-/// Most names in one line of a preview.
+/// Most step names (such as activity types) in one line of a reset's preview.
 const NAMES_MAX: usize = 8;
 
 /// The effects that a reset would have on a run's steps.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ResetPreview {
     pub(crate) effects: BTreeMap<ResetEffect, StepCounts>,
-    /// Why the new run may do harm, fail or hang.
+    /// Warnings on why the run that the reset creates may do harm, fail or hang.
     pub(crate) warnings: Vec<Sentence>,
 }
 
-/// A step in a sentence: "ship", "child invoice-7".
+/// Names an activity, child workflow or other step for use in a sentence: "ship", "child invoice-7".
 pub(crate) fn step_name(kind: StepKind, name: &str) -> Sentence {
     match kind {
         StepKind::Activity | StepKind::LocalActivity => Sentence::default().strong(name),
@@ -28,7 +28,7 @@ pub(crate) fn step_name(kind: StepKind, name: &str) -> Sentence {
     }
 }
 
-/// Steps in a sentence: "reserve, charge ×3 and 2 more".
+/// Lists activities, child workflows or other steps for use in a sentence: "reserve, charge ×3 and 2 more".
 pub(crate) fn step_names(steps: &[(StepKind, String, usize)]) -> Sentence {
     let (shown, others) = steps.split_at(steps.len().min(NAMES_MAX));
     let mut line = Sentence::default();

@@ -1,4 +1,4 @@
-//! One sentence for the state of a workflow: who does what, until when.
+//! Summarizes a workflow's state in one sentence: what it is doing or waiting for, or how it closed.
 
 use everspan_history::{RunStep, RunSteps, Standstill};
 use everspan_proto::{

@@ -13,11 +13,11 @@ use everspan_types::Time;
 use super::{event::event_text, state::is_open};
 use crate::pieces::{payload, time};
 
-/// What is known about one step.
+/// The status, input, result and attempts of one step of a run, such as an activity or child workflow.
 #[derive(Debug, Default)]
 pub(crate) struct StepDetails<'s> {
     pub(crate) status: &'static str,
-    /// `None` if the step's events do not record it.
+    /// The step's input; `None` if its history events do not record it.
     pub(crate) input: Option<&'s [Payload]>,
     pub(crate) result: &'s [Payload],
     /// The failure that ended the step.
@@ -29,11 +29,11 @@ pub(crate) struct StepDetails<'s> {
     pub(crate) next_attempt: Option<Time>,
     pub(crate) started: Option<Time>,
     pub(crate) worker: &'s str,
-    /// Its task queue, timeouts and retry policy, in words.
+    /// The step's task queue, timeouts and retry policy, as display texts.
     pub(crate) options: Vec<String>,
 }
 
-/// The IDs of the events that began, started and ended a step.
+/// The IDs of the history events that scheduled, started and ended a step, such as an activity.
 pub(crate) fn event_ids(step: &RunStep) -> Vec<i64> {
     let mut ids = vec![step.first, step.started_event, step.last];
     ids.retain(|id| *id > 0);

@@ -52,12 +52,12 @@ pub(crate) fn is_generated_id(id: &str) -> bool {
     Uuid::parse_str(uuid).is_ok() && number.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// The type of an activity or a child, and the name of any other step.
+/// The type name of an activity or child workflow, or the name of any other step, such as a timer.
 pub(crate) fn type_or_name(step: &RunStep) -> &str {
     step.type_name.as_deref().unwrap_or(&step.name)
 }
 
-/// The name and the summary that the page shows for a single step.
+/// The name and the summary that the web UI shows for one step of a run, such as an activity or child workflow.
 pub(crate) fn labels(step: &RunStep) -> (&str, Option<&str>) {
     match step.summary.as_deref() {
         Some(summary) if step.kind == StepKind::LocalActivity && &*step.name == UNNAMED => {
@@ -70,8 +70,8 @@ pub(crate) fn labels(step: &RunStep) -> (&str, Option<&str>) {
     }
 }
 
-/// Returns the steps renamed as by [`labels`]. Use them only for display, since steps of one type may get different
-/// names.
+/// Returns a run's steps under the display names that [`labels`] gives them. Use the result only for display, since
+/// steps of one type may get different names.
 pub(crate) fn with_display_names(steps: &RunSteps) -> Cow<'_, RunSteps> {
     let mut labelled = Cow::Borrowed(steps);
     for (at, step) in steps.all.iter().enumerate() {
@@ -217,7 +217,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn event_applied_twice_to_steps_counts_once() {
+    fn history_event_applied_twice_is_recorded_once() {
         let events = [task_done(4, 0), signal(5, 10, "go")];
         let mut steps = steps_from_events(&events);
         steps.fold(&events[1]);

@@ -1,5 +1,5 @@
-//! Explains why a run is blocked, or what is being retried. The server decides what is stuck; the description adds the
-//! details.
+//! Explains why a run is blocked, or what is being retried. The server decides whether a run is stuck; this module adds
+//! details from the run's description.
 
 use everspan_proto::{
     enums::{PendingActivityState, PendingNexusOperationState},
@@ -21,7 +21,8 @@ use crate::{
 
 /// The search attribute that marks runs whose workflow code fails repeatedly.
 const PROBLEMS: &str = "TemporalReportedProblems";
-/// Length of the message prefix, in bytes, by which a verdict is matched to a failure event.
+/// Number of leading bytes of a failure message that are compared to match the server's report on a stuck run to a
+/// failure event.
 const MESSAGE_START: usize = 40;
 
 /// An unfinished activity with at least one failed attempt.
@@ -45,8 +46,8 @@ pub(crate) struct FailingActivity {
 /// What keeps a run from making progress.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Blocker {
-    /// Its workers are missing, gone or busy, or complete none of its updates. Also used for a stalled concurrency
-    /// limit.
+    /// The run's workers are missing, gone or busy, or complete none of its updates. Also used for a stalled
+    /// concurrency limit.
     Workers(StuckGroup),
     Activity(FailingActivity),
     /// An activity polls for something by failing with a benign error.
@@ -55,13 +56,13 @@ pub(crate) enum Blocker {
     Code(String, String),
     /// A Nexus operation fails, or its endpoint is blocked: its name, and why.
     Operation(String, String),
-    /// A child is stuck: which, and why. Its parent only waits, and is not stuck itself.
+    /// A child workflow is stuck: holds the child and the reason. The parent only waits, and is not stuck itself.
     Child(RunName, Sentence),
     /// The run, or some of its activities, wait for a permit of a concurrency limit.
     Permit(Box<PermitWait>),
 }
 
-/// A blocker, when it began, and whether somebody has to intervene.
+/// One problem that blocks or delays a run, with when it began and whether somebody has to intervene.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Trouble {
     pub(crate) blocker: Blocker,
@@ -100,7 +101,7 @@ impl Trouble {
     }
 }
 
-/// The heading for a run's problems when none of them makes it stuck.
+/// The heading above a run's problems if none of them makes it stuck: "Waiting for" or "Recent failures".
 pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
         matches!(
@@ -159,7 +160,8 @@ fn abandoned_activity(info: &PendingActivityInfo, now: Time) -> Option<Trouble> 
     Some(Trouble { blocker: Blocker::Activity(failing), since: trouble.since, is_stuck: false })
 }
 
-/// Reports a Nexus operation that is retrying or blocked, unless a verdict already covers it.
+/// Reports a Nexus operation that is retrying or blocked, unless the server's report on the stuck run already covers
+/// it.
 fn operation(
     info: &PendingNexusOperationInfo,
     verdicts: &[RunVerdict],
@@ -184,7 +186,8 @@ fn operation(
     })
 }
 
-/// Converts a verdict to a [`Trouble`]. `None` for causes that are reported elsewhere, such as failing activities.
+/// Converts the server's report on why a run is stuck or delayed to a [`Trouble`]. `None` for causes that are reported
+/// elsewhere, such as failing activities.
 fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
     let detail = match (group.detail.as_str(), code) {
         ("", Some(failure)) if group.cause == StuckCause::CodeFails => failure::headline(failure),
@@ -300,7 +303,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn failing_activity_is_stuck_only_with_server_verdict() {
+    fn failing_activity_is_shown_as_stuck_only_if_server_reports_it_stuck() {
         let other = PendingActivityInfo {
             activity_id: "6".into(),
             ..failing_activity("Stock", 2, 300_000)
@@ -342,7 +345,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn workflow_code_failure_shows_trace_only_if_it_matches_verdict() {
+    fn workflow_task_failure_trace_is_shown_only_if_it_matches_reported_error() {
         let verdicts = [verdict(StuckCause::CodeFails, "KeyError: 'vat_id'", "")];
         for (message, whole) in [("'vat_id'", "'vat_id'"), ("an earlier one", "")] {
             let failure = Failure { message: message.into(), ..Default::default() };

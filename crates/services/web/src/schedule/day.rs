@@ -5,9 +5,9 @@ use std::time::Duration;
 use everspan_types::Time;
 use maud::{Markup, html};
 
-/// The time span of the drawing.
+/// The time span of the chart of a schedule's upcoming starts.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
-/// Most tick marks in the drawing. More would overlap.
+/// Most tick marks in the chart of a schedule's upcoming starts. More would overlap.
 const LINES_MAX: u128 = 288;
 
 /// Draws a tick for each start in the next 24 hours. If `goes_on`, more times follow the last one, so the rest of the
@@ -38,7 +38,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_797_938_009_377);
 
     #[test]
-    fn schedule_day_chart_merges_nearby_times_into_one_line() {
+    fn schedule_day_chart_merges_nearby_start_times_into_one_tick() {
         let at = |minutes: u64| NOW + Duration::from_secs(minutes * 60);
         let lines = |times: &[Time], goes_on| {
             draw(times, goes_on, NOW).into_string().matches("<line").count()

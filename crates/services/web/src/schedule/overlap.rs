@@ -2,7 +2,7 @@
 
 use everspan_proto::enums::ScheduleOverlapPolicy as Overlap;
 
-/// The policies with their names in forms, and what they do.
+/// Each schedule overlap policy with its name in forms, and a label that says what it does.
 const POLICIES: [(Overlap, &str, &str); 6] = [
     (Overlap::Skip, "skip", "Skip"),
     (Overlap::BufferOne, "one", "Buffer one start"),
@@ -17,17 +17,17 @@ pub(crate) fn choices() -> [(&'static str, &'static str); 6] {
     POLICIES.map(|(_, name, label)| (name, label))
 }
 
-/// The name of a policy in forms. An unspecified policy counts as "skip".
+/// The name of a schedule overlap policy in forms. An unspecified policy counts as "skip".
 pub(crate) fn name(policy: Overlap) -> &'static str {
     POLICIES.iter().find(|known| known.0 == policy).map_or("skip", |known| known.1)
 }
 
-/// The display label of a policy.
+/// The display label of a schedule overlap policy.
 pub(crate) fn label(policy: Overlap) -> &'static str {
     POLICIES.iter().find(|known| known.0 == policy).map_or(POLICIES[0].2, |known| known.2)
 }
 
-/// The policy with this name in forms.
+/// Parses a schedule overlap policy from its name in forms.
 pub(crate) fn read(name: &str) -> Overlap {
     POLICIES.iter().find(|known| known.1 == name).map_or(Overlap::Unspecified, |known| known.0)
 }

@@ -1,4 +1,4 @@
-//! Rows and the axis as SVG. Each row draws its part of the frame, and the parts join.
+//! Draws the timeline's rows and axis as SVG. Each row draws its part of the frame, and the parts join.
 
 use maud::{Markup, html};
 
@@ -8,15 +8,15 @@ use super::{
     scale::Scale,
 };
 
-/// Sets of labels, each with the least width in pixels at which the style sheet shows it.
+/// The variants of the timeline's axis labels, each with the least width in pixels at which the style sheet shows it.
 const AXES: [(&str, f64); 3] = [("narrow", 280.0), ("medium", 480.0), ("broad", 700.0)];
-/// Space after a collapsed stretch, as a fraction of the timeline's width. It keeps two such stretches apart.
+/// Space after a collapsed period of time, as a fraction of the timeline's width. It keeps two such periods apart.
 const SEAM: f64 = 0.003;
 /// Minimum width of a bar, as a fraction of the timeline's width.
 const BAR_MIN: f64 = 0.004;
-/// Number of pieces in a row above which neighbours that nearly touch are merged.
+/// Number of bars, lines and dots in a timeline row above which neighbours that nearly touch are merged.
 const PIECES_MAX: usize = 100;
-/// Largest gap between two pieces that are merged, as a fraction of the timeline's width: about a pixel.
+/// Largest gap between two shapes of a timeline row that are merged, as a fraction of its width: about a pixel.
 const GAP: f64 = 0.001;
 
 /// Formats a fraction as an SVG percentage.
@@ -71,7 +71,7 @@ pub(super) fn row(row: &Row, scale: &Scale, to: &str, is_open: bool) -> Markup {
     }
 }
 
-/// A piece of a row, with its start and end as fractions of the timeline's width.
+/// A bar, line or dot in a timeline row, with its start and end as fractions of the timeline's width.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Shape {
     piece: Piece,

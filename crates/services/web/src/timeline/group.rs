@@ -45,7 +45,7 @@ pub(super) enum Piece {
 }
 
 impl Piece {
-    /// When it begins and ends.
+    /// The start and end time of this bar, line or dot.
     pub(super) fn times(self) -> (Time, Time) {
         match self {
             Self::Work(a, b)
@@ -62,7 +62,7 @@ impl Piece {
         }
     }
 
-    /// True if the piece shows work being done, rather than a wait or a message.
+    /// True if this timeline shape shows work being done, rather than a wait or a message.
     pub(super) fn is_busy(self) -> bool {
         !matches!(
             self,
@@ -84,9 +84,9 @@ pub(super) struct Row {
     pub(super) what: String,
     /// The duration shown at the right, and its colour.
     pub(super) took: (String, Tone),
-    /// The first event of the step that a click opens.
+    /// The ID of the first event of the step (such as an activity) that a click on the row opens.
     pub(super) event: i64,
-    /// The first events of all its steps, in order.
+    /// The ID of the first event of each step (such as an activity) in this timeline row, in order.
     pub(super) steps: Vec<i64>,
     pub(super) pieces: Vec<Piece>,
 }
@@ -138,7 +138,8 @@ fn pieces(step: &RunStep, of: &Timeline<'_>) -> Vec<Piece> {
     }
 }
 
-/// The pieces of an activity that is not failing now: the time before its last attempt, then that attempt.
+/// Builds the timeline shapes of an activity that is not failing now: the time before its last attempt, then that
+/// attempt.
 fn activity_pieces(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     let Some(started) = step.started.map(|started| started.min(end)) else {
         // The start of an open activity is written with its end.
@@ -152,7 +153,8 @@ fn activity_pieces(step: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     vec![before(step.begun, started), last(started, end)]
 }
 
-/// The pieces of an open activity whose attempts fail. The API reports only the times of the last and the next attempt.
+/// Builds the timeline shapes of an open activity whose attempts fail. The API reports only the times of the last and
+/// the next attempt.
 fn tries(step: &RunStep, failing: &FailingActivity, now: Time) -> Vec<Piece> {
     let until = failing.next.unwrap_or(now).max(step.begun);
     let mut pieces = vec![Piece::Rest(step.begun, until)];
@@ -205,7 +207,7 @@ fn row(step: &RunStep, of: &Timeline<'_>) -> Row {
     }
 }
 
-/// Builds one row for several steps with the same name.
+/// Builds one timeline row for several steps (such as activities) with the same name.
 fn group_row(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     let first = steps.first()?;
     let single: Vec<Row> = steps.iter().map(|step| row(step, of)).collect();
@@ -247,7 +249,7 @@ fn group_row(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     })
 }
 
-/// The rows of a timeline, and the number of groups that it leaves out.
+/// Builds the rows of a timeline. Also returns how many groups of steps with the same name it leaves out.
 pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
     let (streamed, steps): (Vec<_>, Vec<_>) =
         of.steps.all.iter().partition(|step| stream::has_step(step));
@@ -258,7 +260,7 @@ pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
     (rows, left_out)
 }
 
-/// One row for all batches and polls of a workflow's stream.
+/// Builds one timeline row for all published batches and polls of a workflow stream.
 fn stream_row(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     Some(Row {
         event: steps.first()?.first,

@@ -13,7 +13,7 @@ const CHARACTER: f64 = 7.7;
 const SPACE: f64 = 10.0;
 /// Minimum distance between two ticks, in pixels, so that a time of day fits between them.
 const TICKS_APART: f64 = 8.0 * CHARACTER + SPACE + 1.0;
-/// Steps between labels, in milliseconds.
+/// The possible intervals between two labels on the timeline's axis, in milliseconds.
 const STEPS: [u64; 24] = [
     1,
     2,
@@ -46,7 +46,7 @@ const STEPS: [u64; 24] = [
 pub(super) struct Label {
     pub(super) at: f64,
     pub(super) text: String,
-    /// Set if the text depends on the time zone.
+    /// The time to format in the browser, if the label's text depends on the user's time zone.
     pub(super) time: Option<LocalTime>,
     pub(super) is_now: bool,
 }
@@ -106,8 +106,8 @@ pub(super) fn labels(scale: &Scale, width: f64) -> Vec<Label> {
     taken
 }
 
-/// Builds the tick labels of a stretch: times of day, or elapsed times if the stretch is short and begins at the run's
-/// start. `apart` is their minimum distance, as a fraction of the timeline's width.
+/// Builds the tick labels for one linear section of the timeline's axis: times of day, or elapsed times if the section
+/// is short and begins at the run's start. `apart` is their minimum distance, as a fraction of the timeline's width.
 fn ticks(stretch: &Stretch, start: Time, apart: f64) -> Vec<Label> {
     let long = stretch.to.since(stretch.from);
     let width = stretch.right - stretch.left;

@@ -11,7 +11,7 @@ use crate::run::step_labels::type_or_name;
 /// Longest step name that fits in a timeline row, in bytes.
 const FITS_MAX: usize = 28;
 
-/// How the long names of one run are shown.
+/// The rules for shortening a run's step names that are too long for the timeline.
 #[derive(Debug, Default)]
 pub(super) struct ShortNames {
     /// Length of the prefix that all long names share, up to a separator, in bytes.

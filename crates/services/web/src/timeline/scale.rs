@@ -6,23 +6,24 @@ use everspan_types::Time;
 
 use super::{Timeline, group::Row};
 
-/// Shortest gap that can be collapsed.
+/// Shortest period without events that the timeline may collapse.
 const FOLD_MIN: Duration = Duration::from_secs(2);
-/// Most gaps that are collapsed. A run that waits more often gets a linear scale.
+/// Most periods without events that the timeline collapses. A run that waits more often gets a linear scale.
 const FOLDS_MAX: usize = 6;
-/// A stretch with work in progress is collapsed only if it exceeds this fraction of the run's duration, and the run has
-/// more than [`MANY`] distinct times.
+/// The timeline collapses a period with work in progress only if it exceeds this fraction of the run's duration, and
+/// the run has more than [`MANY`] distinct times.
 const BUSY: f64 = 0.9;
 /// Number of distinct times in a timeline above which a stretch with work in progress may be collapsed.
 const MANY: usize = 8;
 /// Position of "now" for an open run, as a fraction of the width. The space after it shows planned events.
 const NOW: f64 = 0.88;
-/// Up to about this duration, a stretch's width is proportional to it. Beyond that, the width grows logarithmically.
+/// Up to about this duration, a period's width on the timeline is proportional to its duration. Beyond that, the width
+/// grows logarithmically.
 const EVEN_MAX: Duration = Duration::from_millis(100);
-/// Largest factor by which a stretch is widened for the number of events in it.
+/// Largest factor by which a period is widened on the timeline because it has many events.
 const DETAIL_MAX: f64 = 4.0;
 
-/// A stretch of time with a linear scale.
+/// A period of time that is mapped linearly to one section of the timeline's width.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Stretch {
     pub(super) from: Time,
@@ -37,7 +38,7 @@ pub(super) struct Stretch {
 #[derive(Debug)]
 pub(super) struct Scale {
     pub(super) stretches: Vec<Stretch>,
-    /// Position of "now", if the run is open.
+    /// The position of the current time, as a fraction of the timeline's width; `None` for a closed run.
     pub(super) now: Option<f64>,
 }
 
@@ -104,7 +105,7 @@ impl Scale {
         }
     }
 
-    /// The left and right edge of each collapsed stretch, from left to right.
+    /// The left and right edge of each period that the timeline collapses, from left to right.
     pub(super) fn folds(&self) -> impl Iterator<Item = (f64, f64)> {
         self.stretches.iter().filter(|s| s.is_fold).map(|s| (s.left, s.right))
     }
@@ -138,7 +139,8 @@ fn merge_overlaps(times: impl Iterator<Item = (Time, Time)>) -> Vec<(Time, Time)
     found
 }
 
-/// Lays the stretches out from 0 to `right`. A stretch is wider if it is longer, or if more happens in it.
+/// Lays the periods of a timeline out from position 0 to `right`. A period is wider if it is longer, or if more happens
+/// in it.
 fn position_stretches(stretches: &[(Time, Time, bool, usize)], right: f64) -> Vec<Stretch> {
     let weight = |&(from, to, _, instants): &(Time, Time, bool, usize)| {
         part(to.since(from), EVEN_MAX).ln_1p() * (instants as f64).sqrt().min(DETAIL_MAX)
@@ -174,7 +176,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn timeline_collapses_idle_hour() {
+    fn timeline_collapses_an_hour_without_activity() {
         let scale = scale(
             &[
                 scheduled(5, 0, "Pay"),

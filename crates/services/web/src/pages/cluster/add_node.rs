@@ -27,11 +27,11 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 struct NodeParameters {
     /// The peer address of the new node.
     address: String,
-    /// If not empty, the configuration is sent as a download.
+    /// If not empty, the new node's configuration is sent as a file download.
     file: String,
 }
 
-/// Checks the address of a node.
+/// Checks that a new node's address has the form `host:port`.
 fn check(address: &str) -> Result<(), &'static str> {
     let url = Url::parse(&format!("tcp://{address}"));
     let is_plain = |url: &Url| {

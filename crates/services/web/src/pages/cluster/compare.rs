@@ -70,7 +70,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
     confirmation.answer(&visit, &namespace, SidebarEntry::Cluster).await
 }
 
-/// What the comparison of a shard found.
+/// The result of comparing the replicas of one shard, including which nodes differ and which did not respond.
 #[derive(Debug, Default)]
 struct Compared {
     rows: u64,
@@ -181,7 +181,7 @@ async fn compare(Segments([namespace]): Segments<1>, Change { visit, .. }: Chang
     )
 }
 
-/// Compares the next shard. After the last one comes the summary.
+/// Compares the replicas of the next shard, and returns its result row. After the last shard, returns the summary row.
 async fn next_row(
     (visit, mut shards, different): (Visit, std::vec::IntoIter<u32>, Option<usize>),
 ) -> Option<(Markup, (Visit, std::vec::IntoIter<u32>, Option<usize>))> {

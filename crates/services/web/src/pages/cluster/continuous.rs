@@ -13,7 +13,7 @@ fn parse_time(text: &str) -> Option<Time> {
     time::read(text.parse::<prost_types::Timestamp>().ok().as_ref())
 }
 
-/// Draws a finding with its details. `calm` is the icon to use if the finding is not a problem.
+/// Draws the status of the backup or of a standby, with its details. `calm` is the icon to use if there is no problem.
 fn row(finding: &BackupFinding, calm: Mark, details: &[Markup]) -> Markup {
     html! {
         li {

@@ -13,17 +13,18 @@ use crate::{
     pieces::{mark::icon, text, time},
 };
 
-/// Most columns of the map.
+/// Most shards that the cluster map shows, one per column.
 const COLUMNS_MAX: usize = 32;
-/// Minimum number of columns. Missing ones stay empty, so that cells keep their size.
+/// Minimum number of shard columns in the cluster map. Unused ones stay empty, so that cells keep their size.
 const COLUMNS_MIN: usize = 17;
 /// Most rows of the shard table.
 const ROWS_MAX: usize = 200;
-/// Total width of the columns, in the SVG units of the arcs. [`GAP`] is the space between two columns.
+/// Total width of the cluster map's shard columns, in the SVG units of the arcs drawn between them. [`GAP`] is the
+/// space between two columns.
 const WIDTH: f64 = 540.0;
 const GAP: f64 = 4.0;
 
-/// The shards that the map shows as columns.
+/// The shards that the cluster map shows as columns.
 struct Columns<'c> {
     shards: Vec<&'c Shard>,
     /// Number of empty columns after the shards.
@@ -108,7 +109,7 @@ pub(super) fn map(page: &MapPage<'_>) -> Markup {
     }
 }
 
-/// Draws slot moves as arcs between the columns of their shards.
+/// Draws each move of slots (hash values of workflow IDs) as an arc between the columns of the two shards.
 fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Markup {
     let sum = |of: fn(&SlotMove) -> u32| moves.iter().map(of).sum::<u32>();
     let (left, all) = (sum(|slots| slots.left), sum(|slots| slots.count));
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_map_handles_figures_that_nodes_do_not_report() {
+    fn cluster_map_shows_unreported_statistics_as_unknown_or_omits_them() {
         let mut one = cluster(1);
         assert!(
             !map_html(&one).contains("Requests per shard")

@@ -1,4 +1,4 @@
-//! Starts a drill on a node or its zone. The cluster map shows its progress.
+//! Starts a drill (a deliberate test outage) on a node or its zone. The cluster map shows its progress.
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Cluster, DrillAction, Node, StartDrillRequest};
@@ -20,9 +20,9 @@ use crate::{
 };
 
 const PAGE: &str = "drill";
-/// How many calls may fail before the drill ends, as with `everspan cluster drill`.
+/// How many calls may fail before a drill (a deliberate test outage) ends, as with `everspan cluster drill`.
 const FAILURES_MAX: u64 = 10;
-/// The selectable drill durations in seconds, with their labels.
+/// The durations that users can choose for a drill (a deliberate test outage), in seconds, with their labels.
 const TIMES: [(&str, &str); 3] = [("10", "10 seconds"), ("60", "A minute"), ("300", "5 minutes")];
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -31,12 +31,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(begin)));
 }
 
-/// The drill that the user chose in the form.
+/// The drill (a deliberate test outage) that the user chose in the form.
 #[derive(Debug, serde::Deserialize)]
 #[serde(default)]
 struct DrillChoice {
     node: u64,
-    /// One of the drills of `everspan cluster drill`.
+    /// The kind of outage to simulate, named as in `everspan cluster drill`.
     what: String,
     seconds: u64,
 }
@@ -89,7 +89,7 @@ impl DrillChoice {
     }
 }
 
-/// Describes what a drill on this node would do, and what prevents it from starting.
+/// Describes what a drill (a deliberate test outage) on this node would do, and what prevents it from starting.
 fn consequences(cluster: &Cluster, node: &Node) -> Markup {
     let leads = cluster.shards.iter().filter(|shard| shard.leader == node.id).count();
     html! {
@@ -177,7 +177,7 @@ mod tests {
     use crate::cluster::samples::cluster;
 
     #[test]
-    fn zone_drill_targets_zone_of_chosen_node() {
+    fn zone_outage_drill_targets_zone_of_chosen_node() {
         let mut one = cluster(1);
         one.nodes[1].zone = "b".into();
         let choice = |node, what: &str| DrillChoice { node, what: what.into(), seconds: 10 };

@@ -157,7 +157,8 @@ impl MapPage<'_> {
         }
     }
 
-    /// The URL and label of the link for a next step; `None` if the step is not available to this user or cluster.
+    /// The URL and label of the link shown beside a cluster problem; `None` if the suggested action is not available to
+    /// this user or cluster.
     fn step(&self, next: NextStep) -> Option<(String, String)> {
         let order = |name: &str, node: u64| self.to(name).with("node", &node.to_string()).get();
         match next {

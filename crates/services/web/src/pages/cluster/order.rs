@@ -26,7 +26,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClusterOrder {
     Drain,
-    /// End a drain.
+    /// Stops draining a node, so that it keeps hosting replicas.
     Keep,
     Remove,
     Split,

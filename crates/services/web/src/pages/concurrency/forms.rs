@@ -42,7 +42,7 @@ const KEYS: [(&str, &str); 3] = [
     ("fairness", "Each fairness key"),
     ("attribute", "Each value of a search attribute"),
 ];
-/// The checkbox that confirms the termination of existing runs.
+/// Name of the checkbox with which the user confirms that saving a concurrency limit terminates existing runs.
 const TERMINATE: &str = "terminate";
 const NEWEST: &str = "newest";
 const KEEPS: [(&str, &str); 2] = [("all", "Keep all"), (NEWEST, "Keep only the newest (debounce)")];
@@ -73,7 +73,7 @@ fn keep_field(chosen: &str, wrong: &FieldErrors) -> Markup {
     }
 }
 
-/// Parses a number of permits. `None` means unlimited.
+/// Parses a concurrency limit's number of permits (how many may run at once). `None` means unlimited.
 fn read_permits(text: &str) -> Result<Option<u32>, String> {
     text.parse()
         .map(PermitCount::count)
@@ -84,7 +84,7 @@ fn typed_permits(permits: Option<u32>) -> String {
     permits.map_or_else(|| UNLIMITED.to_owned(), |permits| permits.to_string())
 }
 
-/// A field with one override on each line.
+/// A multi-line form field for a concurrency limit's per-key overrides, one on each line.
 struct OverrideLines<T> {
     name: &'static str,
     /// Name of the hidden field that holds the original lines, to detect the user's edits.
@@ -110,7 +110,8 @@ const RATE_LINES: OverrideLines<StartRates> = OverrideLines {
     read: |text| text.parse::<StartRates>().map_err(|error| text::capital(&error.to_string())),
 };
 
-/// The overrides that were added or changed, and the keys whose overrides were removed.
+/// The per-key overrides of a concurrency limit that the user added or changed, and the keys whose overrides were
+/// removed.
 type OverrideEdits<T> = (Vec<(String, T)>, Vec<String>);
 
 impl<T: PartialEq> OverrideLines<T> {
@@ -134,7 +135,8 @@ impl<T: PartialEq> OverrideLines<T> {
         (after.into_iter().filter(|(key, value)| before.get(key) != Some(value)).collect(), removed)
     }
 
-    /// Draws the field. `present` holds the current overrides, each as a key and its value as text.
+    /// Draws the form field for a concurrency limit's per-key overrides. `present` holds the current ones, each as a
+    /// key and its value as text.
     fn draw(
         &self,
         request: &FormRequest,
@@ -161,7 +163,8 @@ impl<T: PartialEq> OverrideLines<T> {
     }
 }
 
-/// Asks for confirmation if enabling debounce on this scope would terminate existing runs.
+/// Asks the user to confirm if enabling debounce on a concurrency limit with this scope would terminate existing runs.
+/// `None` if the form can be saved without asking.
 async fn ask_to_terminate(
     request: &FormRequest,
     scope: Option<ConcurrencyScope>,
@@ -181,7 +184,7 @@ async fn ask_to_terminate(
     Some(FormOutcome::Invalid(wrong))
 }
 
-/// Saves the limit, and redirects to its page.
+/// Saves the concurrency limit, and redirects to its page.
 async fn save(request: &FormRequest, change: SetConcurrencyLimitRequest) -> FormOutcome {
     let FormRequest { visit, namespace, sent, .. } = request;
     let change = SetConcurrencyLimitRequest {
@@ -199,7 +202,7 @@ async fn save(request: &FormRequest, change: SetConcurrencyLimitRequest) -> Form
     }
 }
 
-/// Fetches the limit that the form's URL names. Fails unless the user may change it.
+/// Fetches the concurrency limit that the form's URL names. Fails unless the user may change it.
 async fn requested_limit(
     request: &FormRequest,
     include_usage: bool,

@@ -20,7 +20,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Most rows in each list of keys, running work and queued work.
+/// Most rows in each table of a concurrency limit's page: keys, running work and queued work.
 const ROWS: u32 = 50;
 
 #[derive(Debug, Default, serde::Deserialize)]
@@ -32,7 +32,7 @@ pub(super) struct LimitParameters {
 pub(super) struct LimitPage {
     pub(super) namespace: String,
     pub(super) number: String,
-    /// The key to show; empty for the whole limit.
+    /// The concurrency-limit key whose work the page shows; empty to show the whole limit.
     pub(super) key: String,
 }
 
@@ -75,7 +75,8 @@ impl View for LimitPage {
     }
 }
 
-/// Describes a gate's use of its rate, such as "3 starts in the last period, next in 20 s".
+/// Describes how much of its rate limit one concurrency-limit key has used, such as "3 starts in the last period, next
+/// in 20 s".
 fn rate_usage(gate: &Gate) -> String {
     let next = gate.next_start().map(|when| format!(", next {when}")).unwrap_or_default();
     match gate.recent_starts_text() {
@@ -134,7 +135,8 @@ impl LimitPage {
         }
     }
 
-    /// Draws links to the lists of queued executions. `value` is a value of the search attribute [`WAITS_FOR`].
+    /// Draws links to the lists of executions that a concurrency limit has queued. `value` names the limit, and
+    /// optionally a key, as in the search attribute [`WAITS_FOR`].
     fn waiting_lists(&self, limit: &ConcurrencyLimit, value: &str) -> Markup {
         let filter = format!("{WAITS_FOR} = {} AND ExecutionStatus = 'Running'", quote(value));
         let list = |kind| Address::within(&self.namespace, &[kind]).with("query", &filter).get();

@@ -22,7 +22,7 @@ use crate::{
     visit::Visit,
 };
 
-/// The step that is open in the timeline, with its events.
+/// The step (such as an activity or child workflow) that the user selected in the timeline, with its history events.
 pub(super) struct SelectedStep {
     pub(super) step: RunStep,
     events: Vec<HistoryEvent>,
@@ -30,7 +30,8 @@ pub(super) struct SelectedStep {
 }
 
 impl SelectedStep {
-    /// Reads the step that event `first` began, if there is one. Reuses the events of an `earlier` read.
+    /// Reads the timeline step (such as an activity) whose first event has the ID `first`, if there is one. Reuses the
+    /// events of an `earlier` read.
     pub(super) async fn read(
         visit: &Visit,
         run: &RunName,
@@ -50,7 +51,7 @@ impl SelectedStep {
         Ok(Some(Self { step, events, errors: None }))
     }
 
-    /// Reads the errors of an activity's earlier attempts, which add no events.
+    /// Fetches the errors of an activity's earlier attempts, which the history does not record.
     pub(super) async fn read_errors(&mut self, visit: &Visit, run: &RunName) {
         if self.step.kind == StepKind::Activity && (self.step.is_open() || self.errors.is_none()) {
             self.errors =

@@ -75,8 +75,8 @@ impl Shown<'_> {
         }
     }
 
-    /// Returns a note on why an attempt of a lost worker cannot be retried, if so, and the button that retries the
-    /// others.
+    /// Handles the activity attempts of a worker that is gone. Returns a note if some of them cannot be retried, and
+    /// the button that retries the others.
     fn lost_attempts(&self, worker: &str, visit: &Visit) -> (String, Markup) {
         let all = self.described.pending_activities.iter();
         let lost = all.filter(|activity| activity.last_worker_identity == worker);

@@ -10,7 +10,7 @@ const NAMES: [(&str, ListOrder); 4] = [
     ("closed-desc", ListOrder::CloseDescending),
     ("closed-asc", ListOrder::CloseAscending),
 ];
-/// The label of each column, and its descending and ascending order.
+/// The label of each sortable column of the execution list, with its descending and ascending sort order.
 const COLUMNS: [(&str, ListOrder, ListOrder); 2] = [
     ("Started", ListOrder::StartDescending, ListOrder::StartAscending),
     ("Closed", ListOrder::CloseDescending, ListOrder::CloseAscending),
@@ -24,7 +24,7 @@ pub(super) fn name(order: ListOrder) -> &'static str {
     NAMES.iter().find(|known| known.1 == order).map_or("", |known| known.0)
 }
 
-/// The headers of the columns. Clicks cycle through descending, ascending and the default order.
+/// Draws the headers of the sortable columns. Clicks cycle through descending, ascending and the default order.
 pub(super) fn headers(current: ListOrder, address: impl Fn(ListOrder) -> String) -> Markup {
     let header = |(label, descending, ascending): (&str, ListOrder, ListOrder)| {
         let (direction, next, hint) = if current == descending {

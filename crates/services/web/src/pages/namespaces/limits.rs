@@ -24,7 +24,7 @@ const PAGE: &str = "limits";
 /// The word that users enter for no limit.
 const NONE: &str = "none";
 
-/// A limit's name in messages and forms, its label, and an accessor for its field.
+/// A namespace limit's name in messages and forms, its label, and an accessor for its field.
 type LimitField = (&'static str, &'static str, fn(&mut Limits) -> &mut Option<u64>);
 
 const LIMITS: [LimitField; 6] = [
@@ -37,7 +37,7 @@ const LIMITS: [LimitField; 6] = [
         &mut limits.waiting_calls
     }),
 ];
-/// The name of the one limit that is measured in bytes.
+/// The name of the only namespace limit that is measured in bytes.
 const BYTES: &str = "stored_bytes";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {

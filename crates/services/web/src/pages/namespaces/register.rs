@@ -55,7 +55,7 @@ struct NamespaceWords {
     description: String,
     owner: String,
     kept: String,
-    /// Empty if completed executions have no retention of their own.
+    /// The retention period for completed executions, as typed; empty if the namespace's general one applies.
     kept_completed: String,
 }
 

@@ -164,7 +164,7 @@ fn about(info: &NamespaceInfo, known: &KnownNamespace, restored: Option<Markup>)
     }
 }
 
-/// A way to end a namespace, or to undo that.
+/// An operation that deprecates, soft-deletes, restores or permanently deletes a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NamespaceEnd {
     Deprecate,

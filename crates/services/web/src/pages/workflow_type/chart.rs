@@ -10,11 +10,12 @@ use crate::{
     trends::{Intervals, Percentiles},
 };
 
-/// Share of an interval's width that its bar takes.
+/// The width of a chart's bar, as a fraction of the width of its time interval.
 const BAR: f64 = 0.72;
 /// Least height of a bar, in percent.
 const BAR_MIN: f64 = 2.0;
-/// Round durations in seconds, for the middle of an axis. Longer ones are whole days.
+/// Round durations in seconds, from which the label at the middle of a chart's duration axis is chosen. Longer labels
+/// are whole days.
 const ROUND_SECONDS: [f64; 28] = [
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0,
     120.0, 300.0, 600.0, 900.0, 1_800.0, 3_600.0, 7_200.0, 10_800.0, 21_600.0, 43_200.0, 86_400.0,
@@ -36,7 +37,7 @@ pub(super) struct ChartPoint<V> {
 pub(super) struct Chart<'c> {
     pub(super) intervals: &'c Intervals,
     pub(super) label: &'c str,
-    /// Number of leading intervals for which not all runs were read.
+    /// Number of time intervals at the start of the chart for which not all runs were read.
     pub(super) incomplete: usize,
 }
 
@@ -67,7 +68,7 @@ impl Chart<'_> {
         percent(intervals * 100.0 / self.intervals.count as f64)
     }
 
-    /// Bars of counts. `class` gives their colour.
+    /// Draws a bar chart of counts. The CSS `class` gives the bars' colour.
     pub(super) fn bars(&self, points: &[ChartPoint<usize>], class: &str) -> Markup {
         let half = round_half(points.iter().map(|point| point.value).max().unwrap_or(0));
         let bar = |point: &ChartPoint<usize>| {
@@ -85,7 +86,8 @@ impl Chart<'_> {
         )
     }
 
-    /// A dot for each median and a ring for each 95th percentile. Lines join neighbours.
+    /// Draws a chart of durations, with a dot for each median and a ring for each 95th percentile. Lines join
+    /// neighbours.
     pub(super) fn durations(&self, points: &[ChartPoint<Percentiles>]) -> Markup {
         let max = points.iter().map(|point| point.value.p95).fold(0.0, f64::max);
         let round = ROUND_SECONDS.into_iter().find(|half| half * 2.0 >= max);
@@ -108,7 +110,7 @@ impl Chart<'_> {
         self.frame([2.0 * half, half].map(took), marks)
     }
 
-    /// Wraps a point's marks in a link to its runs. The link covers the chart's full height.
+    /// Wraps a chart point's SVG shapes in a link to its runs. The link covers the chart's full height.
     fn link<V>(&self, point: &ChartPoint<V>, marks: Markup) -> Markup {
         let Intervals { step, .. } = *self.intervals;
         let from = boundary(self.intervals.start(point.interval), step);

@@ -19,7 +19,7 @@ use crate::{
     trends::{ActivityRanking, IntervalRuns, Intervals, Percentiles, RANGES, Trend},
 };
 
-/// Most activity types in each ranking.
+/// Most activity types shown in each ranking (slowest, most failing) on a workflow type's page.
 const RANKED_MAX: usize = 10;
 
 fn share(part: usize, all: usize) -> String {
@@ -93,7 +93,8 @@ impl TypePage {
         Screen::new(&self.name, SidebarEntry::Executions, main)
     }
 
-    /// The URL of the list of runs of one [`RunChoice`] in the given intervals.
+    /// The URL that lists the runs selected by `choice`, such as the failed ones, in the time intervals with these
+    /// indexes.
     fn runs(&self, choice: RunChoice, intervals: &Intervals, numbers: Range<usize>) -> Address {
         let address = choice.address((&self.namespace, &self.name), &intervals.times(numbers));
         address.with("range", self.range.name)

@@ -24,10 +24,10 @@ use crate::{
 
 /// Number of rows on one page.
 const SHOWN_MAX: usize = 100;
-/// Most rows that are read to find the ones to show.
+/// Most runs or activities that are read to find the ones that the list shows.
 const READ_MAX: usize = 50_000;
-/// A scan of closed runs splits its range into this many intervals, to read the latest first. A range has whole
-/// minutes, so each has whole seconds.
+/// A scan of closed runs splits its time range into this many intervals, to read the latest first. A range has whole
+/// minutes, so each interval has whole seconds.
 const INTERVALS: u32 = 30;
 
 /// Which runs of a time range are listed.
@@ -94,7 +94,7 @@ pub(super) async fn show(
     live::show(visit, RunsPage { namespace, name, params: params.into_inner() }).await
 }
 
-/// A run, or one of its activities.
+/// A row of the list of runs behind a chart or ranking. It describes a run, or one of its activities.
 struct RunRow {
     id: String,
     run: String,
@@ -106,7 +106,7 @@ struct RunRow {
     rank: f64,
 }
 
-/// The rows with the highest ranks.
+/// Collects the list rows with the highest `rank`, up to the number that a page shows.
 #[derive(Default)]
 struct TopRows {
     rows: Vec<RunRow>,
