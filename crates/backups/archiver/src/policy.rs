@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_files_written_up_to_current_root_count_as_settled() {
+    fn file_counts_as_settled_only_if_written_for_current_or_earlier_commit() {
         let name = |root| format!("index/{}.idx", file_number(root, u64::MAX));
         assert_eq!([6, 7, 8].map(|root| is_settled(&name(root), 7)), [true, true, false]);
         assert!(!is_settled("index/notes.txt", 7) && !is_settled("index/2026.parquet", 7));

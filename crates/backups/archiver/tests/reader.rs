@@ -283,7 +283,7 @@ async fn lookup_of_adjacent_run_uses_cached_row_group() {
 }
 
 #[tokio::test]
-async fn a_run_is_found_with_few_requests_until_it_is_erased() {
+async fn archived_run_is_found_with_few_storage_requests_until_it_is_erased() {
     let (mut archive, runs) = (TestArchive::new(), latest_first(600));
     archive.write(&runs, 1, history);
     let run = record(77).run_id;

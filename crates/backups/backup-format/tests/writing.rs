@@ -372,7 +372,7 @@ fn an_idle_shard_needs_no_new_snapshot_and_no_old_manifest() {
 }
 
 #[test]
-fn golden_manifest() {
+fn golden_manifest_encoding_is_unchanged() {
     let snapshot = ShardSnapshot {
         name: names::snapshot(40, ShardId(1), Uuid::from_u128(5)),
         parts: 2,
@@ -413,7 +413,7 @@ fn golden_manifest() {
 }
 
 #[test]
-fn golden_segment() {
+fn golden_log_segment_encoding_is_unchanged() {
     let rows = Bytes::from_static(b"rows");
     let sample =
         Segment { parts: vec![SegmentPart { shard: ShardId(3), after: 4, last: 9, rows }] };

@@ -5,14 +5,14 @@ use everspan_shard::{AuditFindings, BackupAudit};
 use everspan_storage::Batch;
 use everspan_types::ShardId;
 
-/// Checks that no message between the shards of a backup is lost or duplicated, and that each slot has exactly one
-/// owner.
+/// Checks that no message between the shards of a backup is lost or duplicated, and that each slot (a hash bucket of
+/// workflow IDs) belongs to exactly one shard.
 #[derive(Debug, Default)]
 pub struct RowAudit(BackupAudit);
 
 impl RowAudit {
-    /// Adds the next part to the audit. A part that does not decode as a batch is ignored, since the restore rejects
-    /// it.
+    /// Adds the next part of the backup to the audit. A part that does not decode as a batch of rows is ignored, since
+    /// the restore rejects it.
     pub fn record(&mut self, part: &BackupPart) {
         if part.shard > 0
             && let Ok(batch) = Batch::decode(&part.rows)
@@ -21,7 +21,8 @@ impl RowAudit {
         }
     }
 
-    /// Returns the audit's findings. Call it after the last part.
+    /// Returns what the audit found about lost or duplicated messages and slot ownership. Call it after the backup's
+    /// last part.
     #[must_use]
     pub fn finish(&self, info: &BackupInfo) -> AuditFindings {
         self.0.finish(info.shards, info.founded_shards)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use everspan_memory::{Account, Claim, Pool, Reservation, budget};
 
-/// Minimum and maximum size of a buffer, in bytes.
+/// Minimum and maximum size of a buffer of database rows in a backup, restore or standby, in bytes.
 const BYTES: (usize, usize) = (2 << 20, 32 << 20);
 /// A buffer's size is the memory budget divided by this. A standby holds three buffers, plus copies of their rows.
 const BUDGET_PARTS: usize = 64;
@@ -15,7 +15,7 @@ pub(crate) fn buffer_bytes() -> usize {
     (budget().limit() / BUDGET_PARTS).clamp(BYTES.0, BYTES.1)
 }
 
-/// The memory to reserve for uploading `bytes` bytes of rows.
+/// The memory to reserve for uploading `bytes` bytes of database rows to the backup storage.
 pub(crate) fn upload_claim(bytes: usize) -> Claim {
     Claim::new(Pool::Backup, bytes * UPLOAD_COPIES)
 }

@@ -56,13 +56,13 @@ pub use take_over::BackupTakeOver;
 
 /// Capacity of the coordinator's command queue.
 const COMMANDS_MAX: usize = 16;
-/// How long a stopping node waits for the final manifest to be written.
+/// How long a stopping node waits for the backup manifest with its last changes to be written.
 const LAST_MANIFEST_MAX: Duration = Duration::from_secs(2);
-/// Interval at which a stopping node checks whether the final manifest has been written.
+/// Interval at which a stopping node checks whether the backup manifest with its last changes has been written.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for fetching the backup status from the coordinator.
 const STATUS_MAX: Duration = Duration::from_secs(5);
-/// Timeout for a node's report on its integrity check.
+/// Timeout for asking another node how far the integrity check of its database has got.
 const CHECK_REPORT_MAX: Duration = Duration::from_secs(2);
 
 /// One node's part of the continuous backup. Cloning is cheap.
@@ -104,14 +104,15 @@ impl ContinuousBackup {
         self.context.writer()
     }
 
-    /// Watches for a takeover. On the coordinator, the value is true while the backup storage has a later epoch of the
-    /// timeline that this cluster wrote.
+    /// Watches for a takeover. On the backup coordinator, the value is true while another cluster has taken over the
+    /// backup that this cluster wrote, by starting a later epoch of it.
     #[must_use]
     pub fn successor(&self) -> watch::Receiver<bool> {
         self.context.successor.subscribe()
     }
 
-    /// Takes a cut of all shards, and writes manifest `number` as an offer of the primary role to the standby `to`.
+    /// Creates a restore point, and writes it as manifest `number`, marked as an offer of the primary role to the
+    /// standby `to`.
     ///
     /// # Errors
     /// If this node is not the metadata leader, `number` is not the next manifest number, or a shard has no snapshot.
@@ -120,8 +121,8 @@ impl ContinuousBackup {
         self.command(|done| Command::HandOver { to, number, done }).await
     }
 
-    /// Asks the coordinator to replace every snapshot that was started for a manifest before `up_to`. The call is
-    /// idempotent, and only has an effect on the coordinator's node.
+    /// Asks the backup coordinator to upload a replacement for every shard snapshot that was started for a manifest
+    /// numbered below `up_to`. The call is idempotent, and only has an effect on the coordinator's node.
     pub fn renew_snapshots(&self, up_to: u64) {
         // The standby repeats its report.
         let _ = self.commands.try_send(Command::RenewSnapshots { up_to });
@@ -163,7 +164,8 @@ impl ContinuousBackup {
         *self.context.has_standby.lock() = exists;
     }
 
-    /// Calls [`RowChecker::poll`] on a node.
+    /// Asks `node` for the progress of the database integrity check `id`, which starts if the ID is new. See
+    /// [`RowChecker::poll`].
     pub(crate) async fn poll_check(&self, node: u64, id: Option<Uuid>) -> Result<CheckReport> {
         let peers = &self.context.placement.peers;
         if node == peers.me() {

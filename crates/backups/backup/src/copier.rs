@@ -16,29 +16,32 @@ use tonic::Status;
 use tracing::info;
 use uuid::Uuid;
 
-/// A part is sent once its rows reach this many bytes.
+/// A full backup sends a shard's rows in parts, and sends each part once it reaches this many bytes.
 const PART_BYTES: usize = 1 << 20;
-/// Maximum read rate from one shard, so that its replica can keep working.
+/// Maximum rate at which a full backup reads from one shard, so that the replica can keep working.
 const BYTES_PER_SECOND: f64 = 64e6;
 /// Attempts to copy a shard before the backup fails.
 const TRIES_MAX: usize = 20;
-/// Delay before the next attempt.
+/// Delay before a failed copy of a shard is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Backoff between polls for changes while a shard has none.
 const POLL_DELAYS: Backoff = Backoff::from_millis(10, 2_000);
-/// Interval between requests while the copier needs no changes. They tell the replica that the copier still exists.
+/// Interval between keepalive requests to a replica while the shard's copier needs no changes from it. They tell the
+/// replica that the copy is still running.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a copier waits for a replica to get new entries up to a cut. After that, it assumes that the replica's log
-/// is stalled.
+/// How long a copier waits for new log entries from a replica that has not reached the backup's final log position.
+/// After that, it assumes that the replica's log is stalled.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 
-/// The current instruction from a full backup to its copiers.
+/// The current instruction from a full backup to its copiers (the tasks that each copy one shard).
 pub(super) enum CopyGoal {
-    /// Send all changes.
+    /// Send all changes from the shard's log as they arrive.
     Follow,
-    /// Send no changes: a cut is being taken, and they might come after it.
+    /// Send no changes: the backup is choosing its cut (the final log position of each shard), and new changes might
+    /// lie beyond that.
     Pause,
-    /// Send the changes up to the cut with this number. The map has each shard's last entry.
+    /// Send the changes up to the cut (the backup's final log positions) with this number. The map has the last log
+    /// entry to send for each shard.
     Cut(u64, BTreeMap<ShardId, CopyEnd>),
     Done,
 }
@@ -47,24 +50,25 @@ pub(super) enum CopyGoal {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum CopyEnd {
     Index(u64),
-    /// The first entry that writes a cut marker row with at least this number. Only for clusters whose protocol cannot
-    /// pause commits for a cut.
+    /// The copy ends at the first log entry that writes a marker row with at least this number. Only for clusters whose
+    /// protocol cannot pause commits to get consistent log positions.
     Row(u64),
 }
 
 /// How far a copy has got in its shard's log.
 #[derive(Default)]
 struct CopyPosition {
-    /// Index of the last entry that was sent.
+    /// Index of the last log entry that was sent to the backup's client.
     after: u64,
-    /// The pages copied so far may reflect log entries up to this index.
+    /// The rows copied so far may reflect log entries up to this index, since the shard changes while it is read.
     paged: u64,
-    /// Number of the last cut marker row that was sent.
+    /// The number in the last marker row that was sent. Clusters that cannot pause commits write such a row to mark
+    /// where a backup ends.
     row: u64,
 }
 
 impl CopyPosition {
-    /// True if the copy has already gone past `end`, and so cannot stop there.
+    /// True if the shard's copy already includes log entries beyond `end`, and so cannot stop there.
     fn has_passed(&self, end: CopyEnd) -> bool {
         match end {
             CopyEnd::Index(last) => self.after.max(self.paged) > last,
@@ -72,7 +76,8 @@ impl CopyPosition {
         }
     }
 
-    /// Advances over `changes` up to `end`. Returns their merged rows, and whether `end` was reached.
+    /// Moves this position over the log entries in `changes`, up to `end`. Returns the merged rows of those entries,
+    /// and whether `end` was reached.
     fn advance(&mut self, changes: &Changes, end: Option<CopyEnd>) -> Result<(Batch, bool)> {
         let last = if let Some(CopyEnd::Index(last)) = end { last } else { u64::MAX };
         let mut rows = Batch::default();
@@ -95,13 +100,14 @@ impl CopyPosition {
 /// Progress of a shard's copy.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum CopyStep {
-    /// The copier is copying rows.
+    /// The shard's existing rows are being copied.
     Copying,
-    /// All rows are copied. Changes follow.
+    /// All of the shard's existing rows are copied. The changes made since then are sent next.
     Copied,
-    /// Everything up to the cut with this number has been sent.
+    /// Everything up to the cut (the backup's final log positions) with this number has been sent.
     Cut(u64),
-    /// Changes after the cut with this number were already sent, so the copy cannot end at that cut.
+    /// Changes beyond the cut (the backup's final log positions) with this number were already sent, so the shard's
+    /// copy cannot end there.
     Missed(u64),
     /// The shard cannot be copied.
     Failed(Error),
@@ -124,7 +130,8 @@ fn client_gone_error() -> Error {
 }
 
 impl Copier {
-    /// Copies until the backup is done.
+    /// Copies the shard, and then its changes, until the backup is done. After a failure it starts over with the next
+    /// replica.
     pub(super) async fn run(mut self) {
         for tries in 0..TRIES_MAX {
             let Ok(permit) = self.permits.clone().acquire_owned().await else { return };
@@ -177,7 +184,8 @@ impl Copier {
         Ok(())
     }
 
-    /// Copies the shard from its replica on `node`. The `permit` is released after the last page of rows.
+    /// Copies the shard from its replica on `node`. The `permit`, which limits how many shards are read at once, is
+    /// released after the last page of rows.
     async fn copy(&mut self, node: u64, permit: OwnedSemaphorePermit) -> Result<()> {
         let (shard, copy, shards) = (self.shard, Uuid::new_v4(), self.shards.clone());
         let (mut permit, mut goal) = (Some(permit), self.goal.clone());
@@ -265,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shard_copy_stops_at_log_index_of_cut() {
+    fn shard_copy_stops_at_final_log_index_of_backup() {
         let end = CopyEnd::Index(7);
         let advance = |applied, indices: &[u64]| {
             let entries = indices.iter().map(|index| (*index, Batch::default().encode())).collect();

@@ -9,31 +9,32 @@ use everspan_storage::Batch;
 use everspan_types::Result;
 use futures::FutureExt;
 
-/// The state of the metadata Raft group just before the shards are cut.
+/// The cluster's metadata just before a backup takes a cut (a consistent log position in every shard).
 pub(crate) struct CutStart {
     pub(crate) snapshot: Arc<Snapshot>,
     rows: Arc<Vec<(Bytes, Bytes)>>,
 }
 
-/// Provides the metadata Raft group's rows for cuts, and caches them until they change.
+/// Provides the cluster's metadata rows for each consistent point of a backup, and caches them until they change.
 #[derive(Default)]
 pub(crate) struct Cutter {
-    /// The cached rows, and a future that is ready once they are outdated.
+    /// The cached metadata rows, and a future that is ready once they are outdated.
     rows: Option<(Arc<Vec<(Bytes, Bytes)>>, Pin<Box<dyn Future<Output = ()> + Send + Sync>>)>,
-    /// The rows and their encoding from the last cut, if they did not change during it.
+    /// The metadata rows and their encoding at the backup's last consistent point, if they did not change while that
+    /// point was taken.
     encoded: Option<(Arc<Vec<(Bytes, Bytes)>>, Bytes)>,
 }
 
 impl Cutter {
-    /// Captures the metadata. Call this before the shards are cut.
+    /// Captures the cluster's metadata. Call this before taking the cut (a consistent log position in every shard).
     pub(crate) async fn begin(&mut self, placement: &Placement) -> Result<CutStart> {
         let snapshot = placement.meta.snapshot().clone();
         Ok(CutStart { snapshot, rows: self.meta_rows(placement).await? })
     }
 
-    /// Returns the metadata Raft group's rows as of a cut of `shards` shards, as an encoded batch. Returns `None` if
-    /// the shard layout or the cluster's role has changed since `start`. Between the cut and this call, the caller must
-    /// confirm that this node's rows are current.
+    /// Returns the cluster's metadata as of a cut (a consistent log position in each of `shards` shards), as an encoded
+    /// batch. Returns `None` if the shard layout or the cluster's role has changed since `start`. Between the cut and
+    /// this call, the caller must confirm that this node's metadata is current.
     pub(crate) async fn finish(
         &mut self,
         placement: &Placement,

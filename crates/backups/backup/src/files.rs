@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use self::one_file::OneFile;
 use everspan_storage::dirs;
 
-/// Format that this release writes and reads.
+/// The version of the backup directory format that this release writes and reads.
 const FORMAT: u32 = 1;
 const MANIFEST: &str = "backup.json";
 /// Maximum number of shard files that are open and read in rotation.
@@ -39,7 +39,7 @@ pub enum BackupError {
     /// The directory has no backup.
     #[error("{} is not a backup: it has no {MANIFEST}", dir.display())]
     None {
-        /// The directory.
+        /// The directory that was expected to hold a backup.
         dir: PathBuf,
     },
     /// The file is not a backup.
@@ -77,7 +77,7 @@ pub struct Manifest {
 /// The size and checksum of one file of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Number of the shard; 0 for the cluster's own state.
+    /// Number of the shard whose rows the file holds; 0 for the cluster's metadata.
     shard: u32,
     pub bytes: u64,
     /// CRC-32 of the file.
@@ -85,7 +85,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// The entry of an empty file for `shard`.
+    /// Creates the manifest entry for the file of `shard`, while that file is still empty.
     pub(super) fn new(shard: u32) -> Self {
         Self { shard, ..Self::default() }
     }
@@ -162,7 +162,8 @@ impl BackupWriter {
         Ok(Self { dir, unfinished, parts, is_finished: false })
     }
 
-    /// Appends a part to its shard's file. A part that begins a copy truncates the file first.
+    /// Appends a part of the backup stream to its shard's file. If the part starts a new copy of the shard, the file is
+    /// truncated first.
     pub fn take(&mut self, part: &BackupPart) -> io::Result<()> {
         let path = self.unfinished.join(name(part.shard));
         if part.begins {
@@ -349,7 +350,8 @@ impl<'a> PartFile<'a> {
         Ok(Self { part, file: BufReader::new(file), sum: crc32fast::Hasher::new(), at: 0 })
     }
 
-    /// The next part, with its size on disk.
+    /// Reads the next batch of rows from the shard file. Returns it with its size on disk, or `None` at the end of the
+    /// file.
     fn next_part(&mut self) -> io::Result<Option<(BackupPart, u64)>> {
         let Some(frame) = BackupFrame::read(&mut self.file, self.at)? else {
             if self.sum.clone().finalize() != self.part.sum {

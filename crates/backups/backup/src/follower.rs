@@ -12,8 +12,8 @@ use crate::layout::SourceLayout;
 /// The manifest number recorded for a standby's shard that the primary does not have.
 const SURPLUS: u64 = 0;
 
-/// A handle for writing the primary's data to a standby. A newer follower fences older ones on every shard that it has
-/// reached. Cloning is cheap.
+/// A handle for writing the primary's data to a standby's shards. Once a newer `Follower` has contacted a shard, that
+/// shard rejects older ones. Cloning is cheap.
 ///
 /// All methods are safe to retry. They fail with `FAILED_PRECONDITION` if the cluster is not a standby or has a newer
 /// follower, and with `UNAVAILABLE` while a shard or the metadata Raft group has no leader.
@@ -25,7 +25,8 @@ pub struct Follower {
 
 #[allow(clippy::missing_errors_doc, reason = "the type names them")]
 impl Follower {
-    /// Waits until all shards are frozen, and registers a new follower with each, which fences older followers.
+    /// Waits until all of the standby's shards are frozen (read-only), and registers a new `Follower` with each, so
+    /// that they reject older ones.
     pub async fn begin(placement: &Placement) -> Result<Self> {
         let number = placement.meta.cut().await?;
         if !matches!(placement.meta.snapshot().role, ClusterRole::Standby { .. }) {
@@ -37,7 +38,7 @@ impl Follower {
         Ok(follower)
     }
 
-    /// The follower's fencing number. Newer followers have greater numbers.
+    /// The fencing token of this `Follower`. Newer ones have greater numbers.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
@@ -47,7 +48,7 @@ impl Follower {
         try_join_all(shards.into_iter().map(|shard| self.position(shard))).await.map(drop)
     }
 
-    /// Creates any missing shards with numbers up to `count`. They start frozen.
+    /// Creates any missing shards with numbers up to `count` on the standby. They start frozen (read-only).
     pub async fn add_shards(&self, count: u32) -> Result<()> {
         let placement = &self.placement;
         let mut added = SourceLayout::new(placement.founded, count)?.added_shards(placement);
@@ -72,7 +73,7 @@ impl Follower {
     }
 
     /// Deletes all rows of a shard, which then rejects reads until the next [`Self::mark`]. `founded_shards` is the
-    /// initial shard count of the primary's timeline.
+    /// initial shard count of the cluster that began the backup.
     pub async fn wipe(&self, shard: ShardId, founded_shards: u32) -> Result<()> {
         let layout = SourceLayout::new(founded_shards, founded_shards)?;
         let first_rows = layout.first_rows(&self.placement, shard).unwrap_or_default().encode();
@@ -82,19 +83,20 @@ impl Follower {
         Ok(())
     }
 
-    /// Writes an encoded batch atomically, unless the shard already has it. `manifest` is 0 for a snapshot. `part`
-    /// counts a shard's batches from 0 within each manifest.
+    /// Atomically writes an encoded batch of rows to a standby's shard, unless the shard already has it. `manifest` is
+    /// the number of the manifest being applied, or 0 for a snapshot. `part` counts a shard's batches from 0 within
+    /// each manifest.
     pub async fn apply(&self, shard: ShardId, manifest: u64, part: u64, rows: Bytes) -> Result<()> {
         self.step(shard, FollowStep::Rows { manifest, part, rows }).await.map(drop)
     }
 
-    /// Records that a shard has all rows of a manifest.
+    /// Records that a standby's shard has applied all of the backup up to the manifest with this number.
     pub async fn mark(&self, shard: ShardId, manifest: u64) -> Result<ShardProgress> {
         self.step(shard, FollowStep::Mark { manifest }).await
     }
 
-    /// Replaces the metadata Raft group's rows with those of a manifest that has `shards` shards. Any additional shards
-    /// of this cluster are emptied, and get no slots.
+    /// Replaces the standby's metadata with the `rows` from a manifest that has `shards` shards. Any additional shards
+    /// of the standby are emptied, and own no workflow IDs.
     pub async fn apply_meta(
         &self,
         rows: Vec<(Bytes, Bytes)>,

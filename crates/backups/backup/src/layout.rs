@@ -42,14 +42,14 @@ impl SourceLayout {
         added.map(|id| (id, initial_replicas(&up, id))).collect()
     }
 
-    /// The rows that record a shard's original slots, to be written before the backup's rows. `None` if both clusters
-    /// were created with the same shard count.
+    /// The rows that record which slots (hash buckets of workflow IDs) a shard initially had in the backed-up cluster.
+    /// They are written before the backup's rows. `None` if both clusters were created with the same shard count.
     pub(crate) fn first_rows(self, placement: &Placement, shard: ShardId) -> Option<Batch> {
         (self.founded != placement.founded).then(|| initial_rows(shard, self.founded))
     }
 
-    /// Adapts the backup's metadata rows to this cluster. If the initial shard counts differ, it adds an explicit slot
-    /// map.
+    /// Adapts the backup's metadata rows to this cluster. If the initial shard counts differ, it adds an explicit map
+    /// from slots (hash buckets of workflow IDs) to shards.
     pub(crate) fn meta_rows(
         self,
         placement: &Placement,

@@ -19,7 +19,8 @@ use uuid::Uuid;
 
 use crate::restore_points::Timeline;
 
-/// Timeout of one search, since an operator waits for it during an outage. `ROW_BYTES_MAX` limits the bytes it reads.
+/// Timeout of one search of the backup for lost work, since an operator waits for it during an outage. `ROW_BYTES_MAX`
+/// limits the bytes that the search reads.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
 const ROW_BYTES_MAX: usize = 256 << 20;
 /// Number of manifests to prefetch. `SEGMENTS_AHEAD` is the same for segments.

@@ -13,11 +13,11 @@ pub struct ContinuousOptions {
     /// True if the cluster starts as a standby when it has no recorded role.
     pub begins_as_standby: bool,
     pub is_encrypted: bool,
-    /// Time between two cuts.
+    /// Time between two restore points.
     pub interval: Duration,
     /// The retention period of restore points.
     pub keep: Duration,
-    /// Bytes of rows at which a segment or a part of a snapshot is full.
+    /// The size at which a log segment, or a part of a snapshot, counts as full, in bytes of rows.
     pub object_bytes: usize,
     /// Maximum bytes of entries that this node's log retains for the backup.
     pub kept_log_bytes_max: usize,
@@ -31,14 +31,16 @@ pub struct ContinuousOptions {
     pub lease: Duration,
     /// The archive storage locations, which also receive ownership heartbeats.
     pub archive_stores: Vec<ObjectStore>,
-    /// The setting `archive.interval_ms`.
+    /// The setting `archive.interval_ms`. It also determines how often ownership heartbeats are written to archive
+    /// storage.
     pub archive_interval: Duration,
-    /// An ID of this node's data directory, valid until the machine restarts. It tells a restart from a clone.
+    /// An ID of this node's data directory, valid until the machine restarts. It distinguishes a restarted node from
+    /// one that runs on a copy of the directory.
     pub origin: String,
 }
 
 impl ContinuousOptions {
-    /// The cluster's role, or `None` if that role writes no backup.
+    /// The cluster's role, or `None` if a cluster in that role (such as a standby) writes no backup.
     pub(crate) fn writing_role(&self, snapshot: &Snapshot) -> Option<ClusterRole> {
         let writes = match snapshot.role {
             ClusterRole::Primary { .. } => snapshot.has_stored_role() || !self.begins_as_standby,
@@ -48,7 +50,8 @@ impl ContinuousOptions {
         writes.then(|| snapshot.role.clone())
     }
 
-    /// An initial ownership claim for the storage `name`. `None` if the settings do not configure that storage.
+    /// Creates the initial claim (the cluster's record of owning backup or archive storage) for the storage `name`.
+    /// `None` if the settings do not configure that storage.
     pub(crate) fn new_claim(&self, name: &StoreName) -> Option<StoreClaim> {
         let (store, endpoint) = match name {
             StoreName::Backup => (self.store.as_ref()?, self.store_options.server()),
@@ -59,7 +62,8 @@ impl ContinuousOptions {
         Some(StoreClaim { url: store.url().to_owned(), endpoint, ..StoreClaim::default() })
     }
 
-    /// True if the settings still point to the URL and endpoint in `claim`.
+    /// True if the settings for the storage `name` still have the URL and endpoint that the ownership record `claim`
+    /// was made for.
     pub(crate) fn names(&self, name: &StoreName, claim: &StoreClaim) -> bool {
         self.new_claim(name)
             .is_some_and(|new| new.url == claim.url && new.endpoint == claim.endpoint)

@@ -15,15 +15,16 @@ use crate::{ownership::HEARTBEATS, standby_record};
 /// Number of objects that are rewritten concurrently.
 const AT_ONCE: usize = 8;
 
-/// The result of [`reencrypt`].
+/// The result of re-encrypting a backup's objects with [`reencrypt`].
 #[derive(Debug, Default, Serialize)]
 pub struct Reencryption {
     /// ID of the first key in the key file, with which the objects are now encrypted.
     pub key: String,
     pub rewritten: u64,
-    /// Number of objects that were already encrypted with that key.
+    /// Number of objects that were already encrypted with the key file's first key.
     pub unchanged: u64,
-    /// Number of rewritten objects that appeared during the call. If nonzero, a node still encrypts with an older key.
+    /// Number of objects that appeared during the re-encryption, and had to be rewritten too. If nonzero, a node still
+    /// encrypts with an older key.
     pub late: u64,
     /// The errors of objects that are damaged, or whose key is unknown.
     pub unreadable: Vec<String>,

@@ -27,15 +27,15 @@ use uuid::Uuid;
 use crate::buffers::{BufferAccount, buffer_bytes};
 use crate::layout::SourceLayout;
 
-/// A request header that makes a frozen restore keep the runs that were erased after the backup. A temporary node uses
-/// it to show a backup unchanged.
+/// A request header that makes a frozen (read-only) restore keep the runs that were erased after the backup was taken.
+/// A temporary node uses it to show a backup unchanged.
 pub const KEEPS_ERASED_HEADER: &str = "everspan-keeps-erased";
 
-/// Maximum number of parts that are queued or being written.
+/// Maximum number of parts of a backup that a restore has queued or is writing to shards.
 const BUFFER_PARTS: usize = 1_024;
-/// How long a new cluster may take to agree on its protocol.
+/// How long a restore waits for the nodes of a new cluster to agree on the protocol version that the backup needs.
 const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between two checks of the protocol.
+/// Delay between two checks of whether the cluster has reached the protocol version that a restore needs.
 const PROTOCOL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Restores a backup from `parts` into this cluster. If `is_frozen`, the cluster then serves only reads until [`thaw`].
@@ -99,7 +99,7 @@ pub async fn restore(
     Ok(Restored { shards: info.shards })
 }
 
-/// Unfreezes a cluster that was restored frozen. Returns false if it was already running.
+/// Lets a cluster that was restored frozen (read-only) accept writes. Returns false if it was already running.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` if it rejects writes for another reason, or its restore is unfinished.
@@ -158,10 +158,10 @@ async fn check_protocol(placement: &Placement, info: &BackupInfo, is_frozen: boo
     Ok(())
 }
 
-/// The queue of parts for one shard. They are written one at a time, in order.
+/// The parts of a backup that wait to be restored into one shard. They are written one at a time, in order.
 #[derive(Default)]
 struct ShardParts {
-    /// The number of the next part.
+    /// The sequence number of the next part to be sent to the shard.
     number: u64,
     waiting: VecDeque<Bytes>,
     is_writing: bool,
@@ -269,7 +269,7 @@ impl<'a> RestoreAttempt<'a> {
         try_join_all(self.all().map(|id| shards.fill(id, Fill::Full { attempt }))).await.map(drop)
     }
 
-    /// Starts all shards. They stay frozen if the cluster's role is frozen.
+    /// Finishes the restore by starting all shards. They stay read-only if the cluster's role is `Frozen`.
     async fn end(self, is_frozen: bool, before_start: BoxFuture<'_, ()>) -> Result<()> {
         let placement = self.placement;
         placement.meta.catch_up().await?;
@@ -291,7 +291,7 @@ async fn start_shards(placement: &Placement, backup: Uuid) -> Result<()> {
     try_join_all(ends).await.map(drop)
 }
 
-/// True if any shard has been used.
+/// True if any shard has been used, so that the cluster no longer counts as empty.
 pub(crate) async fn has_workflows(placement: &Placement) -> Result<bool> {
     let check = |shard| placement.shards.fill(shard, Fill::Check { backup: Uuid::nil() });
     let checks: Vec<_> = placement.routes.shards().map(check).collect();

@@ -18,12 +18,12 @@ use uuid::Uuid;
 /// Maximum number of repairs from the backup within [`REFILL_WINDOW`]. A disk that needs more is considered faulty.
 const REFILLS_MAX: usize = 3;
 const REFILL_WINDOW: Duration = Duration::from_secs(24 * 3_600);
-/// Maximum number of check IDs that a node remembers. Polling a forgotten ID starts another check.
+/// Maximum number of integrity check IDs that a node remembers. Polling a forgotten ID starts another check.
 const REQUESTS_MAX: usize = 16;
 /// Maximum retries of reading a page of rows. `READ_RETRY_DELAY` is the delay between them.
 const READS_MAX: u32 = 200;
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Delay after a failed check.
+/// Delay before an integrity check that could not finish is retried.
 const CHECK_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The progress of an integrity check on one node.
@@ -40,17 +40,19 @@ pub(crate) enum CheckProgress {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckReport {
     pub(crate) progress: CheckProgress,
-    /// Why repairs are not succeeding; see [`RepairState::blocker`]. Only the metadata leader reports this.
+    /// Why repairs of damaged rows from the backup are not succeeding; see [`RepairState::blocker`]. Only the metadata
+    /// leader reports this.
     pub(crate) repair_blocker: Option<String>,
 }
 
-/// The requested integrity checks. A restart loses both these and the known damage, so the node then checks again.
+/// The integrity checks requested from this node. A restart loses both these requests and the damage found so far, so
+/// the node then checks again.
 #[derive(Debug, Default)]
 struct CheckRequests {
     is_due_after_start: bool,
-    /// The IDs of recent requests, newest first.
+    /// The IDs of recent requests for an integrity check, newest first.
     ids: VecDeque<Uuid>,
-    /// How many of the newest `ids` still wait for a check.
+    /// How many of the newest requests in `ids` still wait for an integrity check to finish.
     pending: usize,
     failure: Option<String>,
 }
@@ -75,14 +77,15 @@ impl CheckRequests {
         }
     }
 
-    /// Completes the `pending` requests that were waiting when the check began. Later requests need another check.
+    /// Marks as done the `pending` requests that were already waiting when the integrity check began. Later requests
+    /// need another check.
     fn finish(&mut self, pending: usize) {
         self.pending -= pending;
         (self.is_due_after_start, self.failure) = (false, None);
     }
 }
 
-/// Runs integrity checks of this node's rows, after it starts as a standby and on request.
+/// Runs integrity checks of this node's database, after the node starts as a standby and on request.
 #[derive(Debug)]
 pub(crate) struct RowChecker {
     placement: Placement,
@@ -108,7 +111,7 @@ impl RowChecker {
         }
     }
 
-    /// The error of the last failed check. A successful check or a new request clears it.
+    /// The error of the last failed integrity check. A successful check or a new request clears it.
     pub(crate) fn failure(&self) -> Option<String> {
         self.requests.borrow().failure.clone()
     }
@@ -161,7 +164,7 @@ impl RowChecker {
     }
 }
 
-/// The shards with one replica.
+/// The shards that have only one replica, so that no other node can repair them.
 pub(crate) fn unreplicated_shards(placement: &Placement) -> Vec<ShardId> {
     let routes = &placement.routes;
     routes.shards().filter(|shard| routes.replicas(*shard).len() <= 1).collect()
@@ -208,10 +211,10 @@ async fn is_damaged_or_gone(placement: &Placement, shard: Option<ShardId>) -> bo
     replicas.iter().all(|replica| replica.shard != shard || replica.is_damaged)
 }
 
-/// Tracks this node's repairs as the metadata leader, to limit how often they run.
+/// Tracks the repairs from the backup that this node runs as a standby's metadata leader, to limit how often they run.
 #[derive(Debug, Default)]
 pub(crate) struct RepairState {
-    /// Why the last attempt failed, and when the next one is due.
+    /// Why the last repair failed, and when the next attempt is due.
     pub(crate) failure: Option<(String, Instant)>,
     /// The times of the most recent repairs from the backup, newest first.
     refills: Vec<Instant>,

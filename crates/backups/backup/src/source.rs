@@ -32,23 +32,24 @@ use crate::{
     cutter::{Cutter, last_shard},
 };
 
-/// Number of parts that may wait to be sent.
+/// Number of parts of a full backup that may be queued for sending to the client.
 const PARTS_MAX: usize = 4;
-/// Number of shards copied at the same time, each with a page in memory. The others wait without an open
-/// copy, because a replica keeps changes only while a copier requests them.
+/// Number of shards that a full backup reads at the same time, each with a page of rows in memory. The others do not
+/// start their copy until then, because a replica retains changes for a copy only while they are being requested.
 const COPIED_MAX: usize = 4;
 /// How long a backup waits for a shard split or merge that makes no progress.
 const MOVES_MAX: Duration = Duration::from_secs(30 * 60);
-/// Interval between checks for moving slots.
+/// Interval at which a full backup checks whether a shard split or merge has finished.
 const SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Number of failed cuts after which the backup gives up. Cuts fail when nodes go away or slots move.
+/// Number of failed attempts to get a consistent log position in every shard, after which a full backup gives up.
+/// Attempts fail when nodes go away, or shards split or merge.
 const CUTS_MAX: usize = 20;
 /// How long a backup waits while a shard or the metadata Raft group has no leader.
 const UNLED_MAX: Duration = Duration::from_secs(5 * 60);
-/// How long a finished backup waits for the shards to release their copies.
+/// How long a finished full backup waits while it tells the replicas that their copies are done.
 const END_MAX: Duration = Duration::from_secs(1);
 
-/// The stream of parts to the client.
+/// The stream in which a full backup is sent to the client, part by part.
 pub type PartStream = BoxStream<'static, Result<BackupPart, Status>>;
 
 /// Starts a full backup, and returns the stream of its parts. The backup is canceled if the client stops reading.
@@ -157,7 +158,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Cuts all shards, and returns the metadata rows and the time of the cut. Returns `None` if the cut failed.
+    /// Ends the copies of all shards at one consistent point, and returns the cluster's metadata and the time of that
+    /// point. Returns `None` if the attempt failed.
     async fn final_cut(&mut self) -> Result<Option<(Bytes, Time)>> {
         let (mut cutter, number) = (Cutter::default(), self.placement.meta.cut().await?);
         let (start, taken_at) = (cutter.begin(&self.placement).await?, now());
@@ -179,7 +181,7 @@ impl Backup {
         sent.map_err(|_| Error::unavailable("the client of the backup has disconnected"))
     }
 
-    /// Waits until no slots are moving.
+    /// Waits until no shard split or merge is moving workflows between shards.
     async fn await_slots(&self) -> Result<()> {
         let version = || self.snapshot().slots.as_ref().map(|slots| slots.version);
         let (mut seen, mut until) = (version(), Instant::now() + MOVES_MAX);
@@ -195,7 +197,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Starts copiers for all shards without one.
+    /// Starts a copy task for each shard that does not have one yet.
     fn copy_all(&mut self) {
         let last = last_shard(&self.placement, &self.snapshot());
         for shard in (1..=last).map(ShardId) {
@@ -238,7 +240,8 @@ impl Backup {
         }
     }
 
-    /// Cuts all shards. Returns false if a shard did not reach the cut, or must be copied again.
+    /// Chooses a consistent log position in every shard, and waits until each shard's copy has reached it. Returns
+    /// false if a copy has already passed its position, or must start over.
     async fn cut(&mut self, number: u64) -> Result<bool> {
         let shards = &self.placement.shards;
         if shards.can_hold() {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
-/// A standby writes its record at least this often.
+/// A standby writes its status record to the backup storage at least this often.
 pub(crate) const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Folder of the standby records. Each is named after its cluster's ID.
 pub(crate) const FOLDER: &str = "standbys";
@@ -27,16 +27,17 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(7 * 24 * 3_600);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyRecord {
     pub cluster: OtherCluster,
-    /// The timeline that the standby follows. `None` before it has read a manifest.
+    /// The ID of the timeline (sequence of backup manifests) that the standby follows. `None` before it has read a
+    /// manifest.
     pub timeline: Option<Uuid>,
     /// Number of the last manifest that the standby has applied; 0 during its initial load.
     pub applied: u64,
-    /// The time of the manifest `applied`.
+    /// The time of the restore point that the standby has applied last.
     pub taken_at: Time,
     /// Why the standby is not following its primary; empty if it is.
     pub problem: String,
-    /// To get past a damaged object, the standby needs snapshots that depend on no manifest before this one. 0 if it
-    /// has found no damage.
+    /// A request to the primary: to get past a damaged backup object, the standby needs new snapshots that depend on no
+    /// manifest numbered below this. 0 if it has found no damage.
     pub needs_snapshots_from: u64,
     pub written_at: Time,
 }

@@ -5,7 +5,7 @@ use everspan_meta::OtherCluster;
 
 use crate::restore_points::{Fault, RestorePointError, Timeline};
 
-/// The end of a timeline: its highest manifest number, and its newest readable manifest.
+/// The newest state of a backup: its highest manifest number, and its newest readable manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreHead {
     /// The highest manifest number, whether or not that manifest is readable.
@@ -21,7 +21,8 @@ pub(crate) fn cluster_of(writer: &Writer) -> OtherCluster {
     OtherCluster { cluster_id, name, address }
 }
 
-/// Finds the end of a timeline by listing the storage. Returns `None` if it has no manifests.
+/// Lists the backup storage to find its highest manifest number and its newest readable manifest. Returns `None` if it
+/// has no manifests.
 pub(crate) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, RestorePointError> {
     let found = match timeline.newest_manifest().await {
         Err(RestorePointError::Empty) => return Ok(None),

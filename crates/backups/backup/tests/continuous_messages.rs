@@ -12,14 +12,14 @@ use everspan_types::{Time, golden::RecordKind};
 use uuid::Uuid;
 
 #[test]
-fn golden_messages() {
+fn golden_backup_peer_message_encoding_is_unchanged() {
     let (requests, answers) = everspan_backup::continuous::message_samples();
     requests.check(env!("CARGO_MANIFEST_DIR"), "backup-questions");
     answers.check(env!("CARGO_MANIFEST_DIR"), "backup-answers");
 }
 
 #[test]
-fn golden_heartbeat() {
+fn golden_heartbeat_encoding_is_unchanged() {
     let beat = Heartbeat {
         cluster: OtherCluster {
             cluster_id: Uuid::from_u128(1),
@@ -41,7 +41,7 @@ fn golden_heartbeat() {
 }
 
 #[test]
-fn golden_retention() {
+fn golden_retention_record_encoding_is_unchanged() {
     let (keep, setting) = (Duration::from_secs(30), Duration::from_secs(7));
     let record = StoredRetention { keep, owner: Uuid::from_u128(1), setting };
     let kind =
@@ -52,7 +52,7 @@ fn golden_retention() {
 }
 
 #[test]
-fn golden_standby_check() {
+fn golden_standby_check_record_encoding_is_unchanged() {
     let (id, requested_at) = (Uuid::from_u128(1), Time::from_millis(6));
     let verdicts = [
         None,

@@ -182,7 +182,7 @@ async fn restore_point_search_uses_few_requests_and_reports_unreadable_manifests
 }
 
 #[tokio::test]
-async fn changes_are_merged_into_bounded_batches() {
+async fn restore_merges_logged_changes_into_batches_of_bounded_size() {
     for (value_bytes, batches) in [(10, 2), (600_000, 16)] {
         let store = TestStore::with_rows(value_bytes).await;
         let timeline = store.timeline();

@@ -595,7 +595,7 @@ fn standby_withdraws_take_over_when_hand_over_offer_expires() {
 }
 
 #[test]
-fn golden_standby_record() {
+fn golden_standby_record_encoding_is_unchanged() {
     let record = StandbyRecord {
         cluster: OtherCluster {
             cluster_id: id(1),

@@ -116,7 +116,7 @@ fn interleaved_conversations_are_each_compressed_against_their_own_rows() {
 }
 
 #[test]
-fn random_chained_history_reads_back_unchanged() {
+fn random_delta_compressed_history_reads_back_unchanged() {
     for seed in 0..12 {
         let (mut run, mut last) = (Written::new(CHAINED_HISTORIES), text(seed, 9_000));
         for step in 0..40 {
@@ -143,7 +143,7 @@ fn delta_chain_restarts_after_its_maximum_length() {
 }
 
 #[test]
-fn rows_are_not_chained_if_encrypted_or_cluster_has_older_nodes() {
+fn history_is_not_delta_compressed_if_encrypted_or_cluster_has_older_nodes() {
     for (protocol, payload, form) in [
         (CHAINED_HISTORIES, data(1, 50_000, 256), 0x0a),
         (CHAINED_HISTORIES - 1, text(1, 50_000), 2),
@@ -155,7 +155,7 @@ fn rows_are_not_chained_if_encrypted_or_cluster_has_older_nodes() {
 }
 
 #[test]
-fn chained_row_fails_to_decode_with_missing_or_wrong_base() {
+fn delta_compressed_row_fails_to_decode_with_missing_or_wrong_base_row() {
     let (mut run, mut other) = (Written::new(CHAINED_HISTORIES), Written::new(CHAINED_HISTORIES));
     run.add(&[&text(1, 9_000), &text(1, 9_100)]);
     other.add(&[&text(2, 9_000)]);
@@ -166,7 +166,7 @@ fn chained_row_fails_to_decode_with_missing_or_wrong_base() {
 }
 
 #[test]
-fn golden_chained_history() {
+fn golden_delta_compressed_history_encoding_is_unchanged() {
     let (mut run, conversation) = (Written::new(CHAINED_HISTORIES), text(1, 300).repeat(30));
     run.add(&[&conversation, &[&conversation[..], b"more"].concat()]);
     let rows = run.rows.iter().map(|(key, row)| (key.to_vec(), row.to_vec())).collect::<Vec<_>>();

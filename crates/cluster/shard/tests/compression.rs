@@ -58,7 +58,7 @@ fn stored_row(shard: &Shard, key: Vec<u8>, row: &Bytes) -> Bytes {
 }
 
 #[test]
-fn golden_compressed_history() {
+fn golden_compressed_history_encoding_is_unchanged() {
     let sample = row(&[event(1, text(3_000)), event(2, Vec::new())]);
     let rows = vec![(key(1), stored_row(&shard(), key(1), &sample).to_vec())];
     let manifest_dir = env!("CARGO_MANIFEST_DIR");
@@ -70,7 +70,7 @@ fn golden_compressed_history() {
 }
 
 #[test]
-fn golden_sealed_history() {
+fn golden_encoding_of_history_packed_into_one_row_is_unchanged() {
     let pair = |id| (Bytes::from(key(id)), row(&[event(id, text(900)), event(id + 1, Vec::new())]));
     let sample = vec![pair(3), pair(5), pair(7)];
     let rows = vec![(key(3), seal(sample.iter()).unwrap().to_vec())];

@@ -143,7 +143,7 @@ fn task_and_start_event(
 }
 
 #[test]
-fn eager_activity_task_equals_polled_one() {
+fn eagerly_dispatched_activity_task_equals_polled_task() {
     let own = Priority { fairness_key: "other".into(), ..Priority::default() };
     for worker in
         [Worker { build_id: "1", has_version: true }, Worker { build_id: "1", has_version: false }]

@@ -251,7 +251,7 @@ fn reloaded_run_reads_its_state_and_history_once() {
 }
 
 #[test]
-fn closed_run_is_unloaded_sooner_than_open_run() {
+fn closed_run_is_evicted_from_memory_sooner_than_open_run() {
     let (mut leader, _) = Leader::with_watched_store();
     leader.echo("closed");
     leader.start_echo("open");

@@ -49,7 +49,7 @@ fn assert_gets_first_task(shard: &mut Leader, worker: &str) {
 }
 
 #[test]
-fn thaw_without_rewind_sends_no_cache_eviction() {
+fn unfreezing_shard_without_rollback_evicts_nothing_from_worker_caches() {
     let mut shard = shard();
     order(&mut shard, true);
     order(&mut shard, false);
@@ -83,7 +83,7 @@ fn completion_of_eviction_task_is_rejected_but_confirms_eviction() {
 }
 
 #[test]
-fn second_rewind_invalidates_earlier_cache_evictions() {
+fn second_shard_rollback_invalidates_earlier_worker_cache_evictions() {
     let mut shard = shard();
     promote(&mut shard);
     let task = eviction(&mut shard, "a");

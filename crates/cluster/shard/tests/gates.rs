@@ -237,7 +237,7 @@ impl Gated {
 }
 
 #[test]
-fn waiters_get_permits_by_priority_and_then_by_time() {
+fn queued_work_gets_concurrency_permits_by_priority_and_then_by_time() {
     let mut gated = Gated::with_permits(1);
     for number in [5, 9, 7, 8, 6, 6] {
         gated.request("a", request(number));
@@ -292,7 +292,7 @@ fn fairness_keys_with_one_waiter_each_do_not_starve_a_backlog() {
 }
 
 #[test]
-fn claims_may_exceed_the_limit_and_take_over_permits() {
+fn claimed_permit_may_exceed_concurrency_limit_or_replace_another_holder() {
     let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", request(number)));
     gated.call("a", &GateCall::Claim { owner: owner(3), replaces: None });
@@ -306,7 +306,7 @@ fn claims_may_exceed_the_limit_and_take_over_permits() {
 }
 
 #[test]
-fn changed_limit_is_applied_to_every_gate_in_bounded_steps() {
+fn changed_concurrency_limit_is_applied_to_every_key_in_bounded_steps() {
     let mut gated = Gated::with_permits(0);
     (0..1_200).for_each(|number| gated.request(&(number % 400).to_string(), request(number)));
     (2_000..2_200).for_each(|number| gated.request("hot", request(number)));
@@ -343,7 +343,7 @@ fn changed_limit_is_applied_to_every_gate_in_bounded_steps() {
 }
 
 #[test]
-fn gate_sweep_pauses_until_grants_and_resulting_messages_are_delivered() {
+fn mass_granting_of_permits_pauses_until_grants_and_resulting_messages_are_delivered() {
     /// The number of undelivered messages once the sweep has gone as far as it can.
     fn sweep(gated: &mut Gated) -> usize {
         for _ in 0..100 {
@@ -404,7 +404,7 @@ fn releases_do_not_flood_the_outbox_after_a_limit_is_raised_or_removed() {
 }
 
 #[test]
-fn divided_permit_is_freed_by_its_last_part_even_after_slot_transfer() {
+fn permit_split_into_parts_is_freed_with_last_part_even_after_moving_shards() {
     let part = |size| GateCall::ReleasePart(PermitPart { permit: permit(1), size });
     let mut one = Gated::with_permits(1);
     let mut two = Gated::new(2, &ShardMap::initial(1));
@@ -421,7 +421,7 @@ fn divided_permit_is_freed_by_its_last_part_even_after_slot_transfer() {
 }
 
 #[test]
-fn a_leader_on_a_lagging_node_grants_nothing_until_it_has_caught_up() {
+fn leader_on_lagging_node_grants_no_permits_until_it_has_caught_up() {
     let mut gated = Gated::with_permits(5);
     gated.set(2, Some(1));
     gated.request("a", request(1));
@@ -437,7 +437,7 @@ fn a_leader_on_a_lagging_node_grants_nothing_until_it_has_caught_up() {
 }
 
 #[test]
-fn purged_namespace_leaves_no_gate_rows() {
+fn purged_namespace_leaves_no_concurrency_limit_state() {
     let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", request(number)));
     struct Purged;
@@ -455,7 +455,7 @@ fn purged_namespace_leaves_no_gate_rows() {
 }
 
 #[test]
-fn gates_move_with_their_slots_and_keep_queue_order() {
+fn concurrency_limit_queues_keep_their_order_when_moved_to_another_shard() {
     let mut one = Gated::with_permits(1);
     let mut two = Gated::new(2, &ShardMap::initial(1));
     (0..3_000).for_each(|number| one.request("", in_turns(number, "tenant", 1)));
@@ -478,7 +478,7 @@ fn gates_move_with_their_slots_and_keep_queue_order() {
 }
 
 #[test]
-fn receiving_slots_with_uncounted_runs_repeats_the_count_for_a_limit() {
+fn shard_recounts_runs_for_new_limit_after_receiving_uncounted_runs() {
     let map = ShardMap::initial(2);
     let (mut one, mut two) = (Gated::new(1, &map), Gated::new(2, &map));
     two.set(1, Some(1));
@@ -493,7 +493,7 @@ fn receiving_slots_with_uncounted_runs_repeats_the_count_for_a_limit() {
 }
 
 #[test]
-fn golden_gates() {
+fn golden_concurrency_limit_state_encoding_is_unchanged() {
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
     let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", in_turns(number, "tenant", 2)));

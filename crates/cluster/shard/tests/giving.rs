@@ -88,7 +88,7 @@ fn give(from: &mut One, to: &mut One, slots: Slots) {
 }
 
 #[test]
-fn slot_transfer_moves_all_rows_of_old_and_new_runs() {
+fn transfer_between_shards_moves_all_rows_of_old_and_new_runs() {
     let map = ShardMap::initial(1);
     let (mut one, mut two) = (One::new(1, &map), One::new(2, &map));
     for n in 0..40 {
@@ -117,7 +117,7 @@ fn slot_transfer_moves_all_rows_of_old_and_new_runs() {
 }
 
 #[test]
-fn slot_transfer_failing_on_unreadable_run_leaves_totals_unchanged() {
+fn transfer_between_shards_failing_on_unreadable_run_leaves_usage_counters_unchanged() {
     let mut one = One::new(1, &ShardMap::initial(1));
     // All runs are in the last slot, which is given first.
     let is_last = |id: &String| u32::from(slot(NAMESPACE, id)) == SLOTS - 1;
@@ -145,7 +145,7 @@ fn slot_transfer_failing_on_unreadable_run_leaves_totals_unchanged() {
 }
 
 #[test]
-fn message_does_not_overtake_forwarded_one_after_slot_returns() {
+fn new_message_does_not_overtake_forwarded_one_after_workflow_moves_back_to_shard() {
     let map = ShardMap::initial(1);
     let (mut one, mut two) = (One::new(1, &map), One::new(2, &map));
     let message = |workflow_id: &str| {
@@ -190,7 +190,7 @@ fn message_does_not_overtake_forwarded_one_after_slot_returns() {
 }
 
 #[test]
-fn slots_in_the_middle_of_a_range_cannot_be_transferred() {
+fn shard_cannot_transfer_hash_slots_from_the_middle_of_its_range() {
     let map = ShardMap::initial(2);
     let mut one = One::new(1, &map);
     let middle = Slots { start: 10, end: 20 };

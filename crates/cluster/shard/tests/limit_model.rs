@@ -576,7 +576,7 @@ fn key_at_its_own_limit_keeps_its_fairness_weight() {
 }
 
 #[test]
-fn queue_without_workers_delays_other_work_once_not_per_key() {
+fn task_queue_without_workers_delays_other_work_once_not_once_per_limit_key() {
     let keys: Vec<&str> = (0..40).map(|n| &*format!("{UNPOLLED} {n}").leak()).collect();
     for seed in seeds().step_by(5) {
         let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PERMITS_MAX);

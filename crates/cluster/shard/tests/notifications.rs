@@ -73,7 +73,7 @@ fn gap_notification_counts_all_overflowed_and_expired_events() {
 }
 
 #[test]
-fn stuck_cause_is_notified_once_until_it_is_forgotten() {
+fn same_cause_of_stuck_executions_is_notified_again_only_after_being_cleared() {
     let test_run = &mut shard(3);
     for (keep, events) in [(None, 1), (None, 0), (Some([].into()), 1)] {
         call(test_run, &Call::Announce { subscription: ID, causes: Vec::new(), keep });
@@ -137,7 +137,7 @@ fn samples() -> [Call; 2] {
 }
 
 #[test]
-fn golden_notifications() {
+fn golden_notification_encoding_is_unchanged() {
     let (test_run, manifest_dir) = (&mut shard(3), env!("CARGO_MANIFEST_DIR"));
     let written = samples().map(|sample| call(test_run, &sample));
     let reads = [REPORT, FETCH, Call::Deliveries(ID)];

@@ -103,7 +103,7 @@ fn checkpoint_starts_at_byte_threshold_without_waiting_for_tick() {
 }
 
 #[test]
-fn checkpoint_starts_when_table_is_half_full() {
+fn checkpoint_starts_when_memory_table_is_half_full() {
     let mut leader = Leader::checkpointing_at(TABLE_BYTES_MAX);
     while leader.replica.shard.store.table.memory_bytes() <= TABLE_BYTES_MAX / 2 {
         assert!(leader.checkpoint.is_none());

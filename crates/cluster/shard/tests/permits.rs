@@ -340,7 +340,7 @@ fn child_claims_permit_once_its_lagging_node_learns_the_limits() {
 }
 
 #[test]
-fn running_workflow_claims_permit_only_while_limit_is_counting() {
+fn already_running_workflow_takes_permit_only_while_new_limit_counts_existing_runs() {
     // A run without a permit of an active limit is one that got its key after its first task.
     for (state, holders) in [(ConcurrencyState::Active, ""), (ConcurrencyState::Counting, "early")]
     {
@@ -389,7 +389,7 @@ fn a_standalone_activity_is_not_eager_while_the_limits_are_unknown() {
 }
 
 #[test]
-fn permit_shared_under_old_protocol_is_lent_after_upgrade() {
+fn permit_shared_under_old_protocol_can_be_borrowed_after_upgrade() {
     let mut family =
         Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start("parent");
@@ -415,7 +415,7 @@ fn permit_shared_under_old_protocol_is_lent_after_upgrade() {
 }
 
 #[test]
-fn idle_holder_from_old_protocol_yields_permit_after_audit() {
+fn unpolled_workflow_from_before_upgrade_gives_up_its_permit_after_audit() {
     let mut family =
         Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
     family.start_on("idle", "without workers");
@@ -430,7 +430,7 @@ fn idle_holder_from_old_protocol_yields_permit_after_audit() {
 }
 
 #[test]
-fn gate_audit_recovers_from_any_lost_permit_message() {
+fn concurrency_limit_audit_recovers_from_any_lost_permit_message() {
     let end = api::TerminateWorkflowExecutionRequest::default;
     for lost in 1.. {
         let (mut family, mut sent) = (Family::new(one_permit(ConcurrencyState::Active)), 0);

@@ -278,7 +278,7 @@ fn reset_after_deletion_gets_new_run_id_and_stale_calls_are_rerouted() {
 }
 
 #[test]
-fn retry_gets_first_response_and_changes_nothing() {
+fn retried_request_gets_the_original_response_and_changes_nothing() {
     for (later_runs, fails_over) in [0, 1, 3].into_iter().flat_map(|n| [(n, false), (n, true)]) {
         for (before, call) in cases() {
             let (name, subject) = (call.name(), call.rpc().subject);

@@ -113,7 +113,7 @@ fn reset_reapplies_no_signals_from_successor_in_another_namespace() {
 }
 
 #[test]
-fn slot_transfer_rejects_rows_that_would_overwrite_run_with_same_id() {
+fn transfer_between_shards_rejects_rows_that_would_overwrite_run_with_same_id() {
     let (mut receiver, mut giver) = (Leader::new(), Leader::new());
     let (run, events) = receiver.original();
     giver.import(run, first(events, false)).unwrap();

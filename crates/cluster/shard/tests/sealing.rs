@@ -56,7 +56,7 @@ fn original_rows(test_run: &TestRun) -> Vec<(Bytes, Bytes)> {
 }
 
 #[test]
-fn sealed_history_gives_same_reads_and_resets_as_plain_history() {
+fn history_packed_into_larger_rows_gives_same_reads_and_resets_as_plain_history() {
     let mut both = sealed_and_plain();
     assert_eq!((rows(&both[0]).len(), original_rows(&both[0])), (2, rows(&both[1])));
     let (end, mut resets) = (both[0].run.state().info.next_event_id, 0);
@@ -89,7 +89,7 @@ fn sealed_history_gives_same_reads_and_resets_as_plain_history() {
 }
 
 #[test]
-fn history_is_not_sealed_while_cluster_has_older_nodes() {
+fn history_rows_are_not_packed_together_while_cluster_has_older_nodes() {
     let test_run = terminate(open_run(|shard| {
         shard.with_view(PlainView::with_protocol(|| SEALED_HISTORIES - 1))
     }));
@@ -97,14 +97,14 @@ fn history_is_not_sealed_while_cluster_has_older_nodes() {
 }
 
 #[test]
-fn deleting_open_or_sealed_run_leaves_no_history_rows() {
+fn deleting_run_with_plain_or_packed_history_leaves_no_history_rows() {
     for test_run in [open_run(|shard| shard), terminate(open_run(|shard| shard))] {
         assert!(rows(&close(test_run, api::DeleteWorkflowExecutionRequest::default())).is_empty());
     }
 }
 
 #[test]
-fn history_with_missing_or_damaged_row_is_not_sealed() {
+fn history_rows_are_not_packed_together_if_one_is_missing_or_damaged() {
     for damage in [None, Some(Bytes::from_static(&[0x0a, 0x7f])), Some(Bytes::new())] {
         let (mut test_run, mut out) = (open_run(|shard| shard), Outcome::default());
         out.batch.set(rows(&test_run)[5].0.clone(), damage);
@@ -115,7 +115,7 @@ fn history_with_missing_or_damaged_row_is_not_sealed() {
 }
 
 #[test]
-fn damaged_sealed_row_fails_to_decode() {
+fn damaged_row_of_packed_history_fails_to_decode() {
     let (key, row) = rows(&terminate(open_run(|shard| shard))).remove(1);
     for at in 1..row.len() {
         let mut flipped = row.to_vec();

@@ -58,7 +58,7 @@ fn shard_with(wakes: &[(u8, Time)]) -> Shard {
 }
 
 #[test]
-fn timer_fires_by_second_turn_despite_backlog_of_another_namespace() {
+fn due_timer_is_among_first_two_to_fire_despite_backlog_of_another_namespace() {
     for (of, age) in [(1, 1), (3, 1), (1, 3_600), (0, 1), (0, 3_600)] {
         let mut wakes = vec![(of, NOW - SECOND * age); 5_000];
         wakes[0] = (2, NOW);
@@ -216,7 +216,7 @@ fn message_overtakes_backlog_of_other_namespace_only_in_new_protocol() {
 }
 
 #[test]
-fn message_backlog_gets_one_delivery_per_checkpoint_when_tables_are_full() {
+fn message_backlog_gets_one_delivery_per_checkpoint_while_memory_tables_are_full() {
     let mut leader = Leader::with_messages(NAMESPACE_TURNS, &[1; 12_000]);
     leader.driver.tables = Fill::Full;
     assert!(leader.deliver() && !leader.deliver());
@@ -228,7 +228,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn each_wake_up_fires_once_and_in_time(
+    fn each_timer_fires_once_and_on_time(
         crowds in vec((0..4_u8, 0..400_u32, 1..300_usize), 1..8),
         limit in 1..100_usize,
     ) {

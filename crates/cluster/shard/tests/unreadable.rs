@@ -146,7 +146,7 @@ fn corruption_is_reported_as_damaged_and_io_error_as_unavailable() {
 }
 
 #[test]
-fn message_counts_as_applied_once_staged_and_not_after_discard() {
+fn message_counts_as_applied_once_its_write_is_staged_unless_that_is_discarded() {
     let (_, mut shard) = shard();
     let from = ShardId(7);
     assert_eq!(shard.messages.is_taken(&shard.store, from, 1), Ok(false));

@@ -242,7 +242,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn stored_totals_match_the_runs_after_any_changes(steps in prop::collection::vec(step(), 1..60)) {
+    fn stored_usage_counters_match_the_runs_after_any_changes(steps in prop::collection::vec(step(), 1..60)) {
         let mut model = UsageModel::new(&Arc::new(AtomicBool::new(true)));
         for step in steps {
             model.take(step);
@@ -252,7 +252,7 @@ proptest! {
 
     /// The runs are from a release without totals, and change while they are counted.
     #[test]
-    fn runs_from_release_without_totals_are_counted_after_upgrade(
+    fn runs_from_release_without_usage_counters_are_counted_after_upgrade(
         before in prop::collection::vec(step(), 1..40),
         after in prop::collection::vec(step(), 1..40),
     ) {
@@ -276,7 +276,7 @@ proptest! {
 
 /// The earlier release changes executions but not their totals.
 #[test]
-fn totals_are_rebuilt_after_downgrade_and_upgrade() {
+fn usage_counters_are_rebuilt_after_downgrade_and_upgrade() {
     let mut model = UsageModel::new(&Arc::new(AtomicBool::new(true))).change_release(1, true);
     let steps = |model: &mut UsageModel, of: std::ops::Range<u8>| {
         of.for_each(|n| [Step::Start(n), Step::Signal(n)].into_iter().for_each(|s| model.take(s)));
@@ -301,7 +301,7 @@ fn totals_are_rebuilt_after_downgrade_and_upgrade() {
 
 /// Counting takes more than one step.
 #[test]
-fn totals_stay_exact_when_runs_start_during_multi_step_count() {
+fn usage_counters_stay_exact_when_runs_start_during_incremental_recount() {
     let is_on = Arc::new(AtomicBool::new(false));
     let mut model = UsageModel::new(&is_on);
     let start = |model: &mut UsageModel, n: u128| {

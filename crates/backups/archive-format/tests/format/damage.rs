@@ -55,7 +55,7 @@ fn a_damaged_index_or_catalogue_is_refused() {
 }
 
 #[test]
-fn root_from_later_release_fails_with_newer_version_error() {
+fn archive_root_from_later_release_fails_with_newer_version_error() {
     let root = br#"{"version":3,"anything":[]}"#;
     assert_eq!(Root::decode(root), Err(FormatError::NewerVersion(3)));
 }

@@ -69,7 +69,7 @@ fn sample_index() -> (Bytes, IndexFile) {
 
 /// Compressed bytes differ between versions of libraries, so this archive is written once and then only read.
 #[test]
-fn golden_archives_read() {
+fn golden_archives_of_all_format_versions_stay_readable() {
     let dir = |version| Path::new(MANIFEST_DIR).join(format!("tests/golden/archive.v{version}"));
     if std::env::var(VARIABLE).is_ok_and(|v| v == "write") && !dir(VERSION).exists() {
         for (name, bytes) in sample_archive() {
@@ -104,7 +104,7 @@ fn golden_archives_read() {
 }
 
 #[test]
-fn golden_index_and_catalogue() {
+fn golden_index_and_catalogue_encoding_is_unchanged() {
     let range = MicrosRange { first: 1, last: 2 };
     let file = TableFile {
         table: Table::Workflows,
@@ -134,7 +134,7 @@ fn golden_index_and_catalogue() {
 }
 
 #[test]
-fn golden_root_with_deletions() {
+fn golden_root_with_deletions_encoding_is_unchanged() {
     let (day, runs) = (Day(20_816), vec![record(0).run_id]);
     let (ids, file) = ErasuresFile::encode(8, runs.clone());
     let deleted = DeletionMark { micros: 9, root: 1 }.into();

@@ -84,7 +84,7 @@ fn longer_retention_restores_expired_days_within_grace_period() {
 
 /// The first take-over stops at any request.
 #[test]
-fn a_take_over_undoes_later_deletions_but_no_erasure() {
+fn take_over_by_restored_cluster_undoes_later_deletions_but_not_permanent_erasures() {
     for requests in (0..40).step_by(3) {
         let (store, mut east) = upgraded_archive();
         delete(&mut east, &[0]);

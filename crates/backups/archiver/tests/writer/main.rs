@@ -212,7 +212,7 @@ fn filled_archive(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
 }
 
 #[test]
-fn sweep_deletes_objects_that_reappear_after_erasure() {
+fn cleanup_deletes_objects_that_reappear_after_erasure() {
     let (store, mut session) = filled_archive(0..1);
     let mut late = store.objects();
     late.retain(|name, _| !name.starts_with("roots/"));
@@ -251,7 +251,7 @@ fn merges_bound_file_count_and_expiry_removes_whole_days() {
 }
 
 #[test]
-fn writer_does_not_modify_foreign_or_rootless_archive() {
+fn writer_does_not_modify_archive_of_another_cluster_or_without_root_file() {
     let (store, _) = filled_archive(0..2);
     let before = store.objects();
     assert_eq!(finish(session(&store, 9).refresh(&claim("west"))), Err(WriteError::Foreign));
@@ -307,7 +307,7 @@ fn runs_archived_without_history_gain_it_when_added_again() {
 }
 
 #[test]
-fn damaged_day_does_not_block_work_on_other_days() {
+fn damage_in_one_days_archive_files_does_not_block_other_days() {
     for folder in ["catalogue", "workflows", "timers", "histories"] {
         for is_missing in [true, false] {
             let (store, _) = filled_archive(0..3);
@@ -395,7 +395,7 @@ fn missing_history_storage_is_detected() {
 
 /// The older object has the only copy of some histories, and also that of an erased run.
 #[test]
-fn sweep_keeps_objects_of_rolled_back_history_storage() {
+fn cleanup_deletes_no_histories_after_their_storage_was_rolled_back() {
     let (store, mut first) = filled_archive(0..1);
     let histories = |store: &Store| {
         Objects::from_iter(store.objects().into_iter().filter(|(n, _)| n.starts_with("histories/")))

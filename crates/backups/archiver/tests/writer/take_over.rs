@@ -61,7 +61,7 @@ fn take_over_of_rolled_back_archive_continues_from_older_state() {
 
 /// The new owner knows nothing of the newer roots: its backup is as old as the store.
 #[test]
-fn late_roots_of_former_owner_do_not_override_new_owner() {
+fn late_commits_of_former_archive_owner_do_not_override_new_owner() {
     let at = |minute: u64| Time::from_millis(1_800_000_000_000 + minute * 60_000);
     for (is_inheriting, is_lost) in [(false, false), (false, true), (true, false)] {
         let (store, _) = filled_archive(0..1);

@@ -15,16 +15,16 @@ use crate::{
 
 /// Whether this cluster may write to the backup storage.
 pub(super) enum Attachment {
-    /// It may: the storage is empty, or this cluster wrote its newest manifest.
+    /// This cluster may write: the backup storage is empty, or this cluster wrote its newest manifest.
     Own(Progress),
-    /// Another cluster has taken over: the storage has a later epoch of the timeline that this cluster wrote.
+    /// Another cluster has taken over the backup that this cluster wrote, by starting a later epoch of it.
     Succeeded,
     /// This cluster does not own the storage. A takeover would continue after the manifest `newest`.
     Blocked { newest: Manifest, reason: String },
 }
 
-/// Lists the backup storage to find its owner and where to resume. `writes` is the timeline and epoch in the cluster's
-/// role, and `known` is the last manifest that this node wrote.
+/// Lists the backup storage to find which cluster owns it, and where the backup resumes. `writes` is the backup
+/// timeline and epoch that this cluster has recorded as its own, and `known` is the last manifest that this node wrote.
 pub(super) async fn attach(
     store: &ObjectStore,
     writer: Writer,

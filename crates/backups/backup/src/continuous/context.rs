@@ -22,15 +22,16 @@ use super::{
 };
 use crate::{options::ContinuousOptions, restore_points::RestorePointError};
 
-/// Maximum number of snapshots that one node uploads concurrently.
+/// Maximum number of shard snapshots that one node uploads to the backup storage concurrently.
 pub(super) const SNAPSHOTS_PER_NODE: usize = 2;
 /// The error message of a node without backup storage.
 pub(super) const NO_STORE: &str = "the node has no backup storage: set backup.to on all nodes";
 
-/// Why a round of the coordinator wrote no manifest.
+/// Why a round of the backup coordinator (one attempt to create a restore point) wrote no manifest.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum RoundError {
-    /// No consistent cut of the shards could be taken, or a shard's leader went away before it uploaded its log.
+    /// No consistent set of log positions could be taken across the shards, or a shard's leader went away before it
+    /// uploaded its log.
     #[error("cannot create a restore point: {0}")]
     Void(Error),
     /// A request to the backup storage failed, or a node's upload did.
@@ -73,12 +74,14 @@ impl From<RoundError> for Error {
     }
 }
 
-/// The coordinator's state, as the status and the background tasks read it. On other nodes it has its default value.
+/// The backup coordinator's state, as status reports and background tasks read it. It has its default value on all
+/// nodes except the coordinator.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoordinatorView {
-    /// The newest manifest, if this cluster wrote it.
+    /// The newest manifest in the backup storage, if this cluster wrote it.
     pub(super) last: Option<Arc<Manifest>>,
-    /// True once a cut has confirmed that the shards' logs continue from `last`.
+    /// True once the coordinator has confirmed that the shards' logs continue from the positions in the manifest
+    /// `last`.
     pub(super) is_continued: bool,
     /// The retention period of restore points in the backup storage.
     pub(super) keep: Option<Duration>,
@@ -99,18 +102,22 @@ pub(super) struct Context {
     pub(super) options: ContinuousOptions,
     pub(super) runtime: Handle,
     pub(super) view: Mutex<CoordinatorView>,
-    /// How up to date the backup is. `None` while the cluster's role writes no backup.
+    /// How up to date the backup is. `None` while the cluster writes no backup, for example as a standby.
     pub(super) freshness: Arc<Mutex<Option<Freshness>>>,
-    /// Whether a standby follows this cluster. `None` until this node, as the leader, has read the standbys' records.
+    /// Whether a standby follows this cluster. `None` until this node, as the metadata leader, has read the standbys'
+    /// status records from the backup storage.
     pub(super) has_standby: Mutex<Option<bool>>,
     pub(super) round_ended: Notify,
-    /// Notified when a node's log is filling up, so that a cut is needed before the interval ends.
+    /// Notified when a node's log is filling up with entries not yet backed up, so that the next restore point is
+    /// needed ahead of schedule.
     pub(super) log_fills: Notify,
     pub(super) successor: watch::Sender<bool>,
-    /// This node's uploads, by object name. A channel has a receiver while a request waits for the upload's result.
+    /// This node's uploads to the backup storage, by object name. Each channel carries an upload's result, and has a
+    /// receiver while a request waits for that result.
     pub(super) uploads: Mutex<HashMap<String, watch::Sender<Option<Result<Uploaded>>>>>,
     pub(super) snapshot_permits: Semaphore,
-    /// The ID of the timeline that this node has verified to be in its backup storage.
+    /// The ID of the timeline (one sequence of backup manifests) that this node has verified to be in its backup
+    /// storage.
     pub(super) seen_timeline: Mutex<Option<Uuid>>,
 }
 
@@ -147,7 +154,7 @@ impl Context {
         }
     }
 
-    /// The cluster's role, or `None` if that role writes no backup.
+    /// The cluster's role, or `None` if a cluster in that role (such as a standby) writes no backup.
     pub(super) fn writing_role(&self) -> Option<ClusterRole> {
         self.options.writing_role(&self.placement.meta.snapshot())
     }
@@ -156,7 +163,8 @@ impl Context {
         self.placement.meta.snapshot().mode() == ClusterMode::Restoring
     }
 
-    /// Merges the freshness reported by the coordinator or another node into this node's, and returns the result.
+    /// Merges what another node or the coordinator knows about how up to date the backup is into this node's knowledge,
+    /// and returns the result.
     pub(super) fn merge_freshness(&self, other: Option<Freshness>) -> Option<Freshness> {
         let writes = self.options.store.is_some() && self.writing_role().is_some();
         let mut known = self.freshness.lock();
@@ -170,7 +178,7 @@ impl Context {
         self.merge_freshness(Some(Freshness { began_at: Time::MAX, whole_at: Some(time) }));
     }
 
-    /// Writes an object, and counts it in the metrics.
+    /// Writes an object to the backup storage, and counts it in the metrics.
     pub(super) async fn put(
         store: &ObjectStore,
         kind: ObjectKind,

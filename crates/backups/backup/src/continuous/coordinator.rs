@@ -35,11 +35,12 @@ use crate::{
     store_head::cluster_of,
 };
 
-/// Time between two manifests of an idle cluster.
+/// Time between two backup manifests while nothing changes in the cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Delay before retrying a failed cut, and between two checks for the standby's takeover during a switchover.
+/// Delay before retrying a failed attempt to create a restore point, and between two checks for the standby's takeover
+/// during a switchover.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Maximum attempts of an operator's command while cuts fail.
+/// Maximum attempts to write the manifest for an operator's switchover or takeover command.
 const COMMAND_TRIES: u32 = 5;
 /// While the backup storage belongs to another cluster, it is listed only once in this many backup intervals.
 const BLOCKED_ROUNDS: u32 = 6;
@@ -54,14 +55,15 @@ pub(super) enum Command {
         done: oneshot::Sender<Result<Manifest>>,
     },
     TakeOver {
-        /// The newest epoch when the safety checks ran. The takeover fails if the storage has a later one.
+        /// The backup's newest epoch when the takeover's safety checks ran. The takeover fails if the storage has a
+        /// later one.
         epoch: Option<u64>,
         done: oneshot::Sender<Result<()>>,
     },
     RenewSnapshots {
         up_to: u64,
     },
-    /// Writes the final manifest, because the node is stopping.
+    /// Writes a final backup manifest, because the node is stopping.
     Finish {
         done: oneshot::Sender<Result<()>>,
     },
@@ -70,22 +72,23 @@ pub(super) enum Command {
 pub(super) struct Coordinator {
     context: Arc<Context>,
     store: ObjectStore,
-    /// The state of the timeline being written. `None` until the storage is listed, and while this node may not write
-    /// there.
+    /// How far this node has got in writing the backup. `None` until the backup storage is listed, and while this node
+    /// may not write there.
     progress: Option<Progress>,
     /// A manifest whose write failed, but may still take effect. Its number is never reused for another manifest, since
     /// storage that ignores conditional writes could keep either.
     unsettled: Option<Manifest>,
-    /// The name and the content of the last uploaded object with the metadata Raft group's rows.
+    /// The name and the content of the most recent backup object that holds the cluster's metadata.
     meta: Option<(String, Bytes)>,
     cutter: Cutter,
     shipper: Shipper,
     snapshots: SnapshotCopies,
     upkeep: JoinSet<()>,
     losses: (mpsc::Sender<Loss>, mpsc::Receiver<Loss>),
-    /// When the shards' log indices were last read, and those indices. The next release frees entries up to them.
+    /// The shards' log indices at the last reading, and when that was. While no backup is written, the next call of
+    /// `release_logs` that is due frees the log entries up to these indices.
     releasable: Option<(Instant, Vec<(ShardId, u64)>)>,
-    /// Number of consecutive failed rounds.
+    /// Number of consecutive failed attempts to create a restore point.
     voids: u32,
 }
 
@@ -159,7 +162,8 @@ impl Coordinator {
         self.context.placement.meta.snapshot().claim(&StoreName::Backup).cloned()
     }
 
-    /// Resets the coordinator: forgets the timeline, and cancels its snapshot copies and maintenance.
+    /// Resets the coordinator: forgets its progress in the backup storage, and cancels its snapshot uploads and its
+    /// maintenance task.
     fn detach(&mut self) {
         let releasable = self.releasable.take();
         *self = Self { releasable, ..Self::new(self.context.clone(), self.store.clone()) };
@@ -171,7 +175,8 @@ impl Coordinator {
         self.context.successor.send_if_modified(|known| std::mem::replace(known, exists) != exists);
     }
 
-    /// Runs one round of the backup, and returns the time from its start to the start of the next.
+    /// Runs one round of the backup (an attempt to create a restore point), and returns the time from the start of this
+    /// round to the start of the next.
     async fn tick(&mut self) -> Duration {
         let interval = self.context.options.interval;
         let Some(role) = self.role() else {
@@ -257,8 +262,8 @@ impl Coordinator {
         self.record_epoch().await
     }
 
-    /// Checks that this node's last manifest is still the newest, and lists the backup storage otherwise. If the
-    /// storage blocks this cluster, returns its newest manifest.
+    /// Checks that the last manifest this node wrote is still the newest, and otherwise lists the backup storage to
+    /// find its owner. If this cluster may not write there without a takeover, returns the newest manifest.
     async fn check_store(&mut self, role: &ClusterRole) -> Result<Option<Manifest>, RoundError> {
         let timeline = Timeline::new(self.store.clone());
         let read = async |number| match timeline.try_manifest(number).await {
@@ -313,7 +318,8 @@ impl Coordinator {
         Ok(Some(newest))
     }
 
-    /// If the newest manifest is no restore point, looks up the last one that is, so that the status can show it.
+    /// If the newest manifest is not a restore point (a shard lacks a snapshot), looks up the last one that is, so that
+    /// the backup status can show it.
     async fn find_newest_restore_point(&self, timeline: &Timeline) {
         let last = self.progress.as_ref().and_then(Progress::continued_manifest);
         if last.is_some_and(|last| !last.is_restore_point())
@@ -342,7 +348,8 @@ impl Coordinator {
         }
     }
 
-    /// Records in the cluster's role which epoch it writes, so that it can recognise a later takeover.
+    /// Records in the cluster's replicated role which epoch of the backup it writes, so that it can recognise a later
+    /// takeover by another cluster.
     async fn record_epoch(&self) -> Result<(), RoundError> {
         let Some(last) = self.progress.as_ref().and_then(Progress::continued_manifest) else {
             return Ok(());
@@ -350,8 +357,8 @@ impl Coordinator {
         self.set_writes(Some(TimelineEpoch { timeline: last.timeline, epoch: last.epoch })).await
     }
 
-    /// Records in the cluster's role that its logs have diverged from the backup. The cluster thus stays blocked after
-    /// the logs have freed the entries that showed it.
+    /// Records in the cluster's replicated role that its logs have diverged from the backup. The backup thus stays
+    /// blocked even after the log entries that revealed the divergence are freed.
     async fn record_divergence(
         &mut self,
         timeline: Uuid,

@@ -18,18 +18,18 @@ const VOTER_MAX: Duration = Duration::from_secs(2);
 /// A consistent state of the whole cluster: a log position for each shard, and the metadata.
 pub(super) struct ClusterCut {
     pub(super) taken_at: Time,
-    /// The state of the shards' logs just before the cut.
+    /// The state of the shards' logs just before this cut (consistent set of log positions) was taken.
     pub(super) log_report: LogReport,
     pub(super) shards: Vec<CutPosition>,
-    /// The metadata Raft group's rows, as an encoded batch.
+    /// The cluster's metadata, as an encoded batch of database rows.
     pub(super) meta: Bytes,
-    /// True if no shard has changed since the last manifest. The cut then has that manifest's positions.
+    /// True if no shard has changed since the last manifest, so that `shards` repeats that manifest's log positions.
     pub(super) is_idle: bool,
 }
 
 impl ClusterCut {
-    /// Takes a cut. If no shard has changed since `last`, it reuses that manifest's positions without pausing commits,
-    /// unless `must_hold` is set.
+    /// Takes a cut (a consistent log position in every shard), which briefly pauses commits. If no shard has changed
+    /// since the manifest `last`, it reuses that manifest's positions without a pause, unless `must_hold` is set.
     pub(super) async fn take(
         cutter: &mut Cutter,
         context: &Context,
@@ -63,7 +63,8 @@ impl ClusterCut {
     }
 }
 
-/// The manifest's `positions` as a cut, if no shard has changed since.
+/// Returns the last manifest's log `positions` as the current consistent positions, if no shard has changed since that
+/// manifest.
 fn unchanged_cut(positions: &[ShardPosition], log_report: &LogReport) -> Option<Vec<CutPosition>> {
     let position = |(at, log): (&ShardPosition, &ShardLogReport)| {
         let ShardPosition { shard, index, fingerprint, .. } = *at;
@@ -78,7 +79,7 @@ fn unchanged_cut(positions: &[ShardPosition], log_report: &LogReport) -> Option<
 }
 
 /// Checks that a majority of the metadata Raft group's voters still follow this node. A deposed leader may have
-/// outdated rows.
+/// outdated metadata.
 async fn confirm_leadership(context: &Context) -> Result<()> {
     let (meta, peers) = (&context.placement.meta, &context.placement.peers);
     if peers.is_alone() {

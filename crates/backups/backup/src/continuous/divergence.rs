@@ -16,16 +16,18 @@ use crate::{
     restore_points::{RestorePointError, Timeline},
 };
 
-/// The epoch recorded in the role of a cluster whose logs have diverged from the backup. Every manifest has a later
-/// one.
+/// The backup epoch that a cluster records as its own once its logs have diverged from the backup. Every manifest has a
+/// later epoch.
 pub(super) const DIVERGED_EPOCH: u64 = 0;
 
 /// Whether a shard's log has diverged from the newest manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Divergence {
-    /// The log never had the entry that the manifest names. A log that has only freed that entry does not count.
+    /// The shard's log never had the entry that the newest manifest names. A log that had the entry and has freed it
+    /// does not count.
     Certain,
-    /// Not known yet: the log reached the entry's index only after the log report. The next report has its fingerprint.
+    /// Not known yet: the shard's log reached the index that the manifest names only after the log's state was
+    /// reported. The next report has that entry's fingerprint.
     Undecided,
 }
 
@@ -46,8 +48,9 @@ pub(super) fn diverged_shard(
     })
 }
 
-/// Builds the takeover manifest of a recovered cluster whose logs contain everything in `newest`: the same cut, in the
-/// next epoch. The snapshots stay valid, so standbys keep following. Returns `None` for any other cluster.
+/// Builds the takeover manifest of a cluster after `everspan recover`, if its logs contain everything in `newest`: the
+/// same log positions, in the next epoch. The snapshots stay valid, so standbys keep following. Returns `None` for any
+/// other cluster.
 pub(super) async fn lossless_take_over(
     context: &Context,
     store: &ObjectStore,
@@ -106,7 +109,7 @@ pub(super) async fn last_common_restore_point(
     Some(timeline.manifest(common).await.ok()?.taken_at)
 }
 
-/// False if a shard's log never had the entry that `manifest` names. Unlike a log report, this frees no entries.
+/// False if a shard's log never had the entry that `manifest` names. Unlike `report_logs`, this frees no log entries.
 async fn has_entries(context: &Context, logs: &[ShardLogReport], manifest: &Manifest) -> bool {
     for at in &manifest.shards {
         let log = logs.iter().find(|log| log.shard == at.shard && log.index >= at.index);
@@ -122,8 +125,8 @@ async fn has_entries(context: &Context, logs: &[ShardLogReport], manifest: &Mani
     true
 }
 
-/// Compares a manifest's entry `stored` with a shard's `log` report. `reached` is the index of the cut taken after that
-/// report.
+/// Checks whether a shard's `log` has diverged from `stored`, the log entry that a manifest names. `reached` is the
+/// log's index at the cut (consistent point) taken after `log` was reported.
 fn divergence(stored: LogPosition, log: &ShardLogReport, reached: u64) -> Option<Divergence> {
     let own = LogPosition { index: stored.index, fingerprint: log.kept_fingerprint };
     if reached < stored.index || !own.is_same_entry(stored) {

@@ -5,13 +5,14 @@ use std::{sync::Arc, time::Duration};
 
 use super::{context::Context, peer_requests::BackupPeerRequest};
 
-/// Interval between two checks of this node's log.
+/// Interval between two checks of how many bytes this node's log keeps for the backup.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A log needs a cut once the bytes kept for the backup exceed their limit divided by this. The rest of the limit is
-/// for changes during the upload.
+/// A node requests a restore point ahead of schedule once the log bytes that it keeps for the backup exceed their limit
+/// divided by this. The rest of the limit is for changes during the upload.
 const LIMIT_PARTS: u64 = 8;
 
-/// Watches this node's log, and asks the coordinator for a cut when it fills up. Runs on every node.
+/// Asks the backup coordinator for a restore point ahead of schedule whenever this node's log fills up with entries
+/// that are not backed up yet. Runs on every node.
 pub(super) async fn request(context: Arc<Context>) {
     let (meta, shards) = (&context.placement.meta, &context.placement.shards);
     let bytes_max = context.options.kept_log_bytes_max as u64 / LIMIT_PARTS;

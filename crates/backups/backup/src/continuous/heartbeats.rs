@@ -33,8 +33,8 @@ pub(super) fn spawn(context: &Arc<Context>, tasks: &mut JoinSet<()>) {
     }
 }
 
-/// Drops ownership claims to storage that the settings no longer name. After a rolling restart, the leader's settings
-/// decide.
+/// Drops the cluster's recorded ownership of backup or archive storage that the settings no longer name. After a
+/// rolling restart, the metadata leader's settings decide.
 async fn follow_settings(context: Arc<Context>) {
     let (meta, own) = (&context.placement.meta, context.clone());
     let mut rounds = LeaderRounds::new(meta, CHECK_INTERVAL)
@@ -87,8 +87,8 @@ fn writes_to(context: &Context, snapshot: &Snapshot, name: &StoreName) -> bool {
     }
 }
 
-/// False until the backup has compared the logs with its storage, or has failed to. Clusters of earlier releases write
-/// no heartbeats, so only that comparison detects a clone of such a cluster.
+/// False until the backup coordinator has compared the shards' logs with the backup storage, or has failed to. Clusters
+/// of earlier releases write no ownership heartbeats, so only that comparison detects a clone of such a cluster.
 fn is_backup_checked(context: &Context) -> bool {
     let view = context.view.lock().clone();
     let snapshot = context.placement.meta.snapshot();

@@ -24,21 +24,24 @@ pub(super) enum BackupPeerRequest {
     Status,
     /// Asks the coordinator to take over the backup storage. Response: `Result<()>`.
     TakeOver,
-    /// Asks for a cut ahead of schedule, because the sender's log is filling up or it is stopping. Response: `()`.
+    /// Asks for a restore point ahead of schedule, because the sender's log is filling up or the sender is stopping.
+    /// Response: `()`.
     EarlyCut,
-    /// Like `TakeOver`, but fails if the storage has a later epoch than this. Since
+    /// Asks the coordinator to take over the backup storage, unless the storage has a later epoch than this one. Since
     /// [`everspan_types::wire::STORE_OWNERS`].
     TakeOverEpoch(u64),
-    /// Starts an integrity check of the node's rows, unless it already knows this ID. Response: [`CheckReport`]. Since
-    /// [`wire::STANDBY_CHECKS`].
+    /// Starts an integrity check of the node's database, unless the node already knows this ID. Response:
+    /// [`CheckReport`]. Since [`wire::STANDBY_CHECKS`].
     CheckRows(Option<Uuid>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct UploadOrder {
-    /// The node uploads only if its backup storage contains this timeline.
+    /// The ID of the timeline (sequence of backup manifests) that the upload belongs to. The node uploads only if its
+    /// backup storage contains this timeline.
     pub(super) timeline: Uuid,
-    /// The number of a manifest that the node can read to verify the timeline.
+    /// The number of a manifest that the uploading node can read to verify that it uses the same backup storage as the
+    /// coordinator.
     pub(super) manifest: u64,
     pub(super) work: UploadWork,
 }
@@ -65,8 +68,8 @@ pub(super) struct RangeOrder {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Uploaded {
-    /// The ranges in the uploaded segment. No segment was written if `shipped` is empty. `lacking` has the shards whose
-    /// requested entries this node's log does not have.
+    /// The result of uploading a log segment. `shipped` has the log ranges in it, and is empty if no segment was
+    /// written. `lacking` has the shards whose requested entries this node's log does not have.
     Segment {
         shipped: Vec<ShippedRange>,
         lacking: Vec<ShardId>,
@@ -77,14 +80,15 @@ pub(super) enum Uploaded {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct StoredParts {
     pub(super) parts: u32,
-    /// Total size of the rows in all parts, in bytes.
+    /// Total size of the keys and values in all parts of the snapshot, in bytes.
     pub(super) bytes: u64,
 }
 
 /// How up to date the backup is. All nodes keep a copy, so it survives a change of coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Freshness {
-    /// When the cluster began to write backups. The age counts from here until there is a restore point.
+    /// When the cluster began to write backups. Until there is a restore point, the backup's age is measured from this
+    /// time.
     pub(super) began_at: Time,
     /// The newest restore point covers everything that was acknowledged before this time.
     pub(super) whole_at: Option<Time>,
@@ -109,8 +113,8 @@ impl UploadOrder {
 }
 
 impl Freshness {
-    /// Combines the knowledge of two nodes. A `whole_at` far in the future comes from a wrong clock and is ignored,
-    /// since it would keep the age at 0.
+    /// Combines what two nodes know about how up to date the backup is. A restore point time (`whole_at`) far in the
+    /// future comes from a wrong clock and is ignored, since it would keep the backup's age at 0.
     pub(super) fn merge(self, other: Self, now: Time) -> Self {
         let times = self.whole_at.into_iter().chain(other.whole_at);
         Self {
@@ -124,7 +128,7 @@ impl Freshness {
     }
 }
 
-/// Samples of each request and of each response, for their golden files.
+/// Samples of each backup request between nodes and of each response, for the golden-file tests of their encoding.
 #[must_use]
 pub fn message_samples() -> (MessageSamples, MessageSamples) {
     let (shard, name) = (ShardId(3), "name".to_owned());

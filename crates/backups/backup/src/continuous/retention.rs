@@ -13,18 +13,18 @@ use crate::restore_points::{RestorePointError, Timeline};
 
 const VERSION: u8 = 1;
 
-/// The retention period, as recorded in the backup storage.
+/// The retention period of restore points, as recorded in the backup storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredRetention {
     pub keep: Duration,
-    /// The cluster that wrote the record. `setting` is its `backup.keep` at that time.
+    /// The ID of the cluster that wrote this retention record. `setting` is that cluster's `backup.keep` at the time.
     pub owner: Uuid,
     pub setting: Duration,
 }
 
 impl StoredRetention {
-    /// Returns the record for `owner`, whose `backup.keep` is `setting`. The retention period shrinks only if the same
-    /// owner has changed its setting.
+    /// Returns the retention record that the cluster `owner`, whose `backup.keep` is `setting`, should store. The
+    /// retention period shrinks only if the same cluster has changed its own setting.
     #[must_use]
     pub fn for_owner(self, owner: Uuid, setting: Duration) -> Self {
         let has_changed = owner == self.owner && setting != self.setting;
@@ -67,7 +67,8 @@ pub(super) async fn settle(
     Ok(desired.keep)
 }
 
-/// The minimum retention period of a former owner that left no record: the age of its oldest restore point.
+/// The retention period to assume if another cluster owned the backup before and left no retention record: the age of
+/// its oldest restore point.
 async fn inherited_retention(
     store: &ObjectStore,
     owner: Uuid,

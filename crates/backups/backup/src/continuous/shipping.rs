@@ -17,13 +17,13 @@ use super::{
     uploads,
 };
 
-/// Maximum number of times that failed uploads halve the segment size.
+/// Maximum number of times that the size limit of a log segment is halved after failed uploads.
 const HALVINGS_MAX: u32 = 5;
 
-/// A shard whose log is not yet uploaded up to the cut.
+/// A shard whose log is not yet uploaded up to its position in the next restore point.
 struct Unshipped {
     cut: CutPosition,
-    /// The replicas that may have the entries. The first one is asked to upload them.
+    /// The nodes whose replicas may have the log entries still to be uploaded. The first one is asked to upload them.
     nodes: VecDeque<u64>,
 }
 
@@ -34,8 +34,8 @@ pub(super) struct Shipper {
 }
 
 impl Shipper {
-    /// Uploads each shard's log up to the cut, or records a gap if no replica has the entries. After an error,
-    /// `progress` still lists the segments that were stored.
+    /// Uploads each shard's log up to its position in `cut`, or records a gap in the backup if no replica has the
+    /// entries. After an error, `progress` still lists the segments that were stored.
     pub(super) async fn ship(
         &mut self,
         context: &Arc<Context>,

@@ -21,12 +21,14 @@ use super::{
 
 /// Delays before retrying a shard's failed snapshot copy.
 const RETRY_DELAYS: Backoff = Backoff::from_millis(500, 32_000);
-/// After this many consecutive unanswered requests, the copy fails and another node is tried.
+/// After this many consecutive unanswered requests to a node, its upload of a snapshot counts as failed and another
+/// node is tried.
 const SILENCES_MAX: u32 = 3;
-/// If a node has answered for this long, its earlier unanswered requests no longer count.
+/// Once a node that uploads a snapshot has kept responding for this long, its earlier unanswered requests no longer
+/// count as failures.
 const SILENCES_RESET_AFTER: Duration = Duration::from_secs(60);
 
-/// The name of a snapshot, and the result of its copy.
+/// The name of a shard snapshot, and the result of uploading it.
 pub(super) type EndedCopy = (String, Result<Uploaded>);
 
 struct RunningCopy {
@@ -48,7 +50,7 @@ pub(super) struct SnapshotCopies {
     tasks: JoinSet<EndedCopy>,
     running: BTreeMap<String, RunningCopy>,
     failures: BTreeMap<ShardId, CopyFailures>,
-    /// Copies that have succeeded since the last log report.
+    /// The snapshot uploads that have succeeded since the shards last reported their log positions.
     copied: Vec<(ShardId, String, StoredParts)>,
 }
 
@@ -61,8 +63,9 @@ impl SnapshotCopies {
         !self.copied.is_empty()
     }
 
-    /// Marks the copies that ended before `log_report` as complete in `progress`. Only the leader's index bounds the
-    /// entries that a copy reflects, since a replica may have rows of entries that it has not applied.
+    /// Marks the snapshot uploads that ended before `log_report` as complete in `progress`. Each is recorded with the
+    /// leader's log index, the only safe bound on the entries it reflects: a replica may have rows of entries that it
+    /// has not applied.
     pub(super) fn finish(&mut self, progress: &mut Progress, log_report: &LogReport) {
         for (shard, name, StoredParts { parts, bytes }) in self.copied.drain(..) {
             match log_report.shards.iter().find(|log| log.shard == shard) {
@@ -77,7 +80,8 @@ impl SnapshotCopies {
         }
     }
 
-    /// Cancels the copies that a log gap has made useless, and starts the due ones for which a node is free.
+    /// Cancels the snapshot uploads that a gap in the backed-up log has made useless, and starts those that are due if
+    /// a node has capacity.
     pub(super) fn reconcile(&mut self, context: &Arc<Context>, progress: &mut Progress) {
         self.running.retain(|name, copy| {
             let is_awaited = progress.awaits_snapshot(name);
@@ -126,7 +130,7 @@ impl SnapshotCopies {
         }
     }
 
-    /// Waits until a copy ends.
+    /// Waits until one of the running snapshot uploads ends, and returns its result.
     pub(super) async fn next(&mut self) -> EndedCopy {
         loop {
             match self.tasks.join_next().await {
@@ -137,7 +141,7 @@ impl SnapshotCopies {
         }
     }
 
-    /// Records the result of a finished copy. After a failure, it delays the shard's next attempt.
+    /// Records the result of a finished snapshot upload. After a failure, it delays the shard's next attempt.
     pub(super) fn record(&mut self, context: &Context, progress: &mut Progress, ended: EndedCopy) {
         let (name, result) = ended;
         let Some(RunningCopy { shard, node, .. }) = self.running.remove(&name) else { return };

@@ -14,19 +14,20 @@ use super::{
     peer_requests::{BackupPeerRequest, Freshness, NodeReport},
 };
 
-/// Timeout for a node's response to an announcement.
+/// Timeout for a node's response when the coordinator tells it how up to date the backup is.
 const REPORT_MAX: Duration = Duration::from_secs(1);
 /// The backup is reported as behind once its newest restore point is older than both this and [`AGE_ROUNDS_MAX`]
 /// intervals.
 const AGE_MAX: Duration = Duration::from_secs(15);
 /// The backup is not reported as behind until its newest restore point is this many backup intervals old.
 const AGE_ROUNDS_MAX: u32 = 3;
-/// Time allowed for writing the withdrawal of an expired switchover offer. After it, the backup is reported as behind.
+/// How long withdrawing an expired switchover offer may take before the backup is reported as behind.
 const WITHDRAWAL_MAX: Duration = Duration::from_secs(2);
-/// Upper limit for the interval at which the backup's freshness is announced to the nodes.
+/// Upper limit for the interval at which the coordinator tells all nodes how up to date the backup is.
 const ANNOUNCE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Keeps this node's gauges current. On the coordinator, it also exchanges the backup's freshness with all nodes.
+/// Keeps this node's backup metrics current. On the coordinator, it also tells all nodes how up to date the backup is,
+/// and merges what they know.
 pub(super) async fn announce(context: Arc<Context>) {
     loop {
         let announced = context.freshness.lock().is_some();
@@ -43,7 +44,8 @@ pub(super) async fn announce(context: Arc<Context>) {
     }
 }
 
-/// Handles the coordinator's announcement of the backup's freshness, and returns this node's report.
+/// Records the coordinator's announcement of how up to date the backup is. Returns this node's view of that, and the
+/// log bytes it keeps for the backup.
 pub(super) async fn receive(context: &Context, known: Option<Freshness>) -> NodeReport {
     if context.options.store.is_none() {
         return NodeReport { freshness: None, kept_log_bytes: 0 };
@@ -54,8 +56,8 @@ pub(super) async fn receive(context: &Context, known: Option<Freshness>) -> Node
     NodeReport { freshness, kept_log_bytes }
 }
 
-/// Exchanges the backup's freshness with all nodes. Returns the total log bytes that those which respond keep for the
-/// backup.
+/// Tells all nodes how up to date the backup is, and merges what they know. Returns the total log bytes that the
+/// responding nodes keep for the backup.
 async fn exchange(context: &Context) -> u64 {
     let Placement { peers, shards, .. } = &context.placement;
     let own = receive(context, None).await;

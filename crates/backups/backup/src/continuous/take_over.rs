@@ -28,7 +28,8 @@ const TAKE_OVER_MAX: Duration = Duration::from_secs(90);
 #[derive(Debug)]
 pub struct BackupTakeOver {
     is_store_empty: bool,
-    /// The newest epoch when the checks ran. The writer of a later epoch has not been checked.
+    /// The backup's newest epoch when the safety checks ran. They say nothing about a cluster that has started a later
+    /// epoch since.
     epoch: Option<u64>,
     /// The time of the restore point to which the cluster was restored or recovered, if this storage has it.
     pub restore_point_time: Option<Time>,
@@ -194,8 +195,8 @@ impl ContinuousBackup {
         }))
     }
 
-    /// Blocks the cluster until [`Self::take_over`] succeeds. A frozen cluster thus does no work if another cluster
-    /// takes over first.
+    /// Makes the cluster reject writes until [`Self::take_over`] succeeds. A cluster that was restored frozen
+    /// (read-only) thus does no work if another cluster takes over the backup storage first.
     ///
     /// # Errors
     /// `UNAVAILABLE` if a majority of nodes is unreachable.

@@ -14,15 +14,16 @@ use super::{
 };
 use crate::restore_points::{RestorePointError, RestorePointPin, Timeline};
 
-/// Interval between two integrity checks, in backup intervals.
+/// Interval between two integrity checks of the backup's objects, as a multiple of `backup.interval_ms`.
 const CHECK_ROUNDS: u32 = 12;
-/// Minimum and maximum interval between two integrity checks.
+/// Minimum and maximum interval between two integrity checks of the backup's objects.
 const CHECK_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum interval between two deletions of expired objects.
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
-/// Number of snapshots whose parts one integrity check lists.
+/// Number of snapshots for which one integrity check of the backup verifies that all their parts exist.
 const CHECKED_SNAPSHOTS: usize = 4;
-/// Number of manifests whose segments one integrity check looks for. It exceeds the number written between two checks.
+/// Number of manifests for which one integrity check verifies that their log segments exist. It exceeds the number of
+/// manifests written between two checks.
 const CHECKED_MANIFESTS: usize = 32;
 
 /// Minimum number of integrity checks between the starts of two full reads of all snapshots: a day by default. Reads
@@ -32,17 +33,17 @@ const READ_BACK_CHECKS: u32 = 1_440;
 /// A missing or damaged object that the newest restore point needs.
 #[derive(Debug)]
 pub(super) enum Loss {
-    /// A part of the snapshot with this name.
+    /// A part of the shard snapshot with this name is missing or damaged.
     ShardSnapshot(String),
-    /// The object with this name, which holds the metadata Raft group's rows.
+    /// The object with this name, which holds the cluster's metadata, is missing or damaged.
     Meta(String),
-    /// A manifest, or one of its segments.
+    /// Manifest `number`, or one of its log segments, is missing or damaged.
     Changes { number: u64, object: String },
-    /// An unspecified object of this manifest or an earlier one, as reported by a standby.
+    /// A standby has reported damage in some object of the manifest with this number, or of an earlier one.
     UpTo(u64),
 }
 
-/// The task that expires and verifies backup objects. It runs while this cluster writes the timeline.
+/// The task that expires and verifies backup objects. It runs while this cluster writes the backup.
 pub(super) struct Upkeep {
     context: Arc<Context>,
     store: ObjectStore,
@@ -51,12 +52,12 @@ pub(super) struct Upkeep {
     /// Index of the next snapshot to check. `next_manifest` is the number of the next manifest to check.
     next_snapshot: usize,
     next_manifest: u64,
-    /// Number of the oldest restore point that the last expiry kept.
+    /// Number of the oldest restore point that was kept when expired objects were last deleted.
     expired_before: u64,
     /// The IDs of the encryption keys when the oldest snapshot was last verified.
     checked_keys: Vec<String>,
-    /// The snapshot parts still to be read back, as snapshot name and part number. `read_back_pause` counts the checks
-    /// until the list is refilled.
+    /// The snapshot parts still to be verified by reading them, as snapshot name and part number. `read_back_pause`
+    /// counts down the integrity checks until this list is refilled.
     unread: Vec<(String, u32)>,
     read_back_pause: u32,
 }
@@ -344,7 +345,8 @@ impl Upkeep {
         Ok(())
     }
 
-    /// The first readable manifest of each epoch after that of `oldest`.
+    /// Returns the first readable manifest of each epoch after that of `oldest`. Each epoch begins with a takeover of
+    /// the backup storage.
     async fn take_overs(
         &self,
         oldest: &Manifest,

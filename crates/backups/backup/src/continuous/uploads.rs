@@ -37,12 +37,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(8);
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Failed uploads never reduce the segment size limit below this.
 const OBJECT_BYTES_MIN: usize = 256 << 10;
-/// Maximum read rate from one shard, so that its replica can keep working.
+/// Maximum rate at which a snapshot upload reads from one shard, so that the replica can keep working.
 const BYTES_PER_SECOND: f64 = 64e6;
 /// Attempts to store one part of a snapshot. The delay between them doubles.
 const PART_TRIES: u32 = 6;
 const PART_DELAYS: Backoff = Backoff::from_millis(250, 4_000);
-/// How long a replica may take to reach an entry that its leader has committed.
+/// How long an upload waits for the local replica to reach a log entry that the shard's leader has committed.
 const LAG_MAX: Duration = Duration::from_secs(2);
 const LAG_DELAY: Duration = Duration::from_millis(20);
 

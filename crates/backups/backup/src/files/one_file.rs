@@ -6,7 +6,8 @@ use everspan_admin_api::{BackupInfo, BackupPart, backup_file::BackupParts};
 
 use super::{BackupError, Manifest, Part};
 
-/// The file offset at which the last copy of each shard begins. Earlier parts of a shard belong to aborted copies.
+/// For each shard, the offset in a single-file backup at which the shard's last copy begins. Its earlier parts belong
+/// to copies that were aborted and restarted.
 #[derive(Debug, Default)]
 pub(super) struct OneFile(BTreeMap<u32, u64>);
 

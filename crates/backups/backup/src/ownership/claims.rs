@@ -15,13 +15,15 @@ use uuid::Uuid;
 use super::heartbeat::Heartbeat;
 use crate::options::ContinuousOptions;
 
-/// Maximum attempts to update a claim, which heartbeats may update concurrently.
+/// Maximum attempts to update a claim (the cluster's record of owning a storage location), which the heartbeat task may
+/// update concurrently.
 const CONFLICTS_MAX: usize = 8;
-/// Time between two checks of the lease.
+/// Time between two checks of whether the primary's lease on the backup storage has expired.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How many heartbeat numbers a new owner skips, to get ahead of a clone that is still writing.
 const BEATS_SKIPPED: u64 = 1_000;
-/// How many heartbeat periods a cluster watches its former storage before it records there that it has left.
+/// How many heartbeat periods a cluster watches its former backup storage for another writer, before it records there
+/// that its backup has moved or ended.
 const FAREWELL_PERIODS: u32 = 2;
 /// Upper bound of the random offset that is added to the time of a takeover, in nanoseconds.
 const JITTER_NANOS: u32 = 10_000_000;
@@ -30,7 +32,7 @@ pub(super) fn beat_after(last: BeatId) -> BeatId {
     BeatId { number: last.number + 1, token: Uuid::new_v4() }
 }
 
-/// Builds the block for a cluster that cannot tell whether it is still the primary.
+/// Builds the reason to reject writes for a cluster that cannot tell whether it is still the primary.
 pub(super) fn unconfirmed_block(why: &str) -> StoreBlock {
     let reason = format!(
         "{why}, so a standby may have taken over. The cluster serves again once the backup storage shows that none \
@@ -39,15 +41,16 @@ pub(super) fn unconfirmed_block(why: &str) -> StoreBlock {
     StoreBlock { cause: BlockCause::Unconfirmed, reason }
 }
 
-/// Builds the block for a new cluster that could not yet read who owns its storage. It may be a former primary that has
-/// lost its disks.
+/// Builds the reason to reject writes for a new cluster that could not yet read who owns its backup storage. The
+/// cluster may be a former primary that has lost its disks.
 pub(super) fn unexamined_block() -> StoreBlock {
     let reason = "this cluster is new, and its storage has not shown yet whether another cluster owns it. If you \
         know that none does, `everspan cluster promote --without-fencing` lets it serve now";
     StoreBlock { cause: BlockCause::Unused, reason: reason.into() }
 }
 
-/// Replaces the ownership claim `before` with `after`, and logs when the cluster becomes blocked or unblocked.
+/// Replaces the cluster's ownership record for a storage location, `before`, with `after`. Logs if this makes the
+/// cluster start or stop rejecting writes.
 pub(super) async fn set_claim(
     meta: &MetaHandle,
     name: &StoreName,
@@ -70,7 +73,8 @@ pub(super) async fn set_claim(
     Ok(())
 }
 
-/// Applies `change` to the current ownership claim, and retries after concurrent updates.
+/// Applies `change` to the cluster's current ownership record for a storage location, and retries after concurrent
+/// updates.
 pub(super) async fn update_claim(
     meta: &MetaHandle,
     name: &StoreName,
@@ -90,8 +94,8 @@ pub(super) async fn update_claim(
     Ok(())
 }
 
-/// Makes this cluster the owner of a storage location and lifts its block. Any other cluster with the same ID then
-/// counts as the clone.
+/// Makes this cluster the owner of a backup or archive storage location, and lifts any block that the location put on
+/// the cluster. Any other cluster with the same ID then counts as a clone of this one.
 ///
 /// # Errors
 /// `UNAVAILABLE` if the storage or a majority of nodes is unreachable.
@@ -127,7 +131,7 @@ pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) 
     update_claim(meta, &StoreName::Backup, force).await
 }
 
-/// Blocks the cluster until it owns the backup storage.
+/// Makes the cluster reject writes until it owns the backup storage.
 pub(crate) async fn block_until_taken(
     meta: &MetaHandle,
     options: &ContinuousOptions,
@@ -145,7 +149,8 @@ pub(crate) async fn block_until_taken(
     update_claim(meta, &StoreName::Backup, block).await
 }
 
-/// Blocks a recovered cluster, so that an operator can still promote a standby or a restored cluster instead.
+/// Makes a cluster reject writes after `everspan recover`, so that an operator can still promote a standby or a
+/// restored cluster instead.
 pub(super) async fn block_recovered(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
     let reason = "this cluster is recovered, and its backup may have work that it lacks. To keep that work, \
         promote a standby or restore the backup. To continue with this cluster, run `everspan cluster promote`. If \
@@ -189,7 +194,8 @@ pub(crate) async fn expect_standby(meta: &MetaHandle, options: &ContinuousOption
     update_claim(meta, &StoreName::Backup, expect).await
 }
 
-/// Applies this node's `lease` setting to a claim, and blocks the claim if the lease has expired.
+/// Applies this node's `lease` setting to the cluster's ownership record for the backup storage. If the lease has
+/// expired, the returned record makes the cluster reject writes.
 pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
     // An operator's order lifts the lease only until the store takes a heartbeat.
     let is_limited = !lease.is_zero() && (!claim.is_forced || claim.lease_end.is_some());
@@ -201,7 +207,8 @@ pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
     claim
 }
 
-/// Blocks the cluster when its lease expires, even while a request to the storage hangs. Never returns.
+/// Makes the cluster reject writes when its lease on the backup storage expires, even while a request to the storage
+/// hangs. Never returns.
 pub(crate) async fn watch_lease(meta: MetaHandle, lease: Duration) {
     let mut rounds =
         LeaderRounds::new(&meta, LEASE_CHECK_INTERVAL).in_any_mode().only_if(move |now| {
@@ -220,7 +227,7 @@ pub(crate) async fn watch_lease(meta: MetaHandle, lease: Duration) {
     }
 }
 
-/// Drops the ownership claims to storage that is no longer configured.
+/// Drops the cluster's ownership records for backup or archive storage that is no longer configured.
 pub(crate) async fn drop_unused_claims(
     meta: &MetaHandle,
     options: &ContinuousOptions,

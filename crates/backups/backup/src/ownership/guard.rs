@@ -19,9 +19,10 @@ use crate::{
     store_head::{StoreHead, cluster_of, list_head},
 };
 
-/// Delay between two reads of an owner's heartbeat.
+/// Delay between two reads of the heartbeat object of the cluster that owns a storage location.
 const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// Maximum write interval that is assumed for an owner without heartbeats.
+/// Upper limit for the assumed interval between the writes of a cluster that owns the backup storage, but writes no
+/// heartbeats.
 const PERIOD_MAX: Duration = Duration::from_secs(15);
 
 /// When a storage's owner last wrote to it, and how often it writes.
@@ -32,13 +33,14 @@ struct SignOfLife {
 }
 
 impl SignOfLife {
-    /// The time until the owner counts as gone.
+    /// How much longer the cluster that owns the storage must stay silent to count as stopped.
     fn time_left(self) -> Duration {
         let silence = silence_max(self.period);
         silence.saturating_sub(now().since(self.at))
     }
 
-    /// Returns true as soon as the owner writes again, or false once it has been silent long enough to count as gone.
+    /// Polls the storage with `read`. Returns true as soon as the owning cluster writes to it again, or false once that
+    /// cluster has been silent long enough to count as stopped.
     async fn is_renewed<F: Future<Output = Result<Self>>>(
         self,
         read: impl Fn() -> F,
@@ -83,7 +85,8 @@ impl From<GuardError> for Error {
     }
 }
 
-/// The error of any command that would take `what` from an `owner` that is still running. `instead` is advice.
+/// Builds the error for a `command` that would take over `what` (a backup or archives) from a cluster `owner` that is
+/// still running. `instead` tells the operator what to do instead.
 #[must_use]
 pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str, command: &str) -> GuardError {
     GuardError::Overridable(format!(
@@ -96,7 +99,8 @@ pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str, command: &
 #[derive(Clone, Debug)]
 pub(crate) struct BackupOwner {
     pub(crate) head: StoreHead,
-    /// The owner's last heartbeat. `None` if its protocol is older than `wire::STORE_OWNERS`.
+    /// The owning cluster's last heartbeat in the backup storage. `None` if that cluster's protocol is older than
+    /// `wire::STORE_OWNERS`.
     pub(crate) heartbeat: Option<Heartbeat>,
     /// This node's `backup.interval_ms`.
     interval: Duration,
@@ -140,18 +144,18 @@ impl BackupOwner {
         self.sign_of_life().at
     }
 
-    /// True if the owner has moved its backup to other storage, or disabled it.
+    /// True if the cluster that wrote this backup has moved its backup to other storage, or disabled it.
     pub(crate) fn has_left(&self) -> bool {
         self.heartbeat.as_ref().is_some_and(|beat| beat.has_left)
     }
 
-    /// True if the owner is running, or stopped only in the last few seconds.
+    /// True if the cluster that owns the backup is running, or stopped only in the last few seconds.
     pub(crate) fn has_written_lately(&self) -> bool {
         !self.sign_of_life().time_left().is_zero()
     }
 
-    /// Watches the storage to see whether the owner still writes. Takes up to two of its heartbeat periods plus two
-    /// seconds.
+    /// Watches the storage to see whether the cluster that owns the backup still writes to it. Takes up to two of its
+    /// heartbeat periods plus two seconds.
     pub(crate) async fn is_alive(&self, store: &ObjectStore) -> Result<bool> {
         let read = || async {
             let owner = Self::read(store, self.interval).await?;
@@ -208,8 +212,8 @@ pub async fn is_writing_backup(store: &ObjectStore, cluster_id: Uuid, interval: 
     timeout(PERIOD_MAX, watch).await == Ok(Some(true))
 }
 
-/// How long a former owner may still accept writes under its lease. Call this after the takeover is in the storage: an
-/// owner renews its lease only if it finds no takeover after writing its heartbeat.
+/// How long the former `owner` of the backup storage may still accept writes under its lease. Call this after the
+/// takeover manifest is written: an owner renews its lease only if it finds no takeover after writing its heartbeat.
 pub(crate) async fn lease_left(store: &ObjectStore, owner: Uuid) -> Result<Duration> {
     let beat = match Heartbeat::read(store, &StoreName::Backup, owner).await {
         // Only an operator who accepts a loss gets here without the key.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
-/// Folder of a backup's heartbeats.
+/// The folder in the backup storage that holds each cluster's ownership heartbeat.
 pub(crate) const HEARTBEATS: &str = "heartbeats";
 /// Allowance for slow requests, and for the difference between two sites' clocks.
 pub(super) const SLACK: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ pub(super) const SLACK: Duration = Duration::from_secs(2);
 pub struct Heartbeat {
     pub cluster: OtherCluster,
     pub id: BeatId,
-    /// An ID of the writer's data directory, valid until its machine restarts.
+    /// An ID of the data directory of the node that wrote the heartbeat, valid until that node's machine restarts.
     pub origin: String,
     pub written_at: Time,
     /// Time until the next heartbeat.

@@ -7,14 +7,14 @@ use everspan_types::Time;
 
 use super::heartbeat::{Heartbeat, silence_max};
 
-/// Who wrote a heartbeat.
+/// Whether a heartbeat that has this cluster's ID was written by this cluster, or by another with the same ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Authorship {
     Own,
-    /// Either this cluster before its restart, or a running original from which it was just cloned. The next heartbeats
-    /// will tell.
+    /// The writer is either this cluster before its restart, or a running cluster from which this one was just cloned.
+    /// The next heartbeats will tell.
     Undecided,
-    /// Another cluster with the same ID.
+    /// The writer is another cluster with the same ID: one of the two runs on a copy of the other's data.
     Rival,
 }
 
@@ -23,10 +23,11 @@ pub(super) enum Authorship {
 pub(super) struct BeatReader<'a> {
     pub(super) now: Time,
     pub(super) origin: &'a str,
-    /// The IDs of the last and the next heartbeat, as recorded in the cluster's ownership claim.
+    /// The IDs of this cluster's last and next heartbeats, as recorded in its metadata.
     pub(super) announced: Option<(BeatId, BeatId)>,
     pub(super) uptime: Duration,
-    /// The number of the first heartbeat whose author was undecided, and the time since it was read.
+    /// The number of the first heartbeat that could have come from either this cluster or a clone, and the time since
+    /// it was read.
     pub(super) first_read: Option<(u64, Duration)>,
 }
 
@@ -75,8 +76,8 @@ mod tests {
         }
     }
 
-    /// Simulates a process that reads the heartbeat every second. Returns its first decision, and the seconds that
-    /// took.
+    /// Simulates a process that reads the heartbeat every second. Returns its first definite verdict on who wrote the
+    /// heartbeat, and how many seconds that took.
     fn verdict(origin: &str, copied: Option<u64>, started: u64, died: u64) -> (Authorship, u64) {
         let read = |waited: u64| {
             let uptime = Duration::from_secs(waited);
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn old_heartbeat_marks_rival_only_if_newer_than_claim() {
+    fn stale_heartbeat_reveals_clone_only_if_numbered_beyond_own_heartbeats() {
         assert_eq!(verdict("original", Some(100), 900, 110), (Authorship::Rival, 0));
         assert_eq!(verdict("original", Some(100), 900, 105), (Authorship::Own, 0));
         assert_eq!(verdict("original", Some(100), 900, 50), (Authorship::Own, 0));

@@ -24,15 +24,15 @@ use crate::{options::ContinuousOptions, restore_points::Timeline};
 
 /// Minimum and maximum interval between heartbeats. Some storage accepts only one write per second to an object.
 const PERIODS: (Duration, Duration) = (Duration::from_millis(1_200), Duration::from_secs(5));
-/// Minimum number of heartbeat periods in one lease.
+/// The heartbeat interval is chosen so that at least this many heartbeats fit into one lease.
 const PERIODS_PER_LEASE: u32 = 4;
 
 /// What this node knows about the backup without reading the storage.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownBackup {
-    /// The newest manifest, if this cluster wrote it.
+    /// The newest manifest in the backup storage, if this cluster wrote it.
     pub(crate) last: Option<Arc<Manifest>>,
-    /// True if the shards' logs are known to continue from `last`.
+    /// True if the shards' logs are known to continue from the positions in the manifest `last`.
     pub(crate) is_continued: bool,
     /// Whether a standby follows this cluster. `None` until the standbys' records are read.
     pub(crate) has_standby: Option<bool>,
@@ -49,7 +49,8 @@ pub(super) enum StoreFinding {
     Own {
         has_backup: bool,
     },
-    /// See [`Authorship::Undecided`].
+    /// It is not known yet whether this cluster owns the storage, so the check must be repeated. See
+    /// [`Authorship::Undecided`].
     Undecided,
     /// The storage has another owner, but this cluster does not duplicate that owner's work, so it keeps serving.
     Foreign,
@@ -63,11 +64,12 @@ pub(crate) struct Keeper {
     name: StoreName,
     store: ObjectStore,
     started: Instant,
-    /// The number of the first heartbeat whose author is undecided, and when it was read.
+    /// The number of the first heartbeat that could have come from either this cluster or a clone, and when it was
+    /// read.
     first_read: Option<(u64, Instant)>,
 }
 
-/// The archives that this cluster writes in a store.
+/// The namespace archives that this cluster writes in the storage at `url`.
 pub(crate) fn archives_in<'a>(
     snapshot: &'a Snapshot,
     url: &str,
@@ -128,8 +130,9 @@ impl Keeper {
         Ok(after)
     }
 
-    /// Checks ownership, and writes a heartbeat or records a block. The claim is read before the storage, and is
-    /// updated only if it is unchanged since. So an outdated leader decides nothing.
+    /// Checks who owns the storage, and then either writes a heartbeat or records that this cluster is blocked. The
+    /// cluster's ownership record is read before the storage, and is updated only if it is unchanged since. So an
+    /// outdated leader decides nothing.
     async fn try_beat(&mut self, known: &KnownBackup) -> Result<StoreFinding> {
         if self.meta.snapshot().claim(&self.name).is_none() {
             set_claim(&self.meta, &self.name, None, self.options.new_claim(&self.name)).await?;
@@ -254,8 +257,8 @@ impl Keeper {
         StoreFinding::Blocked(StoreBlock { cause: BlockCause::Copy, reason })
     }
 
-    /// Determines the backup's owner from its manifests. Archive storage always passes, since each archive names its
-    /// owner in its own root.
+    /// Determines the backup's owner from its manifests. Archive storage always counts as this cluster's here, since
+    /// each archive names its owner in its own root object.
     async fn examine_backup(
         &self,
         claim: &StoreClaim,

@@ -23,7 +23,8 @@ use crate::{options::ContinuousOptions, standby_record::StandbyRecord};
 
 /// How long a starting primary waits for its backup storage. The same timeout applies to reading a takeover's details.
 pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Delay before the check is retried, if this node's copy of the claims was outdated.
+/// Delay before the ownership check at startup is retried, if this node's copy of the cluster's ownership records was
+/// outdated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The circumstances of a node's start that affect the ownership check.
@@ -31,14 +32,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub struct StartFacts {
     /// True if this start created the cluster.
     pub is_new: bool,
-    /// True after `everspan recover`, which may have lost the heartbeat IDs recorded in the claims.
+    /// True after `everspan recover`, which may have lost the IDs of the latest ownership heartbeats from the cluster's
+    /// metadata.
     pub is_recovered: bool,
     pub peers: everspan_peers::Peers,
     /// The error, if a request to the backup storage has just failed.
     pub store_failure: Option<String>,
 }
 
-/// True if this cluster is unused, and would write its backup to storage that holds another cluster's backup.
+/// True if this cluster is new (it has no recorded role and no restored backup), and would write its backup to storage
+/// that holds another cluster's backup.
 pub fn has_other_owner(meta: MetaHandle, options: ContinuousOptions) -> BoxFuture<'static, bool> {
     Box::pin(async move {
         let known = meta.snapshot().clone();
@@ -50,7 +53,8 @@ pub fn has_other_owner(meta: MetaHandle, options: ContinuousOptions) -> BoxFutur
     })
 }
 
-/// Checks and updates the cluster's ownership claims at startup. It waits for a majority only if a claim must change.
+/// Checks at startup that the cluster still owns its backup storage, and updates its claims (its records of owning
+/// storage). It waits for a majority of nodes only if a claim must change.
 ///
 /// # Errors
 /// If a single node cannot store a claim. Unresponsive storage is not an error.
@@ -100,8 +104,9 @@ async fn check(meta: &MetaHandle, options: &ContinuousOptions, facts: &StartFact
     Ok(())
 }
 
-/// True if the claim or the storage shows a standby. The storage is read too, since a recovered claim may predate the
-/// standby. A silent standby counts, since it may return with newer data.
+/// True if the cluster's metadata or the backup storage shows that it has a standby. The storage is read too, since
+/// recovered metadata may predate the standby. A standby that has stopped reporting counts, since it may return with
+/// newer data.
 async fn has_standby(meta: &MetaHandle, options: &ContinuousOptions) -> bool {
     let Some(store) = &options.store else { return false };
     let is_known = meta.snapshot().claim(&StoreName::Backup).is_some_and(|claim| claim.has_standby);

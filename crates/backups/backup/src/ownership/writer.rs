@@ -13,15 +13,16 @@ pub(crate) const EMPTY_STORE: &str = "the backup storage is empty, although it h
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StoreWriter {
     This,
-    /// Another cluster that has taken over: it writes a later epoch of the timeline that this one wrote.
+    /// Another cluster that has taken over this cluster's backup, by starting a later epoch of it.
     Successor,
     /// A cluster with the same ID, and with changes that this one lacks.
     Duplicate,
     Other,
 }
 
-/// Classifies the writer of `newest` for the cluster with ID `me`. `writes` is the timeline and epoch in that cluster's
-/// role. `number` is the highest manifest number, whose manifest may be unreadable.
+/// Determines how the cluster that wrote the manifest `newest` relates to the cluster with ID `me`. `writes` is the
+/// backup timeline and epoch that `me` has recorded as its own. `number` is the highest manifest number, whose manifest
+/// may be unreadable.
 pub(crate) fn store_writer(
     me: Uuid,
     writes: Option<TimelineEpoch>,

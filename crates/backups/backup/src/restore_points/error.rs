@@ -5,10 +5,10 @@ use std::fmt;
 use everspan_backup_format::{PlanError, names};
 use everspan_objects::StoreError;
 
-/// An object that is missing, damaged, or inconsistent with the others.
+/// A backup object that is missing, damaged, or inconsistent with the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// The object's name, relative to the timeline's URL.
+    /// The object's name, relative to the backup storage's URL.
     pub object: String,
     /// Description of the damage. `None` if the object is missing.
     pub damage: Option<String>,
@@ -62,7 +62,7 @@ pub enum RestorePointError {
     /// The manifest is not a restore point, and a shard that must be loaded has no snapshot.
     #[error("manifest {number} is not a restore point: shard {shard} has no snapshot yet")]
     NoSnapshot { number: u64, shard: u32 },
-    /// Expiry has deleted objects of the restore point, or is about to.
+    /// The restore point is past its retention period, so some of its objects are deleted or about to be.
     #[error("restore point {number} has expired: the oldest is now {oldest}")]
     Expired { number: u64, oldest: u64 },
 }

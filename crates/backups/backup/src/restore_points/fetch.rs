@@ -17,7 +17,7 @@ use super::{
 };
 use crate::buffers::{buffer_bytes, with_memory_accounting};
 
-/// The assumed object size until the first object has arrived.
+/// The object size that prefetching assumes until the first backup object has arrived.
 const FIRST_OBJECT_BYTES: usize = 8 << 20;
 
 /// Prefetches objects, and yields them in order. It holds at most [`REQUESTS_MAX`] objects, and aims to use one buffer
@@ -27,7 +27,8 @@ pub(super) struct Fetcher {
     names: Box<dyn Iterator<Item = String> + Send>,
     /// The reads in progress. They are tasks, so that downloading and unpacking continue while the consumer is busy.
     running: VecDeque<JoinHandle<Result<Bytes, RestorePointError>>>,
-    /// Size of the largest recent object, in bytes. It rises as soon as an object arrives, and sinks slowly.
+    /// Size of the largest recently fetched object, in bytes. It rises as soon as a larger object arrives, and decays
+    /// slowly.
     expected: Arc<AtomicUsize>,
 }
 

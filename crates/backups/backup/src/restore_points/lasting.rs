@@ -16,13 +16,16 @@ use super::{
     timeline::Timeline,
 };
 
-/// The metadata rows for a restore, including the later changes that it must not undo.
+/// The cluster metadata to restore, including later changes that a restore must not undo: erasures of runs, and
+/// revocations of API keys.
 #[derive(Debug)]
 pub struct LastingRows {
     pub rows: Batch,
-    /// Names of the namespaces for which `rows` lack some later erasures.
+    /// Names of the namespaces in which runs were erased after the restore point, but `rows` do not record all of those
+    /// erasures.
     pub incomplete: BTreeSet<String>,
-    /// The error, if the newest manifest cannot be read. `rows` may then lack erasures of any namespace.
+    /// The error, if the backup's newest manifest cannot be read. `rows` may then miss later erasures of runs in any
+    /// namespace.
     pub unreadable: Option<RestorePointError>,
 }
 

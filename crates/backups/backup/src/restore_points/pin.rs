@@ -10,9 +10,9 @@ use everspan_objects::{ObjectStore, StoreError};
 use everspan_types::Time;
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
-/// How long a pin lasts without renewal.
+/// How long a pin (an object that keeps a restore point from expiring) lasts without renewal.
 const LIFETIME: Duration = Duration::from_secs(30 * 60);
-/// Time between two renewals.
+/// Time between two renewals of the pin that keeps a restore point from expiring.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Keeps a restore point from expiring. It renews itself until it is released or dropped.
@@ -28,7 +28,7 @@ async fn write(store: &ObjectStore, restore_point: u64) -> Result<String, StoreE
 }
 
 impl RestorePointPin {
-    /// Pins the restore point with the given number.
+    /// Keeps the restore point with the given number from expiring, by writing a pin object to the backup storage.
     ///
     /// # Errors
     /// If the storage rejects the write.
@@ -45,7 +45,7 @@ impl RestorePointPin {
         Ok(Self { release, task })
     }
 
-    /// Deletes the pin.
+    /// Deletes the pin, so that the restore point can expire again.
     pub async fn release(self) {
         drop(self.release);
         let _ = self.task.await;

@@ -31,11 +31,11 @@ const ROW_OVERHEAD: usize = 96;
 pub struct ShardRows {
     pub shard: ShardId,
     pub batch: Batch,
-    /// How many of the plan's objects were read so far.
+    /// How many of the restore plan's snapshot parts and log segments have been read so far.
     pub objects_read: u64,
 }
 
-/// Reads the objects of a plan in order, and checks them.
+/// Reads the snapshot parts and log segments of a restore plan in order, and checks them.
 pub(super) struct PlanReader {
     plan: Arc<RestorePlan>,
     fetcher: Fetcher,
@@ -45,7 +45,7 @@ pub(super) struct PlanReader {
     segment: usize,
 }
 
-/// The rows in one snapshot part or segment that the plan needs.
+/// The rows that a restore needs from one snapshot part or log segment.
 pub(super) struct ObjectRows {
     pub(super) is_snapshot: bool,
     pub(super) bytes: u64,
@@ -167,7 +167,7 @@ impl Merger {
 }
 
 struct RowStream {
-    /// `None` once the last object has been read.
+    /// Reads the restore plan's objects. `None` once the last one has been read.
     reader: Option<PlanReader>,
     merger: Merger,
     objects_read: u64,

@@ -15,7 +15,8 @@ const FAULTS_MAX: usize = 2_000;
 #[derive(Clone, Debug)]
 pub struct FoundManifest {
     pub manifest: Manifest,
-    /// Missing or damaged manifests, each of which might have been the result.
+    /// The missing or damaged manifests that the search skipped. Any of them might have been a better result than
+    /// `manifest`.
     pub unreadable: Vec<Fault>,
 }
 
@@ -235,7 +236,8 @@ impl Timeline {
     }
 }
 
-/// True if some shard has no snapshot in either manifest, nor in any between them.
+/// True if some shard lacks a snapshot in both manifests and in all between them, so that none of them is a restore
+/// point.
 pub(super) fn shares_a_gap(first: &Manifest, later: &Manifest) -> bool {
     first.shards.iter().zip(&later.shards).any(|(was, is)| {
         was.snapshot.is_none() && is.snapshot.is_none() && is.continuous_since <= first.number

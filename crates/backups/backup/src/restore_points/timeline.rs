@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 
 use super::error::{Fault, RestorePointError};
 
-/// Maximum number of concurrent requests.
+/// Maximum number of concurrent requests to the backup storage.
 pub(super) const REQUESTS_MAX: usize = 32;
 /// Delay before a failed request is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -107,8 +107,9 @@ impl Timeline {
         decode_batch(&manifest.meta, &self.get(&manifest.meta).await?)
     }
 
-    /// The lowest manifest number that expiry has left restorable, or 0 if nothing has expired. If the object that
-    /// records it is damaged or its key is gone, the result is 0, since each restore checks its objects anyway.
+    /// The lowest manifest number that is still within retention, or 0 if nothing has expired. If the object that
+    /// records this number is damaged or its key is gone, the result is 0, since each restore checks its objects
+    /// anyway.
     ///
     /// # Errors
     /// [`RestorePointError::Store`].

@@ -13,7 +13,8 @@ use super::{
     timeline::{REQUESTS_MAX, Timeline},
 };
 
-/// Two manifests further apart than this have a gap between them. An idle cluster writes one every five minutes.
+/// If two consecutive manifests are further apart in time than this, the backup has a gap between them. An idle cluster
+/// writes one every five minutes.
 pub const GAP_MIN: Duration = Duration::from_secs(6 * 60);
 
 /// Consecutive manifests of one writer with no gap in time. Either all of them are restore points, or none.
@@ -33,7 +34,8 @@ pub struct Stretch {
 pub struct RefusedRange {
     pub first: u64,
     pub last: u64,
-    /// The last manifest whose restore needs one in this range. It equals `last` if no later manifest does.
+    /// The number of the last manifest that cannot be restored without one in this unreadable range. It equals `last`
+    /// if no later manifest depends on the range.
     pub needed_until: u64,
     /// The error from reading the first manifest of the range.
     pub reason: String,
@@ -46,7 +48,7 @@ impl RefusedRange {
     }
 }
 
-/// The result of reading one manifest during the bisection.
+/// The result of reading one manifest while bisecting the backup for a report.
 enum Sample {
     Read(Box<Manifest>),
     Refused(RefusedRange),
@@ -60,7 +62,7 @@ impl Sample {
         }
     }
 
-    /// True if the two samples are so alike that the manifests between them need not be read.
+    /// True if the two sampled manifests are so alike that the report need not read those between them.
     fn is_like(&self, later: &Self) -> bool {
         match (self, later) {
             (Self::Read(first), Self::Read(last)) => is_uniform(first, last),
@@ -70,10 +72,10 @@ impl Sample {
     }
 }
 
-/// An overview of a timeline's usable and unreadable manifests.
+/// An overview of a backup's usable and unreadable manifests.
 #[derive(Clone, Debug, Default)]
 pub struct TimelineReport {
-    /// The ranges of usable manifests, oldest first. They omit manifests that depend on one in `refused`.
+    /// The ranges of usable manifests, oldest first. They omit manifests that depend on an unreadable one in `refused`.
     pub stretches: Vec<Stretch>,
     /// All missing manifests, and the damaged ones among those that the report read.
     pub unreadable: Vec<Fault>,
@@ -82,7 +84,8 @@ pub struct TimelineReport {
 }
 
 impl TimelineReport {
-    /// True if a refused range begins after the number `after` and before `before`.
+    /// True if a range of unreadable manifests begins between the manifest numbers `after` and `before`, both
+    /// exclusive.
     #[must_use]
     pub fn has_refused_between(&self, after: u64, before: u64) -> bool {
         self.refused.iter().any(|range| after < range.first && range.first < before)
@@ -105,7 +108,7 @@ impl TimelineReport {
     }
 }
 
-/// A stretch that consists of this one manifest.
+/// Builds a `Stretch` (a range of consecutive manifests) that has only this manifest.
 fn stretch_of(manifest: &Manifest) -> Stretch {
     let Manifest { number, taken_at, epoch, .. } = *manifest;
     let (writer, are_restore_points) = (manifest.writer.clone(), manifest.is_restore_point());
@@ -120,7 +123,8 @@ fn stretch_of(manifest: &Manifest) -> Stretch {
     }
 }
 
-/// True if the two manifests and all between them belong to one stretch.
+/// True if the two manifests and all between them can be reported as one range: they have the same epoch and no gap in
+/// time, and either all or none are restore points.
 fn is_uniform(first: &Manifest, last: &Manifest) -> bool {
     let kept_its_snapshots = || {
         let is_continuous = last.shards.iter().all(|s| s.continuous_since <= first.number);

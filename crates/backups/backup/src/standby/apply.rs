@@ -35,7 +35,7 @@ use crate::{
 const ROW_OVERHEAD: usize = 64;
 /// Maximum number of shards that are updated concurrently.
 const SHARDS_MAX: usize = 32;
-/// Retries of a failed read while the shards are partly updated, and so inconsistent.
+/// How often a standby retries a failed read of the backup while its shards are partly updated, and so inconsistent.
 const RETRIES: u32 = 10;
 /// Maximum number of earlier restore points to try after finding a missing or damaged object.
 const FALLBACKS_MAX: usize = 8;
@@ -107,8 +107,8 @@ async fn for_each_shard<F: Future<Output = Result<T, Error>> + Send, T: Send>(
     stream::iter(steps).buffer_unordered(SHARDS_MAX).try_collect::<Vec<T>>().await.map(drop)
 }
 
-/// One buffer of rows to apply, by shard. If an update needs several buffers, each object is read twice: once to verify
-/// it, and once to apply it.
+/// One buffer of rows from the backup, to be applied to a standby's shards. If an update needs several buffers, each
+/// backup object is read twice: once to verify it, and once to apply it.
 #[derive(Default)]
 struct Wave {
     batches: BTreeMap<ShardId, Vec<Batch>>,
@@ -147,10 +147,11 @@ pub(super) struct Applier {
     follower: Option<Follower>,
     /// The name of the metadata object that was applied last, and the number of shards at that time.
     meta: Option<(String, u32)>,
-    /// The missing or damaged object that keeps the standby from the newest restore point, and the manifest number from
-    /// which it needs new snapshots.
+    /// The missing or damaged object that keeps the standby from reaching the newest restore point. With it is the
+    /// manifest number from which the primary must upload new snapshots to get past the damage.
     pub(super) fault: Option<(Fault, u64)>,
-    /// Like `fault`, for an object that prevents the repair of damaged rows.
+    /// The missing or damaged backup object that prevents a repair of the standby's own damaged rows. With it is the
+    /// manifest number from which the primary must upload new snapshots.
     pub(super) repair_fault: Option<(Fault, u64)>,
 }
 
@@ -262,7 +263,7 @@ impl Applier {
         }
     }
 
-    /// Applies the newest restore point before `target` that `fault` does not affect.
+    /// Applies the newest restore point before `target` that does not need the missing or damaged object in `fault`.
     async fn fall_back(&mut self, mut target: Manifest, mut fault: Fault) -> Result<(), StepError> {
         for _ in 0..FALLBACKS_MAX {
             let (applied, torn) = self.position()?;
@@ -345,7 +346,8 @@ impl Applier {
         Ok(())
     }
 
-    /// True if the writer of `target` inherited all changes up to the manifest `applied`.
+    /// True if the cluster that wrote `target` has all changes up to the manifest `applied`, so that no takeover in
+    /// between has lost any of them.
     async fn descends(&self, target: &Manifest, applied: u64) -> Result<bool, RestorePointError> {
         let Some(Manifest { mut epoch, .. }) = readable_manifest(&self.timeline, applied).await?
         else {
@@ -369,7 +371,7 @@ impl Applier {
         Ok(stored.is_some_and(|stored| !is_applied(&self.placement.meta.snapshot().role, &stored)))
     }
 
-    /// Creates a new follower, which fences all earlier followers in every shard.
+    /// Creates a new handle for writing to the standby's shards, and makes every shard reject earlier handles.
     async fn begin(&self) -> Result<Follower, Error> {
         let follower = Follower::begin(&self.placement).await?;
         let shards = self.placement.routes.shards();
@@ -377,8 +379,9 @@ impl Applier {
         Ok(follower)
     }
 
-    /// Records in the cluster's role that the shards are about to be inconsistent, and wipes those that are new or
-    /// reloaded from snapshots. Returns the wiped shards, each with a part count of 0.
+    /// Prepares a standby for applying `plan`: records in the cluster's role that the shards are about to be
+    /// inconsistent, and wipes those that are new or will be reloaded from snapshots. Returns the wiped shards, each
+    /// with a count of 0 batches written.
     async fn tear(
         &self,
         follower: &Follower,

@@ -41,7 +41,7 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckVerdict {
     Passed,
-    /// A check or a repair is under way.
+    /// The standby is still checking or repairing its rows. The text says which.
     Busy(String),
     /// The check is making no progress, but a node may still come back.
     Stalled(String),
@@ -52,9 +52,9 @@ pub enum CheckVerdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckRecord {
     pub id: Uuid,
-    /// When the check was requested, by the primary's clock.
+    /// When the integrity check was requested, by the primary's clock.
     pub requested_at: Time,
-    /// The standby's verdict. `None` until it responds.
+    /// The standby's verdict on whether its data is intact. `None` until it responds.
     pub verdict: Option<CheckVerdict>,
 }
 
@@ -127,7 +127,8 @@ impl CheckRecord {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandCheck {
     pub(super) id: Uuid,
-    /// True if the caller polls: it is told what the command waits for, and then repeats its request.
+    /// True if the client polls: instead of blocking until the check ends, the command reports what it is waiting for,
+    /// and the client repeats its request.
     pub(super) is_polled: bool,
 }
 
@@ -146,7 +147,7 @@ struct CheckFindings {
     /// The report of each live node, or `None` if it did not respond.
     reports: BTreeMap<u64, Option<CheckReport>>,
     damage: Option<RowDamage>,
-    /// A shard that has no intact replica on those nodes, if any.
+    /// A shard that has no intact replica on any of the live nodes, if there is such a shard.
     uncovered: Option<ShardId>,
     is_refilling: bool,
 }
@@ -199,7 +200,8 @@ impl StandbyService {
         reports.values().flatten().any(|report| report.progress != CheckProgress::Done)
     }
 
-    /// The combined verdict of all nodes on check `id`. See [`Self::poll_nodes`].
+    /// Polls all live nodes for the integrity check `id`, and combines their reports into one verdict. See
+    /// [`Self::poll_nodes`].
     pub(super) async fn verdict(&self, id: Option<Uuid>) -> CheckVerdict {
         // The order matters: a check leaves damage behind, and damage a refill.
         let reports = self.poll_nodes(id).await;
@@ -218,7 +220,8 @@ impl StandbyService {
         CheckFindings { reports, damage, uncovered: uncovered.pop_first(), is_refilling }.verdict()
     }
 
-    /// The verdict on a command's check. A check that stays stalled for [`STALL_MAX`] counts as failed.
+    /// The verdict of the integrity check for which a promotion or a switchover waits. A check that makes no progress
+    /// for [`STALL_MAX`] counts as failed.
     pub(super) async fn command_verdict(&self, id: Uuid) -> CheckVerdict {
         let verdict = self.verdict(Some(id)).await;
         let mut stall = self.stall.lock();
@@ -228,7 +231,8 @@ impl StandbyService {
         if since.elapsed() < STALL_MAX { verdict } else { CheckVerdict::Failed(why.clone()) }
     }
 
-    /// Reads the primary's request for a check. Returns the updated record if there is a new verdict to write.
+    /// Reads the primary's request for an integrity check from the backup storage. Returns the request with this
+    /// standby's verdict, if there is a new verdict to write back.
     pub(super) async fn next_answer(&self, store: &ObjectStore) -> Option<CheckRecord> {
         let ClusterRole::Standby { .. } = self.led_role()? else { return None };
         let record = CheckRecord::read(store, self.me()).await.ok()?.filter(|r| !r.has_ended())?;

@@ -22,20 +22,20 @@ use crate::{
     store_head::{StoreHead, list_head},
 };
 
-/// How long a command waits for a standby that is behind, or for a leader.
+/// How long a promotion or a switchover waits for a standby that is behind, or for the election of a leader.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
-/// Timeout for storage reads that a command can do without.
+/// Timeout for optional reads of the backup storage. A command continues without their result.
 const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
 /// How long a command waits for an integrity check or a repair before it reports progress to its caller.
 const CHECK_POLL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a command waits for an outcome after its deadline.
+/// How much longer a promotion or a switchover waits, after its deadline, to learn whether it succeeded.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
-/// A standby is behind if its primary has missed its heartbeats for this long.
+/// A standby is reported as behind if its primary has written no heartbeat to the backup storage for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long a command retries failing backup storage.
+/// How long a promotion or a switchover retries while the backup storage is unavailable.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(10);
 const HAS_LEFT: &str = "the primary has moved or disabled its backup: start a new standby";
-/// Delay between a command's retries and polls.
+/// Delay between two retries or polls during a promotion or a switchover.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 fn unavailable(error: impl std::fmt::Display) -> Error {
@@ -80,8 +80,8 @@ async fn await_check<F: Future<Output = Result<CheckVerdict>>, E: From<Error>>(
     }
 }
 
-/// Adds to an `UNAVAILABLE` error that the command may still take effect. A role change that found no majority may be
-/// committed later.
+/// Appends a note to an `UNAVAILABLE` error that the operator's command may still take effect. A role change that found
+/// no majority may be committed later.
 fn with_open_outcome(error: Error) -> Error {
     match error {
         Error::Unavailable(why) => Error::unavailable(format!(
@@ -95,7 +95,8 @@ fn restore_point_text(time: Time) -> String {
     if time == Time::ZERO { String::new() } else { time.to_proto().to_string() }
 }
 
-/// Reads the end of the timeline. Fails if the storage is empty, or ignores the conditional writes that fencing needs.
+/// Reads the backup's newest manifest and highest manifest number. Fails if the storage is empty, or ignores the
+/// conditional writes that fencing needs.
 async fn fencing_head(store: &ObjectStore) -> Result<StoreHead> {
     if !store.honours_conditions().await.map_err(unavailable)? {
         return Err(Error::FailedPrecondition(format!(

@@ -17,27 +17,28 @@ use uuid::Uuid;
 
 use crate::store_head::{StoreHead, cluster_of};
 
-/// After a running primary has won this many manifest numbers first, a promotion stops applying the winning manifests.
+/// A promotion races a primary that is still running for the next manifest number. After losing this many times, the
+/// standby stops catching up with the primary's new manifests before each attempt.
 const CHASES_MAX: u32 = 3;
 
 /// The manifests that show how another cluster took over from this one. Each is `None` if it has expired or is damaged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Succession {
-    /// The first manifest after this cluster's epoch.
+    /// The first manifest that the other cluster wrote, which began the epoch after this cluster's.
     pub take_over: Option<Manifest>,
-    /// The manifest from which `take_over` continues.
+    /// The last manifest whose changes the new primary inherited. The manifest `take_over` continues from it.
     pub previous: Option<Manifest>,
 }
 
 impl Succession {
-    /// The takeover manifest, if a standby wrote it. Any other cluster has different rows, so its takeover has no
-    /// snapshots.
+    /// The takeover manifest, if a promoted standby wrote it. Only such a manifest is a restore point: any other
+    /// cluster has different data, so it cannot reuse the existing snapshots.
     pub(super) fn standby_take_over(&self) -> Option<&Manifest> {
         self.take_over.as_ref().filter(|take_over| take_over.is_restore_point())
     }
 }
 
-/// The inputs from which the metadata leader decides its next step.
+/// The inputs from which the metadata leader decides its next step in following a primary, a switchover or a promotion.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation<'a> {
     pub now: Time,
@@ -46,9 +47,11 @@ pub struct Observation<'a> {
     /// The protocol version that all of this cluster's nodes speak.
     pub protocol: u8,
     pub role: &'a ClusterRole,
-    /// See [`everspan_meta::StoreClaim::take_over_at`].
+    /// The timestamp that this standby chose for its latest takeover manifest, which distinguishes that manifest from a
+    /// clone's. See [`everspan_meta::StoreClaim::take_over_at`].
     pub take_over_at: Option<Time>,
-    /// The end of the timeline. `None` if the storage is empty or does not respond.
+    /// The backup's newest readable manifest and highest manifest number. `None` if the storage is empty or does not
+    /// respond.
     pub head: Option<&'a StoreHead>,
     /// On a standby, the newest restore point.
     pub restore_point: Option<&'a Manifest>,
@@ -56,7 +59,7 @@ pub struct Observation<'a> {
     pub succession: &'a Succession,
 }
 
-/// The metadata leader's next action.
+/// The metadata leader's next action in following a primary, a switchover or a promotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep {
     Wait,
@@ -64,8 +67,8 @@ pub enum NextStep {
     SetRole(ClusterRole),
     /// Applies the primary's changes, between calls of [`before_applying`] and [`after_applying`].
     Follow,
-    /// Waits until all shards are frozen, cuts them, and writes manifest `number` as a switchover offer to the standby
-    /// `to`.
+    /// Waits until all shards have stopped accepting writes, creates a restore point, and writes it as manifest
+    /// `number`, marked as a switchover offer to the standby `to`.
     Offer {
         to: Uuid,
         number: u64,
@@ -77,15 +80,16 @@ pub enum NextStep {
 }
 
 impl StoreHead {
-    /// True if a cluster other than `me` writes a later epoch of the timeline in `writes`.
+    /// True if a cluster other than `me` has taken over the backup: it writes the timeline named in `writes`, but in a
+    /// later epoch.
     #[must_use]
     pub fn succeeds(&self, me: Uuid, writes: &TimelineEpoch) -> bool {
         let Manifest { timeline, epoch, writer, .. } = &self.newest;
         *timeline == writes.timeline && *epoch > writes.epoch && writer.cluster_id != me
     }
 
-    /// The manifest number and epoch for a takeover. It skips one epoch per unreadable manifest, since each might have
-    /// begun one.
+    /// The manifest number and epoch that a takeover should use. It skips one epoch per unreadable manifest, since each
+    /// of those might have begun an epoch.
     fn claim(&self) -> TakeOverClaim {
         let unreadable = self.number - self.newest.number;
         TakeOverClaim { number: self.number + 1, epoch: self.newest.epoch + unreadable + 1 }
@@ -125,8 +129,9 @@ fn fenced_role(writes: TimelineEpoch, head: &StoreHead, succession: &Succession)
     ClusterRole::Fenced { writes, by: cluster_of(&head.newest.writer), last_own }
 }
 
-/// The new role of a cluster that was replaced during its switchover: standby or fenced. It can keep its rows as a
-/// standby only if the new primary continued from the offer, since no other manifest has exactly these rows.
+/// The new role of a primary that was replaced during its switchover: standby or fenced. It can keep its data as a
+/// standby only if the new primary continued from the manifest that offered the switchover, since no other manifest has
+/// exactly that data.
 fn role_after_hand_over(
     writes: TimelineEpoch,
     offer: u64,
@@ -300,8 +305,9 @@ pub(super) fn is_announced(take_over_at: Option<Time>, manifest: &Manifest) -> b
     take_over_at.is_none_or(|own| own == manifest.taken_at)
 }
 
-/// The role to record before a follower changes any row. It marks the rows as inconsistent, and keeps earlier followers
-/// from declaring them consistent. `None` if the follower must stop.
+/// The cluster role that a standby records before it applies a manifest. It marks the standby's data as inconsistent,
+/// and keeps writers with a lower fencing number than `follower` from declaring it consistent. `None` if this writer
+/// must stop.
 #[must_use]
 pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Option<ClusterRole> {
     let ClusterRole::Standby { applied, progress, .. } = role else { return None };
@@ -314,7 +320,8 @@ pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Opt
     may.then(|| with_progress(role, |p| (p.follower, p.applying) = (follower, Some(next))))
 }
 
-/// The role to store once all rows of `manifest` are applied. None if another follower has begun meanwhile.
+/// The cluster role that a standby records once it has fully applied `manifest`. `None` if a writer other than the one
+/// with the fencing number `follower` has begun applying meanwhile.
 #[must_use]
 pub fn after_applying(
     role: &ClusterRole,
@@ -338,7 +345,8 @@ pub fn after_applying(
     })
 }
 
-/// Builds the manifest that cancels a switchover offer, or takes its number first. It repeats the cut of `newest`.
+/// Builds the manifest that cancels a switchover offer: it either follows the offer, or takes the offer's manifest
+/// number before that is written. It repeats the log positions of `newest`.
 #[must_use]
 pub fn withdrawal(newest: &Manifest) -> Manifest {
     Manifest {
@@ -350,8 +358,8 @@ pub fn withdrawal(newest: &Manifest) -> Manifest {
     }
 }
 
-/// The first manifest of a promoted standby. It has the rows and the snapshots of `applied`, at the positions of the
-/// standby's own `logs`. `taken_at` must not be before that of the newest manifest.
+/// Builds the first manifest of a promoted standby. It describes the same data and snapshots as the manifest `applied`,
+/// but with the positions of the standby's own `logs`. `taken_at` must not be before that of the newest manifest.
 #[must_use]
 pub fn take_over(
     applied: &Manifest,

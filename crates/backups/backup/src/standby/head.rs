@@ -11,15 +11,16 @@ use crate::{
     store_head::{StoreHead, list_head},
 };
 
-/// Interval at which a reader lists the manifests. A missing next manifest marks the end of the timeline only if it
-/// cannot have expired or been deleted.
+/// Interval at which a `HeadReader` lists the manifests, instead of only probing for the next number. A missing next
+/// manifest marks the end of the backup only if it cannot have expired or been deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(60);
-/// A reader also lists the manifests if its last refresh was longer ago than this.
+/// A `HeadReader` lists the manifests again, instead of probing for the next number, if its last refresh was longer ago
+/// than this.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// Maximum manifests read one by one in a refresh. Beyond that, a listing is cheaper.
+/// Maximum number of new manifests that are read one by one to find the newest. Beyond that, a listing is cheaper.
 const READS_MAX: usize = 4;
 
-/// The newest restore point at or before `head`, if any.
+/// The newest restore point up to the backup's newest readable manifest, which `head` holds. `None` if there is none.
 pub(super) async fn newest_restore_point(
     timeline: &Timeline,
     head: &StoreHead,
@@ -70,23 +71,24 @@ pub(super) async fn succession(
     }
 }
 
-/// Tracks the end of a timeline. A refresh costs one request while there is no new manifest.
+/// Tracks the newest manifest in the backup storage. A refresh costs one request while there is no new manifest.
 #[derive(Debug, Default)]
 pub(super) struct HeadReader {
     pub(super) head: Option<StoreHead>,
     /// The newest restore point.
     pub(super) restore_point: Option<Manifest>,
-    /// Until when a missing next manifest reliably marks the end, and when the next listing is due.
+    /// Two deadlines: until when a missing next manifest proves that the known one is the newest, and when the next
+    /// full listing is due. `None` forces a listing.
     trusted: Option<(Instant, Instant)>,
 }
 
 impl HeadReader {
-    /// Makes the next refresh list the manifests.
+    /// Makes the next refresh list the manifests, instead of only probing for the next manifest number.
     pub(super) fn distrust(&mut self) {
         self.trusted = None;
     }
 
-    /// Reads the current end of the timeline. An error clears the reader's state.
+    /// Finds the backup's current newest manifest and restore point. An error clears the reader's state.
     pub(super) async fn refresh(&mut self, timeline: &Timeline) -> Result<(), RestorePointError> {
         let now = Instant::now();
         let Self { mut head, mut restore_point, trusted } = std::mem::take(self);

@@ -40,9 +40,9 @@ use crate::{
 
 /// Poll interval while clients wait for a switchover or a promotion.
 const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Shortest delay after a failed step.
+/// Shortest delay before the metadata leader retries a failed step of following a primary or changing roles.
 const RETRY_MIN: Duration = Duration::from_millis(250);
-/// A primary reads the standbys' records once in this many backup intervals.
+/// A primary reads the standbys' status records from the backup storage once in this many backup intervals.
 const RECORD_READ_INTERVALS: u32 = 6;
 /// Interval between log messages about the same failure.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -86,7 +86,8 @@ impl StandbyService {
         })
     }
 
-    /// Polls the primary's heartbeats. Without them, an idle primary would look like one that has left the storage.
+    /// Polls the primary's heartbeats in the backup storage. Without them, an idle primary would look like one that no
+    /// longer writes to this storage.
     async fn watch_primary(&self, store: &ObjectStore, state: &watch::Sender<LeaderState>) {
         loop {
             let mut pause = POLL_MAX;
@@ -121,7 +122,7 @@ impl StandbyService {
         }
     }
 
-    /// Builds this cluster's standby record. `None` if `role` is not that of a standby.
+    /// Builds the status record that this cluster reports as a standby. `None` if `role` is not that of a standby.
     pub(super) async fn own_record(&self, role: Option<ClusterRole>) -> Option<StandbyRecord> {
         let ClusterRole::Standby { timeline, applied, taken_at, progress, .. } = role? else {
             return None;
@@ -237,7 +238,8 @@ impl StandbyService {
     }
 }
 
-/// True if `next` differs enough from `last`, or comes late enough after it, to be written.
+/// True if the standby's status record `next` should be written: it differs enough from the `last` one written, or
+/// enough time has passed.
 fn is_due(last: &StandbyRecord, next: &StandbyRecord, interval: Duration) -> bool {
     let age = next.written_at.since(last.written_at);
     let state = |r: &StandbyRecord| (r.applied == 0, r.problem.is_empty(), r.needs_snapshots_from);
@@ -268,7 +270,8 @@ fn is_urgent(role: &ClusterRole) -> bool {
     }
 }
 
-/// The ID of the primary that a pending promotion replaces. `None` without one, and during a switchover.
+/// The ID of the primary that this standby's pending promotion replaces. `None` if no promotion is pending, and during
+/// a switchover.
 fn replaced_primary(role: &ClusterRole) -> Option<Uuid> {
     let ClusterRole::Standby { primary, progress, .. } = role else { return None };
     progress.promotion.filter(|promotion| !promotion.is_offered()).map(|_| primary.cluster_id)
@@ -313,7 +316,8 @@ impl Leader<'_> {
         }
     }
 
-    /// Reads the storage, then decides and performs one step. Returns true if the next step is due immediately.
+    /// Reads the backup storage, then decides and performs one step of following the primary or changing roles. Returns
+    /// true if the next step is due immediately.
     async fn step(&mut self, role: &ClusterRole) -> Result<bool, StepError> {
         let Placement { meta, peers, .. } = &self.service.placement;
         let (me, read_at) = (self.service.me(), now());
@@ -383,7 +387,8 @@ impl Leader<'_> {
         Ok(true)
     }
 
-    /// Asks the primary for new snapshots while a damaged object prevents following or a repair.
+    /// Asks the primary for new snapshots while a damaged backup object keeps this standby from following the primary,
+    /// or from repairing its own data.
     fn request_snapshots(&self) {
         let faults = self.applier.fault.iter().chain(&self.applier.repair_fault);
         let from = faults.map(|(_, from)| *from).max().unwrap_or(0);

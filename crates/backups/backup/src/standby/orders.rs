@@ -8,8 +8,8 @@ use everspan_types::{Error, Result, Time};
 use super::{decide::with_progress, repair::is_transient};
 use crate::{ownership::GuardError, standby_record::StandbyRecord, store_head::StoreHead};
 
-/// A promotion that has claimed no manifest number within this time is dropped, so that it cannot take effect
-/// unexpectedly later.
+/// A promotion that has not chosen the number of its takeover manifest within this time is abandoned, so that it cannot
+/// take effect unexpectedly later.
 pub(super) const PROMOTION_MAX: Duration = Duration::from_secs(60);
 /// Allowance for slow requests, and for the difference between two sites' clocks.
 const SLACK: Duration = Duration::from_secs(2);
@@ -105,7 +105,8 @@ impl PromoteOrder {
         }))
     }
 
-    /// Returns advice to promote the standby with the newest restore point, if that is newer than this standby's.
+    /// If one of the `others` has applied a newer restore point than this standby, returns advice to promote the
+    /// standby with the newest.
     pub(super) fn further_standby(role: &ClusterRole, others: &[StandbyRecord]) -> Option<String> {
         let ClusterRole::Standby { timeline, applied, taken_at, .. } = role else { return None };
         let further = others.iter().filter(|r| r.timeline == *timeline && r.applied > *applied);
@@ -142,7 +143,7 @@ impl PromoteOrder {
 #[derive(Clone, Copy, Debug)]
 pub struct SwitchOverOrder<'a> {
     pub now: Time,
-    /// The setting `backup.interval_ms`.
+    /// The time between two restore points (`backup.interval_ms`). It determines how far behind the standby may be.
     pub interval: Duration,
     /// Cluster ID, name or address of the standby. May be empty if there is only one standby.
     pub to: &'a str,
@@ -194,8 +195,8 @@ impl SwitchOverOrder<'_> {
         Ok(ClusterRole::HandingOver { writes, to, until, offer: 0 })
     }
 
-    /// Returns the epoch that this cluster writes, and the standby to switch to. Fails if that standby cannot take over
-    /// yet, so that checking its rows would be pointless.
+    /// Returns the backup epoch that this cluster writes, and the standby to switch over to. Fails if that standby
+    /// cannot take over yet, so that an integrity check of its data would be pointless.
     pub(super) fn candidate<'r>(
         &self,
         role: &ClusterRole,

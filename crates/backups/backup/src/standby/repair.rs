@@ -25,19 +25,20 @@ const REPAIR_REST_FACTOR: u32 = 4;
 /// The first protocol in which nodes can wipe a damaged shard.
 const PROTOCOL_MIN: u8 = STORE_OWNERS;
 
-/// This and the next three texts describe transient problems in a standby's record. A switchover waits until they
-/// clear.
+/// This and the next three texts describe transient problems in a standby's record. A switchover waits until these
+/// problems clear.
 pub(super) const CHECKING: &str = "it checks its rows after a start";
 pub(super) const REFILLING: &str = "it fills its shards again";
 pub(super) const RECHECKING: &str = "it tries again";
 const REPAIRING: &str = "the standby repairs them from the store";
 
-/// True if `problem` clears by itself. It is matched by text, since earlier releases read the same records.
+/// True if a standby's `problem` will clear by itself. Problems are identified by their text, since earlier releases
+/// read the same status records.
 pub(super) fn is_transient(problem: &str) -> bool {
     [CHECKING, RECHECKING, REFILLING, REPAIRING].iter().any(|end| problem.ends_with(end))
 }
 
-/// Damage that no other replica can repair.
+/// Damage to a standby's database rows that no other replica can repair.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RowDamage {
     /// The damaged shard, or `None` for the metadata Raft group.
@@ -67,8 +68,8 @@ impl RowDamage {
     }
 }
 
-/// The damage that reads have found and no other replica can repair. Damage that the backup cannot repair either comes
-/// first.
+/// Returns damaged rows that reads have found on this standby, and that no other replica can repair. If there are
+/// several cases, it prefers one that the backup cannot repair either.
 pub(super) async fn known_damage(placement: &Placement) -> Option<RowDamage> {
     let Placement { meta, peers, routes, .. } = placement;
     let in_meta = match meta.check_known_damage().await {
@@ -92,8 +93,9 @@ pub(super) async fn known_damage(placement: &Placement) -> Option<RowDamage> {
 }
 
 impl StandbyService {
-    /// Repairs damaged rows from the backup. Returns `None` if the caller should run its normal step. Otherwise returns
-    /// whether the next step is due immediately.
+    /// Repairs a standby's damaged rows from the backup, if a repair is needed and due. Returns `None` if the caller
+    /// should go on following the primary as usual. Otherwise returns whether the caller's next step is due
+    /// immediately.
     pub(super) async fn repair(
         &self,
         role: &ClusterRole,

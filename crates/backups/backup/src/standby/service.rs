@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::continuous::ContinuousBackup;
 
-/// Longest interval between two reads of the next manifest.
+/// Longest interval at which a standby polls the backup storage for the next manifest.
 pub(super) const POLL_MAX: Duration = Duration::from_secs(1);
 /// After finding a damaged object, the standby waits this many poll intervals before it retries.
 pub(super) const FAULT_POLLS: u32 = 5;
@@ -26,13 +26,13 @@ pub(super) const IDLE_SILENCE_MAX: Duration = Duration::from_secs(7 * 60);
 pub struct StandbyService {
     pub(super) placement: Placement,
     pub(super) backup: ContinuousBackup,
-    /// The setting `backup.interval_ms`.
+    /// The time between two restore points (`backup.interval_ms`).
     pub(super) interval: Duration,
     /// The ID of the integrity check that is stalled, and since when.
     pub(super) stall: Arc<Mutex<Option<(Uuid, Instant)>>>,
 }
 
-/// Waits until the role is no longer `role`.
+/// Waits until the cluster's role (such as primary or standby) is no longer `role`.
 pub(super) async fn role_changed(meta: &MetaHandle, role: &ClusterRole) {
     loop {
         // Subscribe before reading, so that no change is missed.

@@ -98,7 +98,8 @@ pub fn become_standby(
     take_first_role(placement, configured, standby)
 }
 
-/// Like [`become_standby`], but freezes the cluster for a restore. A cluster that has been used is left unchanged.
+/// Makes a new cluster frozen (read-only) for a restore, in the way that [`become_standby`] makes it a standby. A
+/// cluster that has been used is left unchanged.
 ///
 /// # Errors
 /// `UNAVAILABLE` while a group has no leader.

@@ -36,7 +36,7 @@ const PAGE_MAX: usize = 500;
 /// Maximum number of runs in a backup that is compared with the shards. Each takes about 200 bytes of memory.
 const COMPARED_MAX: usize = 250_000;
 
-/// The stream of pages to the client.
+/// The stream in which the list of executions is sent to the client, page by page.
 pub type UnshippedStream = BoxStream<'static, Result<UnshippedPage, Status>>;
 
 impl StandbyService {
@@ -80,7 +80,8 @@ impl StandbyService {
         Ok(stream::iter([first]).chain(pages).map(Ok).boxed())
     }
 
-    /// The manifest from which the new primary continued, or the restore point at `since` if that is given.
+    /// The last manifest whose changes the new primary inherited from this fenced cluster, or the restore point at
+    /// `since` if that is given.
     async fn last_shipped(&self, since: Option<Time>) -> Result<Manifest> {
         let refuse = |what: String| Err(Error::FailedPrecondition(what));
         let role = self.role();
@@ -119,13 +120,13 @@ impl StandbyService {
     }
 }
 
-/// The result of reading a shard's log entries after a manifest.
+/// The result of reading the entries of a shard's log that follow the last manifest inherited by the new primary.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LogReading {
     Complete,
-    /// No replica has the entries.
+    /// No replica has the log entries that follow the manifest.
     Missing,
-    /// The log never had the manifest's entry.
+    /// The shard's log never had the entry that the manifest names.
     Diverged,
 }
 
@@ -185,7 +186,8 @@ impl Lister {
         self.send(UnshippedPage { omissions, ..UnshippedPage::default() }).await
     }
 
-    /// Reads a shard's entries after the manifest.
+    /// Reads the entries of a shard's log that follow the last manifest inherited by the new primary, and records the
+    /// runs that they change in `logged`.
     async fn read_log(&self, led: &ShardLogReport, logged: &mut LoggedRuns) -> Result<LogReading> {
         let placement = &self.service.placement;
         let at = self.last.shards.iter().find(|at| at.shard == led.shard);
@@ -217,8 +219,8 @@ impl Lister {
         Ok(if after >= led.index { LogReading::Complete } else { LogReading::Missing })
     }
 
-    /// Loads the runs as of the last shipped manifest from the backup. `None` if the storage fails, or there are too
-    /// many.
+    /// Loads from the backup the runs as of the last manifest that the new primary inherited. `None` if the storage
+    /// fails, or there are too many runs.
     async fn shipped_runs(&self) -> Option<RunComparison> {
         let timeline = Timeline::new(self.service.store().ok()?.clone());
         let plan = timeline.plan(self.last.clone(), None).await.ok()?;
@@ -247,7 +249,8 @@ impl Lister {
         self.send_runs(&shipped.finish()).await
     }
 
-    /// Sends the runs with events after the manifest, and returns their number.
+    /// Scans a shard, and sends the client the runs that have events after the last manifest that the new primary
+    /// inherited. Returns the number of those runs.
     async fn scan(&self, led: &ShardLogReport) -> Result<usize> {
         let (mut scan, mut count) = (RunScan::new(self.last.taken_at), 0);
         while let Some(from) = scan.next_key() {

@@ -22,7 +22,7 @@ pub(super) fn declaration(
 }
 
 #[test]
-fn blocked_cohort_gets_permits_when_limit_is_raised_or_removed() {
+fn waiters_held_back_by_a_yielded_permit_get_permits_when_limit_is_raised_or_removed() {
     let mut gated = Gated::with_permits(1);
     for (number, cohort) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
         gated.call("a", &declaration(number, cohort, &[], PermitIntent::Wait));
@@ -36,7 +36,7 @@ fn blocked_cohort_gets_permits_when_limit_is_raised_or_removed() {
 }
 
 #[test]
-fn child_borrows_parent_permit_only_once_limit_is_above_zero() {
+fn child_shares_parents_concurrency_permit_only_once_limit_is_above_zero() {
     let mut gated = Gated::with_permits(0);
     gated.call("a", &declaration(1, 1, &[], PermitIntent::Hold));
     gated.call("a", &declaration(2, 2, &[1], PermitIntent::Wait));
@@ -46,7 +46,7 @@ fn child_borrows_parent_permit_only_once_limit_is_above_zero() {
 }
 
 #[test]
-fn gate_inconsistent_with_limit_totals_rejects_changes() {
+fn permit_release_fails_and_raises_alarm_if_stored_counters_of_limit_are_missing() {
     let mut gated = Gated::with_permits(1);
     gated.request("a", request(1));
     let (totals, _) = gated.rows(b'g').remove(0);
@@ -75,7 +75,7 @@ fn gate_inconsistent_with_limit_totals_rejects_changes() {
 }
 
 #[test]
-fn golden_permit_index() {
+fn golden_concurrency_permit_index_encoding_is_unchanged() {
     use PermitIntent::{Hold, Requeue, Standby, Wait, Yield};
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
     let calls = [
@@ -133,7 +133,7 @@ fn golden_permit_index() {
 }
 
 #[test]
-fn golden_orphaned_attempt_moves_with_its_slot_and_expires() {
+fn golden_orphaned_activity_attempt_keeps_encoding_moves_between_shards_and_expires() {
     let (PermitId { run_id, number }, until) = (permit(1), Time::from_millis(2_000_000));
     let orphan = OrphanedAttempt {
         namespace: NAMESPACE,
@@ -195,7 +195,7 @@ fn golden_orphaned_attempt_moves_with_its_slot_and_expires() {
 }
 
 #[test]
-fn golden_debounce() {
+fn golden_debounce_state_encoding_is_unchanged() {
     use everspan_execution::{State, gate::DebounceCandidate};
     let kind =
         |name, version| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version };

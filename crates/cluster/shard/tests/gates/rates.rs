@@ -71,7 +71,7 @@ fn rate_period_is_measured_from_task_start_not_from_grant() {
 }
 
 #[test]
-fn yielded_rate_reservation_goes_only_to_other_cohorts() {
+fn rate_reservation_given_back_goes_only_to_another_group_of_waiters() {
     let mut gated = Gated::with_rate("1/10s");
     for (number, cohort) in [(1, 1), (2, 1), (3, 2)] {
         gated.call("a", &declaration(number, cohort, &[], Wait));
@@ -85,7 +85,7 @@ fn yielded_rate_reservation_goes_only_to_other_cohorts() {
 }
 
 #[test]
-fn kept_rate_reservation_blocks_others_until_yielded() {
+fn kept_rate_limit_reservation_blocks_other_work_until_given_back() {
     for (intent, grants) in [(Wait, [1, 1]), (Yield, [1, 2])] {
         let mut gated = Gated::with_rate("1/10s");
         (1..=2).for_each(|number| gated.call("a", &declaration(number, number, &[], Wait)));
@@ -101,7 +101,7 @@ fn kept_rate_reservation_blocks_others_until_yielded() {
 
 /// A backlog starts as soon as all rates allow it, and never sooner.
 #[test]
-fn several_rates_are_all_enforced_without_idling() {
+fn several_rate_limits_are_all_enforced_without_needless_waiting() {
     for seed in 0..40_u64 {
         let mut random = seed;
         let mut below = |bound: u64| everspan_types::splitmix::next(&mut random) % bound;
@@ -157,7 +157,7 @@ fn recorded_starts_expire_in_order_when_clock_goes_back() {
 }
 
 #[test]
-fn child_that_borrows_a_permit_still_queues_for_the_rate() {
+fn child_sharing_parents_concurrency_permit_still_waits_for_rate_limit() {
     let mut gated = Gated::with_rate("1/10s");
     gated.call("a", &declaration(1, 1, &[], Hold));
     (2..=3).for_each(|number| gated.call("a", &declaration(number, 1, &[], Wait)));
@@ -171,7 +171,7 @@ fn child_that_borrows_a_permit_still_queues_for_the_rate() {
 }
 
 #[test]
-fn changed_rate_applies_to_already_recorded_starts() {
+fn changed_rate_limit_counts_task_starts_from_before_the_change() {
     let mut gated = Gated::with_rate("1/1h");
     (1..=200).for_each(|number| gated.request("a", request(number)));
     gated.start("a", 1);
@@ -186,7 +186,7 @@ fn changed_rate_applies_to_already_recorded_starts() {
 }
 
 #[test]
-fn rate_state_moves_with_slots_and_idle_keys_leave_no_rows() {
+fn rate_limit_state_moves_between_shards_and_idle_keys_leave_no_rows() {
     let (mut one, mut two) = (Gated::with_rate("1/10s"), Gated::new(2, &ShardMap::initial(1)));
     for number in 0..200u64 {
         let key = number.to_string();
@@ -209,7 +209,7 @@ fn rate_state_moves_with_slots_and_idle_keys_leave_no_rows() {
 
 /// Set `IDLE_KEYS` to try another number of keys.
 #[test]
-fn idle_keys_cost_no_rows_timers_or_memory() {
+fn idle_rate_limit_keys_use_no_storage_timers_or_memory() {
     fn use_key(gated: &mut Gated, number: u64) {
         let key = number.to_string();
         gated.request(&key, request(number));
@@ -239,7 +239,7 @@ fn idle_keys_cost_no_rows_timers_or_memory() {
 }
 
 #[test]
-fn golden_rates() {
+fn golden_rate_limit_state_encoding_is_unchanged() {
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
     let mut gated = Gated::with_rate("2/10s");
     (1..=5).for_each(|number| gated.request("a", request(number)));

@@ -67,7 +67,7 @@ fn debounce_spares_run_that_began_before_replace_request_arrived() {
 }
 
 #[test]
-fn late_announced_run_is_replaced_only_after_successor_yields_permit() {
+fn older_run_reported_late_is_debounced_only_after_newer_run_gives_up_its_permit() {
     let mut family = debounced_family();
     let late = start_undelivered(&mut family, "a", true);
     let newer = start_undelivered(&mut family, "b", false);
@@ -113,7 +113,7 @@ fn debounce_replaces_workflow_retry_with_newer_run() {
 }
 
 #[test]
-fn terminated_run_does_not_replace_older_run_announced_late() {
+fn terminated_newer_run_does_not_debounce_older_run_reported_late() {
     let mut family = debounced_family();
     let late = start_undelivered(&mut family, "a", true);
     let newer = start_undelivered(&mut family, "b", true);

@@ -115,7 +115,7 @@ impl TwoLimits {
 }
 
 #[test]
-fn workflow_under_two_exhausted_rates_keeps_its_queue_position() {
+fn workflow_under_two_exhausted_rate_limits_keeps_its_queue_position() {
     let mut two = TwoLimits::with_both_exhausted("1/10s", "1/10s");
     two.run_until(45);
     assert_eq!(two.times("both"), [20]);
@@ -139,7 +139,7 @@ fn slow_per_key_rate_delays_shared_rate_by_at_most_one_period() {
 }
 
 #[test]
-fn work_that_waits_for_a_rate_holds_no_permit() {
+fn work_that_waits_for_a_rate_limit_holds_no_concurrency_permit() {
     let mut two = TwoLimits::with_both_exhausted("7", "1/1m");
     two.run_until(100);
     assert_eq!(two.times("both").len(), 1);

@@ -140,7 +140,8 @@ impl StandbyService {
         })
     }
 
-    /// If `error` suggests `--accept-loss`, adds everything else that this flag would override.
+    /// If `error` suggests `--accept-loss`, extends its message with all other checks and problems that this flag would
+    /// override.
     async fn with_all_overrides(&self, error: GuardError) -> Error {
         let mut what = match error {
             GuardError::Overridable(what) => what,
@@ -176,8 +177,8 @@ impl StandbyService {
         }
     }
 
-    /// Checks that the primary has stopped, and that this standby's rows are intact. For a polling caller, returns what
-    /// the check is still waiting for.
+    /// Checks that the primary has stopped, and that this standby's rows are intact. If the client polls and the
+    /// integrity check is unfinished, returns what that check is waiting for.
     async fn guard_promotion(
         &self,
         store: &ObjectStore,

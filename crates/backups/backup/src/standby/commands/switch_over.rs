@@ -25,7 +25,7 @@ use crate::{
     standby_record::StandbyRecord,
 };
 
-/// Default time for the standby to take over. It keeps clients' wait below 10 s.
+/// Default time that a standby has to take over in a switchover. It keeps the outage for clients below 10 s.
 const TAKE_OVER_DEFAULT: Duration = Duration::from_secs(8);
 /// Maximum takeover timeout that a request may specify.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(300);
