@@ -78,7 +78,8 @@ pub struct ActivityTask {
 const PENDING_STARTED_EVENT_ID: i64 = 0;
 
 impl Transaction<'_> {
-    /// Starts an attempt of an activity on the polling worker. `stamp` identifies the offer that the worker took.
+    /// Starts an attempt of an activity on the polling worker. `stamp` identifies the offer (the task queue entry) that
+    /// the worker took.
     ///
     /// # Errors
     /// `NOT_FOUND` if the offer is stale.
@@ -113,7 +114,7 @@ impl Transaction<'_> {
         Ok(ActivityTask { activity: activity.clone() })
     }
 
-    /// Marks an activity as started. The caller has withdrawn its offer.
+    /// Marks an activity as started. The caller must already have withdrawn its task from the task queue.
     pub(crate) fn take_activity(&mut self, id: i64, stamp: u32, poller: &Poller) {
         let now = self.ctx.now;
         let Some(activity) = self.state.activities.get_mut(&id) else { return };
@@ -501,7 +502,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Offers an activity after its backoff.
+    /// Offers an activity to workers again, now that its retry backoff has ended.
     pub(crate) fn end_activity_backoff(&mut self, id: i64) {
         let now = self.ctx.now;
         let Some(activity) = self.state.activities.get_mut(&id) else { return };
@@ -542,8 +543,8 @@ impl Transaction<'_> {
     }
 }
 
-/// The version stamp to store for the worker that started an activity. For a deployment version, its build ID is the
-/// name of the version's queue, which no stamp of an older worker resembles.
+/// The worker version stamp to store for the worker that started an activity. For a worker with a deployment version,
+/// the stamp's build ID is that version's queue name, so it cannot be confused with the stamp of an older worker.
 fn started_by(poller: &Poller) -> Option<WorkerVersionStamp> {
     match Version::of_queue(&poller.queue) {
         Some((version, _)) => {

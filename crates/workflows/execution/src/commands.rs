@@ -81,10 +81,10 @@ impl CommandError {
 /// The worker and the workflow task that a command came from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandContext<'a> {
-    /// The event that completed the task.
+    /// ID of the `WorkflowTaskCompleted` event of the task that carried the command.
     completed_event_id: i64,
     identity: &'a str,
-    /// Request ID of the poll that took the task.
+    /// Request ID of the poll that took the workflow task.
     poll: &'a str,
     /// Summary and details for people who read the history.
     summary: Option<&'a UserMetadata>,
@@ -93,7 +93,8 @@ pub(crate) struct CommandContext<'a> {
 /// Effects of commands besides their events.
 #[derive(Debug, Default)]
 pub(crate) struct CommandEffects {
-    /// True if an activity was cancelled before it started. The workflow must learn of it.
+    /// True if an activity was canceled before it started, so that a new workflow task must report this to the
+    /// workflow.
     pub(crate) needs_workflow_task: bool,
     /// Scheduled event IDs of the activities that the worker asked to start eagerly.
     pub(crate) eager: Vec<i64>,
@@ -258,7 +259,7 @@ fn check_bytes(
     Err(CommandError::too_large(cause, &exceeded.message(reason, &tx.state.info.namespace_name)))
 }
 
-/// Checks an ID in a command.
+/// Fails the workflow task if an ID in a command is empty or too long.
 fn check_id(
     tx: &Transaction<'_>,
     cause: Cause,
@@ -282,7 +283,7 @@ fn check_id(
     Ok(())
 }
 
-/// Refuses a memo over its limit.
+/// Rejects a memo that exceeds the memo size limit.
 fn check_memo(
     tx: &Transaction<'_>,
     memo: Option<&Memo>,
@@ -305,8 +306,8 @@ fn check_count(count: usize, limit: usize, cause: Cause, of: &str) -> Result<(),
     Err(CommandError::task(cause, reason))
 }
 
-/// Resolves the namespace that a command targets. If it is not the run's own, records it for the next event. The
-/// gateway has checked that the worker may use it.
+/// Resolves the namespace that a command targets. If it is not the run's own, records it under the ID of the event that
+/// the command will write. The gateway has checked that the worker may use that namespace.
 fn address_namespace(
     tx: &mut Transaction<'_>,
     name: &str,
@@ -333,9 +334,9 @@ pub const CROSS_NAMESPACE_OFF: &str = "cross namespace commands are not allowed"
 /// Prefix that marks a forbidden namespace in a command. The gateway replaces the name with this and the reason.
 pub const REFUSED_NAMESPACE: &str = "\0refused: ";
 
-/// Key under which the gateway stores why it rejected a part of a command. For an unknown search attribute, the key is
-/// in the payload's metadata. For a Nexus operation that the worker may not start, it is in the header, and the
-/// endpoint is empty.
+/// Map key under which the gateway notes, inside a worker's command, why it rejected a part of that command. For an
+/// unknown search attribute, the key is in the payload's metadata. For a Nexus operation that the worker may not start,
+/// it is in the header, and the endpoint is empty.
 pub const REFUSED: &str = "refused";
 
 /// Refuses search attributes that the gateway marked as invalid.
@@ -349,7 +350,7 @@ fn check_search_attributes(attributes: Option<&SearchAttributes>) -> Result<(), 
     }
 }
 
-/// The queue of a command, with the run's own queue as default.
+/// Returns the name of the task queue that a command asks for. The default is `own`, the run's task queue.
 fn queue_name(queue: Option<&TaskQueue>, own: &str, limit: usize) -> Result<String, String> {
     let name = queue.map_or("", |q| q.name.as_str());
     if name.is_empty() {

@@ -47,8 +47,8 @@ pub(crate) fn json_list(quoted: &[String]) -> Payload {
     attribute(b"KeywordList", format!("[{}]", quoted.join(",")))
 }
 
-/// True if a list of several strings has the type Keyword, as another server's history may record it. The visibility
-/// index accepts it only with the type KeywordList.
+/// True if a search attribute value is a list of several strings but has the type Keyword, as can happen in a history
+/// from another server. The visibility index accepts such a list only with the type KeywordList.
 pub(crate) fn is_mistyped_list(value: &Payload) -> bool {
     if value.data.first() != Some(&b'[') {
         return false;
@@ -230,9 +230,9 @@ pub fn camel(name: &str, prefix: &str) -> String {
         .collect()
 }
 
-/// Converts a versioning override to the current API fields, the form that is stored and shown. Some SDKs set both
-/// deprecated and current fields, but omit one of the current ones. If both forms pin the run, the deprecated fields
-/// supply the missing value.
+/// Converts a versioning override to the current API fields, the form that is stored and shown. Some SDKs set both the
+/// deprecated and the current fields, but the current ones only in part. If both forms pin the run, the deprecated
+/// fields supply the missing value.
 #[allow(deprecated)]
 pub(crate) fn normal_override(given: &VersioningOverride) -> VersioningOverride {
     let old = match given.behavior() {
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_with_deeply_nested_failure_decodes_after_causes_are_cut() {
+    fn history_with_deeply_nested_failure_decodes_after_deep_causes_are_dropped() {
         let mut failure = server_failure("first", false);
         for n in 0..98 {
             failure =

@@ -145,7 +145,7 @@ pub fn describe(state: &State, now: Time) -> DescribeWorkflowExecutionResponse {
     }
 }
 
-/// Request IDs and their events: the start, attached requests, updates.
+/// Maps the request IDs of the run's start, of later starts that attached to it, and of its updates to their events.
 fn request_ids(state: &State) -> HashMap<String, RequestIdInfo> {
     let info = |event_type: EventType, event_id| RequestIdInfo {
         event_type: event_type as i32,

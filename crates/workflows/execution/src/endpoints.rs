@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 /// Destination of the requests to an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Permanent ID. For a callback, it identifies the target address: see [`crate::nexus::delivery`].
+    /// The endpoint's permanent ID. For a callback, it identifies the target address: see [`crate::nexus::delivery`].
     pub id: String,
-    /// Namespace of its workers.
+    /// Namespace of the workers that handle the endpoint's requests.
     pub namespace: NamespaceId,
-    /// Task queue of its workers.
+    /// Task queue of the workers that handle the endpoint's requests.
     pub queue: String,
 }
 
@@ -31,11 +31,11 @@ pub enum EndpointQuery<'a> {
     Name(&'a str),
     /// The endpoint with this ID.
     Id(&'a str),
-    /// The endpoint for callbacks to external URLs. The lookup returns None while a node runs a release that
-    /// distinguishes targets only by host.
+    /// The endpoint for callbacks to external URLs. The lookup returns None as long as some node runs an older release,
+    /// which tells callback targets apart only by host.
     Callbacks,
-    /// The namespace with this name, as the target of a cross-namespace command. The lookup returns None while a node
-    /// cannot read runs with such commands.
+    /// The namespace with this name, as the target of a cross-namespace command. The lookup returns None as long as
+    /// some node is too old to read runs with such commands.
     Namespace(&'a str),
 }
 

@@ -81,7 +81,8 @@ impl OptionsUpdate {
         is_named.then_some(self.given.time_skipping_config.as_ref())
     }
 
-    /// Checks the change for a run on this task queue. `has` returns whether the queue has a worker version.
+    /// Validates the change's versioning override for a run on task queue `queue`. `has` tells whether that queue has a
+    /// given worker version.
     ///
     /// # Errors
     /// Same as [`versioning::check`].
@@ -113,7 +114,7 @@ impl OptionsUpdate {
 }
 
 impl Transaction<'_> {
-    /// Changes the options in the mask and returns all options.
+    /// Changes the run's options that the request's field mask names, and returns all of its options.
     ///
     /// # Errors
     /// `NOT_FOUND` on a closed run; those of [`OptionsUpdate::new`].
@@ -265,7 +266,8 @@ impl Transaction<'_> {
         });
     }
 
-    /// Invalidates the current offers of waiting tasks.
+    /// Increments the stamps of the tasks that wait for a worker, so that their existing task queue entries become
+    /// stale.
     fn restamp_waiting_tasks(&mut self) {
         let info = &mut self.state.info;
         if let Some(task) = info.workflow_task.as_mut().filter(|task| !task.is_started()) {

@@ -185,8 +185,8 @@ impl Transaction<'_> {
         })
     }
 
-    /// Links this imported workflow to the schedule that started it on the old server, so that its close is reported
-    /// there.
+    /// Links this imported workflow to the schedule that started it on the old server, so that its close is reported to
+    /// that schedule.
     pub fn watch_for(&mut self, schedule: Parent) {
         self.state.info.scheduled_by = Some(schedule);
     }

@@ -10,39 +10,42 @@ use everspan_types::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Identifies a gate within its namespace.
+/// Identifies a gate, the state of one concurrency limit for one key, within its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GateId {
     /// Number of the concurrency limit.
     pub limit: u64,
-    /// The fairness key or the attribute's value. Empty for the limit of a whole queue or type.
+    /// The key that the limit counts separately: a fairness key or a search attribute's value. Empty for the limit of a
+    /// whole task queue or type.
     pub key: String,
 }
 
 impl GateId {
-    /// The gate's address, which messages use as the workflow ID, and which so determines its slot. It is stored, so
-    /// the format must not change.
+    /// The address of this gate (the queue of one concurrency-limit key). Messages use it in place of a workflow ID, so
+    /// it determines the gate's shard. It is stored, so the format must not change.
     #[must_use]
     pub fn address(&self) -> String {
         format!("{}/{}", self.limit, self.key)
     }
 
-    /// The gate's position in the order of acquisition: see [`everspan_types::concurrency::GateName::rank`].
+    /// The sort key that fixes the order in which work acquires permits from several concurrency limits: see
+    /// [`everspan_types::concurrency::GateName::rank`].
     pub(crate) fn rank(&self) -> (bool, u64) {
         (self.key.is_empty(), self.limit)
     }
 
-    /// How many permits this gate may grant. None if its limit does not exist.
+    /// How many permits the concurrency limit allows for this key. None if the limit does not exist.
     pub(crate) fn permit_count(&self, limits: &ConcurrencyLimits) -> Option<PermitCount> {
         Some(limits.limits.get(&self.limit)?.permits_of(&self.key))
     }
 }
 
-/// Identifies a permit.
+/// Identifies a permit: the right of one workflow or activity to run under a concurrency limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PermitId {
     pub run_id: RunId,
-    /// Unique within the run and the gate, so the run recognizes a late grant for a permit that it has released.
+    /// The permit's number. It is unique within the run and the concurrency-limit key, so the run recognizes a late
+    /// grant of a permit that it has released.
     pub number: u64,
 }
 
@@ -64,12 +67,14 @@ pub struct PermitRequest {
     /// Requests of equal priority are granted in the order of this time. It is by the server's clock, without skipped
     /// time.
     pub time: Time,
-    /// True if fairness keys take weighted turns within a priority, as at the gate of a whole task queue or type.
+    /// True if fairness keys take weighted turns within a priority, as they do under the concurrency limit of a whole
+    /// task queue or type.
     pub takes_turns: bool,
 }
 
-/// A share of a closed workflow's permit. The shares pass through its descendants, after the message that makes those
-/// claim their own permits. The permit is free once all shares have returned to the gate.
+/// A share of a closed workflow's concurrency-limit permit. Each share is passed down through the workflow's
+/// descendants, behind the message that makes them claim their own permits. The permit becomes free only once all
+/// shares have returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitPart {
     pub permit: PermitId,
@@ -89,19 +94,20 @@ pub enum GateCall {
     Request(PermitRequest),
     /// Take a permit immediately, even if that exceeds the limit. The gate does not answer.
     Claim {
-        /// The new holder. Its permit may already be in the queue.
+        /// The work that takes the permit. It may already be queued for that permit.
         owner: PermitOwner,
-        /// A permit of the same workflow ID that ends, and is replaced by this one.
+        /// Another permit of the same workflow ID, which is released as the claimed permit takes its place.
         replaces: Option<PermitId>,
     },
     /// Release the permit, or leave the queue. The gate ignores a permit that it does not know.
     Release(PermitId),
     /// Return one share of a permit; the last share releases it. The gate ignores a permit that is not held.
     ReleasePart(PermitPart),
-    /// Describe a permit and what to do with it. Replaces `Request` and most uses of `Claim` since
-    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// Describe a permit in full, and say whether to queue, hold or yield it. Replaces `Request` and most uses of
+    /// `Claim` since [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Declare(Box<Declaration>),
-    /// Handle the relay's first stop, and forward the rest. Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// Release the relay's permit at this gate, if it has one here, and forward the relay to its next gate. Sent since
+    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Relay(Box<ReleaseRelay>),
     /// Register a run as a debounce candidate: it replaces older candidates, and newer ones replace it. Sent since
     /// [`everspan_types::wire::DEBOUNCE`].
@@ -122,13 +128,14 @@ pub struct DebounceCandidate {
 }
 
 impl DebounceCandidate {
-    /// The start time that a retried run reports. Any other candidate replaces it, and it replaces none.
+    /// The start time that a retried run reports as a debounce candidate. It is the earliest possible time, so any
+    /// other candidate replaces the retry, and the retry replaces none.
     pub const RETRY: Time = Time::ZERO;
 }
 
-/// A message that releases permits at several gates, in the order of acquisition. It is routed behind the messages of
-/// the waiter that gets the first permit, so that this waiter is queued at the next gate before the permit there is
-/// free.
+/// A message that releases one owner's permits under several concurrency limits, by visiting their gates (one queue per
+/// limit and key) in the order of acquisition. It travels behind the messages of the waiter that gets the first permit,
+/// so that this waiter is queued at the next gate before the permit there is free.
 ///
 /// It must not overtake the owner's earlier messages. So the owner releases a [`PermitPart`] at each later gate, and a
 /// gate that lacks the part sends the relay through the owner.
@@ -140,18 +147,19 @@ pub struct ReleaseRelay {
     pub stops: Vec<(GateId, Option<u64>)>,
     /// The workflow ID of the waiter that most recently got one of the released permits.
     pub recipient: Option<String>,
-    /// True if the relay is routed through the owner, so that it reaches the first stop after all of the owner's
-    /// messages.
+    /// True if the relay is routed through the workflow that held the permits, so that it reaches its first gate only
+    /// after all of that workflow's earlier messages.
     pub is_from_owner: bool,
 }
 
-/// A run's full description of one of its permits, and what it asks the gate to do with it.
+/// A run's full description of one of its concurrency-limit permits, and whether it wants to queue for, hold or yield
+/// that permit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
     pub request: PermitRequest,
     pub intent: PermitIntent,
-    /// A hash that is equal for permits with the same gates, task queue, side of a version ramp, priority, fairness key
-    /// and ancestors. Whatever blocks one permit of a cohort would block the others. See also [`ROUTE_MASK`].
+    /// A hash that groups permits which would all be blocked by the same things: those with the same gates, task queue,
+    /// side of a version ramp, priority, fairness key and ancestors. See also [`ROUTE_MASK`].
     pub cohort: u64,
     /// The [`fingerprint`] of the first run ID of a workflow's chain. None for an activity.
     pub chain: Option<u64>,
@@ -159,34 +167,36 @@ pub struct Declaration {
     pub ancestors: Vec<u64>,
     /// True if the gate must notify the run when it queues this request, because the run holds other permits meanwhile.
     pub wants_notice: bool,
-    /// True for a run created by a reset. It gets back a permit that its descendant has kept.
+    /// True for a run created by a reset. Such a run gets its permit back from a descendant that has kept it.
     pub is_reset: bool,
 }
 
 /// What a [`Declaration`] asks the gate to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermitIntent {
-    /// Queue for a grant. A permit that has yielded goes to the front of its priority. A grant that was already sent
-    /// stays valid.
+    /// Queue for the permit. Work that has yielded the permit before goes to the front of its priority. A grant that
+    /// was already sent stays valid.
     Wait,
     /// Take the permit immediately, even if that exceeds the limit.
     Hold,
-    /// Give the permit up to other cohorts, because the work is waiting for something else.
+    /// Give the permit up for now to work of other cohorts (see `Declaration::cohort`), because this work is waiting
+    /// for something else.
     Yield,
-    /// Return the permit, and queue behind the earlier waiters of the same cohort.
+    /// Return the permit, and queue again behind earlier waiters of the same cohort (see `Declaration::cohort`).
     Requeue,
-    /// Like `Yield`, because no worker has taken the task.
+    /// Give the permit up for now, as with `Yield`, because no worker has taken the task.
     Standby,
     /// Like `Yield`, but keep the reservation under the gate's rate limit until the next `Wait` or `Yield`. Sent since
     /// [`everspan_types::wire::KEPT_STARTS`].
     KeepStart,
 }
 
-/// A message in the search for ancestors that could lend a waiter their permit, but do not fit into its
-/// [`Declaration::ancestors`].
+/// A message in a queued workflow's search for distant ancestors that could lend it their concurrency-limit permit. The
+/// search finds those that do not fit into [`Declaration::ancestors`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LenderSearch {
-    /// From the gate: the receiver is still queued after its declaration with this cohort, so it should start a search.
+    /// The gate tells a workflow to start a search, because it is still queued after it declared its permit with this
+    /// `cohort`.
     Due { gate: GateId, cohort: u64 },
     /// The waiter's request, which each ancestor forwards to its parent.
     Request(Box<LenderRequest>),
@@ -194,7 +204,8 @@ pub enum LenderSearch {
     Answer(Vec<u64>),
 }
 
-/// Asks which ancestors may hold a permit at a gate.
+/// A queued workflow's question to its ancestors: which of them may hold a permit of one concurrency limit and key, and
+/// so could lend it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LenderRequest {
     pub gate: GateId,
@@ -202,7 +213,7 @@ pub struct LenderRequest {
     pub scope: ConcurrencyScope,
     /// The ancestor run that is asked next. If it no longer exists, a later run of its chain answers.
     pub asked: RunId,
-    /// The chain fingerprints of the possible lenders found so far, nearest first.
+    /// The ancestors found so far that may hold the permit, nearest first. Each is a hash of its first run ID.
     pub lenders: Vec<u64>,
     /// The ancestors known to the last open run that was asked. They are added to the answer, because the search may
     /// end before it reaches them.
@@ -213,11 +224,12 @@ pub struct LenderRequest {
     pub landmark: RunId,
 }
 
-/// The bits of a cohort that identify its *route*: the task queue and the side of a version ramp. Cohorts are stored,
-/// so the mask must not change.
+/// The bits of a permit's `Declaration::cohort` hash that identify where its task is routed: the task queue and the
+/// side of a version ramp. The hashes are stored, so the mask must not change.
 pub const ROUTE_MASK: u64 = 0xffff << 48;
 
-/// A 64-bit hash that identifies a chain of runs or a cohort. The result is stored, so the algorithm must not change.
+/// Computes the 64-bit hash that identifies a chain of runs, or a group of similar permit requests (a cohort). The
+/// result is stored, so the algorithm must not change.
 #[must_use]
 pub fn fingerprint(bytes: &[u8]) -> u64 {
     let (high, low) = Uuid::new_v5(&Uuid::nil(), bytes).as_u64_pair();

@@ -54,7 +54,7 @@ pub struct ImportedRun {
     pub namespace_name: String,
     pub workflow_id: String,
     pub run_id: RunId,
-    /// See [`Import::source`].
+    /// Address of the server that the run comes from; empty for a file. See [`Import::source`].
     pub source: String,
 }
 
@@ -211,7 +211,7 @@ impl State {
 }
 
 /// True if the source server stored this event at the start of a batch. A workflow can be reset to such events. A batch
-/// that starts with any other event is appended to the previous row.
+/// that starts with any other event is stored together with the previous batch.
 #[must_use]
 pub fn begins_batch(event: &HistoryEvent) -> bool {
     matches!(

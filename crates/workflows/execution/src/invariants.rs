@@ -1,5 +1,5 @@
-//! The invariants of a run, which hold after every change. A check of a change reads only the head and the entries that
-//! it touched.
+//! The invariants of a run, which hold after every change. The check after a change reads only the run's `Info` and the
+//! pending items that the change touched.
 
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 
@@ -96,8 +96,8 @@ impl HistoryEnd {
         Self { next_event_id: state.info.next_event_id, is_closed: state.info.close_time.is_some() }
     }
 
-    /// Checks a change that started at this end of the history and resulted in `after`. Returns the first invariant
-    /// that it violates, whatever the run's earlier state was.
+    /// Returns the first invariant that `change` violates, whatever the run's earlier state was. `self` is where the
+    /// history ended before the change, and `after` is the resulting state.
     #[must_use]
     pub fn broken_by(self, change: &Transition, after: &State) -> Option<&'static str> {
         let ids = change.events.iter().map(|event| event.event_id);

@@ -154,9 +154,9 @@ pub enum Body {
         first_run_id: RunId,
         /// True to terminate, false to request cancellation.
         is_terminate: bool,
-        /// Identity in the event.
+        /// Identity to record in the workflow's terminated or cancel-requested event.
         identity: String,
-        /// Reason in the event.
+        /// Reason to record in the workflow's terminated or cancel-requested event.
         reason: String,
         /// Makes a cancel request idempotent.
         request_id: String,
@@ -167,7 +167,7 @@ pub enum Body {
     CompleteAnswer {
         /// Number of the callback in the receiver.
         callback: u64,
-        /// True if the completion found its operation.
+        /// True if the calling workflow still had the Nexus operation, and accepted the completion.
         is_taken: bool,
     },
     /// Start a run as the sender's child, which inherits the sender's worker version. Sent since protocol 4:
@@ -201,10 +201,11 @@ pub enum Body {
         /// First run of the workflow.
         first_run_id: RunId,
     },
-    /// A call to a gate; the receiver is not a run. Sent since protocol 13, like the next two variants: see
-    /// [`everspan_types::wire::CONCURRENCY_LIMITS`].
+    /// A call to a gate (the queue of one concurrency-limit key) instead of a run. Sent since protocol 13, like the
+    /// next two variants: see [`everspan_types::wire::CONCURRENCY_LIMITS`].
     ToGate { gate: GateId, call: GateCall },
-    /// A gate has granted one of the receiver's permits. A receiver that no longer has that permit releases it.
+    /// One of the receiver's concurrency-limit permits was granted. A receiver that no longer needs that permit
+    /// releases it.
     Grant {
         gate: GateId,
         /// Number of the permit in the receiver.
@@ -212,25 +213,25 @@ pub enum Body {
     },
     /// The namespace has a new concurrency limit: claim or request the permits that are missing.
     ReviewPermits,
-    /// The sender, a parent, or its ancestors now hold permits at these gates. The child runs under those permits
-    /// instead of requesting its own. Sent since protocol 13.
+    /// Tells a child under which concurrency limits its parent (the sender) or other ancestors now hold permits. The
+    /// child runs under those permits instead of requesting its own. Sent since protocol 13.
     SharePermits {
         gates: Vec<GateId>,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// A share of a closed ancestor's permit. The receiver divides it among its children, or releases it if it has
-    /// none. Sent since protocol 13.
+    /// Passes on a share of a closed ancestor's concurrency-limit permit, which is free once all shares are released.
+    /// The receiver divides it among its children, or releases it if it has none. Sent since protocol 13.
     PassPermit {
         gate: GateId,
         part: PermitPart,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// Asks the receiver to check that what it waits for still exists: the wait of the sender's event, or all waits if
-    /// that event is 0. It comes from the receiver's own shard, or from a child that was just imported. If it names the
-    /// receiving run after a data loss, it is a [`crate::State::parent_check`]. Sent since protocol 14, like the next
-    /// three variants: see [`crate::waits`].
+    /// Asks the receiving run to check that the children, requests and Nexus operations that it waits for still exist.
+    /// The sender's event ID selects one of them; 0 selects all. The message comes from the receiver's own shard, or
+    /// from a child that was just imported. If it names the receiving run after a data loss, it is a
+    /// [`crate::State::parent_check`]. Sent since protocol 14, like the next three variants: see [`crate::waits`].
     CheckWaits {
         /// True if the cluster has lost executions or messages.
         is_after_loss: bool,
@@ -255,33 +256,34 @@ pub enum Body {
         /// True if the receiver knew that the child or operation had started.
         has_started: bool,
     },
-    /// A gate has queued one of the receiver's permit requests. Sent since protocol 14, like the next two variants: see
-    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// One of the receiver's permit requests was queued at a concurrency limit instead of granted. Sent since protocol
+    /// 14, like the next two variants: see [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Queued { gate: GateId, number: u64 },
     /// The ancestors from which the receiver, a child of the sender, may borrow permits.
     Lineage {
-        /// See [`crate::gate::Declaration::ancestors`].
+        /// Hashes of the ancestors' first run IDs. See [`crate::gate::Declaration::ancestors`].
         ancestors: Vec<u64>,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// Gives the receiver the time that orders it in a gate's queue, among workflows that the sender started together.
+    /// Gives the receiver a timestamp that fixes its position in a concurrency limit's queue, so that workflows which
+    /// the sender started together keep their order.
     Ticket {
         /// The request ID of the receiver's start.
         request_id: String,
         time: Time,
         is_first: bool,
     },
-    /// A gate's audit of one of the receiver's permits, which the receiver declares again. Sent since protocol 14, like
-    /// the next variant: see [`everspan_types::wire::PERMIT_AUDITS`].
+    /// Asks the receiver to report the state of one of its concurrency-limit permits again, so that the limit's record
+    /// can be checked. Sent since protocol 14, like the next variant: see [`everspan_types::wire::PERMIT_AUDITS`].
     CheckPermit {
         gate: GateId,
         number: u64,
-        /// True if its grant or its release may be lost.
+        /// True if the message that granted or released the permit may have been lost.
         is_after_loss: bool,
     },
-    /// The sender asks for a [`Body::Lineage`]. Each of its ancestors adds itself, and forwards the message to its
-    /// parent.
+    /// The sender asks which ancestors it may borrow permits from, and gets a [`Body::Lineage`] in reply. Each of its
+    /// ancestors adds itself, and forwards the message to its parent.
     TraceLineage {
         parent_workflow_id: String,
         ancestors: Vec<u64>,
@@ -289,11 +291,12 @@ pub enum Body {
         /// The ancestor run that is asked. If it no longer exists, a later run of its chain answers.
         asked: RunId,
     },
-    /// The receiver's shard forwards this relay to its first gate, whether or not the run exists. Sent since
+    /// A release of several concurrency-limit permits, routed through the receiver. The receiver's shard forwards it to
+    /// the first limit on its list, whether or not the run exists. Sent since
     /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Relay(Box<ReleaseRelay>),
-    /// Asks the receiver to yield its permit sooner: others wait for it, and no worker took a similar task. Sent since
-    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// Asks the receiver to give up its unused concurrency-limit permit sooner: others wait for it, and no worker took
+    /// a similar task. Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Hurry { gate: GateId, number: u64 },
     /// Start a run as the child of a sender that has a parent itself. Sent since [`everspan_types::wire::ANCESTRIES`].
     StartDescendant {
@@ -303,11 +306,12 @@ pub enum Body {
         inherited: Box<InheritedVersion>,
         #[serde(with = "proto_serde::option")]
         time_skipping: Option<TimeSkippingStatePropagation>,
-        /// See [`crate::State::ancestry`].
+        /// Hashes that identify the new child's ancestors below the root, nearest first. See
+        /// [`crate::State::ancestry`].
         ancestry: Vec<u64>,
     },
-    /// A step in a waiter's search for an ancestor's permit. Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`],
-    /// because only a declaration starts a search.
+    /// A step in a queued workflow's search for an ancestor that can lend it a concurrency-limit permit. Sent since
+    /// [`everspan_types::wire::PROVISIONAL_PERMITS`], because only a declaration starts a search.
     LenderSearch(LenderSearch),
     /// Terminate the receiver in favor of a newer run, unless a worker has started it. Sent since
     /// [`everspan_types::wire::DEBOUNCE`].
@@ -323,7 +327,7 @@ fn plain_sender(namespace: NamespaceId, workflow_id: String, run_id: RunId) -> P
 }
 
 impl Message {
-    /// Builds a message from a run of this workflow ID to a gate.
+    /// Builds a message from a run of this workflow ID to a gate (the queue of one concurrency-limit key).
     #[must_use]
     pub fn to_gate(
         namespace: NamespaceId,
@@ -351,7 +355,7 @@ impl Message {
         }
     }
 
-    /// Builds a gate's grant to a run of this workflow ID.
+    /// Builds the message that grants a concurrency-limit permit to a run of this workflow ID.
     #[must_use]
     pub fn grant(
         namespace: NamespaceId,
@@ -368,7 +372,7 @@ impl Message {
         }
     }
 
-    /// Builds a gate's request to replace a run.
+    /// Builds the message by which a debouncing concurrency limit asks a run to terminate in favor of a newer one.
     #[must_use]
     pub fn replace(
         namespace: NamespaceId,
@@ -385,7 +389,8 @@ impl Message {
         }
     }
 
-    /// Builds the message by which gate `from` forwards a relay. None after the last stop.
+    /// Builds the message that forwards a release of several permits (a relay) from gate `from` to its next stop. None
+    /// after the last stop.
     #[must_use]
     pub fn relay(namespace: NamespaceId, from: &GateId, relay: Box<ReleaseRelay>) -> Option<Self> {
         let next = relay.stops.first()?.0.clone();
@@ -402,8 +407,8 @@ impl Message {
         })
     }
 
-    /// If this message takes a relay to a gate, returns a copy that skips that gate and visits the others. Releasing a
-    /// permit twice has no effect.
+    /// If this message carries a release of several permits (a relay) to a gate, returns a copy that skips that gate
+    /// and visits the others. Releasing a permit twice has no effect.
     #[must_use]
     pub fn relay_past_gate(&self) -> Option<Self> {
         let Body::ToGate { gate, call: GateCall::Relay(relay) } = &self.body else { return None };
@@ -413,7 +418,8 @@ impl Message {
         Self::relay(self.namespace, gate, rest)
     }
 
-    /// Builds the message by which a shard asks one of its runs to review its permits.
+    /// Builds the message by which a shard asks one of its runs to bring its permits up to date with the concurrency
+    /// limits.
     #[must_use]
     pub fn review_permits(namespace: NamespaceId, workflow_id: &str, run_id: RunId) -> Self {
         Self {
@@ -496,8 +502,8 @@ impl Message {
         )
     }
 
-    /// Readdresses a completion or an ancestor lookup to the latest run of its workflow ID. If the named run lacks the
-    /// operation, a reset may have started another run that has it, and the link to that run may be gone. None for
+    /// Readdresses a Nexus completion or an ancestor lookup to the latest run of its workflow ID. A reset may have
+    /// moved the operation from the named run to a newer one, and the record of which run that is may be gone. None for
     /// other messages, and for those that name no run.
     #[must_use]
     pub fn to_latest_run(&self) -> Option<Message> {

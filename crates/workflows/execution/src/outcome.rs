@@ -15,7 +15,7 @@ use everspan_proto::{
 
 use crate::{standalone_id::StandaloneKind, state::State};
 
-/// The outcome from the last event of the history; none while the activity is open.
+/// A standalone activity's outcome, from the last event of its history. None while the activity is open.
 #[must_use]
 pub fn activity_outcome(state: &State, last: &HistoryEvent) -> Option<ActivityExecutionOutcome> {
     if state.is_running() {
@@ -76,7 +76,7 @@ pub enum OperationOutcome {
     Failure(Box<Failure>),
 }
 
-/// The outcome from the last event of the history; none while the operation is open.
+/// A standalone Nexus operation's outcome, from the last event of its history. None while the operation is open.
 #[must_use]
 pub fn operation_outcome(state: &State, last: &HistoryEvent) -> Option<OperationOutcome> {
     if state.is_running() {

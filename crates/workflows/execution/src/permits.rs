@@ -43,7 +43,8 @@ use crate::{
     transaction::{Ctx, PendingTask, TaskChange, Transaction},
 };
 
-/// The task's key in [`State::permits`]. None for queries and Nexus tasks, to which no limit applies.
+/// The key under which [`State::permits`] stores the concurrency-limit permits for this task. None for queries and
+/// Nexus tasks, to which no limit applies.
 fn owner_of(task: &TaskRef) -> Option<i64> {
     match task {
         TaskRef::Workflow { .. } => Some(WORKFLOW),
@@ -53,7 +54,8 @@ fn owner_of(task: &TaskRef) -> Option<i64> {
 }
 
 impl State {
-    /// True if [`Transaction::review_permits`] would change something. `now` is by the node's clock.
+    /// True if the run's permits no longer match the concurrency limits, so that [`Transaction::review_permits`] would
+    /// change something. `now` is by the node's clock.
     #[must_use]
     pub fn lacks_permits(&self, limits: &KnownLimits, now: Time) -> bool {
         self.all_owners()
@@ -61,7 +63,8 @@ impl State {
             || *self.debounce_gates != self.needed_debounce_gates(limits)
     }
 
-    /// True if the task's permits are up to date. Otherwise it must not start until they are reviewed or confirmed.
+    /// True if the task's concurrency-limit permits are up to date. Otherwise the task must not start until
+    /// `review_permits` or `confirm_permits` has updated them.
     #[must_use]
     pub fn is_permitted(&self, limits: &KnownLimits, task: &TaskRef, now: Time) -> bool {
         let Some(owner) = owner_of(task) else { return true };
@@ -86,13 +89,15 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Makes this change check all of the run's permits when it ends, not only those of the work that it touches. Work
-    /// that is already running claims permits under new limits that are still counting it.
+    /// Makes this change check all of the run's concurrency-limit permits when it ends, not only those of the work that
+    /// it touches. Running work then claims permits under new limits that are still counting the work already in
+    /// progress.
     pub fn review_permits(&mut self) {
         self.permit_check = self.permit_check.max(PermitCheck::All);
     }
 
-    /// Records a gate's grant, and offers the task if it may start now. Does nothing unless that permit is waiting.
+    /// Records that a concurrency-limit permit was granted, and offers the task to workers if it may start now. Does
+    /// nothing unless the run is waiting for that permit.
     pub fn take_grant(&mut self, gate: &GateId, number: u64) {
         let (owner, now) = (Permit::owner(number), self.wall_clock());
         if self.state.waiter_mut(gate, number).is_none() {
@@ -130,7 +135,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Requests, claims and releases permits, so that the permits fit the state.
+    /// Requests, claims and releases concurrency-limit permits, so that the run has exactly those that its work needs
+    /// now.
     pub(crate) fn settle_permits(&mut self) {
         self.settle_debounce();
         if self.state.permits.is_empty() && !matches!(self.ctx.concurrency, KnownLimits::Some(_)) {
@@ -184,7 +190,8 @@ impl Transaction<'_> {
         owners
     }
 
-    /// Withdraws the offers of tasks. An offer made in this same change is dropped instead of added and removed.
+    /// Removes these tasks from their task queues. A task that this same change has queued is simply not added, instead
+    /// of being added and removed.
     fn take_back(&mut self, offers: Vec<(i64, PendingTask)>) {
         if offers.is_empty() {
             return;

@@ -6,8 +6,8 @@
 
 use crate::{state::State, transaction::Transaction};
 
-/// Number of request IDs in one generation. For each type of request that writes no event, a run keeps the current
-/// generation and the previous one.
+/// Number of request IDs in one generation, the unit in which old IDs are forgotten. For each type of request that
+/// writes no event, a run deduplicates against the current generation and the previous one.
 const GENERATION: usize = 1_000;
 /// Key prefix of the request IDs in the previous generation.
 const OLDER: &str = "older/";
@@ -22,7 +22,7 @@ pub fn older_key(key: &str) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     Cancel,
-    /// The API has no request ID for it, so a node that may retry the call generates one.
+    /// A termination. The API has no request ID for it, so a node that may retry the call generates one.
     Terminate,
     Pause,
     Unpause,

@@ -46,8 +46,8 @@ use crate::{
 /// Request ID in the started event of a task that no worker took.
 const EMPTY_REQUEST_ID: &str = "emptyUuid";
 
-/// Drops the events that `reapply` ignores, to save memory: a chain may have gigabytes of history. A continued-as-new
-/// event is kept without its attributes.
+/// Returns None for an event that a reset would not reapply, to save memory: a chain may have gigabytes of history. A
+/// continued-as-new event is kept without its attributes.
 #[must_use]
 pub fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
     match event.event_type() {
@@ -73,8 +73,8 @@ struct ReapplyRules {
     signals: bool,
     updates: bool,
     nexus: bool,
-    /// Responses of children and other workflows. False after a continue-as-new, because later responses refer to the
-    /// events of a later run, not of the base run.
+    /// True if responses of children and other workflows are reapplied. False after a continue-as-new, because later
+    /// responses refer to the events of a later run, not of the base run.
     answers: bool,
 }
 
@@ -237,13 +237,14 @@ impl ResetState {
         Ok(Self { state, task, started, base_run_id: of_base.run_id, requests, permits })
     }
 
-    /// Gives the new run the permits of the run that it replaces.
+    /// Gives the new run the concurrency-limit permits of the run that it replaces.
     #[must_use]
     pub fn with_permits(self, permits: PassedPermits) -> Self {
         Self { permits, ..self }
     }
 
-    /// Gives the new run the parent of the chain's latest run, which a reset parent may have adopted.
+    /// Gives the new run the same parent as `latest`, the latest run of the chain. That parent may differ from the one
+    /// in the history, if the parent was reset and its new run adopted this child.
     pub fn keep_parent_of(&mut self, latest: &State) {
         if latest.info.first_run_id == self.state.info.first_run_id {
             self.state.info.parent.clone_from(&latest.info.parent);
@@ -341,8 +342,8 @@ fn awaits_answer(state: &State, initiated_event_id: i64) -> bool {
 }
 
 impl Transaction<'_> {
-    /// Marks the children that the reset's new run may adopt. The close policy applies to all other children, whichever
-    /// run they consider their parent.
+    /// In the run that a reset terminates, marks the children that the new run may take over. All other children get
+    /// the parent close policy, whichever run they consider their parent.
     pub fn leave_children_to(&mut self, next: &ResetState) {
         let shared = self.state.children.iter().filter(|(id, own)| {
             next.state.children.get(*id).is_some_and(|child| {

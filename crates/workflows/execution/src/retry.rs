@@ -27,7 +27,7 @@ pub struct RetryPolicy {
     pub non_retryable_error_types: Vec<String>,
 }
 
-/// Prefix of timeouts in the list of non-retryable types.
+/// Prefix that marks a timeout type in a retry policy's list of non-retryable error types.
 const TIMEOUT_PREFIX: &str = "TemporalTimeout:";
 
 impl RetryPolicy {

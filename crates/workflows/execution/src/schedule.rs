@@ -66,13 +66,13 @@ pub const FIRST_TOKEN: i64 = 1;
 const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
 const CATCHUP_DEFAULT: Duration = Duration::from_secs(365 * 24 * 3600);
 const CATCHUP_MIN: Duration = Duration::from_secs(10);
-/// How long an idle schedule is kept.
+/// How long a schedule with nothing left to do is kept before it is deleted.
 const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum number of buffered actions, and of open backfills.
 const BUFFER_MAX: usize = 1_000;
 /// Number of past and of future actions in a description.
 const SHOWN_MAX: usize = 10;
-/// Number of remembered request IDs.
+/// Number of recent request IDs that a schedule remembers for deduplication.
 const REQUESTS_MAX: usize = 100;
 
 /// Builds the start request of a schedule's action, for a namespace of this name.
@@ -199,7 +199,7 @@ impl Schedule {
         self.progress.conflict_token = self.progress.conflict_token.max(first);
     }
 
-    /// Number of the last started action.
+    /// The sequence number of the last action that the schedule started.
     #[must_use]
     pub fn last_begun(&self) -> i64 {
         self.progress.number
@@ -229,7 +229,7 @@ impl Schedule {
         self.is_definition_stored = false;
     }
 
-    /// Seed of the jitter.
+    /// The seed from which the schedule's jitter is computed.
     fn seed(&self, info: &Info) -> String {
         match &self.origin {
             Some(origin) => origin.seed.clone(),

@@ -38,7 +38,7 @@ struct StartContext<'a> {
 }
 
 impl StartContext<'_> {
-    /// Builds the head record of an execution.
+    /// Builds the `Info` record of a new standalone execution.
     fn info(self, now: Time, workflow_id: String) -> Info {
         Info {
             namespace: self.namespace,

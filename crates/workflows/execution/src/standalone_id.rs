@@ -2,10 +2,10 @@
 
 use everspan_types::Error;
 
-/// The scheduled event of the activity or operation.
+/// ID of the event that schedules a standalone activity or operation, always the first in its history.
 pub const SCHEDULED_EVENT_ID: i64 = 1;
-/// ID of the standalone activity that serves as the lease while a migration is undone. It is exempt from quotas, which
-/// could otherwise block the undo. So only callers who may change quotas can use it.
+/// ID of the standalone activity that acts as a lock with a timeout while a migration is undone. It is exempt from
+/// quotas, which could otherwise block the undo, so only callers who may change quotas can use this ID.
 pub const UNDO_LEASE_ID: &str = "everspan-import-undo";
 
 /// Type of a standalone execution.

@@ -86,7 +86,7 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
     start_with_permits(ctx, start, PassedPermits::default())
 }
 
-/// Like [`start`], for a run that inherits permits from the previous one.
+/// Like [`start`], for a run that inherits concurrency-limit permits from the previous one.
 fn start_with_permits(
     ctx: Ctx<'_>,
     start: Start<'_>,

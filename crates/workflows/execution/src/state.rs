@@ -1,5 +1,5 @@
-//! The stored state of one run: a head record, and one row for each pending item. A change to one of two
-//! thousand activities rewrites one row.
+//! The stored state of one run: a head record with the run-wide fields (`Info`), and one database row for each pending
+//! item. A change to one of two thousand activities rewrites one row.
 //!
 //! Each feature has a file with its data, and with the queries that only read it. Its decisions are elsewhere.
 
@@ -65,7 +65,7 @@ use self::{
 };
 use crate::{gate::GateId, proto_serde};
 
-/// A row of a run: its key within the run, and its new value, or none to delete it.
+/// A database record of a run: its key within the run, and its new value, or None to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
 
 /// Format version of the rows of [`State`].
@@ -74,11 +74,11 @@ pub const VERSION: u8 = 2;
 /// The state of one run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
-    /// The head record.
+    /// The run-wide fields, such as IDs, status and timeouts. They are stored as the head record.
     pub info: Info,
     pub activities: Activities,
-    /// The control queues of activities' workers, by `scheduled_event_id`. Each stays until the worker has replied or
-    /// was told to stop.
+    /// The task queues on which the workers of started activities receive cancel commands, by `scheduled_event_id`.
+    /// Each entry stays until the worker has replied or was told to stop.
     pub control_queues: Tracked<i64, ControlQueue>,
     /// Running user timers by timer ID.
     pub timers: Tracked<String, UserTimer>,
@@ -109,11 +109,11 @@ pub struct State {
     pub streaks: Tracked<i64, Streak>,
     /// Permits under concurrency limits: of activities by `scheduled_event_id`, and of the workflow under 0.
     pub permits: Tracked<i64, Permits>,
-    /// The chain fingerprints of the ancestors below the root, nearest first. They are stored because a limit created
-    /// later needs them, and those runs may be deleted by then. Empty for imported runs, and for those from before
-    /// [`everspan_types::wire::ANCESTRIES`].
+    /// The workflow's ancestors below the root, nearest first, each as a hash of its first run ID. They are stored
+    /// because a concurrency limit created later needs them, and those runs may be deleted by then. Empty for imported
+    /// runs, and for those from before [`everspan_types::wire::ANCESTRIES`].
     pub ancestry: TrackedValue<Vec<u64>>,
-    /// The gates at which a newer run may replace this one, sorted.
+    /// The debouncing limits and keys under which a newer run may replace this one, sorted.
     pub debounce_gates: TrackedValue<Vec<GateId>>,
     /// Set if the execution is a schedule.
     pub schedule: Option<Box<Schedule>>,
@@ -135,7 +135,7 @@ pub struct State {
     pub time_skipping: TrackedValue<TimeSkipping>,
     /// Set if the run came from another server.
     pub import: TrackedValue<Option<Import>>,
-    /// Updates that are not accepted yet. They have no row.
+    /// Updates that are not accepted yet. They are only in memory.
     pub registry: Registry,
 }
 

@@ -54,7 +54,8 @@ pub struct StuckReason {
     pub activity_id: String,
 }
 
-/// A running activity attempt whose worker has been busy with this run for a long time.
+/// A running activity attempt on a worker that has had a long-running attempt in this run. The run is stuck if that
+/// worker is gone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LongAttempt {
     /// The worker's identity.
@@ -176,8 +177,8 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
     failing_code(state).into_iter().chain(activities).chain(operations).chain(updates).collect()
 }
 
-/// The first of a run's [`stuck_reasons`] for each part and name, with the cause of its error. Omits reasons that no
-/// filter would find, because an earlier release wrote the run's search attribute.
+/// Keeps one of a run's [`stuck_reasons`] for each failing thing, such as an activity type, and adds the cause of its
+/// error. Omits reasons that no filter would find, because an earlier release wrote the run's search attribute.
 #[must_use]
 pub fn stuck_errors<'a>(
     state: &State,
@@ -221,7 +222,8 @@ fn failing_code(state: &State) -> Option<StuckReason> {
     })
 }
 
-/// The running attempts of the workers that have had a long-running attempt of this run.
+/// The run's running activity attempts on those workers that its problem search attribute names for a long-running
+/// attempt.
 #[must_use]
 pub fn long_attempts(state: &State) -> Vec<LongAttempt> {
     if !state.has_problem(failing::LONG_ATTEMPTS) || !state.is_active() {

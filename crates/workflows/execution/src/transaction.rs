@@ -78,9 +78,11 @@ pub struct Transition {
     pub cancel_commands: Vec<CancelCommand>,
     /// The run that follows this one.
     pub next: Option<Box<NextRun>>,
-    /// True if only in-memory state changed. Nothing is stored then, and tasks are offered without a row.
+    /// True if only in-memory state changed. Nothing is stored then, not even the tasks that the change offers to
+    /// workers.
     pub is_soft: bool,
-    /// True if the run had a speculative workflow task before. Such a task has no row, so a removal may find none.
+    /// True if the run had a speculative workflow task before this change. Such a task is not stored, so removing it
+    /// may find no database row.
     pub had_speculative_task: bool,
     /// Results of updates, in order.
     pub updates: Vec<UpdateChange>,
@@ -116,26 +118,26 @@ pub struct Transaction<'a> {
     pub(crate) tasks: Vec<TaskChange>,
     pub(crate) messages: Vec<Message>,
     pub(crate) next: Option<Box<NextRun>>,
-    /// The run's first event, if it may be needed: see [`Transaction::with_first_event`].
+    /// The run's first event, if this change may need it to start a next run: see [`Transaction::with_first_event`].
     pub(crate) started: Option<Arc<HistoryEvent>>,
     /// First event ID that this change can write.
     pub(crate) first_event_id: i64,
     pub(crate) updates: Vec<UpdateChange>,
     pub(crate) timeouts: Vec<(TaskKind, TimeoutType)>,
-    /// See [`Transition::is_soft`].
+    /// True if only in-memory state has changed, so that nothing is stored. See [`Transition::is_soft`].
     pub(crate) is_soft: bool,
     /// The stamp of the speculative task that existed before this change, if any.
     pub(crate) speculative_stamp: Option<u32>,
-    /// See [`Transition::had_speculative_task`].
+    /// True if the run had a speculative workflow task before this change. See [`Transition::had_speculative_task`].
     pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
     /// In a wake-up, the activities whose cancel commands may be repeated. None in other changes.
     pub(crate) woken_attempts: Option<Vec<i64>>,
     pub(crate) retried_attempts: Vec<RetriedAttempt>,
     size_check: SizeCheck,
-    /// See [`Transaction::review_permits`].
+    /// Which concurrency-limit permits to check at the end of this change. See [`Transaction::review_permits`].
     pub(crate) permit_check: PermitCheck,
-    /// See [`Transaction::leave_children_to`].
+    /// The children that the new run of a reset may take over. See [`Transaction::leave_children_to`].
     pub(crate) passed_children: Vec<i64>,
 }
 

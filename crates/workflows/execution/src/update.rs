@@ -52,8 +52,8 @@ const ATTEMPT_MAX: i32 = 3;
 /// updates.
 const RESERVE_DIVISOR: usize = 20;
 
-/// True for an update that polls a workflow stream. It stays in flight after its reader has left, so limits count it
-/// separately.
+/// True for an update by which a reader long-polls a workflow stream for new items. Such an update stays in flight
+/// after its reader has left, so limits count it separately.
 #[must_use]
 pub fn is_stream_poll(request: &Request) -> bool {
     request.input.as_ref().is_some_and(|input| input.name == STREAM_POLL)
@@ -268,8 +268,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Reports to the caller that the workflow rejected the update. An update from a reset already has
-    /// callbacks, since its admission is in history.
+    /// Reports to the caller that the workflow rejected the update. If a reset carried the update over, its callbacks
+    /// are already registered, since its admission is in the history.
     pub(crate) fn report_rejection(&mut self, id: String, failure: Failure) {
         self.update_rejected(&id, &failure);
         self.report_update(id, UpdateEvent::Rejected(failure));

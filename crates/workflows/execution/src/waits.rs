@@ -45,8 +45,8 @@ pub(crate) fn first_request_id(writer: RunId, event: &HistoryEvent) -> String {
     request_id(time, writer, event.event_id)
 }
 
-/// For a started event or a reset, the ID of the run that wrote the events from there on. A reset copies the events of
-/// other runs, so a history can have several writers.
+/// For a workflow's started event or a reset's event, the ID of the run that wrote the history from that event on. A
+/// reset copies the events of other runs, so several runs can have written one history.
 fn writer_from(event: &HistoryEvent) -> Option<&str> {
     match event.attributes.as_ref()? {
         Attributes::WorkflowExecutionStartedEventAttributes(a) => {
@@ -69,8 +69,8 @@ fn started_operation(event: &HistoryEvent) -> Option<i64> {
     }
 }
 
-/// Builds a message that asks the latest run of a workflow ID to check the wait of the event in `of`, or all waits if
-/// that event is 0.
+/// Builds a message that asks the latest run of a workflow ID to check that what it waits for still exists. The event
+/// ID in `of` selects one child, request or Nexus operation; 0 selects all.
 #[must_use]
 pub fn check_message(of: Parent, is_after_loss: bool) -> Message {
     let (namespace, workflow_id) = (of.namespace, of.workflow_id.clone());
@@ -101,7 +101,7 @@ impl State {
         ids
     }
 
-    /// True if the request of an event has no answer yet.
+    /// True if the child start, signal or cancel request that event `id` initiated has no response yet.
     #[must_use]
     pub fn is_unanswered(&self, id: i64) -> bool {
         self.external_signals.contains(&id)
@@ -109,7 +109,8 @@ impl State {
             || self.children.get(&id).is_some_and(|child| child.run_id.is_empty())
     }
 
-    /// The wait whose check needs this event, as an event ID; 0 if any check may need it. None if no check does.
+    /// Tells whether `event` is needed to check what the run waits for. Returns the event ID of the request or Nexus
+    /// operation whose check needs it, 0 if any check may need it, or None if none does.
     #[must_use]
     pub fn wait_needing(&self, event: &HistoryEvent) -> Option<i64> {
         let request = Some(event.event_id).filter(|id| self.is_unanswered(*id));
@@ -130,8 +131,8 @@ impl State {
         pending
     }
 
-    /// True if `request_id` is the start request ID that this chain's parent or schedule derives from its run and
-    /// event.
+    /// True if `request_id` is the ID with which the parent or schedule started this workflow, as derived from the
+    /// starter's run ID and event ID.
     #[must_use]
     pub fn is_started_as(&self, request_id: &str) -> bool {
         let mut starters = self.info.parent.iter().chain(&self.info.scheduled_by);
@@ -194,8 +195,9 @@ impl Transaction<'_> {
         self.state.info.parent = Some(parent);
     }
 
-    /// Builds the messages that check `waits`, a subset of [`State::waits`]. `events` must include those that
-    /// [`State::wait_needing`] selects. The run does not change.
+    /// Builds the messages that check whether the awaited children, requests and Nexus operations in `waits`, a subset
+    /// of [`State::waits`], still exist. `events` must include those that [`State::wait_needing`] selects. The run does
+    /// not change.
     #[must_use]
     pub fn into_checks(
         mut self,
@@ -261,7 +263,8 @@ impl Transaction<'_> {
         (namespace != OWN_NAMESPACE).then_some(Message { namespace, ..check })
     }
 
-    /// Handles [`Body::Missing`] for the wait of an event. `events` are as for [`Transaction::into_checks`].
+    /// Handles the reply ([`Body::Missing`]) that the child or Nexus operation which event `id` initiated does not
+    /// exist. `events` are as for [`Transaction::into_checks`].
     pub fn end_wait_for_missing(&mut self, id: i64, events: &[HistoryEvent]) {
         let Some(child) = self.state.children.get(&id) else {
             return self

@@ -28,7 +28,7 @@ use crate::{
     versioning::Upgrade,
 };
 
-/// The last attempt that uses the workflow task timeout without an extension.
+/// The last workflow task attempt that gets the plain task timeout. Later attempts get a longer one.
 const BACKOFF_AFTER_ATTEMPT: i32 = 3;
 /// The growing extension of the timeout for attempts after [`BACKOFF_AFTER_ATTEMPT`].
 const BACKOFF: Backoff = Backoff::from_millis(5_000, 600_000);

@@ -212,7 +212,7 @@ fn activity() -> Activity {
 }
 
 #[test]
-fn golden_state_rows() {
+fn golden_state_rows_encoding_is_unchanged() {
     let mut sample = State { info: info(), ..State::default() };
     sample.activities.insert(7, activity());
     sample.timers.insert("t".into(), UserTimer { started_event_id: 13, fires_at: at(31) });
@@ -252,7 +252,7 @@ fn golden_state_rows() {
 }
 
 #[test]
-fn golden_split_head_rows() {
+fn golden_run_info_split_into_two_rows_encoding_is_unchanged() {
     let mut sample =
         State { info: Info { status: 1, transitions: 99, ..info() }, ..State::default() };
     let rows =
@@ -266,7 +266,7 @@ fn golden_split_head_rows() {
 
 /// The rows that a run has while something in it fails.
 #[test]
-fn golden_streak_rows() {
+fn golden_consecutive_failure_rows_encoding_is_unchanged() {
     let mut sample = State::default();
     sample.streaks.insert(0, Streak { since: at(3), count: 2, summary: "KeyError".into() });
     sample.streaks.insert(7, Streak { since: at(4), count: 5, summary: String::new() });
@@ -283,7 +283,7 @@ fn golden_streak_rows() {
 
 /// The row that a run gets when versions apply to it, from its workers or from callers.
 #[test]
-fn golden_versioning_row() {
+fn golden_versioning_row_encoding_is_unchanged() {
     let version =
         |build_id: &str| Version { deployment: "orders".into(), build_id: build_id.into() };
     let mut sample = State::default();
@@ -313,7 +313,7 @@ fn golden_versioning_row() {
 
 /// The row that a run gets when its clients store payloads elsewhere.
 #[test]
-fn golden_external_payloads_row() {
+fn golden_external_payloads_row_encoding_is_unchanged() {
     let mut sample = State::default();
     *sample.external_payloads = ExternalPayloads { count: 300, bytes: 70_000 };
     let mut rows = sample.take_changed_rows();
@@ -327,7 +327,7 @@ fn golden_external_payloads_row() {
 
 /// The row that a run gets when it skips time.
 #[test]
-fn golden_time_skipping_row() {
+fn golden_time_skipping_row_encoding_is_unchanged() {
     let duration = Some(prost_types::Duration { seconds: 3_600, nanos: 0 });
     let mut sample = State::default();
     *sample.time_skipping = TimeSkipping {
@@ -356,7 +356,7 @@ fn golden_time_skipping_row() {
 
 /// The row of a request that attached to a run, and the head row in which older protocols have it.
 #[test]
-fn golden_attached_request_rows() {
+fn golden_attached_request_rows_encoding_is_unchanged() {
     let attached = AttachedRequest { event_type: 60, event_id: 5 };
     let mut sample = State::default();
     sample.attached_requests.insert("start".into(), attached);
@@ -377,7 +377,7 @@ fn golden_attached_request_rows() {
 
 /// The row of a run that came from another server.
 #[test]
-fn golden_import_row() {
+fn golden_import_row_encoding_is_unchanged() {
     let mut sample = State::default();
     *sample.import = Some(Import {
         source: "old:7233".into(),
@@ -394,7 +394,7 @@ fn golden_import_row() {
 
 /// The row that a standalone activity gets when a worker takes it.
 #[test]
-fn golden_worker_sdk_row() {
+fn golden_worker_sdk_row_encoding_is_unchanged() {
     let mut sample = State::default();
     *sample.worker_sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
     let rows = sample.take_changed_rows().into_iter().filter_map(|(k, v)| Some((k, v?)));
@@ -407,7 +407,7 @@ fn golden_worker_sdk_row() {
 
 /// The rows of a run under concurrency limits.
 #[test]
-fn golden_permit_rows() {
+fn golden_concurrency_permit_rows_encoding_is_unchanged() {
     let gate = |limit, key: &str| GateId { limit, key: key.into() };
     let priority = everspan_types::Priority::default();
     let request = Some(PendingRequest { priority, time: at(4) });
@@ -435,7 +435,7 @@ fn golden_permit_rows() {
 
 /// The rows of declared permits, in each phase.
 #[test]
-fn golden_declared_permit_rows() {
+fn golden_permit_rows_encoding_is_unchanged_in_each_phase() {
     use everspan_execution::state::permits::{PermitPhase as Phase, PermitStanding};
     let (mut sample, until) = (State::default(), at(5));
     let phases = [
@@ -470,7 +470,7 @@ fn golden_declared_permit_rows() {
 }
 
 #[test]
-fn golden_reserved_permit_row() {
+fn golden_rate_limit_reservation_row_encoding_is_unchanged() {
     let mut sample = State::default();
     sample.permits.insert(0, Permits { reserved: [1, 3].into(), ..Permits::default() });
     let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
@@ -482,7 +482,7 @@ fn golden_reserved_permit_row() {
 
 /// A parent's message about the permits that its child runs within.
 #[test]
-fn golden_shared_permits() {
+fn golden_share_permits_message_encoding_is_unchanged() {
     let gates = vec![GateId { limit: 1, key: "customer".into() }];
     let sample = Message {
         namespace: NamespaceId(Uuid::from_u128(1)),
@@ -499,7 +499,7 @@ fn golden_shared_permits() {
 
 /// The rows about callers: of Nexus, and of a standalone activity.
 #[test]
-fn golden_caller_rows() {
+fn golden_nexus_caller_and_activity_worker_rows_encoding_is_unchanged() {
     use everspan_execution::state::{nexus_context::NexusContext, standalone::ActivityWorkers};
     let mut sample = State::default();
     let last = Some(everspan_types::Principal::new("jwt", "alice"));
@@ -522,7 +522,7 @@ fn golden_caller_rows() {
 
 /// The start of a child whose parent skipped time.
 #[test]
-fn golden_child_ahead() {
+fn golden_time_skipping_child_start_encoding_is_unchanged() {
     let initial_skipped_duration = Some(prost_types::Duration { seconds: 3_600, nanos: 0 });
     let sample = Message {
         namespace: NamespaceId(Uuid::from_u128(1)),
@@ -547,7 +547,7 @@ fn golden_child_ahead() {
 
 /// The start of a grandchild, and the row that it leaves.
 #[test]
-fn golden_ancestry() {
+fn golden_ancestry_encoding_is_unchanged() {
     let body = Body::StartDescendant {
         request: Box::default(),
         root: Root { workflow_id: "root".into(), run_id: "first".into() },
@@ -571,7 +571,7 @@ fn golden_ancestry() {
 
 /// The start of a child that inherits its parent's version.
 #[test]
-fn golden_versioned_child() {
+fn golden_versioned_child_start_encoding_is_unchanged() {
     let version = Version { deployment: "orders".into(), build_id: "1".into() };
     let sample = Message {
         namespace: NamespaceId(Uuid::from_u128(1)),
@@ -593,7 +593,7 @@ fn golden_versioned_child() {
 /// An operation that started and whose cancel request failed once, one that waits for a worker, one that a
 /// worker has, and a callback.
 #[test]
-fn golden_nexus_rows() {
+fn golden_nexus_rows_encoding_is_unchanged() {
     let failure = Some(Failure { message: "busy".into(), ..Failure::default() });
     let request = |phase| HandlerRequest {
         phase,
@@ -662,7 +662,7 @@ fn golden_nexus_rows() {
 
 /// Callbacks with extra state: one to the outside that failed once, and one of an update.
 #[test]
-fn golden_delivery_rows() {
+fn golden_callback_delivery_rows_encoding_is_unchanged() {
     let mut sample = State { info: info(), ..State::default() };
     let failed = HandlerRequest {
         phase: Phase::BackingOff { until: at(4) },
@@ -687,7 +687,7 @@ fn golden_delivery_rows() {
 
 /// A schedule with a running workflow, a starting one, a waiting action, and backfills.
 #[test]
-fn golden_schedule_rows() {
+fn golden_schedule_rows_encoding_is_unchanged() {
     let hour = prost_types::Duration { seconds: 3_600, nanos: 0 };
     let action = NewWorkflowExecutionInfo {
         workflow_id: "order".into(),
@@ -748,7 +748,7 @@ fn golden_schedule_rows() {
 }
 
 #[test]
-fn golden_standalone_rows() {
+fn golden_standalone_activity_rows_encoding_is_unchanged() {
     let ending = |id: &str| EndRequest {
         request_id: id.into(),
         identity: "operator".into(),
@@ -785,7 +785,7 @@ fn golden_standalone_rows() {
 }
 
 #[test]
-fn golden_standalone_operation_rows() {
+fn golden_standalone_operation_rows_encoding_is_unchanged() {
     let ending = |id: &str| EndRequest {
         request_id: id.into(),
         identity: "operator".into(),
@@ -807,7 +807,7 @@ fn golden_standalone_operation_rows() {
 }
 
 #[test]
-fn golden_command_rows() {
+fn golden_target_namespace_and_control_queue_rows_encoding_is_unchanged() {
     use everspan_execution::state::{ControlQueue, ForeignNamespace};
     let mut sample = State { info: info(), ..State::default() };
     sample.foreign.insert(
@@ -828,7 +828,7 @@ fn golden_command_rows() {
 
 /// A token that clients hold.
 #[test]
-fn golden_seen_activity() {
+fn golden_long_poll_token_encoding_is_unchanged() {
     let sample = LongPollToken { run_id: RunId(Uuid::from_u128(2)), transitions: 300 };
     let rows: Rows = vec![(Vec::new(), sample.to_bytes().to_vec())];
     RecordKind {

@@ -53,14 +53,14 @@ fn search(ancestor: impl Fn(u128) -> State) -> (usize, Vec<u64>) {
 }
 
 #[test]
-fn permit_lender_search_passes_thousands_of_open_ancestors() {
+fn search_for_ancestor_permit_continues_past_thousands_of_open_ancestors() {
     let ancestor =
         |n| if n < 5000 { run(n, Some(n + 1), "other") } else { run(n, None, "limited") };
     assert_eq!(search(ancestor), (5000, vec![fingerprint(id(5000).0.as_bytes())]));
 }
 
 #[test]
-fn permit_lender_search_terminates_on_endless_ancestor_chain() {
+fn search_for_ancestor_permit_terminates_on_endless_ancestor_chain() {
     let closed = |n| {
         let mut state = run(n, Some(n + 1), "other");
         state.info.close_time = Some(Time::ZERO);
@@ -72,7 +72,7 @@ fn permit_lender_search_terminates_on_endless_ancestor_chain() {
 }
 
 #[test]
-fn permit_lender_search_terminates_on_parent_cycle() {
+fn search_for_ancestor_permit_terminates_on_parent_cycle() {
     for back in 1..=40 {
         let (hops, _) = search(|n| run(n, Some(if n < 40 { n + 1 } else { back }), "other"));
         assert!((40..120).contains(&hops), "{hops} hops");
@@ -80,7 +80,7 @@ fn permit_lender_search_terminates_on_parent_cycle() {
 }
 
 #[test]
-fn golden_lender_search() {
+fn golden_ancestor_permit_search_messages_encoding_is_unchanged() {
     let mut parent = run(1, Some(2), "limited");
     *parent.ancestry = vec![4, 3];
     let passed = parent.pass_lender_request(lender_request()).unwrap();

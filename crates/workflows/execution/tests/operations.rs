@@ -69,7 +69,7 @@ fn eager_activity_starts_with_workflow_task_completion() {
 }
 
 #[test]
-fn an_activity_of_another_queue_is_never_eager() {
+fn activity_on_another_task_queue_is_never_started_eagerly() {
     let mut run = start(Default::default());
     let done = run.schedule(&[("a", "elsewhere")]);
     assert_eq!((done.eager.len(), run.offers()), (0, 1));

@@ -114,7 +114,7 @@ fn reset_can_exclude_signals() {
 }
 
 #[test]
-fn reset_to_scheduled_workflow_task_starts_and_fails_it() {
+fn reset_to_unstarted_workflow_task_records_that_task_as_started_and_failed() {
     let (_, events) = Base::new().reset(2, &api::ResetWorkflowExecutionRequest::default());
     assert_eq!(
         kinds(&events)[..2],

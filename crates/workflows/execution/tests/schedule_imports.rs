@@ -125,7 +125,7 @@ fn kind<'a>(name: &'a str, rows: &Rows) -> RecordKind<'a> {
 }
 
 #[test]
-fn golden_moved_schedule() {
+fn golden_migrated_schedule_encoding_is_unchanged() {
     let mut sample = copy(&snapshot(Policy::Skip, ScheduleStage::Ready));
     let watch = change(&mut sample, 107, |tx| tx.begin_import(&[]).unwrap()).remove(0);
     let rows: Rows =
@@ -139,7 +139,7 @@ fn golden_moved_schedule() {
 
 /// The command of one release sends these to the server of another.
 #[test]
-fn golden_schedule_steps() {
+fn golden_schedule_migration_steps_encoding_is_unchanged() {
     use ScheduleStage::{Begun, Copied, Held, Ready, Returning};
     let put = |stage| {
         let buffer =

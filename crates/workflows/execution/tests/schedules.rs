@@ -377,7 +377,7 @@ fn schedule_without_remaining_actions_expires_after_a_week() {
 
 /// Everything that a transaction starts is one log entry, which has a size limit.
 #[test]
-fn schedule_transaction_limits_starts_to_fit_one_log_entry() {
+fn schedule_starts_only_as_many_workflows_at_once_as_fit_one_log_entry() {
     let mut world = World::new(1, 1_000_000, 0, Policy::BufferAll);
     let mut schedule = schedule::describe(&world.state, world.now).unwrap().schedule.unwrap();
     world.run_until(START + Duration::from_secs(200));

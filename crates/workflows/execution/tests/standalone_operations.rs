@@ -347,7 +347,7 @@ fn termination_closes_operation_without_notifying_handler() {
 }
 
 #[test]
-fn conflicting_start_attaches_its_links_once() {
+fn start_with_id_of_open_operation_attaches_its_links_once() {
     let mut run = start(Start { links: vec![Link::default()], ..Start::default() });
     let options = OnConflictOptions { attach_links: true, ..OnConflictOptions::default() };
     let links = [Link::default(), Link::default()];

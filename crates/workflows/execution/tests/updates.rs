@@ -88,7 +88,7 @@ fn respond(id: &str) -> Message {
 }
 
 #[test]
-fn a_closing_workflow_refuses_only_new_updates() {
+fn closing_workflow_rejects_new_updates_but_not_repeated_ones() {
     let mut run = TestRun::idle(Limits::default());
     run.update("completed");
     run.request_update("accepted").unwrap();
@@ -245,7 +245,7 @@ fn admitted_update_without_waiting_caller_is_dropped() {
 }
 
 #[test]
-fn a_failing_workflow_refuses_only_new_updates() {
+fn failing_workflow_rejects_new_updates_but_not_repeated_ones() {
     let mut run = TestRun::idle(Limits::default());
     run.update("done");
     run.request_update("waits").unwrap();

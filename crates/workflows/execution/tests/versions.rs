@@ -126,7 +126,7 @@ fn standalone_activity_goes_directly_to_current_version() {
 }
 
 #[test]
-fn an_auto_upgrade_run_goes_to_the_current_version_before_its_activities_do() {
+fn auto_upgrade_run_moves_to_current_version_before_its_activities_do() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);
@@ -232,7 +232,7 @@ fn waiting_activity_moves_to_pinned_version_once_its_workers_poll() {
 }
 
 #[test]
-fn pinned_run_checks_for_late_workers_at_growing_intervals() {
+fn pinned_run_rechecks_for_activity_workers_of_its_version_at_growing_intervals() {
     let mut world = World::new();
     world.set_current("1");
     let mut state = world.begin("w", None);

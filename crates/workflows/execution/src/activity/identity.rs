@@ -13,7 +13,8 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptIdentity {
     pub number: i32,
-    /// The stamp assigned when the attempt started. For a migrated attempt, this is its number on the old server.
+    /// The value that the attempt's task token must carry, assigned when the attempt started. For a migrated attempt,
+    /// this is its attempt number on the old server.
     pub stamp: u32,
     /// True if the attempt started on another server and was migrated here.
     pub is_moved: bool,

@@ -41,8 +41,8 @@ pub enum Selector<'a> {
 }
 
 impl Selector<'_> {
-    /// The deduplication key for request `id`. It includes the selector, because requests for other activities may use
-    /// the same ID.
+    /// The key under which a run deduplicates the request with ID `id`. The key includes this selector, because
+    /// requests for other activities may use the same ID.
     #[must_use]
     pub fn request_id(self, id: &str) -> String {
         match self {
@@ -121,8 +121,8 @@ impl Activity {
         self.reset_heartbeats = false;
     }
 
-    /// Restores the options in a reset. A running attempt may have outlasted the original timeouts, so they
-    /// count from `now`.
+    /// Restores the activity's original options as part of a reset. A running attempt may have outlasted the original
+    /// timeouts, so they count from `now`.
     fn restore_options(&mut self, original: &OriginalOptions, now: Time) {
         let before = (self.start_to_close, self.heartbeat);
         self.set_options(&original_options(&original.attributes));
@@ -161,8 +161,8 @@ impl Activity {
         ended + interval
     }
 
-    /// Clears the schedule-to-start timeout in `options` if it equaled a schedule-to-close timeout that is changing, so
-    /// that it follows the new value. Otherwise it would fail a waiting activity at the old deadline, without a retry.
+    /// Makes a schedule-to-start timeout that equals the schedule-to-close timeout follow a change of the latter, by
+    /// clearing it in `options`. Otherwise a waiting activity would fail at the old deadline, without a retry.
     fn follow_whole(&self, options: &mut ActivityOptions, mask: &BTreeSet<String>) {
         let whole = self.schedule_to_close;
         let requested = duration(options.schedule_to_close_timeout.as_ref());
@@ -273,9 +273,9 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Resets activities to their first attempt, with full timeouts. This happens at once, or after the
-    /// current attempt if a worker has the activity. `originals` restores the options of the activities in
-    /// it, and must be in order.
+    /// Resets activities to their first attempt, with full timeouts. This happens at once, or after the current attempt
+    /// if a worker has the activity. The activities listed in `originals`, which must be sorted by event ID, also get
+    /// their original options back.
     ///
     /// # Errors
     /// `NOT_FOUND` if no activity matches or the run is closed.
@@ -360,7 +360,7 @@ impl Transaction<'_> {
         Ok(last)
     }
 
-    /// Computes the new options of each activity.
+    /// Merges the request's options into those of each selected activity. Returns the results by scheduled event ID.
     fn merged_options(
         &self,
         which: Selector<'_>,
@@ -434,7 +434,8 @@ impl Transaction<'_> {
         select(self.state, which)
     }
 
-    /// Schedules the next attempt of an unstarted activity for `at`. The caller has withdrawn any earlier offer.
+    /// Schedules the next attempt of an unstarted activity for `at`. The caller has withdrawn the activity's earlier
+    /// task from the task queue.
     fn reschedule_activity(&mut self, id: i64, at: Time) {
         let now = self.ctx.now;
         let Some(activity) = self.state.activities.get_mut(&id) else { return };
@@ -479,7 +480,7 @@ pub(crate) fn original_options(a: &ActivityTaskScheduledEventAttributes) -> Acti
     }
 }
 
-/// Copies the fields in the mask.
+/// Copies the activity options that `mask` names from `from` to `into`.
 fn merge(
     into: &mut ActivityOptions,
     from: &ActivityOptions,
@@ -532,7 +533,7 @@ fn merge(
 const PRIORITY_PARTS: [&str; 3] =
     ["priority.priorityKey", "priority.fairnessKey", "priority.fairnessWeight"];
 
-/// Checks a policy without filling in defaults.
+/// Validates a retry policy without filling in defaults.
 fn check_policy(policy: Option<&ProtoPolicy>) -> Result<()> {
     let Some(policy) = policy else { return Ok(()) };
     if policy.maximum_attempts != 1 && policy.backoff_coefficient < 1.0 {

@@ -45,7 +45,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records the caller as the last worker.
+    /// For a standalone activity, records the authenticated caller as the last worker that handled it.
     pub(super) fn record_worker(&mut self) {
         let principal = self.ctx.principal;
         if self.state.standalone_activity().is_some()
@@ -55,8 +55,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Stores a timeout as the last failure of a standalone activity. The activity's outcome may not show it, because
-    /// it reports instead that no time was left for a retry.
+    /// Stores a timeout as the last failure of a standalone activity. It is stored separately because the activity's
+    /// outcome may only say that no time was left for a retry.
     pub(super) fn record_timeout(&mut self, kind: TimeoutType) {
         let name = match kind {
             TimeoutType::StartToClose => "StartToClose",
@@ -73,7 +73,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Counts a heartbeat.
+    /// Increments the heartbeat count of a standalone activity.
     pub(super) fn count_heartbeat(&mut self) {
         if let Some(standalone) = self.standalone_mut() {
             standalone.heartbeats += 1;
@@ -106,7 +106,7 @@ impl Transaction<'_> {
         true
     }
 
-    /// Restarts the activity with its first attempt, due at `at`. It is not offered before.
+    /// Restarts a standalone activity at attempt 1, which is offered to workers no earlier than `at`.
     pub(crate) fn begin_activity_again(&mut self, original: Option<ActivityOptions>, at: Time) {
         if let Some(original) = original {
             self.set_activity_options(&original);

@@ -14,7 +14,8 @@ use crate::{
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Transaction<'_> {
-    /// Records the control queue on which the worker of a newly started attempt receives commands.
+    /// Records the task queue on which the worker of a newly started attempt receives server commands, such as
+    /// cancellation.
     pub(super) fn record_control_queue(&mut self, id: i64, poller: &Poller) {
         if !poller.control_queue.is_empty()
             && let Some(activity) = self.state.activities.get(&id)

@@ -105,7 +105,8 @@ pub(super) fn apply(
 }
 
 impl Transaction<'_> {
-    /// Sends the start of the child that an event initiated, in the oldest form that can carry it.
+    /// Sends the message that starts the child workflow of event `event_id`. It uses the oldest message variant that
+    /// can carry everything that the child inherits.
     pub(crate) fn send_child_start(
         &mut self,
         event_id: i64,

@@ -52,7 +52,7 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// True if the closing event of an operation is buffered, so that the workflow does not know it yet.
+/// True if the closing event of a Nexus operation is still buffered, so that the workflow has not seen it yet.
 fn has_just_closed(tx: &Transaction<'_>, id: i64) -> bool {
     tx.state.buffered.values().any(|held| {
         let closed = match &held.0.attributes {

@@ -21,7 +21,7 @@ use crate::{
     update::links_of,
 };
 
-/// The only supported protocol.
+/// Name of the update protocol, the only protocol that workers' messages may use.
 const PROTOCOL: &str = "temporal.api.update.v1";
 const CAUSE: Cause = Cause::BadUpdateWorkflowExecutionMessage;
 
@@ -54,7 +54,7 @@ pub(super) fn take_message(
     take(tx, message)
 }
 
-/// Applies the remaining messages, which no command referred to.
+/// Applies the worker's remaining update messages: those that no `ProtocolMessage` command referred to.
 pub(super) fn take_messages(
     tx: &mut Transaction<'_>,
     messages: &mut Messages<'_>,
@@ -134,8 +134,8 @@ fn body(full_name: &str, any: &prost_types::Any) -> Result<UpdateBody, CommandEr
     body.map_err(|e| CommandError::task(CAUSE, format!("unable to unmarshal request: {e}")))
 }
 
-/// Restores an update that was lost with the node's memory, if the worker's response repeats the request. A
-/// worker also sees an admitted update from history again in each replay; its latest response counts.
+/// Re-admits an update that was only in memory and has been lost, using the request that the worker's response repeats.
+/// An update whose admission is in the history reaches the worker again in each replay; the latest response counts.
 fn resurrect(
     tx: &mut Transaction<'_>,
     id: &str,
@@ -164,7 +164,7 @@ fn resurrect(
     Ok(())
 }
 
-/// True if an earlier message of this completion rejected the update.
+/// True if an earlier message in the same workflow task completion rejected the update.
 fn is_rejected_now(tx: &Transaction<'_>, id: &str) -> bool {
     let is_rejection = |what: &UpdateEvent| matches!(what, UpdateEvent::Rejected(_));
     tx.updates.iter().any(|u| u.update_id == id && is_rejection(&u.what))

@@ -25,7 +25,7 @@ use crate::{
 const CAUSE: Cause = Cause::BadContinueAsNewAttributes;
 const COMMAND: &str = "ContinueAsNewWorkflowExecutionCommand";
 
-/// Closes the run and starts the next.
+/// Applies a continue-as-new command: closes the run and starts the next.
 pub(super) fn apply(
     tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
@@ -65,7 +65,7 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Checks the command, and fills in missing options from this run.
+/// Validates a continue-as-new command, and fills in its missing options from the current run.
 fn complete(
     tx: &Transaction<'_>,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,

@@ -130,7 +130,7 @@ impl Transaction<'_> {
         self.flush_buffer();
     }
 
-    /// Withdraws all offered tasks of the run.
+    /// Removes all of the run's waiting tasks from their task queues.
     pub(crate) fn withdraw_all(&mut self) {
         self.withdraw_workflow_task();
         let ids: Vec<i64> = self.state.activities.iter().map(|(id, _)| *id).collect();

@@ -47,9 +47,9 @@ impl State {
         })
     }
 
-    /// The reply to a [`State::parent_check`]: the close policy, if this run has closed and the policy applies to the
-    /// sender. A run that a reset replaced does not reply, since the new run may have adopted the child in a lost
-    /// message.
+    /// Builds the reply to a child's [`State::parent_check`]: the parent close policy message again, if this run has
+    /// closed and the policy applies to that child. A run that a reset replaced does not reply, since the new run may
+    /// have adopted the child in a lost message.
     #[must_use]
     pub fn repeat_close_policy(&self, check: &Message, last: &HistoryEvent) -> Option<Message> {
         let closed =
@@ -109,7 +109,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Notifies the parent or the schedule of this chain that it closed.
+    /// Notifies the parent workflow or the schedule that started this workflow that its last run has closed.
     fn notify_starter(&mut self, starter: Option<Parent>) {
         let Some(starter) = starter else { return };
         let closes = |event: &&HistoryEvent| closing_status(event.event_type()).is_some();
@@ -131,7 +131,7 @@ impl Transaction<'_> {
     }
 
     /// Reports this run's close to whatever started the workflow: a parent, a schedule or a Nexus operation. Used when
-    /// a reset closed the run, but the workflow ID continues as another workflow.
+    /// a reset closed the run, but the new run belongs to a different workflow with the same workflow ID.
     pub fn abandon_starters(&mut self) {
         self.notify_starter(self.state.info.parent.clone());
         self.notify_starter(self.state.info.scheduled_by.clone());

@@ -11,8 +11,8 @@ use crate::{
 
 /// Most reset points of a run. As in the Temporal server.
 const RESET_POINTS_MAX: usize = 50;
-/// Size limit of the builds in the search attribute, in bytes. Beyond it none is added. The Temporal server
-/// has the same limit for a search attribute value.
+/// Size limit of the builds in the search attribute, in bytes. No build ID is added beyond this limit. The Temporal
+/// server has the same limit for a search attribute value.
 const BUILD_IDS_BYTES_MAX: usize = 2 * 1024;
 
 impl State {
@@ -55,8 +55,8 @@ impl State {
         });
     }
 
-    /// Adds the version of a pinned run to `BuildIds`, then the builds from workers that use the older
-    /// versioning.
+    /// Updates the search attribute `BuildIds`: adds the version of a pinned run, and then the build IDs of workers
+    /// that use the older, build-ID-based versioning.
     pub(super) fn record_versioned_builds(&mut self, build_id: Option<&String>) {
         let pinned = self.pinned_version().map(|version| json_string(&format!("pinned:{version}")));
         let fields = &mut self.info.search_attributes.indexed_fields;

@@ -38,7 +38,8 @@ pub(super) fn apply_updated(
     }
 }
 
-/// Stores the ID of a formerly buffered options-updated event in the requests that it attached.
+/// Once a buffered options-updated event has its event ID, stores that ID in the records of the requests that the event
+/// attached to the run.
 pub(crate) fn record_event_id(state: &mut State, event: &HistoryEvent) {
     let Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a)) = &event.attributes
     else {

@@ -18,8 +18,8 @@ pub(super) fn apply_started(
     state.timers.insert(a.timer_id.clone(), UserTimer { started_event_id: id, fires_at });
 }
 
-/// Removes a timer that fired or was canceled. Its ID is free even while the event is buffered, so the event may follow
-/// the start of another timer with the same ID, which must stay.
+/// Removes a timer that fired or was canceled, but only if `started_event_id` matches. While the closing event is
+/// buffered, the workflow may start another timer with the same timer ID, which must stay.
 pub(super) fn apply_ended(state: &mut State, timer_id: &str, started_event_id: i64) {
     let is_same = |t: &UserTimer| t.started_event_id == started_event_id;
     if state.timers.get(timer_id).is_some_and(is_same) {

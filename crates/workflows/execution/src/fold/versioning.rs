@@ -18,7 +18,8 @@ use crate::{
     },
 };
 
-/// Size limit of the versions in [`USED`], in bytes. The oldest are dropped.
+/// Size limit in bytes of the search attribute [`USED`], which lists the run's past worker versions. The oldest
+/// versions are dropped.
 const USED_BYTES_MAX: usize = 2 * 1024;
 
 /// Sets the run's initial versioning from its started event.
@@ -128,7 +129,8 @@ fn record_used_version(state: &mut State, version: &Version) {
     state.info.search_attributes.indexed_fields.insert(USED.to_owned(), payload);
 }
 
-/// Updates the search attributes. `named` is the deployment that a worker without a version reported.
+/// Updates the search attributes with the run's deployment, version and versioning behavior. `named` is the deployment
+/// to show if the run has no version, as reported by the worker.
 fn update_search_attributes(state: &mut State, named: &str) {
     let versioning = &*state.versioning;
     // A transition does not count: it may fail.

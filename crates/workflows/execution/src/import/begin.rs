@@ -1,4 +1,4 @@
-//! Activates an imported run, and reverts that.
+//! Activates an imported run on this server, or suspends it again so that it can return to the old server.
 
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{Error, Result, Time};
@@ -116,8 +116,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Reports this child's close to its parent, if the child closed on the old server after the parent had ended
-    /// there.
+    /// Reports this child's close to its parent, for a child that closed on the old server when its parent no longer
+    /// ran there.
     fn notify_of_earlier_close(&mut self, events: &[HistoryEvent]) {
         let info = &self.state.info;
         let (Some(parent), Some(event)) = (info.parent.clone(), events.last()) else { return };

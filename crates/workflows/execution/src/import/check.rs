@@ -37,7 +37,7 @@ pub(super) fn refusal(state: &State, event: &HistoryEvent) -> Option<String> {
     lacking.map(str::to_owned).or_else(|| dangling_reference(state, attributes))
 }
 
-/// True for an event of an unknown type in a file. It is stored, and has no effect.
+/// True for an event of an unknown type in an imported history file. Such an event is stored, but has no effect.
 pub(super) fn is_opaque(state: &State, event: &HistoryEvent) -> bool {
     state.is_from_file() && event.event_id > 1 && event.event_type() == EventType::Unspecified
 }

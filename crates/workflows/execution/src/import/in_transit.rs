@@ -14,7 +14,7 @@ use crate::{
     transaction::{Ctx, SERVER_IDENTITY, Transaction},
 };
 
-/// The data of a cluster at one point in time that its histories do not contain yet.
+/// Data in a cluster's backup that is not in any history yet, such as buffered events and undelivered messages.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InTransit {
     /// Events that waited for the end of a workflow task, in order of arrival.
@@ -28,8 +28,9 @@ pub struct InTransit {
 }
 
 impl State {
-    /// Returns the events that append the run's buffered events and undelivered replies to its imported history. A
-    /// running workflow task fails first, because its worker would respond to another run.
+    /// Builds the history events to append to a run that is imported from a backup, from its buffered events and the
+    /// replies that had not reached it. A running workflow task fails first, because its worker would respond to
+    /// another run.
     #[must_use]
     pub fn events_in_transit(
         mut self,

@@ -113,8 +113,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Fails a request to an unknown namespace by sending the run a reply, since a check of waits must not change the
-    /// run directly.
+    /// Fails a request to an unknown namespace by sending this run a failure reply. The run cannot be changed directly,
+    /// because this happens during a read-only check of its pending requests.
     fn fail_for_unknown_namespace(&mut self, event_id: i64) {
         let body = if self.state.children.contains(&event_id) {
             Body::ChildNotStarted { cause: StartCause::NamespaceNotFound as i32 }

@@ -13,8 +13,8 @@ use crate::{
     transaction::{Ctx, Transaction, Transition},
 };
 
-/// Creates the copy of an activity, or of a closed Nexus operation. `events` is its whole history. Deadlines that have
-/// passed are due at once.
+/// Imports a standalone activity, or a closed standalone Nexus operation, by copying its state. `events` is its whole
+/// history. Deadlines that have passed are due at once.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` for any other run, a history that does not fit the state, or a run that is too large here.
@@ -63,8 +63,8 @@ fn refusal(run: &ImportedRun, original: &State, events: &[HistoryEvent]) -> Opti
     }
 }
 
-/// Copies the state, without what ties the original to its namespace: callbacks, permits, control queues and its
-/// wake-up.
+/// Copies the state of a standalone execution for an import, without what ties the original to its namespace:
+/// callbacks, permits, control queues and its wake-up.
 fn copy_state(run: &ImportedRun, original: &State) -> State {
     let old = &original.info;
     let info = Info {

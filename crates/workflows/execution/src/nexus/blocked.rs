@@ -1,4 +1,4 @@
-//! Requests that the server's own workers block, because their target is unresponsive or busy.
+//! Outgoing Nexus requests that the server's own workers hold back, because their target is unresponsive or busy.
 //!
 //! Such a request was never sent, so it does not count as an attempt, and the retry delay does not grow. The
 //! worker decides how long the request waits. Then the shard offers it again.

@@ -36,7 +36,7 @@ use crate::{
 
 /// Callback URL for operations of this cluster.
 pub const SYSTEM_URL: &str = "temporal://system";
-/// Most callbacks of an execution. As in the Temporal server.
+/// Maximum number of completion callbacks per execution. As in the Temporal server.
 pub const CALLBACKS_MAX: usize = 32;
 /// Maximum number of callbacks across all updates of an execution.
 pub const UPDATE_CALLBACKS_MAX: usize = 2_000;
@@ -128,8 +128,8 @@ fn display_failure(failure: &Failure, is_final: bool) -> Failure {
 }
 
 impl State {
-    /// Builds the completion that callback `n` delivers, from the event that it waited for. None if there is no such
-    /// callback.
+    /// Builds the Nexus completion that callback number `n` delivers. `event` is the event with the outcome. None if
+    /// there is no such callback.
     #[must_use]
     pub fn completion(&self, n: u64, event: &HistoryEvent) -> Option<Completion> {
         let callback = self.callbacks.get(&n)?;

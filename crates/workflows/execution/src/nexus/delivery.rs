@@ -66,7 +66,8 @@ impl Transaction<'_> {
         self.tasks.extend(task.map(TaskChange::Add));
     }
 
-    /// Hands a callback request to one of the server's workers. Returns the stamp for the worker's token.
+    /// Hands a callback request to one of the server's workers. Returns the stamp that ties the worker's task token to
+    /// this attempt.
     ///
     /// # Errors
     /// `NOT_FOUND` if the offer is stale.

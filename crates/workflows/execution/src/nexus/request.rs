@@ -38,7 +38,7 @@ pub struct NexusTask {
     pub operation: Operation,
     /// The worker's namespace.
     pub of_worker: NamespaceId,
-    /// The stamp for the worker's token.
+    /// The value that ties the worker's task token to this attempt of the request.
     pub stamp: u32,
     /// How long the worker has to answer.
     pub timeout: Duration,
@@ -108,7 +108,7 @@ impl Transaction<'_> {
         self.tasks.extend(task.map(TaskChange::Add));
     }
 
-    /// Hands a request to a worker.
+    /// Hands a Nexus operation's start or cancel request to a polling worker.
     ///
     /// # Errors
     /// `NOT_FOUND` if the offer is stale.

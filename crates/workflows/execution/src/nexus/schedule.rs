@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::state::Info;
 
-/// Maximum length of a service or operation name. This and the size limit of headers in bytes are as in the Temporal
+/// Maximum length of a Nexus service or operation name. Like the size limit of headers, it is as in the Temporal
 /// server.
 pub(crate) const NAME_MAX: usize = 1_000;
 const HEADER_MAX: usize = 8_192;
@@ -65,7 +65,7 @@ impl OperationTimeouts {
     }
 }
 
-/// Caps a timeout at `max`, unless that is zero. If `is_set`, an unlimited (zero) timeout also becomes `max`.
+/// Lowers `timeout` to `max`, unless `max` is zero. An unlimited (zero) timeout becomes `max` only if `is_set` is true.
 fn cap(timeout: &mut Duration, max: Duration, is_set: bool) {
     if !max.is_zero() && (*timeout > max || is_set && timeout.is_zero()) {
         *timeout = max;

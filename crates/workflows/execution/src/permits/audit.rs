@@ -1,4 +1,4 @@
-//! The run's side of a permit audit, which reconciles gates and runs.
+//! The run's side of a permit audit, which checks that a concurrency limit and its runs agree on who holds a permit.
 
 use everspan_types::{concurrency::KnownLimits, wire::PERMIT_AUDITS};
 
@@ -9,7 +9,8 @@ use crate::{
 };
 
 impl Transaction<'_> {
-    /// Makes this change resend all declarations and the lineage, because one of those messages may have been lost.
+    /// Makes this change report all of the run's concurrency-limit permits again, and resend the list of permit-holding
+    /// ancestors to its children, because one of those messages may have been lost.
     pub fn repeat_declarations(&mut self) {
         for owner in self.state.permits.iter().map(|(owner, _)| *owner).collect::<Vec<_>>() {
             if let Some(own) = self.state.permits.get_mut(&owner) {
@@ -19,7 +20,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Handles a [`crate::message::Body::CheckPermit`] for a permit that the run has.
+    /// Handles an audit ([`crate::message::Body::CheckPermit`]) of one of the run's concurrency-limit permits: the
+    /// change reports the permit's state again. After a data loss, a pending request also starts over.
     pub fn check_permit(&mut self, gate: &GateId, number: u64, is_after_loss: bool) {
         // The gate's node may have learned first that all nodes speak it.
         self.ctx.protocol = self.ctx.protocol.max(PERMIT_AUDITS);
@@ -37,8 +39,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Releases a waiter's permits, and requests the awaited one again under a new number. Repeating the grant instead
-    /// would be unsafe, because it could race with a yield.
+    /// Releases the permits of a queued workflow or activity, and requests the awaited one again under a new number.
+    /// Having the grant resent instead would be unsafe, because it could race with the run giving the permit up.
     fn restart_wait(&mut self, gate: &GateId, number: u64) {
         let run_id = self.state.info.run_id;
         let next = Permit::number(self.state.info.transitions, Permit::owner(number));

@@ -49,7 +49,8 @@ impl State {
             && !self.is_standalone()
     }
 
-    /// The key under which a limit with this scope could replace the run.
+    /// The key by which a debouncing concurrency limit with this scope groups the run: a newer run with the same key
+    /// could replace it.
     #[must_use]
     pub fn debounce_key(&self, scope: &ConcurrencyScope) -> Option<String> {
         let (info, fairness_key) = (&self.info, plan::priority(self, WORKFLOW).fairness_key);
@@ -58,13 +59,15 @@ impl State {
             .then(|| scope.workflow_key(&info.workflow_type, &fairness_key, attribute))?
     }
 
-    /// True if a newer run has replaced this one. Always false for runs replaced before [`REPLACED_RETENTION`].
+    /// True if a debouncing limit has replaced this run with a newer one. Always false for runs replaced before
+    /// protocol version [`REPLACED_RETENTION`].
     #[must_use]
     pub fn is_replaced(&self) -> bool {
         self.info.search_attributes.indexed_fields.contains_key(REPLACED_BY)
     }
 
-    /// The gates at which the run should be a candidate: the correct value of [`State::debounce_gates`].
+    /// The debouncing limits and keys under which a newer run may replace this one now. This is the value that
+    /// [`State::debounce_gates`] should have.
     pub(super) fn needed_debounce_gates(&self, limits: &KnownLimits) -> Vec<GateId> {
         if !self.is_replaceable() {
             return Vec::new();
@@ -82,7 +85,8 @@ impl State {
         needed
     }
 
-    /// Makes the run a candidate at exactly these gates. Returns the messages to the gates.
+    /// Registers the run as replaceable by a newer run under exactly these debouncing limits and keys. Returns the
+    /// messages that announce or withdraw it.
     pub(super) fn set_debounce_gates(&mut self, new: Vec<GateId>) -> Vec<Message> {
         if *self.debounce_gates == new {
             return Vec::new();
@@ -109,7 +113,7 @@ impl State {
 }
 
 impl Transition {
-    /// True if this change is a [`Transaction::replace_with`] that terminated the run.
+    /// True if this change terminated the run in favor of a newer one: see [`Transaction::replace_with`].
     #[must_use]
     pub fn is_replacement(&self) -> bool {
         matches!(self.events.last().and_then(|event| event.attributes.as_ref()),
@@ -118,23 +122,25 @@ impl Transition {
 }
 
 impl Transaction<'_> {
-    /// Registers or withdraws the run as a candidate at gates, to match its state. Call it before permits are
-    /// requested: a gate must know a candidate before it lets that run start.
+    /// Tells debouncing limits whether a newer run may still replace this one. Call it before permits are requested: a
+    /// limit must know that a run is replaceable before it lets that run start.
     pub(super) fn settle_debounce(&mut self) {
         let needed = self.state.needed_debounce_gates(self.ctx.concurrency);
         self.messages.extend(self.state.set_debounce_gates(needed));
     }
 
-    /// Moves the next run's announcements into this change, so that they reach the gates before this run's releases.
-    /// Otherwise a newer run could get the permit first, and would no longer replace the retry.
+    /// Moves the next run's debounce announcements into this change, so that they arrive before this run releases its
+    /// permits. Otherwise a newer run could get the permit first, and would no longer replace the next run, which is a
+    /// retry.
     pub(crate) fn announce_first(&mut self, next: &mut Transition) {
         self.messages.extend(next.messages.extract_if(.., |message| {
             matches!(message.body, Body::ToGate { call: GateCall::Announce(_), .. })
         }));
     }
 
-    /// Terminates the run in favor of `successor`, if the gate's limit still applies and the run has not begun. The
-    /// caller must check that the history has no started workflow task, because the state can forget a failed one.
+    /// Terminates the run in favor of `successor`, if the debouncing limit of `gate` still applies and the run has not
+    /// begun. The caller must check that the history has no started workflow task, because the state can forget a
+    /// failed one.
     ///
     /// # Errors
     /// As for [`Transaction::terminate`].

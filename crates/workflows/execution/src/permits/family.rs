@@ -1,4 +1,4 @@
-//! Permits among related runs. A run passes its permits on to its successor.
+//! Concurrency-limit permits among related runs. A run passes its permits on to the next run of its workflow.
 //!
 //! Before [`everspan_types::wire::PROVISIONAL_PERMITS`], it also shares them with all of its descendants. Its first
 //! change under that protocol ends this, and the descendants claim or request permits of their own.
@@ -16,21 +16,23 @@ use crate::{
     transaction::Transaction,
 };
 
-/// The permits and the ancestor data that a new run inherits from the previous run of its workflow ID.
+/// The concurrency-limit permits and the ancestor data that a new run inherits from the previous run of its workflow
+/// ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PassedPermits {
     held: Vec<(GateId, PermitId)>,
     inherited: Vec<GateId>,
     ancestors: Vec<u64>,
     ancestry: Vec<u64>,
-    /// True if the new run continues a run that a worker had already started. Its limit keys are then already fixed.
+    /// True if the new run continues a run that a worker had already started. The keys under which concurrency limits
+    /// count it are then already fixed.
     has_begun: bool,
-    /// True if the new run yields the permits unless a worker takes its first task.
+    /// True if the new run gives up the inherited permits unless a worker takes its first task.
     pub(crate) is_provisional: bool,
 }
 
 impl State {
-    /// What a later run of the same chain inherits about its ancestors and their permits.
+    /// What a later run of the same chain inherits about its ancestors and their concurrency-limit permits.
     #[must_use]
     pub fn ancestors_permits(&self) -> PassedPermits {
         let passed = PassedPermits { ancestry: self.ancestry.to_vec(), ..PassedPermits::default() };
@@ -39,8 +41,8 @@ impl State {
         PassedPermits { inherited, ancestors, ..passed }
     }
 
-    /// Adds the workflow's own permits to `passed`. Call [`Transaction::forget_passed_permits`] once a successor has
-    /// them.
+    /// Adds the workflow's own concurrency-limit permits to `passed`. Call [`Transaction::forget_passed_permits`] once
+    /// a successor has them.
     #[must_use]
     pub fn with_own_permits(&self, passed: PassedPermits) -> PassedPermits {
         let run_id = self.info.run_id;
@@ -49,7 +51,8 @@ impl State {
         PassedPermits { held: held.collect(), ..passed }
     }
 
-    /// All permits and ancestor data to pass on when the workflow is reset to a point in this same run.
+    /// All concurrency-limit permits and ancestor data to pass on when the workflow is reset to a point in this same
+    /// run.
     #[must_use]
     pub fn permits_for_own_reset(&self) -> PassedPermits {
         let has_begun = has_started(self, WORKFLOW);
@@ -71,8 +74,8 @@ impl State {
             .is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
     }
 
-    /// Records the gates at which ancestors hold permits, without a review. Use it for an imported run that is not
-    /// active yet, and [`Transaction::inherit_permits`] for other runs.
+    /// Records under which concurrency limits the ancestors hold permits, without updating the run's own permits. Use
+    /// it for an imported run that is not active yet, and [`Transaction::inherit_permits`] for other runs.
     pub fn set_inherited_permits(&mut self, gates: &[GateId]) {
         let mut own = self.permits.remove(&WORKFLOW).unwrap_or_default();
         own.lost.append(&mut own.inherited);
@@ -80,8 +83,8 @@ impl State {
         self.permits.insert(WORKFLOW, Permits { inherited: gates.to_vec(), ..own });
     }
 
-    /// Builds the messages that divide a share of a permit among the run's children. If the run has none, or the share
-    /// is too small, builds one message that returns the share to the gate.
+    /// Builds the messages that divide a share of a closed ancestor's concurrency-limit permit among the run's
+    /// children. If the run has none, or the share is too small to divide, builds one message that releases the share.
     #[must_use]
     pub fn divide_permit(&self, gate: &GateId, part: PermitPart) -> Vec<Message> {
         let (info, count) = (&self.info, self.children.iter().count() as u64);
@@ -110,8 +113,8 @@ impl State {
         messages.collect()
     }
 
-    /// The held permits that the workflow can pass to its next run. Empty while it has a rate limit reservation, which
-    /// belongs to this run.
+    /// The held concurrency-limit permits that the workflow can pass to its next run. Empty while it has a rate limit
+    /// reservation, which belongs to this run.
     fn held_permits(&self) -> impl Iterator<Item = &Permit> {
         let own = self.permits.get(&WORKFLOW).filter(|own| own.reserved.is_empty()).into_iter();
         own.flat_map(|own| &own.permits).filter(|permit| permit.is_held())
@@ -119,8 +122,8 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Removes the workflow's permits without releasing them, because its successor has them. The run closes in this
-    /// change.
+    /// Removes the workflow's concurrency-limit permits from this run without releasing them, because the next run has
+    /// taken them over. This run closes in the same change.
     pub fn forget_passed_permits(&mut self) {
         if let Some(own) = self.state.permits.get_mut(&WORKFLOW)
             && own.reserved.is_empty()
@@ -129,8 +132,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Claims the inherited permits in the first change of a new run. The end of the change releases those that the run
-    /// does not need.
+    /// Claims the concurrency-limit permits that a new run inherits from the previous one. Those that the run does not
+    /// need are released at the end of this, its first, change.
     pub(crate) fn take_passed_permits(&mut self, passed: PassedPermits, is_reset: bool) {
         let PassedPermits { held, inherited, ancestors, ancestry, has_begun, is_provisional } =
             passed;
@@ -165,15 +168,15 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records the gates at which the ancestors now hold permits, and releases the workflow's own permits there. Where
-    /// the ancestors no longer hold one, the workflow claims or requests its own.
+    /// Records under which concurrency limits the ancestors now hold permits, and releases the workflow's own permits
+    /// under those limits. Where the ancestors no longer hold one, the workflow claims or requests its own.
     pub fn inherit_permits(&mut self, gates: &[GateId]) {
         self.state.set_inherited_permits(gates);
         self.review_permits();
     }
 
-    /// Releases the permits of a closing run through its children, so that no waiter gets one before the surviving
-    /// descendants have claimed theirs.
+    /// Releases a closing run's concurrency-limit permits by sending them through its children, so that no queued work
+    /// gets one before the surviving descendants have claimed their own.
     pub(super) fn release_through_children(&mut self) {
         let lends = self.state.permits.get(&WORKFLOW).is_some_and(Permits::is_declared);
         if lends || self.state.children.is_empty() || self.state.held_permits().next().is_none() {
@@ -188,8 +191,8 @@ impl Transaction<'_> {
         self.forget_passed_permits();
     }
 
-    /// Resends the lineage and the shared permits to a child when a reset run learns of its start. The child has
-    /// ignored this run's messages so far, because an earlier run started it.
+    /// After a reset, tells a child again which ancestors hold concurrency-limit permits, once this run learns of the
+    /// child's start. The child has ignored this run's messages so far, because an earlier run started it.
     pub(crate) fn share_permits_after_reset(&mut self, event_id: i64, child: &str, run_id: RunId) {
         let own =
             self.state.permits.get(&WORKFLOW).filter(|own| !own.standing.sent_lineage.is_empty());
@@ -207,8 +210,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Tells children at which gates this workflow or its ancestors hold permits: all children if the gates changed,
-    /// and otherwise only new ones. The message is sent after the child's start.
+    /// Tells children under which concurrency limits this workflow or its ancestors hold permits: all children if that
+    /// set changed, and otherwise only new ones. The message is sent after the child's start.
     pub(super) fn share_permits(&mut self) {
         let state = &*self.state;
         let Some(own) = state.permits.get(&WORKFLOW).filter(|_| !state.children.is_empty()) else {

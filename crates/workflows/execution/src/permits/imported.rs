@@ -1,5 +1,5 @@
-//! The permits of imported runs. Work that was running on the old server claims its permits as soon as the run is
-//! ready, so that gates know all holders before the first waiter starts.
+//! The concurrency-limit permits of imported runs. Work that was running on the old server claims its permits as soon
+//! as the run is ready, so that each limit counts all running work before it lets queued work start.
 
 use everspan_proto::{
     common::{Priority, SearchAttributes},
@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// The priority and search attributes that a workflow had at its first task. Limits keep counting it under the keys
-/// from these values, even if it has changed them since.
+/// The priority and search attributes that a workflow had at its first task. Concurrency limits keep counting the
+/// workflow under the keys derived from these values, even if the values have changed since.
 #[derive(Clone, Debug, Default)]
 pub struct FixedKeys {
     priority: Option<Priority>,
@@ -47,7 +47,8 @@ pub fn completes_task(event: &HistoryEvent) -> Option<bool> {
 }
 
 impl FixedKeys {
-    /// Updates the keys from the next events of the history. Returns true once later events cannot change them.
+    /// Updates the recorded priority and search attributes from the next events of the history. Returns true once later
+    /// events cannot change them.
     pub fn record(&mut self, events: &[HistoryEvent]) -> bool {
         for attributes in events.iter().filter_map(|event| event.attributes.as_ref()) {
             match attributes {
@@ -85,8 +86,8 @@ impl State {
             && self.import.as_ref().is_some_and(|import| import.stage == ImportStage::Ready)
     }
 
-    /// Claims the missing permits of work that was already running, if the imported run is ready. Returns the messages
-    /// to the gates.
+    /// Claims the concurrency-limit permits that already running work lacks, if the imported run is ready to be
+    /// activated. Returns the messages to send.
     #[must_use]
     pub fn claim_imported_permits(
         &mut self,
@@ -126,8 +127,8 @@ impl State {
         messages
     }
 
-    /// Releases the permits of a deleted run, or of an imported run that will not begin. Returns the messages to the
-    /// gates.
+    /// Releases all concurrency-limit permits of a deleted run, or of an imported run that will not be activated.
+    /// Returns the messages to send.
     #[must_use]
     pub fn release_all_permits(&mut self) -> Vec<Message> {
         let mut messages = self.set_debounce_gates(Vec::new());

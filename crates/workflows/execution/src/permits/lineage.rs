@@ -1,4 +1,5 @@
-//! Tells a workflow which of its ancestors hold permits. A gate lends each such permit to one descendant at a time.
+//! Tells a workflow its *lineage*: which of its ancestors hold concurrency-limit permits. Each such permit is lent to
+//! one descendant at a time.
 //!
 //! A permit is not lent through a workflow in another namespace. Relatives more than 32 levels apart that got their
 //! permits independently may count separately.
@@ -13,11 +14,11 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Maximum number of ancestors, nearest first, that a workflow learns without a search. A queued workflow finds the
-/// others with [`super::search`].
+/// Maximum number of permit-holding ancestors, nearest first, that a workflow is told about. A queued workflow finds
+/// more distant ones with [`super::search`].
 pub(super) const ANCESTORS_MAX: usize = 32;
-/// Maximum number of ancestors that searches add to a lineage. A full answer fits, so the next search finds nothing
-/// new.
+/// Maximum number of distant ancestors that a workflow remembers from its searches for a permit to borrow. The largest
+/// search result fits, so repeating the search finds nothing new.
 const DISTANT_MAX: usize = 2 * ANCESTORS_MAX;
 
 impl Info {
@@ -36,21 +37,22 @@ impl State {
         self.ancestry.is_empty() && self.info.has_grandparent()
     }
 
-    /// The fingerprint of this run's chain: see [`crate::gate::Declaration::chain`].
+    /// A hash of the first run ID of this run's chain, which identifies the workflow across its runs: see
+    /// [`crate::gate::Declaration::chain`].
     pub(super) fn chain(&self) -> u64 {
         fingerprint(self.info.first_run_id.0.as_bytes())
     }
 
-    /// The [`State::ancestry`] for a new child: this run's chain and its ancestry, truncated to leave room for the
-    /// root.
+    /// The [`State::ancestry`] for a new child: the hashes of this workflow and its ancestors, truncated so that the
+    /// root can still be added within the maximum length.
     pub(crate) fn ancestry_of_child(&self) -> Vec<u64> {
         let all = [self.chain()].into_iter().chain(self.ancestry.iter().copied());
         all.take(ANCESTORS_MAX - 1).collect()
     }
 
-    /// Builds the requests by which a child asks its parent and its root for its lineage. It must ask because a run
-    /// forgets its ancestors when it closes, and only a parent that still waits for the child tells it about a new
-    /// limit.
+    /// Builds the requests by which a child asks its parent and its root which ancestors hold concurrency-limit
+    /// permits. The child must ask because a run forgets its ancestors when it closes, and only a parent that still
+    /// waits for the child tells it about a new limit.
     #[must_use]
     pub fn lineage_requests(&self) -> Vec<Message> {
         let info = &self.info;
@@ -80,8 +82,9 @@ impl State {
         [request(&parent.workflow_id, parent.run_id, &[])].into_iter().chain(to_root).collect()
     }
 
-    /// Builds lineage requests on behalf of the run's children. They are needed if the run has no stored ancestry, so
-    /// that the children can find some ancestors only through it. `known` are the ancestors that need no lookup.
+    /// Builds requests that ask, on behalf of the run's children, which ancestors hold permits. They are needed if the
+    /// run has no stored list of ancestors, because the children then reach some ancestors only through this run.
+    /// `known` are the ancestors that need no lookup.
     #[must_use]
     pub fn requests_for_children(&self, known: &[u64]) -> Vec<Message> {
         let info = &self.info;
@@ -111,7 +114,8 @@ impl State {
         requests.collect()
     }
 
-    /// Adds this run to a [`Body::TraceLineage`]. Returns the request to forward to its parent, or the final answer.
+    /// Adds this run to a descendant's lookup of its ancestors ([`Body::TraceLineage`]). Returns the request to forward
+    /// to its parent, or the final answer.
     #[must_use]
     pub fn trace_lineage(&self, mut request: Message) -> Option<Message> {
         let Body::TraceLineage { ancestors, asked, .. } = &mut request.body else { return None };
@@ -149,8 +153,8 @@ impl State {
         self.info.parent.as_ref().filter(|parent| parent.namespace == self.info.namespace)
     }
 
-    /// Records the ancestors that hold permits. The next change declares them to the gates. `now` is by the node's
-    /// clock.
+    /// Records which ancestors hold concurrency-limit permits. The next change reports them to the limits, so that the
+    /// workflow can borrow those permits. `now` is by the node's clock.
     pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
         self.change_lineage(now, |nearest, _| {
             // A run gets several answers in any order, each with some of them.
@@ -163,8 +167,8 @@ impl State {
         });
     }
 
-    /// Edits the lineage. `change` receives two lists: the nearest ancestors, and the distant ones that searches found.
-    /// Neither list displaces entries of the other.
+    /// Edits the list of ancestors whose permits the workflow may borrow. `change` receives two lists: the nearest
+    /// ancestors, and the distant ones that searches found. Neither list displaces entries of the other.
     pub(super) fn change_lineage(
         &mut self,
         now: Time,
@@ -188,13 +192,15 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Records the ancestors from a lineage message: see [`State::set_ancestors`].
+    /// Records which ancestors hold concurrency-limit permits, as a `Lineage` message reports them: see
+    /// [`State::set_ancestors`].
     pub fn take_lineage(&mut self, ancestors: &[u64]) {
         let now = self.wall_clock();
         self.state.set_ancestors(ancestors, now);
     }
 
-    /// Sends the lineage to all children if it has changed, and otherwise to the new ones.
+    /// Sends the list of ancestors that hold concurrency-limit permits to all children if it has changed, and otherwise
+    /// only to new children.
     pub(super) fn send_lineage(&mut self) {
         let state = &*self.state;
         let own = state.permits.get(&WORKFLOW).filter(|own| own.is_declared());

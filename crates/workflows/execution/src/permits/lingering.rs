@@ -1,5 +1,5 @@
-//! An activity attempt *lingers* after its run has closed: it keeps its permits until its worker replies or it times
-//! out.
+//! An activity attempt *lingers* after its run has closed: it keeps its concurrency-limit permits until its worker
+//! replies or it times out.
 
 use std::time::Duration;
 
@@ -13,19 +13,20 @@ use crate::{
     transaction::Transaction,
 };
 
-/// How long an attempt keeps its permits after a heartbeat has told it that its run is closed. Most SDKs then stop
-/// without a reply.
+/// How long an activity attempt keeps its concurrency-limit permits after a heartbeat response has told the worker that
+/// the run is closed. Most SDKs then stop without a reply.
 pub(super) const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 impl State {
-    /// The earliest deadline of the run's permit phases, by the node's clock. A closed run can have one too.
+    /// The earliest time at which one of the run's concurrency-limit permits needs action, such as being yielded or
+    /// released, by the node's clock. A closed run can have such a time too.
     #[must_use]
     pub fn permit_deadline(&self) -> Option<Time> {
         self.permits.first_deadline()
     }
 
-    /// The scheduled event ID of the activity that a worker reports on, if its attempt still holds permits in a closed
-    /// run.
+    /// The scheduled event ID of the activity that a worker reports on, if its attempt still holds concurrency-limit
+    /// permits in a closed run.
     #[must_use]
     pub fn lingering_attempt(&self, which: ActivityRef<'_>) -> Option<i64> {
         self.info.close_time?;
@@ -38,8 +39,8 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Handles a worker's report on a [`State::lingering_attempt`]. A reply releases the permits now, and a heartbeat
-    /// within a grace period.
+    /// Handles a worker's report on an attempt that still holds permits in a closed run ([`State::lingering_attempt`]).
+    /// A result releases the permits immediately; a heartbeat releases them within a grace period.
     pub fn take_late_report(&mut self, owner: i64, is_heartbeat: bool) {
         let Some(mut activity) = self.state.activities.get(&owner).cloned() else { return };
         activity.last_heartbeat_time = Some(self.ctx.now);
@@ -53,7 +54,8 @@ impl Transaction<'_> {
 }
 
 impl PermitPlan<'_> {
-    /// Until when a running activity keeps its permits although its run has closed. None if it keeps none.
+    /// Until when a running activity keeps its concurrency-limit permits although its run has closed. None if it keeps
+    /// none.
     pub(super) fn lingers_until(&self) -> Option<Time> {
         self.state.info.close_time.filter(|_| self.declares && !self.next.permits.is_empty())?;
         // A standalone activity keeps its entry after the end of its attempt.

@@ -1,6 +1,6 @@
 //! Keeps the order of workflows that one change starts: the children of one task, or the starts of a backfill. They
-//! begin on different shards, so their requests reach a gate in any order. Each gets a ticket with the time that orders
-//! it in the queue.
+//! begin on different shards, so their permit requests reach a concurrency limit in any order. Each gets a ticket with
+//! the time that orders it in the queue.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::{
     transaction::{Ctx, Transaction},
 };
 
-/// How long after receiving its ticket a workflow still hands back a gate's only permit, because a request with an
-/// earlier ticket may be on its way to that gate.
+/// How long a workflow that was started together with others still hands back a concurrency limit's only permit,
+/// counted from when it got its ticket (its queue position). A request with an earlier ticket may still be on its way.
 pub(super) const TICKET_REORDER_WINDOW: Duration = Duration::from_millis(250);
 
-/// Inserts a ticket message after each start that a limit may apply to, if there are at least two such starts.
-/// `ctx.now` is by the node's clock.
+/// If `messages` start at least two workflows that a concurrency limit may apply to, inserts a ticket after each such
+/// start, which fixes that workflow's position in the limit's queue. `ctx.now` is by the node's clock.
 pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
     let KnownLimits::Some(all) = ctx.concurrency else { return };
     let is_counted = |message: &Message| {
@@ -53,7 +53,8 @@ pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
 }
 
 impl Transaction<'_> {
-    /// Records the time that orders the workflow in a gate's queue. Does nothing if it has started, or has no permits.
+    /// Records the timestamp that fixes the workflow's position in a concurrency limit's queue. Does nothing if a
+    /// worker has started the workflow, or if it has neither requested nor got permits.
     pub fn take_ticket(&mut self, time: Time, is_first: bool) {
         let until = self.wall_clock() + TICKET_REORDER_WINDOW;
         if !has_started(self.state, WORKFLOW)

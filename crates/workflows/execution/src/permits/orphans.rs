@@ -1,5 +1,5 @@
-//! An activity attempt keeps its permits even after its run is deleted. The shard then stores an [`OrphanedAttempt`]
-//! instead of the run.
+//! An activity attempt keeps its concurrency-limit permits even after its run is deleted. The shard then stores an
+//! [`OrphanedAttempt`] instead of the run.
 //!
 //! To release such a permit early, fail the activity by its workflow ID and activity ID. That request returns
 //! `NOT_FOUND`, but takes effect.
@@ -55,7 +55,7 @@ impl OrphanedAttempt {
         self.until = self.deadline.min(now + STOP_GRACE_PERIOD);
     }
 
-    /// Builds the messages that release the attempt's permits.
+    /// Builds the messages that release the attempt's concurrency-limit permits.
     pub fn releases(&self) -> impl Iterator<Item = Message> {
         self.permits.iter().map(|Permit { gate, number, .. }| {
             let call = GateCall::Release(PermitId { run_id: self.run_id, number: *number });
@@ -65,7 +65,8 @@ impl OrphanedAttempt {
 }
 
 impl State {
-    /// Moves the permits of lingering attempts out of a run that is being deleted.
+    /// Removes from a run that is being deleted the activity attempts that still hold concurrency-limit permits, and
+    /// returns them so that they can outlive it.
     #[must_use]
     pub fn take_orphans(&mut self) -> Vec<OrphanedAttempt> {
         let orphans = self.permits.iter().filter_map(|(owner, own)| {

@@ -1,4 +1,4 @@
-//! Derives the permits that a workflow or an activity needs from the run's state.
+//! Derives the concurrency-limit permits that a workflow or an activity needs from the run's state.
 //!
 //! If a Keyword attribute contains a list, only its first value is the key. A key longer than 255 bytes is truncated
 //! and gets a checksum.
@@ -26,11 +26,12 @@ use crate::{
     transaction::Ctx,
 };
 
-/// How long a queued request keeps its other permits if one of them is from a later gate in the order of acquisition.
-/// It is the longer delay, so that if two owners wait for each other, the other one yields first.
+/// How long queued work keeps its other permits if one of them comes later in the order of acquisition than the awaited
+/// one. This is longer than `EARLIER_GATE_YIELD_DELAY`, so that if two owners wait for each other, the one that
+/// acquired in order yields first.
 pub(super) const LATER_GATE_YIELD_DELAY: Duration = Duration::from_secs(1);
 
-/// The state of a workflow or an activity, as far as it affects permits.
+/// The state of a workflow or an activity, as far as it affects concurrency-limit permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// It needs no permit: it has ended, is paused before its start, or is not due yet.
@@ -41,7 +42,8 @@ enum Stage {
     Running { attempt: i32 },
 }
 
-/// The new permit state of a workflow or an activity, and the calls to gates that establish it.
+/// The new state of a workflow's or an activity's concurrency-limit permits, and the requests and releases that must be
+/// sent to reach it.
 #[derive(Debug)]
 pub(super) struct PermitPlan<'a> {
     pub(super) state: &'a State,
@@ -57,8 +59,9 @@ pub(super) struct PermitPlan<'a> {
 }
 
 impl<'a> PermitPlan<'a> {
-    /// Plans the permit changes of `owner`. None if its permits are up to date. Running work claims missing permits
-    /// only in a review, so its gates stay the same when its options or search attributes change.
+    /// Plans which concurrency-limit permits `owner`, a workflow or an activity, must request or release. None if its
+    /// permits are up to date. Running work claims missing permits only in `review_permits`, so a change of its options
+    /// or search attributes does not move it to other limits.
     ///
     /// `change` is None for a read-only check, in which no phase expires and no cohort changes.
     pub(super) fn of(
@@ -103,8 +106,8 @@ impl<'a> PermitPlan<'a> {
         (!is_same).then_some(plan)
     }
 
-    /// Plans the claims that `owner` lacks at these gates, in an imported run that is not active yet. None unless a
-    /// worker has started the work on the old server.
+    /// Plans how `owner`, a workflow or an activity of a not yet active import, claims its missing permits at these
+    /// gates (concurrency-limit keys). None unless a worker has started the work on the old server.
     pub(super) fn of_import(state: &'a State, owner: i64, gates: Vec<GateName>) -> Option<Self> {
         let Stage::Running { attempt } = stage_while_open(state, owner) else { return None };
         let next = Permits { attempt, ..state.permits.get(&owner).cloned().unwrap_or_default() };
@@ -203,8 +206,8 @@ impl<'a> PermitPlan<'a> {
         }
     }
 
-    /// Requests the first missing permit in `needed`. A yielded permit counts as missing only once no other request is
-    /// pending.
+    /// Requests the first missing permit in `needed`. A permit that was given up temporarily counts as missing only
+    /// once no other request is pending.
     fn request_next(&mut self, mut needed: Vec<GateId>, limits: Option<&ConcurrencyLimits>) {
         let request = self.pending_request();
         let is_outdated = |r: &PendingRequest| r.priority != request.priority;
@@ -286,7 +289,8 @@ impl<'a> PermitPlan<'a> {
         self.calls.push((permit.gate.clone(), GateCall::Declare(Box::new(declaration))));
     }
 
-    /// Declares the new cohort to each gate that this plan has no call for yet.
+    /// Reports each of the owner's permits again, because the hash that groups it with similar requests (its cohort)
+    /// has changed. Skips the gates for which this plan already has a call.
     fn declare_again(&mut self) {
         let kept = self.next.permits.iter().map(|permit| (permit.clone(), intent_of(permit)));
         let yielded = self.next.standing.yielded.iter().map(|p| (p.clone(), self.yield_intent(p)));
@@ -415,7 +419,8 @@ pub(super) fn priority(state: &State, owner: i64) -> Priority {
     }
 }
 
-/// The gates of a workflow or an activity, in the order of acquisition.
+/// The concurrency limits and keys (gates) that apply to a workflow or an activity, in the order in which it acquires
+/// their permits.
 pub(super) fn gates(state: &State, limits: &ConcurrencyLimits, owner: i64) -> Vec<GateName> {
     let key = priority(state, owner).fairness_key;
     if owner == WORKFLOW {

@@ -1,5 +1,5 @@
-//! A permit is provisional until a worker starts. Work that waits for anything else yields its permits, and asks for
-//! them again once that wait is over.
+//! A concurrency-limit permit is provisional until a worker starts the task. Work that waits for anything else yields
+//! its permits, and asks for them again once that wait is over.
 //!
 //! After a period without workers, each fairness key can have as many tasks in the backlog as the limit has permits.
 //! Tasks that find the limit full queue again, which delays the first polls.
@@ -31,26 +31,29 @@ use crate::{
     transaction::Transaction,
 };
 
-/// How long a task keeps its permits while no worker takes it.
+/// How long a task keeps its concurrency-limit permits while no worker takes it.
 const NO_WORKER_YIELD_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of times that [`NO_WORKER_YIELD_DELAY`] doubles. It doubles whenever a worker times out waiting for
-/// the permits, so that a slow cluster still starts the task.
+/// the task to get its yielded permits back, so that a slow cluster still starts the task.
 const DOUBLINGS_MAX: u8 = 4;
-/// How long a task keeps its permits after a gate has asked it to hurry. That is enough for a waiting poll to take it.
+/// How long an untaken task keeps its concurrency-limit permits after it was asked to give them up sooner. That is
+/// enough for a waiting poll to take the task.
 const HURRIED_YIELD_DELAY: Duration = Duration::from_millis(20);
-/// How long a queued request keeps the permits that it holds at earlier gates.
+/// How long work that is queued at one concurrency limit keeps the permits that it already got from earlier limits.
 const EARLIER_GATE_YIELD_DELAY: Duration = Duration::from_millis(200);
-/// How long a worker waits for its task to get back the permits that it yielded.
+/// How long a worker waits for its task to get back the concurrency-limit permits that the task gave up while no worker
+/// took it.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl State {
-    /// True if the task is offered to workers but has yielded its permits. See [`Transaction::confirm_permits`].
+    /// True if the task is offered to workers but has temporarily given up its concurrency-limit permits. See
+    /// [`Transaction::confirm_permits`].
     #[must_use]
     pub fn is_on_standby(&self, task: &TaskRef) -> bool {
         self.permit_phase(task) == Some(PermitPhase::Standby)
     }
 
-    /// Until when a worker should wait for the permits of this task, by the node's clock.
+    /// Until when a worker should wait for the concurrency-limit permits of this task, by the node's clock.
     #[must_use]
     pub fn confirmation_deadline(&self, task: &TaskRef) -> Option<Time> {
         match self.permit_phase(task)? {
@@ -65,7 +68,8 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Requests the yielded permits of a task on standby again, because a worker is ready to take it.
+    /// Requests again the concurrency-limit permits that a task gave up while no worker took it, because a worker is
+    /// now ready to take it.
     pub fn confirm_permits(&mut self, task: &TaskRef) {
         let until = self.wall_clock() + CONFIRMATION_TIMEOUT;
         let owner = owner_of(task).filter(|_| self.state.is_on_standby(task));
@@ -74,8 +78,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Handles a [`crate::message::Body::Hurry`]: the task will yield its permits sooner. It is ignored if a worker has
-    /// already timed out waiting for this task's permits.
+    /// Handles a [`crate::message::Body::Hurry`]: a task that no worker takes will give up its concurrency-limit
+    /// permits sooner. The message is ignored if a worker has already timed out waiting for this task's permits.
     pub fn hurry_permit(&mut self, number: u64) {
         let owner = Permit::owner(number);
         let is_due = !has_started(self.state, owner);
@@ -88,7 +92,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Handles a gate's notice that a request was queued: sets the time at which the owner yields its other permits.
+    /// Handles the notice that a permit request was queued instead of granted: sets the time at which the workflow or
+    /// activity gives up the other permits that it holds.
     pub fn take_queued_notice(&mut self, gate: &GateId, number: u64) {
         let now = self.wall_clock();
         let Some(own) = self.state.waiter_mut(gate, number) else { return };
@@ -105,7 +110,7 @@ impl Transaction<'_> {
 }
 
 impl PermitPlan<'_> {
-    /// Moves to the next phase if the deadline of the current one has passed.
+    /// Moves the owner's permits to their next `PermitPhase` if the deadline of the current one has passed.
     pub(super) fn expire_phase(&mut self) {
         let phase = self.next.standing.phase;
         if phase.deadline().is_none_or(|until| until > self.now) {
@@ -144,7 +149,7 @@ impl PermitPlan<'_> {
         };
     }
 
-    /// Sets the phase of a task that is due, from the permits that it holds, awaits or has yielded.
+    /// Sets the `PermitPhase` of a task that is due, from the permits that it holds, awaits or has given up.
     pub(super) fn enter_phase(&mut self, limits: Option<&ConcurrencyLimits>) {
         let keep_for = self.time_to_keep_starts(limits);
         let (now, request, own) = (self.now, self.pending_request(), &mut self.next);

@@ -17,17 +17,18 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Before [`everspan_types::wire::KEPT_STARTS`]: the longest rate period for which a queued request keeps its earlier
-/// permits.
+/// The longest rate-limit period for which queued work keeps the permits that it got from earlier limits. It applies
+/// only before protocol version [`everspan_types::wire::KEPT_STARTS`].
 const UNKEPT_PERIOD_MAX: Duration = Duration::from_secs(60);
 
-/// The shortest period of a gate's rates.
+/// The shortest period among the rate limits that apply to one concurrency-limit key.
 fn period_of(gate: &GateId, limits: &ConcurrencyLimits) -> Option<Duration> {
     Some(limits.limits.get(&gate.limit)?.rates_of(&gate.key).first()?.period())
 }
 
 impl Transaction<'_> {
-    /// Handles a [`crate::message::Body::RatedGrant`].
+    /// Handles a [`crate::message::Body::RatedGrant`]: records the granted permit, and that the start of the work must
+    /// be reported to the rate limit.
     pub fn take_rated_grant(&mut self, gate: &GateId, number: u64) {
         if let Some(own) = self.state.waiter_mut(gate, number) {
             own.reserved.insert(gate.limit);
@@ -37,7 +38,7 @@ impl Transaction<'_> {
 }
 
 impl PermitPlan<'_> {
-    /// Tells the gates that a worker has started the work.
+    /// Tells each rate limit that has reserved a start for this work that a worker has now started it.
     pub(super) fn report_start(&mut self) {
         let (run_id, reserved) = (self.state.info.run_id, std::mem::take(&mut self.next.reserved));
         for permit in self.next.permits.iter().filter(|p| reserved.contains(&p.gate.limit)) {
@@ -46,16 +47,17 @@ impl PermitPlan<'_> {
         }
     }
 
-    /// Forgets the reserved starts of permits that were returned, requested again or released, since the gate cancels
-    /// them.
+    /// Forgets the rate-limit reservations of permits that were returned, requested again or released, since each of
+    /// those calls cancels the reservation.
     pub(super) fn drop_canceled_reservations(&mut self) {
         let held = self.next.permits.iter().filter(|permit| permit.is_held());
         let kept = held.chain(&self.next.standing.yielded);
         self.next.reserved.retain(|limit| kept.clone().any(|permit| permit.gate.limit == *limit));
     }
 
-    /// Before permits yield, drops their reserved starts, except at gates after `awaited`. The owner passed `awaited`
-    /// before it got those reservations, so it is at the front of that gate's queue.
+    /// Before the owner yields its permits, drops their rate-limit reservations, except under limits that come after
+    /// `awaited` in the order of acquisition. The owner had a permit from `awaited` before it got those reservations,
+    /// so it is at the front of that queue.
     pub(super) fn keep_starts_after(&mut self, awaited: &GateId) {
         for Permit { gate, .. } in &self.next.permits {
             if !self.keeps_starts || gate.rank() <= awaited.rank() {
@@ -69,8 +71,8 @@ impl PermitPlan<'_> {
         yielded.filter(|permit| self.next.reserved.contains(&permit.gate.limit))
     }
 
-    /// How long the yielded permits keep their reserved starts. None if they have none, or if another permit has yet to
-    /// yield.
+    /// How long permits that were given up temporarily keep their rate-limit reservations. None if they have no
+    /// reservations, or if another permit has yet to be given up.
     pub(super) fn time_to_keep_starts(
         &self,
         limits: Option<&ConcurrencyLimits>,
@@ -89,8 +91,8 @@ impl PermitPlan<'_> {
         }
     }
 
-    /// How long to keep the earlier permits while requesting a start at `gate` again, after giving up its reservation.
-    /// None if the usual delay applies.
+    /// How long the owner keeps its permits from earlier limits while it queues again for the rate limit at `gate`,
+    /// after giving up its reservation there. None if the usual delay applies.
     ///
     /// The waiter is at the front of the queue, so one period is enough. Per-key gates come first, so it never keeps a
     /// shared permit for a key's rate.

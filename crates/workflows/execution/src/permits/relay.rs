@@ -1,5 +1,5 @@
-//! Starts a [`ReleaseRelay`], so that a key that is at its own limit keeps its priority and its weight at the later
-//! gates.
+//! Releases several permits in order with one [`ReleaseRelay`]. Work that waited at a per-key limit thus reaches the
+//! shared limits before their permits are free, and keeps its priority and fairness weight there.
 //!
 //! If a shard on the relay's path has no leader, the remaining permits stay taken until it has one.
 
@@ -7,7 +7,8 @@ use super::plan::PermitPlan;
 use crate::gate::{GateCall, PermitId, PermitPart, ReleaseRelay};
 
 impl PermitPlan<'_> {
-    /// Releases the owner's permits through a relay, if it holds several and waits for none.
+    /// If a workflow or activity holds several permits and waits for none, releases them with one `ReleaseRelay`, a
+    /// message that visits the limits in order.
     pub(super) fn release_by_relay(&mut self) {
         if !self.declares || self.next.permits.len() < 2 || self.next.waiting_permit().is_some() {
             return;

@@ -1,5 +1,5 @@
-//! Searches for ancestors that can lend a permit, beyond those that fit into a workflow's lineage. Only a queued
-//! workflow searches, so deep trees cost nothing while permits are free.
+//! Searches for ancestors that can lend a concurrency-limit permit, beyond the nearest ones that a workflow already
+//! knows. Only a queued workflow searches, so deep trees cost nothing while permits are free.
 //!
 //! An imported or restored workflow records only its parent and its root. If the runs that link it to another ancestor
 //! are deleted, it cannot borrow that ancestor's permit, because a guess could exceed the limit. `everspan stuck` then
@@ -15,11 +15,13 @@ use crate::{
     transaction::Transaction,
 };
 
-/// A search ends after this many consecutive closed ancestors, because a chain of abandoned children may be endless.
+/// A search for an ancestor that can lend a permit ends after this many consecutive closed ancestors, because a chain
+/// of abandoned children may be endless.
 const CLOSED_IN_ROW_MAX: u8 = 8;
 
 impl Declaration {
-    /// True if the list of ancestors is full, so that it may omit one that could lend a permit.
+    /// True if the workflow's list of ancestors has reached its maximum length, so that it may omit one that could lend
+    /// a concurrency-limit permit.
     #[must_use]
     pub fn may_lack_lenders(&self) -> bool {
         self.ancestors.len() >= ANCESTORS_MAX
@@ -27,14 +29,16 @@ impl Declaration {
 }
 
 impl State {
-    /// True if the workflow is queued at this gate, and `cohort` is still the one that it last declared.
+    /// True if the workflow is queued for a permit at `gate`, and `cohort` (the hash that groups similar requests) is
+    /// still the one that it last reported.
     #[must_use]
     pub fn waits_in_cohort(&self, gate: &GateId, cohort: u64) -> bool {
         self.permits.get(&WORKFLOW).is_some_and(|own| own.standing.cohort == Some(cohort))
             && self.awaited_permit(WORKFLOW).is_some_and(|permit| permit.gate == *gate)
     }
 
-    /// Builds the request to the parent that starts a search. None without a parent in the same namespace.
+    /// Builds the message to the parent that starts a search for ancestors that can lend a permit. None without a
+    /// parent in the same namespace.
     #[must_use]
     pub fn ask_for_lenders(&self, gate: &GateId, scope: &ConcurrencyScope) -> Option<Message> {
         let parent = self.parent_in_namespace()?;
@@ -57,7 +61,8 @@ impl State {
         })
     }
 
-    /// Adds this run to a [`LenderRequest`]. Returns the request to forward to the next run, or the final answer.
+    /// Handles a descendant's search for ancestors that can lend a permit ([`LenderRequest`]). Returns the request to
+    /// forward to the next run, or the final answer.
     #[must_use]
     pub fn pass_lender_request(&self, mut message: Message) -> Option<Message> {
         let Body::LenderSearch(LenderSearch::Request(request)) = &mut message.body else {
@@ -76,8 +81,8 @@ impl State {
         Some(Message { workflow_id: workflow_id.to_owned(), run_id: Some(run_id), ..message })
     }
 
-    /// Adds this run to the request if it may lend a permit. Returns the workflow ID and run to ask next, or None to
-    /// stop.
+    /// Adds this run to a descendant's search result if it may have a concurrency-limit permit to lend. Returns the
+    /// workflow ID and run to ask next, or None to stop.
     fn add_to(&self, request: &mut LenderRequest) -> Option<(&str, RunId)> {
         if let Some(to) = &self.info.reset_to {
             return Some((&self.info.workflow_id, to.run_id));
@@ -99,8 +104,8 @@ impl State {
         Some((&parent.workflow_id, parent.run_id))
     }
 
-    /// True if this run may hold a permit at the gate. That includes the time before it claims one under a new limit,
-    /// and after it has passed the permit to its next run.
+    /// True if this run may hold a permit under the concurrency limit and key of `gate`. That includes the time before
+    /// it claims one under a new limit, and after it has passed the permit to its next run.
     fn may_hold(&self, gate: &GateId, scope: &ConcurrencyScope) -> bool {
         let fairness_key = super::plan::priority(self, WORKFLOW).fairness_key;
         let attribute = |name: &str| self.info.search_attributes.indexed_fields.get(name);
@@ -109,7 +114,8 @@ impl State {
             || self.permits.get(&WORKFLOW).is_some_and(|own| own.all().any(|p| p.gate == *gate))
     }
 
-    /// True if the run is open, and a search result has ancestors that its lineage lacks.
+    /// True if the run is open, and a search for ancestors that can lend a permit has found some that it does not know
+    /// yet.
     #[must_use]
     pub fn lacks_lenders(&self, chains: &[u64]) -> bool {
         let known = self.lineage();
@@ -122,7 +128,8 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Adds a search result to the lineage, after the nearest ancestors. This change then declares it to the gates.
+    /// Appends the ancestors that a search has found to those whose permits the workflow may borrow, after the nearest
+    /// ones. This change then reports them to the concurrency limits.
     pub fn take_lenders(&mut self, chains: &[u64]) {
         let now = self.wall_clock();
         self.state.change_lineage(now, |_, distant| {

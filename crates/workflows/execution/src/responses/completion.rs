@@ -272,7 +272,8 @@ impl Transaction<'_> {
         id
     }
 
-    /// True if the task is speculative and its completion changes nothing that must be stored, so it can be discarded.
+    /// True if the workflow task is speculative (it only carries updates, and has no events yet) and its completion
+    /// changes nothing that must be stored, so it can be discarded.
     fn leaves_no_trace(
         &self,
         task: &WorkflowTask,

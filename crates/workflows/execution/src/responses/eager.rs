@@ -38,7 +38,8 @@ impl Transaction<'_> {
     }
 }
 
-/// The request ID of a start without a poll. Like a poll's, it is a UUID.
+/// Builds the request ID for the started event of an eager activity, which has no poll to supply one. It is a UUID,
+/// like a poll's request ID.
 fn eager_request_id(state: &State, id: i64) -> String {
     let run = state.info.run_id.0.as_u128();
     uuid::Uuid::from_u128(run ^ u128::from(id.unsigned_abs()) << 64).to_string()

@@ -60,8 +60,8 @@ impl ScheduleTransaction<'_> {
         Ok(())
     }
 
-    /// How long after its nominal time an action may still be pending because of jitter. Jitter never reaches the
-    /// spec's next time, so only the latest time matters.
+    /// How long after its nominal time an action may still be pending because of jitter. Jitter never delays an action
+    /// past the spec's next time, so only the most recent nominal time can be pending.
     pub(super) fn still_due(&self) -> Duration {
         let jitter = self.schedule.definition.spec.as_ref().map(|s| duration(s.jitter.as_ref()));
         let most = jitter.unwrap_or_default() + Duration::from_secs(1);

@@ -24,7 +24,7 @@ const LISTED_SPECS_MAX: usize = 10;
 /// Search budget for computing the future times of one list entry. It is small because a page has up to a thousand
 /// entries. Beyond the budget, an entry shows fewer times.
 const LISTED_SEARCH_MAX: u32 = SEARCH_MAX / 1_000;
-/// Most times in one response.
+/// Maximum number of times in one `ListScheduleMatchingTimes` response.
 const TIMES_MAX: usize = 1_000;
 /// The notes shown for a schedule that is suspended for a migration.
 const ON_ITS_WAY: &str = "on its way between two servers: everspan import has not finished";

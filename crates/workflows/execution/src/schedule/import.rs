@@ -28,14 +28,14 @@ use crate::{
     },
 };
 
-/// A step of a schedule's import. Every step is idempotent.
+/// One request in the migration of a schedule between servers. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleStep {
     /// Only reads the schedule.
     Describe,
     /// Creates a suspended schedule from the snapshot, or replaces one.
     Put(Box<ScheduleSnapshot>),
-    /// Activates the schedule. Lists those of its running workflows that have closed since the snapshot.
+    /// Activates the schedule. The list has the workflows that were running in the snapshot and have closed since.
     Begin(Vec<ClosedWorkflow>),
     /// Suspends the schedule, so that it can continue on another server.
     Return,
@@ -138,8 +138,8 @@ impl ScheduleTransaction<'_> {
     }
 }
 
-/// Builds the schedule's progress from a snapshot. Its actions are numbered after those of `before`, so that a late
-/// report about an earlier action cannot be mistaken for one of them.
+/// Builds the schedule's progress from a snapshot. Action numbers continue after those in `before`, the previous
+/// progress, so that a late report about an earlier action cannot be mistaken for a report about a new one.
 fn progress_of(snapshot: &ScheduleSnapshot, before: &ScheduleProgress) -> Result<ScheduleProgress> {
     let info = &snapshot.info;
     let lengths = [snapshot.buffer.len(), snapshot.backfills.len(), info.running_workflows.len()];

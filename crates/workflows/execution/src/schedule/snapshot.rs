@@ -37,7 +37,7 @@ pub struct ScheduleSnapshot {
     pub info: ScheduleInfo,
     /// Seed of the jitter.
     pub seed: String,
-    /// All times of the spec up to this one are handled.
+    /// The schedule has handled every time of its spec up to this time.
     pub reached: Time,
     pub buffer: Vec<DueAction>,
     pub backfills: Vec<Backfill>,

@@ -42,12 +42,12 @@ pub struct ScheduleTransaction<'a> {
     messages: Vec<Message>,
     /// How many overlapping workflows may still start in this change.
     room: usize,
-    /// The part of `room` that is left after the actions already in the buffer.
+    /// How many more overlapping workflows may start in this change, after those already in the buffer.
     starts_left: usize,
-    /// Remaining part of [`TIMES_MAX`].
+    /// How many more due times this change may handle, out of [`TIMES_MAX`].
     times_left: usize,
-    /// Remaining parts of [`SEARCH_MAX`], for times of the spec and for backfills. With separate budgets, the
-    /// first search of each kind always has the full budget and can finish.
+    /// What is left of the [`SEARCH_MAX`] budget for finding matching times: one for the spec, one for backfills. With
+    /// separate budgets, the first search of each kind always has the full budget and can finish.
     search_left: [u32; 2],
     /// True if the buffer has actions that did not fit into this change.
     is_held: bool,
@@ -125,8 +125,8 @@ impl<'a> ScheduleTransaction<'a> {
         next.into_iter().chain(more).chain(held).min()
     }
 
-    /// Buffers all due actions, including those deferred to later transactions, because the schedule is about to
-    /// change.
+    /// Moves all due actions into the schedule's buffer, even those beyond this transaction's usual budget, because the
+    /// schedule is about to change.
     pub(super) fn buffer_times(&mut self) {
         self.starts_left = usize::MAX;
         self.take_times();
@@ -182,8 +182,8 @@ impl<'a> ScheduleTransaction<'a> {
         }
     }
 
-    /// Buffers backfill actions while the buffer has room. Returns when to run again, if more are left that need not
-    /// wait for a workflow to end.
+    /// Adds backfill actions to the schedule's buffer of pending actions, as many as fit. Returns when to run again, if
+    /// more are left that need not wait for a workflow to end.
     fn take_backfills(&mut self) -> Option<Time> {
         while !is_half_full(self.schedule.progress.buffer.len()) {
             let backfill = self.schedule.progress.backfills.first()?.clone();
@@ -424,12 +424,13 @@ fn room(schedule: &Schedule) -> usize {
     (STARTS_BYTES_MAX / schedule.definition.encoded_len().max(1)).clamp(1, STARTS_MAX)
 }
 
-/// True if backfills must wait. They may fill only half of the buffer; the rest is for the schedule's own times.
+/// True if the schedule's buffer of pending actions is half full, so that backfills must wait. The other half is
+/// reserved for regular actions.
 fn is_half_full(waiting: usize) -> bool {
     waiting >= BUFFER_MAX / 2
 }
 
-/// The request ID for an action's messages. It is the same for each repetition.
+/// The request ID for the messages of a schedule's action. It stays the same when a message is sent again.
 fn request_id(now: Time, info: &Info, number: i64) -> String {
     RunId::derive(now, info.run_id, number.cast_unsigned()).to_string()
 }

@@ -24,7 +24,7 @@ use crate::{
     transaction::{Ctx, NextRun, Transaction},
 };
 
-/// Least time between the first tasks of two runs. It prevents tight loops.
+/// Minimum time between the first workflow tasks of consecutive runs of a chain. It prevents tight loops.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Upper bound for the events that a run writes after the next run has started.
 const CLOSING_EVENTS: i64 = 100;
@@ -39,7 +39,8 @@ pub(crate) struct Continuation {
     last_completion_result: Option<Payloads>,
 }
 
-/// True if a retry or a cron run may follow this run. Closing it then needs its first event.
+/// True if a retry or a cron run may follow this run. The change that closes the run then needs the run's first event,
+/// for the start options.
 #[must_use]
 pub fn may_repeat(state: &State) -> bool {
     state.is_running()

@@ -48,28 +48,28 @@ impl Activities {
         Some(old)
     }
 
-    /// Adds an activity read from the store.
+    /// Adds an activity that was read from the database.
     pub fn load(&mut self, scheduled_event_id: i64, activity: Activity) {
         self.events.insert(activity.activity_id.clone(), scheduled_event_id);
         self.by_event.load(scheduled_event_id, activity);
     }
 
-    /// See [`Tracked::take_changed`].
+    /// Appends a database row for each activity that changed since the last write. See [`Tracked::take_changed`].
     pub fn take_changed(&mut self, kind: u8, rows: &mut Vec<Row>) {
         self.by_event.take_changed(kind, |event| event.to_be_bytes(), rows);
     }
 
-    /// See [`Tracked::set_savepoint`].
+    /// Starts recording changes to the activities, so that they can be undone. See [`Tracked::set_savepoint`].
     pub(crate) fn set_savepoint(&mut self) {
         self.by_event.set_savepoint();
     }
 
-    /// See [`Tracked::release_savepoint`].
+    /// Keeps the changes to the activities since the savepoint. See [`Tracked::release_savepoint`].
     pub(crate) fn release_savepoint(&mut self) {
         self.by_event.release_savepoint();
     }
 
-    /// See [`Tracked::roll_back`].
+    /// Undoes the changes to the activities since the savepoint. See [`Tracked::roll_back`].
     pub(crate) fn roll_back(&mut self) {
         self.by_event.roll_back();
         let names = self.by_event.iter().map(|(event, a)| (a.activity_id.clone(), *event));

@@ -42,7 +42,7 @@ pub struct Activity {
     pub attempt_scheduled_time: Time,
     /// Number of the current attempt, from 1.
     pub attempt: i32,
-    /// Incremented for each offer of the activity, so that stale offers can be recognized.
+    /// Incremented each time the activity is put on a task queue, so that stale queue entries can be recognized.
     pub stamp: u32,
     /// Set while the next attempt waits for its backoff.
     pub backoff_until: Option<Time>,
@@ -70,7 +70,7 @@ pub struct Activity {
     #[serde(with = "proto_serde::option")]
     pub priority: Option<Priority>,
     /// A stored copy of [`Activity::expiration`]. Only nodes of the first release read it: they start no attempt after
-    /// it.
+    /// this time.
     pub retry_expiration: Option<Time>,
     /// Set while the activity is paused: it is not offered, and only a running attempt can time out.
     pub paused: Option<Pause>,
@@ -90,7 +90,8 @@ pub struct ActivityStarted {
     pub identity: String,
     /// Request ID of the poll.
     pub request_id: String,
-    /// Uniquely identifies this start. Tokens carry it, and stay valid when options change later.
+    /// Uniquely identifies this start of an attempt. Task tokens carry the value, and stay valid when the activity's
+    /// options change later.
     pub stamp: u32,
     /// Worker version stamp of the poll.
     #[serde(with = "proto_serde::option")]

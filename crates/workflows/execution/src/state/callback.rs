@@ -55,7 +55,8 @@ pub struct Delivery {
     pub update_id: String,
     /// ID of the event with the result to deliver; 0 until the callback fires.
     pub event_id: i64,
-    /// Incremented for each offer of the request, so that stale offers can be recognized.
+    /// Incremented each time the callback's request is put on the task queue, so that stale queue entries can be
+    /// recognized.
     pub stamp: u32,
     pub request: HandlerRequest,
 }

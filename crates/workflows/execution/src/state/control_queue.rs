@@ -4,12 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::tracked::Entry;
 
-/// The control queue of an attempt's worker. Since [`everspan_types::wire::WORKER_COMMANDS`].
+/// The task queue on which the worker of an activity attempt receives cancel commands. Since
+/// [`everspan_types::wire::WORKER_COMMANDS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlQueue {
     pub name: String,
-    /// The attempt number in the worker's token, like `stamp`. It is stored here because a reset changes the activity's
-    /// own number.
+    /// The attempt number in the worker's task token. It is stored here because a reset changes the activity's own
+    /// number.
     pub attempt: i32,
     pub stamp: u32,
 }

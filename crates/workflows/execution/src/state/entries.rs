@@ -33,7 +33,7 @@ impl Entry for Permits {
         self.to_bytes()
     }
 
-    /// The deadline of the current phase, by the node's clock.
+    /// The deadline of the permits' current `PermitPhase`, by the node's clock.
     fn deadline(&self) -> Option<Time> {
         self.standing.phase.deadline()
     }
@@ -82,7 +82,7 @@ impl Entry for Delivery {
         encode(VERSION, self).len()
     }
 
-    /// When the request times out or its backoff ends, by the node's clock.
+    /// When the callback's request times out or its backoff ends, by the node's clock.
     fn deadline(&self) -> Option<Time> {
         match self.request.phase {
             Phase::Taken { until, .. } | Phase::BackingOff { until } => Some(until),

@@ -46,8 +46,8 @@ pub const OPERATION: &str = "operation=";
 pub const WORKER: &str = "worker=";
 /// Maximum number of activity types in the attribute, and likewise of operations and of workers.
 const NAMES_MAX: usize = 50;
-/// Prefix of the attribute values with the cause of an error: one per activity type, per operation, and for the
-/// workflow code.
+/// Prefix of the attribute values that give the cause of an error. There is one such value for each failing activity
+/// type, for each failing Nexus operation, and for failing workflow code.
 pub const ERROR: &str = "error=";
 /// Number of consecutive failures that counts as persistent, however quickly they occur.
 const FAILURES_MAX: u32 = 5;
@@ -147,9 +147,9 @@ impl State {
         list.is_some_and(|list| list.contains(&json_string(value)))
     }
 
-    /// Updates [`ATTRIBUTE`]. Call it at the end of each change, before the changed rows are taken. Returns when to
-    /// wake the run, by the node's clock, because an attempt or blocked updates will then have lasted long enough to
-    /// report.
+    /// Updates [`ATTRIBUTE`]. Call it at the end of each change, before the state is encoded. Returns the time, by the
+    /// node's clock, at which a running attempt or blocked updates will have lasted long enough to report, so that the
+    /// run can be woken then.
     pub(crate) fn report_problems(&mut self, now: Time, limits: &Limits) -> Option<Time> {
         let long = limits.unpolled_task_wait_max;
         self.drop_ended_streaks();
@@ -214,7 +214,7 @@ impl State {
         self.schedule.as_ref().map_or(0, |schedule| schedule.progress.skipped)
     }
 
-    /// Updates a schedule's streak of skipped starts and [`ATTRIBUTE`] after a change. `before` is
+    /// Updates a schedule's count of consecutive skipped starts and [`ATTRIBUTE`] after a change. `before` is
     /// [`State::skipped_starts`] before that change.
     pub fn report_skips(&mut self, now: Time, before: i64) {
         let running = self.schedule.as_ref().and_then(|s| s.progress.running.first());

@@ -1,4 +1,5 @@
-//! The two stored forms of [`Info`].
+//! The two stored forms of [`Info`], a run's head record: one row, or two rows that separate the fields that change
+//! often from the rest.
 //!
 //! | version of the head row | content |
 //! |---|---|
@@ -22,16 +23,18 @@ use super::{
 };
 use crate::{proto_serde, retry::RetryPolicy};
 
-/// Format version of a head row without the details, and of their row.
+/// Format version of the two rows of a split `Info`: the head row and the details row.
 const SPLIT: u8 = 3;
 
-/// Splits the fields of [`Info`] into head and details. It does not compile unless each field is named exactly once.
+/// Assigns each field of [`Info`] to `RunHead` (written on every change) or `RunDetails` (rarely written). The macro
+/// does not compile unless each field is named exactly once.
 macro_rules! parts {
     (
         head { $($head:ident: $head_type:ty,)* }
         details { $($(#[$attribute:meta])* $detail:ident: $detail_type:ty,)* }
     ) => {
-        /// The fields of [`Info`] that every head row has: those that change often, and those that identify the run.
+        /// The fields of [`Info`] that are written on every change of a run: those that change often, and those that
+        /// identify the run.
         #[derive(Debug, Deserialize)]
         pub struct RunHead {
             $(pub $head: $head_type,)*
@@ -139,7 +142,7 @@ parts! {
 }
 
 impl RunHead {
-    /// True if a head row lacks the details.
+    /// True if this stored form of `Info` has only the `RunHead` fields, so that the rest is in a separate details row.
     #[must_use]
     pub fn is_split(row: &[u8]) -> bool {
         row.first() == Some(&SPLIT)
@@ -155,7 +158,7 @@ impl RunHead {
 }
 
 impl Info {
-    /// Decodes a head row of either form.
+    /// Decodes an `Info` that is stored either whole in `head`, or split between `head` and `details`.
     ///
     /// # Errors
     /// If a row is damaged or of a newer version, or the details of a split head are missing.
@@ -168,7 +171,7 @@ impl Info {
         Ok(Self::join(decode(SPLIT, head)?, decode(SPLIT, details)?))
     }
 
-    /// Encodes the head row without the details, and without a speculative task.
+    /// Encodes only the `RunHead` fields of this `Info`, and leaves out a speculative workflow task.
     pub(super) fn split_head(&self) -> Vec<u8> {
         let mut head = self.borrow_head();
         if self.workflow_task.as_ref().is_some_and(|task| task.is_speculative) {
@@ -178,13 +181,13 @@ impl Info {
     }
 }
 
-/// A copy of the run's stored details row, if it has one. Changes are detected by comparing with it, so the code that
-/// changes a run need not flag them.
+/// An in-memory copy of the run's rarely changing fields (`RunDetails`) as last stored, if they have a row of their
+/// own. Changes are detected by comparing with it, so the code that changes a run need not flag them.
 #[derive(Debug, Default)]
 pub struct StoredDetails(Option<Box<RunDetails>>);
 
 impl StoredDetails {
-    /// Creates the copy for a run that was just decoded from this head row.
+    /// Creates the copy of the stored details for a run whose `info` was just decoded from the row `head`.
     #[must_use]
     pub fn from_head_row(head: &[u8], info: &Info) -> Self {
         Self(RunHead::is_split(head).then(|| info.to_details()))
@@ -194,7 +197,8 @@ impl StoredDetails {
         self.0.is_some()
     }
 
-    /// Returns the new details row, and remembers it. None if the stored row is still up to date.
+    /// Encodes the run's rarely changing fields (`RunDetails`) if they differ from the stored ones, and remembers them.
+    /// None if the stored row is up to date.
     pub(super) fn update(&mut self, info: &Info) -> Option<Vec<u8>> {
         let is_same = self.0.as_ref().is_some_and(|details| info.has_details(details));
         (!is_same).then(|| encode(SPLIT, &*self.0.insert(info.to_details())))

@@ -57,7 +57,7 @@ pub enum RunMode {
     Copy,
 }
 
-/// What a mode permits. A run can be read and deleted in every mode.
+/// What a run may do in a `RunMode`: live, being imported, or read-only. A run can be read and deleted in every mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunRules {
     /// True if calls, messages, timers and tasks change the run, and if it is archived after it closes.
@@ -99,8 +99,8 @@ impl Info {
 }
 
 impl State {
-    /// True if the run was imported closed, from its history alone. Its transition count shows this: every change here
-    /// increments it, and an imported description sets it to the old server's count.
+    /// True if the run was imported closed, from its history alone. Its transition count reveals this, since every
+    /// change on this server increments the count, and importing a description sets it to the old server's count.
     pub(crate) fn has_only_history(&self) -> bool {
         self.info.close_time.is_some() && (self.info.transitions == 0 || self.only_shows_file())
     }
@@ -146,7 +146,7 @@ impl State {
         rank(self) > rank(other)
     }
 
-    /// Adds the mode to the attributes of a description, unless the run is live.
+    /// Adds the run's import mode to the search attributes in a description, unless the run is live.
     pub(crate) fn show_mode(&self, shown: &mut SearchAttributes) {
         let name = match self.mode() {
             RunMode::Live => return,
@@ -171,7 +171,7 @@ impl State {
         }
     }
 
-    /// The run's mode.
+    /// Whether the run is live on this server, still being imported, or a read-only import.
     #[must_use]
     #[inline]
     pub fn mode(&self) -> RunMode {

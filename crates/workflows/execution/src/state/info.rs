@@ -1,4 +1,4 @@
-//! The head record of a run.
+//! The head record of a run: its run-wide fields, such as IDs, status and timeouts.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Sticky, WorkflowTask, pause::Pause};
 use crate::{proto_serde, retry::RetryPolicy};
 
-/// The head record of a run.
+/// The run-wide fields of a run, such as IDs, status and timeouts. They are stored as the run's head record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Info {
     pub namespace: NamespaceId,
@@ -93,7 +93,7 @@ pub struct Info {
     pub workflow_task: Option<WorkflowTask>,
     /// Attempt of the current or next workflow task, from 1; above 1 it is transient.
     pub workflow_task_attempt: i32,
-    /// Number of workflow tasks scheduled so far.
+    /// Counter that identifies the latest scheduled workflow task, so that stale task queue entries can be recognized.
     pub workflow_task_stamp: u32,
     /// The sticky queue, if set.
     pub sticky: Option<Sticky>,
@@ -113,11 +113,11 @@ pub struct Info {
     pub reset_points: Vec<ResetPoint>,
     /// True if the workflow tried to close, but its task failed because of events that it had not seen.
     pub close_attempted: bool,
-    /// The time in the run's stored wake-up row.
+    /// The time for which the run's next wake-up is stored in the shard.
     pub wake_at: Option<Time>,
     /// Set while the run is paused.
     pub paused: Option<Pause>,
-    /// Where protocols before [`everspan_types::wire::ATTACHED_REQUESTS`] stored
+    /// The field in which protocol versions before [`everspan_types::wire::ATTACHED_REQUESTS`] stored
     /// [`State::attached_requests`](super::State::attached_requests). Empty in memory.
     pub attached_requests: BTreeMap<String, AttachedRequest>,
     /// The run that continues the workflow, if it was reset to a point of this run.
@@ -237,7 +237,7 @@ pub struct ResetTo {
     pub from_event_id: i64,
 }
 
-/// A request that attached to a run.
+/// A request that was attached to an existing run, such as a start request that found the run already open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttachedRequest {
     /// Type of the event that records it.

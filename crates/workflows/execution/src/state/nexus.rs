@@ -40,7 +40,7 @@ pub struct Operation {
     pub start: HandlerRequest,
     /// The workflow's cancel request, if any.
     pub cancel: Option<Cancel>,
-    /// Incremented for each offer of a request, so that stale offers can be recognized.
+    /// Incremented each time a request is put on a task queue, so that stale queue entries can be recognized.
     pub stamp: u32,
 }
 
@@ -70,14 +70,15 @@ pub struct HandlerRequest {
 /// Status of a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub enum Phase {
-    /// The request has not been offered to workers yet.
+    /// The Nexus request has not been put on a task queue yet.
     #[default]
     Resting,
     /// The request waits for a worker.
     Offered {
-        /// Time of the offer. It determines the position in the queue.
+        /// When the request was put on the task queue. It determines the request's position there.
         since: Time,
-        /// When the offer counts as a failed attempt, and the endpoint is looked up again.
+        /// If no worker has taken the request by then, that counts as a failed attempt, and the endpoint is looked up
+        /// again.
         until: Time,
         endpoint: Endpoint,
     },
@@ -85,7 +86,7 @@ pub enum Phase {
     Taken {
         /// Deadline of the answer.
         until: Time,
-        /// Uniquely identifies this start. Tokens carry it.
+        /// Uniquely identifies this hand-over of the request to a worker. The worker's task token carries it.
         stamp: u32,
         /// Request ID of the poll.
         poll: String,

@@ -13,39 +13,41 @@ use crate::{
     gate::GateId,
 };
 
-/// Name of the search attribute with the limits and the gates at which a run or its activities wait.
+/// Name of the search attribute that lists the concurrency limits and keys for which a run or its activities are
+/// queued.
 pub const ATTRIBUTE: &str = "EverspanWaitsFor";
-/// Name of the attribute in descriptions that has a JSON object for each waiter.
+/// Name of the search attribute, shown in descriptions, with a JSON object for each workflow or activity that is queued
+/// at a concurrency limit.
 pub const WAITERS: &str = "EverspanWaiters";
 /// Name of the search attribute with the workflow ID of the newer run that replaced this one. It is available only in
 /// filters.
 pub const REPLACED_BY: &str = "EverspanReplacedBy";
 /// The key of the workflow's own permits in [`State::permits`].
 pub const WORKFLOW: i64 = 0;
-/// Most gates in [`ATTRIBUTE`].
+/// Maximum number of concurrency-limit keys that [`ATTRIBUTE`] lists.
 const GATES_MAX: usize = 50;
-/// Most waiters in [`WAITERS`].
+/// Maximum number of queued workflows and activities that [`WAITERS`] lists.
 const WAITERS_MAX: usize = 100;
 /// Number of low bits in a permit's number that hold its owner's key in [`State::permits`].
 const OWNER_BITS: u32 = 32;
-/// Version of a row without a [`PermitStanding`].
+/// Format version of a stored `Permits` record without a [`PermitStanding`].
 const PLAIN: u8 = 2;
-/// Version of a row with a [`PermitStanding`].
+/// Format version of a stored `Permits` record with a [`PermitStanding`].
 const DECLARED: u8 = 3;
-/// Version of a row with [`Permits::reserved`].
+/// Format version of a stored `Permits` record with [`Permits::reserved`].
 const RESERVED: u8 = 4;
 
-/// A permit that a run has requested or holds.
+/// A permit (the right to run under one concurrency limit) that a run has requested or holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
     pub gate: GateId,
-    /// See [`crate::gate::PermitId::number`].
+    /// Identifies the permit within its run and gate. See [`crate::gate::PermitId::number`].
     pub number: u64,
     /// The pending request. None once the permit is granted.
     pub request: Option<PendingRequest>,
 }
 
-/// A request that its gate has not granted yet.
+/// A request for a concurrency-limit permit that has not been granted yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRequest {
     pub priority: Priority,
@@ -53,7 +55,7 @@ pub struct PendingRequest {
     pub time: Time,
 }
 
-/// The permits of a workflow, or of an attempt of an activity.
+/// The concurrency-limit permits of a workflow, or of an attempt of an activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permits {
     /// The held and requested permits. At most one of them is waiting for a grant.
@@ -63,13 +65,13 @@ pub struct Permits {
     /// When the last wait for a permit ended, by the node's clock. The task counts as waiting for a worker only since
     /// then.
     pub admitted_time: Time,
-    /// The gates at which an ancestor holds a permit. The workflow runs under those permits, and needs none of its own
-    /// there.
+    /// The concurrency limits and keys under which an ancestor holds a permit. The workflow runs under those permits,
+    /// and needs none of its own there.
     pub inherited: Vec<GateId>,
-    /// The gates at which the ancestors have given up their permits. They are kept until a change has decided whether
-    /// the workflow needs its own.
+    /// The concurrency limits and keys whose permits the ancestors have given up. An entry stays until a change has
+    /// decided whether the workflow needs its own permit there.
     pub lost: Vec<GateId>,
-    /// The gates that the workflow last sent to its children.
+    /// The concurrency limits and keys whose permits the workflow last told its children to run under.
     pub shared: Vec<GateId>,
     /// True if the previous run passed its permits on to this one, which keeps them while its first task is delayed.
     pub is_successor: bool,
@@ -78,57 +80,63 @@ pub struct Permits {
     pub is_reset: bool,
     #[serde(skip)]
     pub standing: PermitStanding,
-    /// The numbers of the limits whose gates have reserved a start under a rate limit, and must be told when the work
-    /// starts. The permit may have yielded since.
+    /// The numbers of the limits that have reserved a start for this work under a rate limit, and must be told when it
+    /// starts. The permit itself may have been given up since.
     #[serde(skip)]
     pub reserved: BTreeSet<u64>,
 }
 
-/// The fields that [`everspan_types::wire::PROVISIONAL_PERMITS`] added to [`Permits`]. Times are by the node's clock.
+/// The state that lets work give up its concurrency-limit permits until a worker starts it, and borrow those of
+/// ancestors. It was added in [`everspan_types::wire::PROVISIONAL_PERMITS`]. Times are by the node's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitStanding {
     pub phase: PermitPhase,
     /// The permits that were granted, and then given up to others until the work can start.
     pub yielded: Vec<Permit>,
-    /// See [`crate::gate::Declaration::cohort`]. None while the gates need a new declaration.
+    /// The hash that groups these permits with similar requests: see [`crate::gate::Declaration::cohort`]. None while
+    /// the permits must be reported to their gates again.
     pub cohort: Option<u64>,
-    /// See [`crate::gate::Declaration::ancestors`].
+    /// The ancestor workflows whose permits this one may borrow. See [`crate::gate::Declaration::ancestors`].
     pub ancestors: Vec<u64>,
-    /// The ancestors that the workflow last sent to its children.
+    /// The list of permit-holding ancestors that the workflow last sent to its children.
     pub sent_lineage: Vec<u64>,
-    /// The time that orders the workflow in a gate's queue, if it was started together with others.
+    /// The time that orders the workflow in a concurrency limit's queue, if it was started together with others.
     pub ticket: Option<Time>,
-    /// Until this time, a request with an earlier ticket may still be on its way to the gates.
+    /// Until this time, the permit request of a workflow that has an earlier `ticket`, and so should go first, may
+    /// still be on its way.
     pub contested_until: Option<Time>,
     /// How often a worker has timed out waiting for the yielded permits.
     pub misses: u8,
 }
 
-/// The phase of a workflow's or an attempt's permits. It determines what happens to them at the deadline `until`.
+/// The phase of a workflow's or an activity attempt's concurrency-limit permits. It determines what happens to them at
+/// the deadline `until`, such as being given up or released.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermitPhase {
     /// No deadline is pending.
     #[default]
     Steady,
-    /// One permit is queued. The held ones yield at the deadline.
+    /// The work is queued for one permit. At the deadline, it gives up the permits that it already holds.
     Queued { until: Time },
-    /// All permits are held. They yield at the deadline, unless a worker takes the task.
+    /// The work holds all its permits. It gives them up at the deadline, unless a worker takes the task.
     Offered { until: Time },
-    /// All permits have yielded, but the task is still offered to workers.
+    /// The work has given up all its permits, but its task is still offered to workers.
     Standby,
-    /// A worker waits for the yielded permits. The task leaves the backlog unless they are granted by the deadline.
+    /// A worker waits for the task to get back the permits that it gave up. The task leaves the task queue unless they
+    /// are granted by the deadline.
     Confirming { until: Time },
-    /// The waiting permit got a grant that it must not use. At the deadline, it is returned and queues again.
+    /// The awaited permit was granted, but the work must not use it. At the deadline, the work returns it and queues
+    /// again.
     Returning { until: Time },
     /// The run has closed while a worker was running the attempt. The permits are released at the deadline.
     Lingering { until: Time },
-    /// No deadline is pending, but the next [`Self::Offered`] phase will be short.
+    /// No deadline is pending, but other work waits for the permits, so the next [`Self::Offered`] phase will be short.
     Hurried,
-    /// One permit is queued, and the others have yielded. At the deadline, they give up their reserved starts. This
-    /// phase and the next exist since [`everspan_types::wire::KEPT_STARTS`].
+    /// The work is queued for one permit and has given up the others, but keeps their rate-limit reservations until the
+    /// deadline. This phase and the next exist since [`everspan_types::wire::KEPT_STARTS`].
     Keeping { until: Time },
-    /// No deadline is pending, but a reserved start was given up. The next wait for a rate limit keeps the earlier
-    /// permits instead.
+    /// No deadline is pending, but the work has given up a rate-limit reservation. The next time that it waits for a
+    /// rate limit, it keeps its permits from earlier limits instead.
     Missed,
 }
 
@@ -146,12 +154,13 @@ impl PermitPhase {
     }
 }
 
-/// Which permits a change checks.
+/// Which of a run's concurrency-limit permits are brought up to date at the end of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PermitCheck {
     /// Only the permits of the work that the change touches.
     Touched,
-    /// All permits. Running work also claims permits under new limits that are still counting it.
+    /// All permits of the run. Running work also claims permits under new limits that are still counting the work
+    /// already in progress.
     All,
 }
 
@@ -175,31 +184,32 @@ impl Permit {
 }
 
 impl Permits {
-    /// The permit that waits, if any.
+    /// The permit that was requested and is not granted yet, if any.
     #[must_use]
     pub fn waiting_permit(&self) -> Option<&Permit> {
         self.permits.iter().find(|permit| !permit.is_held())
     }
 
-    /// All permits that their gates know of: waiting, held and yielded.
+    /// All permits of this workflow or activity: requested, held and temporarily given up.
     pub fn all(&self) -> impl Iterator<Item = &Permit> {
         self.permits.iter().chain(&self.standing.yielded)
     }
 
-    /// True if the permits use the declarations of [`everspan_types::wire::PROVISIONAL_PERMITS`]. They never revert to
-    /// the older messages.
+    /// True if these permits are managed with the `Declare` messages of [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// They never revert to the older `Request` and `Claim` messages.
     pub(crate) fn is_declared(&self) -> bool {
         self.standing != PermitStanding::default()
     }
 
-    /// True if at most one permit is waiting, and the permits linger exactly if the run is closed. See
-    /// [`State::broken_invariants`].
+    /// True if the invariants hold: at most one permit is awaited, and the phase is `Lingering` if and only if the run
+    /// is closed. See [`State::broken_invariants`].
     pub(crate) fn is_sound(&self, is_closed: bool) -> bool {
         self.permits.iter().filter(|permit| !permit.is_held()).count() <= 1
             && is_closed == matches!(self.standing.phase, PermitPhase::Lingering { .. })
     }
 
-    /// True if the task may be in the backlog.
+    /// True if the task may be on its task queue: it waits for no permit, or a worker is waiting for it to get its
+    /// permits back.
     pub(crate) fn admits_offer(&self) -> bool {
         self.waiting_permit().is_none()
             || matches!(self.standing.phase, PermitPhase::Confirming { .. })
@@ -239,13 +249,14 @@ impl Permits {
 }
 
 impl State {
-    /// The permit that `owner` waits for. `owner` is [`WORKFLOW`], or an activity's scheduled event ID.
+    /// The concurrency-limit permit that `owner` waits for. `owner` is [`WORKFLOW`], or an activity's scheduled event
+    /// ID.
     #[must_use]
     pub fn awaited_permit(&self, owner: i64) -> Option<&Permit> {
         self.permits.get(&owner)?.waiting_permit()
     }
 
-    /// True if the run has this permit, whether it is waiting, held or yielded.
+    /// True if the run has this concurrency-limit permit, whether it is waiting, held or yielded.
     #[must_use]
     pub fn has_permit(&self, gate: &GateId, number: u64) -> bool {
         let own = self.permits.get(&Permit::owner(number));
@@ -272,7 +283,8 @@ impl State {
         }
     }
 
-    /// The values of [`ATTRIBUTE`]: the number of each limit, and the address of each gate.
+    /// The values of the search attribute [`ATTRIBUTE`]: the number of each concurrency limit at which the run's work
+    /// is queued, and the address of each such gate (limit and key).
     #[must_use]
     pub fn awaited_gates(&self) -> Vec<String> {
         let waiting = self.permits.unfinished_values().filter_map(Permits::waiting_permit);
@@ -282,7 +294,8 @@ impl State {
         limits.iter().map(u64::to_string).chain(addresses).collect()
     }
 
-    /// Adds [`ATTRIBUTE`] and [`WAITERS`] to the attributes of a description, if something waits.
+    /// Adds [`ATTRIBUTE`] and [`WAITERS`] to the attributes of a description, if the workflow or an activity is queued
+    /// at a concurrency limit.
     pub(crate) fn show_waiters(&self, shown: &mut SearchAttributes) {
         let waiters = self.permits.iter().filter_map(|(owner, own)| {
             let gate = &own.waiting_permit()?.gate;

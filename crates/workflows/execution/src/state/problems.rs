@@ -10,9 +10,9 @@ use crate::convert::{camel, keyword_list};
 pub const ATTRIBUTE: &str = "TemporalReportedProblems";
 /// Failures in a row after which the attribute is set. This is the Temporal server's default.
 const FAILURES: i32 = 5;
-/// Key prefix of the marks that count failures since the last completed task, up to [`FAILURES`]. The attempt number
-/// cannot count them, because each new event resets it to 1. The marks are stored like [requests](crate::requests), in
-/// rows that all releases read.
+/// Key prefix of the marker records that count workflow task failures since the last completed task, one per failure,
+/// up to [`FAILURES`]. The attempt number cannot serve as the count, because each new event resets it to 1. The marks
+/// are stored like [requests](crate::requests), in rows that all releases read.
 const MARK: &str = "failed-workflow-task/";
 
 /// Why a workflow task failed.

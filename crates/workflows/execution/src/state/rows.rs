@@ -15,7 +15,7 @@ use super::{
     standalone,
 };
 
-/// Types of rows. This is the first byte of a row's key within its run.
+/// Row type of a run's head record, `Info`. The row type is the first byte of a row's key within its run.
 const INFO: u8 = 0;
 const ACTIVITY: u8 = 1;
 const TIMER: u8 = 2;
@@ -28,49 +28,61 @@ const UPDATE: u8 = 10;
 const SCHEDULE: u8 = 11;
 const NEXUS: u8 = 12;
 const CALLBACK: u8 = 13;
-/// Since protocol 4: see [`everspan_types::wire::ACTIVITIES`].
+/// Row type of the data that only a standalone activity has. Since protocol 4: see
+/// [`everspan_types::wire::ACTIVITIES`].
 const STANDALONE_ACTIVITY: u8 = 14;
-/// Since protocol 4: see [`everspan_types::wire::VERSIONS`].
+/// Row type of a run's worker versioning state. Since protocol 4: see [`everspan_types::wire::VERSIONS`].
 const VERSIONING: u8 = 15;
-/// Since protocol 4: see [`everspan_types::wire::OPERATIONS`].
+/// Row type of the data that only a standalone Nexus operation has. Since protocol 4: see
+/// [`everspan_types::wire::OPERATIONS`].
 const STANDALONE_OPERATION: u8 = 16;
-/// Since protocol 4: see [`everspan_types::wire::OUTBOUND`].
+/// Row type of a callback's delivery state. Since protocol 4: see [`everspan_types::wire::OUTBOUND`].
 const DELIVERY: u8 = 17;
-/// Since protocol 4: see [`everspan_types::wire::EXTERNAL_PAYLOADS`].
+/// Row type of the count and size of a run's externally stored payloads. Since protocol 4: see
+/// [`everspan_types::wire::EXTERNAL_PAYLOADS`].
 const EXTERNAL_PAYLOADS: u8 = 18;
-/// Since protocol 5: see [`everspan_types::wire::TIME_SKIPPING`].
+/// Row type of a run's time skipping state. Since protocol 5: see [`everspan_types::wire::TIME_SKIPPING`].
 const TIME_SKIPPING: u8 = 19;
-/// Since protocol 7: see [`everspan_types::wire::WORKER_SDKS`].
+/// Row type of the SDK of a standalone activity's last worker. Since protocol 7: see
+/// [`everspan_types::wire::WORKER_SDKS`].
 const WORKER_SDK: u8 = 20;
-/// Since protocol 8: see [`everspan_types::wire::IMPORTS`].
+/// Row type of a run's import state. Since protocol 8: see [`everspan_types::wire::IMPORTS`].
 const IMPORT: u8 = 21;
-/// Since protocol 8: see [`ATTACHED_REQUESTS`].
+/// Row type of a request that attached to the run after its start. Since protocol 8: see [`ATTACHED_REQUESTS`].
 const ATTACHED_REQUEST: u8 = 22;
-/// Since protocol 11: see [`VERDICTS`]. Until then, streaks are only in memory.
+/// Row type of a series of consecutive failures. Since protocol 11: see [`VERDICTS`]. Until then, such series are only
+/// in memory.
 const STREAK: u8 = 23;
-/// Since protocol 13: see [`everspan_types::wire::CONCURRENCY_LIMITS`]. No limit exists before.
+/// Row type of a workflow's or an activity's concurrency-limit permits. Since protocol 13: see
+/// [`everspan_types::wire::CONCURRENCY_LIMITS`]. No limit exists in earlier protocols.
 const PERMITS: u8 = 24;
-/// Since protocol 13: see [`PRINCIPALS`].
+/// Row type of a Nexus caller's serialization context. Since protocol 13: see [`PRINCIPALS`].
 const NEXUS_CONTEXT: u8 = 30;
-/// Since protocol 13: see [`PRINCIPALS`].
+/// Row type of the record of a standalone activity's workers. Since protocol 13: see [`PRINCIPALS`].
 const ACTIVITY_WORKERS: u8 = 31;
-/// Since protocol 14: see [`everspan_types::wire::CACHE_EVICTIONS`]. The shard reads and writes it.
+/// Row type of the list of workers that have evicted the run from their caches. Since protocol 14: see
+/// [`everspan_types::wire::CACHE_EVICTIONS`]. The shard reads and writes it.
 const CLEAN_CACHES: u8 = 32;
-/// Since protocol 14: see [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`]. No such command passes before.
+/// Row type of a cross-namespace command's target namespace. Since protocol 14: see
+/// [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`]. Earlier protocols reject such commands.
 const FOREIGN: u8 = 40;
-/// Since protocol 14: see [`WORKER_COMMANDS`].
+/// Row type of the task queue on which an activity's worker receives cancel commands. Since protocol 14: see
+/// [`WORKER_COMMANDS`].
 const CONTROL_QUEUE: u8 = 41;
-/// Since protocol 14: see [`everspan_types::wire::ANCESTRIES`]. No start has one before.
+/// Row type of a run's list of ancestors. Since protocol 14: see [`everspan_types::wire::ANCESTRIES`]. In earlier
+/// protocols, no start carries such a list.
 const ANCESTRY: u8 = 42;
-/// Since protocol 15: see [`everspan_types::wire::DEBOUNCE`]. No such limit exists before.
+/// Row type of the debouncing limits under which a newer run may replace this one. Since protocol 15: see
+/// [`everspan_types::wire::DEBOUNCE`]. No such limit exists in earlier protocols.
 const DEBOUNCE_GATES: u8 = 43;
-/// Since protocol 14: see [`SPLIT_HEADS`].
+/// Row type of the rarely changing fields of `Info`, if they are stored separately. Since protocol 14: see
+/// [`SPLIT_HEADS`].
 const DETAILS: u8 = 50;
-/// Since protocol 16: see [`everspan_types::wire::ATTEMPT_ERRORS`]. The shard reads and writes them. They sort last, so
-/// that loading a run skips them.
+/// Row type of the errors of an activity's attempts. Since protocol 16: see [`everspan_types::wire::ATTEMPT_ERRORS`].
+/// The shard reads and writes them. They sort last, so that loading a run skips them.
 const ATTEMPT_ERRORS: u8 = 240;
 
-/// A run's head record is split into two rows only beyond this many changes, or this many bytes. For a run with one
+/// A run's `Info` is split into two rows only after this many changes, or beyond a size threshold. For a run with one
 /// activity or one long timer, a second row would cost more than it saves.
 const WHOLE_TRANSITIONS_MAX: i64 = 6;
 const WHOLE_BYTES_MAX: usize = 1 << 10;
@@ -87,19 +99,20 @@ pub(super) fn row_key(kind: u8, key: &[u8]) -> Vec<u8> {
 }
 
 impl State {
-    /// Rows that changed since the last call: always the head record, others if they were touched.
+    /// Encodes the database rows that changed since the last call: always the run's `Info`, and other entries if they
+    /// were touched.
     pub fn take_changed_rows(&mut self) -> Vec<Row> {
         self.take_changed_rows_for(PROTOCOL)
     }
 
-    /// Like [`State::take_changed_rows`], for nodes that speak `protocol`.
+    /// Like [`State::take_changed_rows`], but writes only formats that nodes of version `protocol` can read.
     pub fn take_changed_rows_for(&mut self, protocol: u8) -> Vec<Row> {
         let head = (row_key(INFO, &[]), Some(self.encoded_info(protocol)));
         self.add_changed_entries(protocol, vec![head])
     }
 
-    /// Like [`State::take_changed_rows_for`], but an open run may split its head record. It updates `stored`, so the
-    /// caller must either write the rows or reload the run.
+    /// Like [`State::take_changed_rows_for`], but an open run may store the rarely changing fields of its `Info` in a
+    /// second row. The call updates `stored`, so the caller must either write the rows or reload the run.
     pub fn take_split_rows(&mut self, protocol: u8, stored: &mut StoredDetails) -> Vec<Row> {
         let whole = if protocol < SPLIT_HEADS || !self.is_running() {
             Some(self.encoded_info(protocol))
@@ -171,7 +184,7 @@ impl State {
         self.external_payloads.take_changed(EXTERNAL_PAYLOADS, rows);
     }
 
-    /// Encodes the head record, without a speculative task.
+    /// Encodes the run's whole `Info` as one row, but leaves out a speculative workflow task.
     fn encoded_info(&self, protocol: u8) -> Vec<u8> {
         let is_speculative = self.info.workflow_task.as_ref().is_some_and(|t| t.is_speculative);
         let has_attached = protocol < ATTACHED_REQUESTS && !self.attached_requests.is_empty();
@@ -247,13 +260,13 @@ impl State {
         row_key(ATTEMPT_ERRORS, &scheduled_event_id.to_be_bytes())
     }
 
-    /// Key of the head record within the run.
+    /// Key, within the run, of the row that stores its `Info` (the head record).
     #[must_use]
     pub fn head_row() -> Vec<u8> {
         vec![INFO]
     }
 
-    /// Key, within the run, of the details row of a split head record.
+    /// Key, within the run, of the row with the rarely changing fields of `Info`, if those are stored separately.
     #[must_use]
     pub fn details_row() -> Vec<u8> {
         vec![DETAILS]
@@ -268,7 +281,7 @@ impl State {
         state
     }
 
-    /// Decodes only the head row of a run, its first.
+    /// Decodes only the first row of a run, which has the identifying and often changing fields of its `Info`.
     ///
     /// # Errors
     /// If the row is damaged, of a newer version, or not a head record.

@@ -1,4 +1,4 @@
-//! A schedule and its progress, in rows of their own.
+//! The stored state of a schedule: its definition and its progress, each in database rows of its own.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ pub struct ScheduleImport {
     pub stage: ScheduleStage,
     /// ID of the namespace on the other server.
     pub source: String,
-    /// The run of the Temporal server's scheduler workflow that began with the imported state; may be empty.
+    /// The run ID of Temporal's scheduler workflow whose initial state was imported; may be empty.
     pub held_run: String,
 }
 
@@ -74,14 +74,14 @@ pub(crate) struct ScheduleProgress {
     pub(crate) conflict_token: i64,
     pub(crate) created: Time,
     pub(crate) updated: Option<Time>,
-    /// All times of the spec up to this one are handled.
+    /// The schedule has handled every time of its spec up to this time.
     pub(crate) reached: Time,
     /// Actions that wait for earlier ones to end.
     pub(crate) buffer: Vec<DueAction>,
     pub(crate) backfills: Vec<Backfill>,
     /// Actions whose workflow has not reported its start yet, by number.
     pub(crate) starting: BTreeMap<i64, StartingWorkflow>,
-    /// Running workflows, without those that may overlap.
+    /// The schedule's running workflows, except those that were started with a policy that allows overlap.
     pub(crate) running: Vec<RunningWorkflow>,
     pub(crate) recent: Vec<RecentAction>,
     pub(crate) actions: i64,
@@ -117,7 +117,7 @@ pub struct Backfill {
     /// The range begins after this time.
     pub after: Time,
     pub end: Time,
-    /// As [`DueAction::policy`].
+    /// The overlap policy of the backfill's actions, encoded as in [`DueAction::policy`].
     pub policy: i32,
 }
 
@@ -125,7 +125,7 @@ pub struct Backfill {
 pub(crate) struct StartingWorkflow {
     pub(crate) workflow_id: String,
     pub(crate) time: Time,
-    /// True if other actions wait until it ends.
+    /// True if other actions must wait until this workflow ends.
     pub(crate) is_alone: bool,
 }
 
@@ -134,11 +134,11 @@ pub(crate) struct RunningWorkflow {
     pub(crate) number: i64,
     pub(crate) workflow_id: String,
     pub(crate) run_id: RunId,
-    /// How the schedule asked it to stop.
+    /// Whether and how the schedule has asked this workflow to stop.
     pub(crate) end: StopMode,
 }
 
-/// How a running workflow stops to make room for the next one.
+/// Whether a schedule cancels or terminates a running workflow so that the next one can start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum StopMode {
     #[default]
@@ -159,7 +159,7 @@ pub(crate) struct RecentAction {
     pub(crate) status: i32,
 }
 
-/// Results of earlier workflows for the next one.
+/// The last result and the last failure of a schedule's workflows, which it passes to the next workflow that it starts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LastOutcome {
     #[serde(with = "proto_serde::option")]

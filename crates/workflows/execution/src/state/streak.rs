@@ -18,12 +18,13 @@ use super::{
 };
 use crate::convert::camel;
 
-/// Key of the streak of workflow tasks. No event has this ID.
+/// The key under which a run records the consecutive failures of its workflow tasks. Other keys are event IDs, and no
+/// event has this ID.
 const WORKFLOW_TASKS: i64 = 0;
 
 /// A series of consecutive failures of one activity or of a run's workflow tasks, or of starts that a schedule skipped
-/// while one workflow ran. An open update also has one once it has blocked another update. Since
-/// [`everspan_types::wire::VERDICTS`].
+/// while one workflow ran. The same record also marks when an open update first caused another update to be rejected.
+/// Since [`everspan_types::wire::VERDICTS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Streak {
     /// Time of the first failure or skip, by the run's clock.
@@ -63,7 +64,7 @@ impl State {
         self.streaks.insert(WORKFLOW_TASKS, streak);
     }
 
-    /// Ends the streak of workflow tasks.
+    /// Clears the record of consecutive workflow task failures.
     pub(crate) fn end_code_streak(&mut self) {
         if self.code_streak().is_some() {
             self.streaks.remove(&WORKFLOW_TASKS);
@@ -105,7 +106,8 @@ impl State {
         })
     }
 
-    /// Drops the streaks of activities and updates that have closed or were reset, and all streaks of a closed run.
+    /// Drops the records of consecutive failures for activities and updates that have closed or were reset, and all
+    /// such records of a closed run.
     pub(crate) fn drop_ended_streaks(&mut self) {
         if self.streaks.is_empty() {
             return;

@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use super::{Row, VERSION, deadlines::Deadlines, rows::row_key};
 
-/// A value with its own row. The row exists only while the value differs from the default.
+/// A value that is stored in a database row of its own, and tracks whether it has changed. The row exists only while
+/// the value differs from the default.
 #[derive(Clone, Debug, Default)]
 pub struct TrackedValue<T> {
     value: T,
@@ -42,12 +43,12 @@ impl<T> DerefMut for TrackedValue<T> {
 }
 
 impl<T: Default + PartialEq + Serialize> TrackedValue<T> {
-    /// Sets the value read from the store.
+    /// Sets the value that was read from the database.
     pub fn load(&mut self, value: T) {
         *self = Self { value, is_touched: false, has_row: true };
     }
 
-    /// Appends the row if it may have changed.
+    /// Appends the value's database row to `rows` if the value may have changed since the last write.
     pub fn take_changed(&mut self, kind: u8, rows: &mut Vec<Row>) {
         if !std::mem::take(&mut self.is_touched) {
             return;
@@ -85,9 +86,10 @@ pub trait Entry: Clone + Serialize {
 /// An ordered map that tracks which keys changed since the last write.
 #[derive(Clone, Debug)]
 pub struct Tracked<K, V> {
-    /// Boxed, since a map reserves room for eleven entries at once, and most runs have one or none.
+    /// The entries. The values are boxed, since a `BTreeMap` node allocates space for eleven entries at once, and most
+    /// runs have one or none.
     entries: BTreeMap<K, Box<V>>,
-    /// None while the map is empty and untouched, as most maps of a run always are.
+    /// Change tracking and indexes. None while the map is empty and unchanged, as most maps of a run always are.
     index: Option<Box<EntryIndex<K, V>>>,
     has_savepoint: bool,
 }
@@ -98,11 +100,11 @@ struct EntryIndex<K, V> {
     /// The keys that changed since the last write, each with whether it has a stored row. An entry that was added and
     /// removed since then has none.
     touched: BTreeMap<K, bool>,
-    /// Deadlines of the untouched entries.
+    /// Deadlines of the entries that have not changed since the last write.
     deadlines: Deadlines<K>,
     /// Keys of the entries that were unfinished at the last write.
     unfinished: BTreeSet<K>,
-    /// Sum of the sizes of the untouched entries.
+    /// Sum of the sizes of the entries that have not changed since the last write.
     bytes: usize,
     /// The entries that changed since the savepoint, as they were then.
     saved: BTreeMap<K, SavedEntry<V>>,
@@ -196,7 +198,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         Some(*value)
     }
 
-    /// Adds an entry read from the store.
+    /// Adds an entry that was read from the database.
     pub fn load(&mut self, key: K, value: V) {
         let index = self.index.get_or_insert_default();
         index.deadlines.set(&key, value.deadline());
@@ -304,7 +306,8 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         due
     }
 
-    /// Appends a row for each touched entry and resets the marks.
+    /// Appends a database row to `rows` for each entry that changed since the last write, and then counts all entries
+    /// as unchanged.
     pub fn take_changed<B: AsRef<[u8]>>(
         &mut self,
         kind: u8,
@@ -444,10 +447,10 @@ mod tests {
     }
 
     proptest! {
-        /// Deadlines and unfinished entries match a scan of all entries, a savepoint restores everything, and the
-        /// rows are those of the entries. No row is deleted that is not there.
+        /// After random changes, the map's deadlines and unfinished entries match a full scan, a rollback restores the
+        /// savepoint, and the written rows match the entries. No deletion is written for a row that does not exist.
         #[test]
-        fn tracked_map_keeps_deadlines_savepoints_and_rows_consistent(steps in prop::collection::vec(step(), 1..60)) {
+        fn tracked_map_deadlines_rollbacks_and_rows_match_its_entries(steps in prop::collection::vec(step(), 1..60)) {
             let (mut map, mut saved) = (Map::default(), None);
             let mut stored = BTreeMap::new();
             for step in steps {

@@ -59,7 +59,7 @@ impl State {
         self.registry.len() + accepted
     }
 
-    /// Number of updates that count against the limit of a run.
+    /// Number of updates that count against the limit on a run's total updates: admitted, accepted and completed ones.
     pub(crate) fn updates_total(&self) -> usize {
         let admitted = self.updates.unfinished_values().filter(|u| !u.is_accepted()).count();
         self.registry.len() + self.updates.len() - admitted

@@ -28,7 +28,8 @@ pub const VERSION: &str = "TemporalWorkerDeploymentVersion";
 /// Search attribute with all versions that completed a task of the run.
 pub(crate) const USED: &str = "TemporalUsedWorkerDeploymentVersions";
 
-/// These search attributes change without an event that would update lists.
+/// The versioning search attributes. They change without an upsert event, which would otherwise trigger the update of
+/// lists.
 pub const ATTRIBUTES: [&str; 4] = [ATTRIBUTE, DEPLOYMENT, VERSION, USED];
 
 /// A version that a caller sets for a run. It overrides what the workers report.
@@ -50,8 +51,8 @@ impl Pin {
     }
 }
 
-/// A notice that a pinned run would move to another version if it were not pinned. It was either sent to the workers,
-/// or declined by a previous run.
+/// A notice to a pinned run that a different worker version is now the target of its task queue. It was either sent to
+/// the run's workers, or received by a previous run that did not upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// The other version; none for workers without a version.
@@ -81,9 +82,9 @@ pub struct Versioning {
     pub transition: Option<Option<Version>>,
     /// How the first task of the run finds its version: a `ContinueAsNewVersioningBehavior`.
     pub initial: i32,
-    /// The last notice that the workers got.
+    /// The last notice of a new target version that the run's workers got.
     pub notified: Option<Notice>,
-    /// The last notice that the previous run received without upgrading.
+    /// The last notice of a new target version that the previous run received without upgrading.
     pub declined: Option<Notice>,
     /// All versions that completed a task of the run, latest last, formatted as in the search attribute.
     pub used: Vec<String>,
@@ -115,10 +116,10 @@ impl Versioning {
 pub struct InheritedVersion {
     /// The run is pinned to this version until it completes its first workflow task.
     pub pinned: Option<Version>,
-    /// Set if the run starts on the current version: the version that it comes from, the revision of the
-    /// routing for it, and how the first task finds its version, a `ContinueAsNewVersioningBehavior`.
+    /// Set if the run inherits auto-upgrade. The tuple has the version that the run comes from, that version's routing
+    /// revision, and the `ContinueAsNewVersioningBehavior` that selects the first task's version.
     pub auto_upgrade: Option<(Version, i64, i32)>,
-    /// The last notice that the previous run received without upgrading.
+    /// The last notice of a new target version that the previous run received without upgrading.
     pub declined: Option<Notice>,
 }
 
@@ -203,8 +204,8 @@ impl State {
         self.queue_of(&self.info.task_queue, false)
     }
 
-    /// True if the next workflow task goes to the ramping version, whatever its percentage. That applies to a first
-    /// task if the previous run asked for it.
+    /// True if the next workflow task goes to the ramping version, whatever the ramp percentage. That is the case for a
+    /// run's first task if the previous run asked for it.
     #[must_use]
     pub fn ramps(&self) -> bool {
         self.info.previous_started_event_id == 0

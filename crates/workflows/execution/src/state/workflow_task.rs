@@ -45,9 +45,10 @@ pub struct WorkflowTask {
     pub history_bytes: i64,
     /// Reasons to continue as new, as in the started event.
     pub suggest_continue_as_new: Vec<i32>,
-    /// True if the task only carries updates and has no event and no row; see `speculative`.
+    /// True if the task only carries updates, and is not stored in the history or the database; see `speculative`.
     pub is_speculative: bool,
-    /// True if the task was scheduled to deliver updates. It then has a short schedule-to-start timeout on any queue.
+    /// True if the task was scheduled to deliver updates. The task then has a short schedule-to-start timeout on any
+    /// queue.
     pub is_for_update: bool,
 }
 

@@ -31,15 +31,15 @@ pub(crate) fn nexus_task(state: &State, operation: &Operation) -> Option<Pending
 }
 
 impl Transaction<'_> {
-    /// Withdraws the offer of an operation's request.
+    /// Removes a Nexus operation's waiting request from its task queue.
     pub(crate) fn withdraw_nexus(&mut self, id: i64) {
         let task = self.state.nexus.get(&id).and_then(|o| nexus_task(self.state, o));
         self.tasks.extend(task.map(TaskChange::Remove));
     }
 }
 
-/// Decodes a task's event ID as a callback number. Event IDs start at 1, so negative ones stand for callbacks. None for
-/// the task of an operation.
+/// Returns the number of the callback that a Nexus task delivers, or None if the task belongs to an operation.
+/// Callbacks are encoded as negative `scheduled_event_id`s, since real event IDs start at 1.
 #[must_use]
 pub fn callback_of(scheduled_event_id: i64) -> Option<u64> {
     u64::try_from(-1 - scheduled_event_id).ok()
@@ -87,8 +87,8 @@ pub(crate) fn url_of(state: &State, n: u64) -> Option<Url> {
     Url::parse(state.callbacks.get(&n)?.url()).ok()
 }
 
-/// The callback's host, which is the fairness key of a request that an older release offered without a target ID. It is
-/// needed to find the request's row in the backlog.
+/// The host of callback `n`. Older releases used it as the fairness key of the callback's request, so it is needed to
+/// find a request that they put in the task backlog.
 fn host_of(state: &State, n: u64) -> String {
     let url = url_of(state, n);
     let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();

@@ -27,6 +27,6 @@ pub enum TaskChange {
     Add(PendingTask),
     /// A worker took the task, or the run no longer needs it.
     Remove(PendingTask),
-    /// Stores the row of a task that an earlier change offered only in memory.
+    /// Stores a task in the database that an earlier change offered to workers only in memory.
     Keep(PendingTask),
 }

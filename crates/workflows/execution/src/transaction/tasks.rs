@@ -21,7 +21,7 @@ impl Transaction<'_> {
         pending_workflow_task(self.state)
     }
 
-    /// Withdraws the offer of the run's workflow task.
+    /// Removes the run's waiting workflow task from its task queue.
     pub(crate) fn withdraw_workflow_task(&mut self) {
         if let Some(task) = pending_workflow_task(self.state) {
             self.tasks.push(TaskChange::Remove(task));
@@ -46,7 +46,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Withdraws the offer of an activity.
+    /// Removes an activity's waiting task from its task queue.
     pub(crate) fn withdraw_activity(&mut self, scheduled_event_id: i64) {
         if let Some(task) = pending_activity(self.state, scheduled_event_id) {
             self.tasks.push(TaskChange::Remove(task));
@@ -81,8 +81,8 @@ impl State {
         self.similar_waiting_task(task).filter(|waiting| waiting.task == *task)
     }
 
-    /// The waiting task with the same scheduled event as `task`, whatever its stamp. A workflow task also matches by
-    /// its stamp alone.
+    /// Finds the waiting task that has the same scheduled event ID as `task`, even if it was queued again since and so
+    /// has another stamp. A workflow task also matches if only its stamp is the same.
     #[must_use]
     pub fn similar_waiting_task(&self, task: &TaskRef) -> Option<PendingTask> {
         match task {
@@ -117,7 +117,7 @@ pub fn waiting_tasks(state: &State) -> Vec<PendingTask> {
     own.chain(waiting_deliveries(state)).collect()
 }
 
-/// Builds the backlog entry of a workflow task. None while the workflow waits for a permit.
+/// Builds the backlog entry of a workflow task. None while the workflow waits for a concurrency-limit permit.
 fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
     let since = state.admitted_time(WORKFLOW, task.scheduled_time)?;
     Some(PendingTask {
@@ -131,7 +131,7 @@ fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
     })
 }
 
-/// Builds the backlog entry of an activity. None while the activity waits for a permit.
+/// Builds the backlog entry of an activity. None while the activity waits for a concurrency-limit permit.
 fn activity_task(state: &State, activity: &Activity) -> Option<PendingTask> {
     let since =
         state.admitted_time(activity.scheduled_event_id, activity.attempt_scheduled_time)?;

@@ -9,7 +9,8 @@ use everspan_types::{Error, Result, Version};
 
 use crate::convert::normal_override;
 
-/// Checks an override for a run on a task queue. `has` returns whether the queue has a worker version.
+/// Validates a versioning override for a run on a task queue. `has` tells whether that queue has a given worker
+/// version.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` for an invalid override, `FAILED_PRECONDITION` for a version that the queue does not

@@ -16,7 +16,8 @@ use crate::{
 /// Shortest interval at which a pinned run checks whether workers of its version have begun to poll an activity's
 /// queue.
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// The interval between checks is the time that the activity has waited, divided by this.
+/// A pinned run checks periodically whether workers of its version poll a waiting activity's queue. The interval is the
+/// time that the activity has waited, divided by this.
 const RECHECK_DIVISOR: u32 = 8;
 /// The run stops checking for workers of its version once the activity has waited this long.
 const LATE_WORKER_WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -117,17 +118,17 @@ impl State {
         routing.target(&self.activity_queue(queue), &self.info.workflow_id, false)
     }
 
-    /// True if the run's record of whether its pinned version polls this activity task queue no longer matches the
-    /// routing.
+    /// True if the routing no longer agrees with what the run has recorded about this activity task queue: whether
+    /// workers of its pinned version poll it.
     fn is_queue_outdated(&self, routing: &Routing, queue: &str) -> bool {
         let polls = |version: &Version| routing.has(&self.activity_queue(queue), version);
         self.pinned_version()
             .is_some_and(|version| polls(version) == self.versioning.elsewhere.contains(queue))
     }
 
-    /// Returns the transition that the run needs before the polling worker may get a waiting activity, if its next
-    /// workflow task would also go to that worker's version. A standalone activity has no such task, and goes to the
-    /// worker immediately.
+    /// Returns the version transition that the run must complete before the polling worker may get a waiting activity.
+    /// One is needed only if the run's next workflow task would also go to that worker's version. A standalone activity
+    /// has no workflow task, and goes to the worker immediately.
     #[must_use]
     pub fn upgrade_for(
         &self,
@@ -207,8 +208,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records whether the workers of a pinned run get a notice about another version. After they ignored
-    /// one, they only get notices of newer routing changes.
+    /// Records whether to notify the workers of a pinned run that `target` is now the target version. Once they have
+    /// ignored a notice, they are notified only of newer routing changes.
     fn notify_of(&mut self, target: &VersionTarget) {
         let state = &mut *self.state;
         if state.behavior() == Behavior::Unspecified {
@@ -296,7 +297,7 @@ impl Transaction<'_> {
     }
 }
 
-/// Turns the difference between the waiting tasks `before` and `after` into changes of offers.
+/// Computes the task queue additions and removals that turn the waiting tasks `before` into `after`.
 fn moves(before: &[PendingTask], after: &[PendingTask]) -> Vec<TaskChange> {
     let (old, new): (HashSet<_>, HashSet<_>) = (before.iter().collect(), after.iter().collect());
     let gone = before.iter().filter(|task| !new.contains(task));

@@ -42,8 +42,8 @@ impl Transaction<'_> {
         self.state.info.workflow_task = Some(task);
     }
 
-    /// Turns a speculative task from before this change into an ordinary one, since the change writes events.
-    /// The task's events precede the buffered ones.
+    /// Turns a speculative (not yet stored) workflow task from an earlier change into an ordinary one, because this
+    /// change writes events. The task's events precede the buffered ones.
     pub(crate) fn settle_speculative_workflow_task(&mut self) {
         let stamp = self.speculative_stamp;
         let Some(mut task) =

@@ -202,7 +202,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_inputs_keep_run_permits_and_gates_consistent(
+    fn runs_and_concurrency_limits_agree_on_permits_under_random_inputs(
         mut count in 0..=4_usize,
         steps in prop::collection::vec((step(), 0..40_u8), 1..60),
     ) {

@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Transaction<'_> {
-    /// Hands the first attempt of a new activity to the caller of its start.
+    /// Hands the first attempt of a new standalone activity directly to the client that started the activity.
     ///
     /// # Errors
     /// `NOT_FOUND` if the activity is not available to workers now.
