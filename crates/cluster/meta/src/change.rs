@@ -49,11 +49,12 @@ pub enum Change {
     MoveSlots(u32, SlotMove, Vec<u64>),
     /// Completes a move of hash slots: see [`Meta::slots_moved`].
     SlotsMoved(u32, SlotMove),
-    /// Allocates the number of a backup's cut: see [`Meta::cut`].
+    /// Allocates the number of a new cut, the consistent point across all shards at which a backup is taken: see
+    /// [`Meta::cut`].
     Cut,
-    /// See [`Meta::begin_restore`].
+    /// Starts to restore the cluster's shards from a backup: see [`Meta::begin_restore`].
     BeginRestore(Uuid, BTreeMap<ShardId, Vec<u64>>),
-    /// See [`Meta::end_restore`].
+    /// Ends a restore from a backup, and imports the backup's metadata: see [`Meta::end_restore`].
     EndRestore(Uuid, Vec<(Bytes, Bytes)>),
     /// Registers a namespace: see [`Meta::register`].
     Register(NamespaceId, #[serde(with = "wire::message")] Box<api::RegisterNamespaceRequest>, u64),
@@ -69,35 +70,35 @@ pub enum Change {
     Purge(NamespaceId, Time),
     /// Drops the IDs of purged namespaces: see [`Meta::forget_purged`].
     ForgetPurged(Vec<NamespaceId>),
-    /// See [`Meta::configure_queue`].
+    /// Changes the configuration of a task queue: see [`Meta::configure_queue`].
     ConfigureQueue {
         /// When the request arrived.
         now: Time,
         queue: QueueName,
         #[serde(with = "wire::message")]
         request: Box<api::UpdateTaskQueueConfigRequest>,
-        /// Most characters of an identity.
+        /// Maximum length of the caller's identity in the request, in characters.
         id_length_max: u64,
     },
-    /// See [`Meta::add_attributes`].
+    /// Adds custom search attributes to a namespace: see [`Meta::add_attributes`].
     AddAttributes(String, AttributeTypes),
-    /// See [`Meta::remove_attributes`].
+    /// Removes custom search attributes from a namespace: see [`Meta::remove_attributes`].
     RemoveAttributes(String, Vec<String>),
-    /// See [`Meta::create_endpoint`].
+    /// Adds a Nexus endpoint: see [`Meta::create_endpoint`].
     CreateEndpoint(Time, Uuid, EndpointSpec),
-    /// See [`Meta::update_endpoint`].
+    /// Changes a Nexus endpoint: see [`Meta::update_endpoint`].
     UpdateEndpoint(Time, Uuid, i64, EndpointSpec),
-    /// See [`Meta::delete_endpoint`].
+    /// Removes a Nexus endpoint: see [`Meta::delete_endpoint`].
     DeleteEndpoint(Uuid),
-    /// See [`Meta::start_batch`].
+    /// Starts a batch operation: see [`Meta::start_batch`].
     StartBatch(BatchName, BatchOrder, u64),
-    /// See [`Meta::record_batch_progress`].
+    /// Records the progress of a batch operation: see [`Meta::record_batch_progress`].
     RecordBatchProgress(BatchName, Uuid, BatchProgress),
-    /// See [`Meta::stop_batch`].
+    /// Stops a batch operation: see [`Meta::stop_batch`].
     StopBatch(Time, BatchName),
     /// Removes old batch operations: see [`Meta::forget_batches`].
     ForgetBatches(Time),
-    /// See [`Meta::raise_protocol`].
+    /// Records that all nodes support this protocol version: see [`Meta::raise_protocol`].
     RaiseProtocol(u8),
     /// Recreates a lost shard, empty: see [`Meta::renew`].
     Renew(Time, u32, ShardId, Vec<u64>, Vec<u64>),
@@ -107,64 +108,67 @@ pub enum Change {
     RecordSettled(Vec<(ShardId, Vec<u64>)>),
     /// Changes a worker deployment: see [`Meta::deploy`].
     Deploy(Time, DeploymentName, DeploymentOrder),
-    /// See [`Meta::create_rule`].
+    /// Adds a workflow rule: see [`Meta::create_rule`].
     CreateRule(Time, Rule),
-    /// See [`Meta::delete_rule`].
+    /// Removes a workflow rule: see [`Meta::delete_rule`].
     DeleteRule(NamespaceId, String),
-    /// See [`Meta::create_api_key`].
+    /// Adds an API key: see [`Meta::create_api_key`].
     CreateApiKey(ApiKey),
-    /// See [`Meta::revoke_api_key`].
+    /// Revokes an API key: see [`Meta::revoke_api_key`].
     RevokeApiKey(String),
-    /// See [`Meta::set_limits`].
+    /// Changes the limits of a namespace: see [`Meta::set_limits`].
     SetLimits(NamespaceId, LimitChanges),
-    /// See [`Meta::set_copysets`].
+    /// Regroups the nodes into copysets, the disjoint sets that each hold all replicas of some shards: see
+    /// [`Meta::set_copysets`].
     SetCopysets(Copysets, Copysets),
     /// Records a decision on the number of shards: see [`Meta::resize`].
     Resize(Box<Resize>),
-    /// See [`Meta::set_role`].
+    /// Changes the cluster's role in disaster recovery, such as primary or standby: see [`Meta::set_role`].
     SetRole(Box<(ClusterRole, ClusterRole)>),
-    /// See [`Meta::add_shards`].
+    /// Adds to a standby the shards that its primary has added: see [`Meta::add_shards`].
     AddShards(BTreeMap<ShardId, Vec<u64>>),
     /// Replaces a standby's metadata with its primary's: see [`Meta::replace_rows`].
     ReplaceRows(u64, Vec<(Bytes, Bytes)>),
-    /// See [`Meta::change_concurrency`].
+    /// Creates, changes or removes a concurrency limit: see [`Meta::change_concurrency`].
     ChangeConcurrency(NamespaceId, Box<ConcurrencyChange>),
-    /// See [`Meta::activate_concurrency_limit`].
+    /// Starts to enforce a concurrency limit, once all shards have counted the work that is already running: see
+    /// [`Meta::activate_concurrency_limit`].
     ActivateConcurrencyLimit(NamespaceId, u64),
-    /// See [`Meta::change_archive`].
+    /// Changes a namespace's archive of closed runs: see [`Meta::change_archive`].
     Archive(NamespaceId, ArchiveChange),
-    /// See [`Meta::soft_delete`].
+    /// Deletes a namespace so that it can still be restored: see [`Meta::soft_delete`].
     SoftDelete(NamespaceId, Time),
-    /// See [`Meta::restore_namespace`].
+    /// Begins to restore a soft-deleted namespace: see [`Meta::restore_namespace`].
     RestoreNamespace(NamespaceId, Uuid, Time),
-    /// See [`Meta::complete_restore`].
+    /// Completes the restore of a soft-deleted namespace: see [`Meta::complete_restore`].
     CompleteRestore(NamespaceId, Uuid, Time, u64),
-    /// See [`Meta::start_batch_as`].
+    /// Starts a batch operation on behalf of an authenticated caller: see [`Meta::start_batch_as`].
     StartBatchAs(BatchName, BatchOrder, u64, Principal),
-    /// Rebuilds the permit counts of concurrency limits after data loss: see [`Meta::recount_concurrency`].
+    /// Recounts the running work under all concurrency limits after data loss: see [`Meta::recount_concurrency`].
     RecountConcurrency(Option<Time>),
     /// Updates the cluster's ownership of backup or archive storage: see [`Meta::set_claim`].
     SetClaim(Box<(StoreName, Option<StoreClaim>, Option<StoreClaim>)>),
     /// Lets a node rejoin after it lost its log: see [`Meta::reincarnate`].
     Reincarnate(u64, Uuid, String),
-    /// See [`Meta::change_subscriptions`].
+    /// Changes the subscriptions to notifications about runs: see [`Meta::change_subscriptions`].
     Subscriptions(SubscriptionChange),
-    /// See [`Meta::change_erasures`].
+    /// Changes a namespace's record of erased (permanently deleted) runs: see [`Meta::change_erasures`].
     Erasures(NamespaceId, ErasureChange),
-    /// See [`Meta::record_batch_failures`].
+    /// Records the progress of a batch operation together with its first failures: see [`Meta::record_batch_failures`].
     RecordBatchFailures(BatchName, Uuid, Box<BatchProgress>, Vec<BatchFailure>),
-    /// Sets the desired nodes of the cluster: see [`Meta::set_nodes`].
+    /// Sets the nodes that the cluster should consist of: see [`Meta::set_nodes`].
     SetNodes(BTreeSet<u64>, BTreeSet<u64>, Time),
-    /// Adds a node to the desired nodes: see [`Meta::admit`].
+    /// Adds a node to those that the cluster should consist of: see [`Meta::admit`].
     Admit(u64),
-    /// Adds a node to the desired nodes at its own request: see [`Meta::admit_late`].
+    /// Lets a node that `set-nodes` excluded join at its own request, once a minute has passed: see
+    /// [`Meta::admit_late`].
     AdmitLate(u64, Time),
 }
 
 impl Change {
-    /// True if the change must not share a log entry with others. A cut uses its entry's index as its number. A
-    /// replacement of rows compares them with the committed ones. An entry that only records a storage heartbeat must
-    /// not wake the tasks that wait for changes.
+    /// True if the change must not share a log entry with others. `Cut` uses its entry's index as the number of a
+    /// backup's restore point. `ReplaceRows` compares the new metadata with the committed state. A `SetClaim` that only
+    /// records a heartbeat to the backup or archive storage must not wake the tasks that wait for changes.
     pub(crate) fn is_of_its_own(&self) -> bool {
         matches!(self, Change::Cut | Change::ReplaceRows(..) | Change::SetClaim(_))
     }
@@ -180,8 +184,8 @@ impl Change {
         }
     }
 
-    /// True if the change is allowed in every cluster mode. Such a change concerns the cluster's own nodes, replicas or
-    /// API keys, or checks the cluster's role itself.
+    /// True if the change is allowed in every cluster mode, even on a standby or a frozen cluster. Such a change
+    /// concerns the cluster's own nodes, replicas or API keys, or checks the cluster's role itself.
     fn is_for_any_mode(&self) -> bool {
         matches!(
             self,
@@ -210,8 +214,8 @@ impl Change {
         )
     }
 
-    /// Validates the change, applies it to `meta`, and returns the rows to write. `backed_up` reads the committed rows
-    /// that go into backups.
+    /// Validates the change, applies it to `meta`, and returns the database writes. `backed_up` reads the committed
+    /// metadata records that go into backups.
     pub(crate) fn decide(
         self,
         meta: &mut Meta,

@@ -37,7 +37,7 @@ fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 4] {
 }
 
 #[test]
-fn golden_meta_rate_limit_requests() {
+fn golden_rate_limit_request_encoding_is_unchanged() {
     use everspan_types::concurrency::{ConcurrencyScope, PermitCount, StartRate};
 
     use crate::{ConcurrencyAction, ConcurrencyChange};
@@ -73,7 +73,7 @@ fn golden_meta_rate_limit_requests() {
 }
 
 #[test]
-fn golden_meta_requests() {
+fn golden_metadata_request_encoding_is_unchanged() {
     let (uuid, now, name) = (Uuid::from_u128(1), Time::from_millis(9), || "billing".to_owned());
     let (id, shard) = (NamespaceId(uuid), ShardId(7));
     let order = SlotMove { slots: Slots { start: 5, end: 90 }, from: shard, to: ShardId(8) };

@@ -28,14 +28,15 @@ const CHECKPOINT_BATCH: usize = 1_000;
 /// Receives the answer to a request.
 pub(crate) type MetaReplySender = oneshot::Sender<Result<MetaReply>>;
 
-/// The status of a replica.
+/// The status of this node's replica of the metadata Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MetaGroupStatus {
     /// The leading node; 0 if unknown.
     pub(crate) leader: u64,
-    /// The snapshot includes all committed entries up to this index.
+    /// The published metadata includes all committed log entries up to this index.
     pub(crate) applied: u64,
-    /// Like `applied`, but ignores the latest entries if they only record storage heartbeats.
+    /// Index of the last applied log entry, not counting the latest ones if they only record heartbeats to the backup
+    /// or archive storage.
     pub(crate) changed_at: u64,
     /// True if the cluster has an ID.
     pub(crate) is_founded: bool,
@@ -56,7 +57,8 @@ fn node_status(log: &Handle, peers: &Peers) -> NodeStatus {
 }
 
 impl MetaGroup {
-    /// Opens the replica and its rows. The task then does its work in response to inputs.
+    /// Opens this node's metadata replica and loads its stored state. The task then does its work in response to
+    /// inputs.
     pub(crate) fn open(
         peers: Peers,
         initial_members: &[u64],
@@ -102,7 +104,7 @@ impl MetaGroup {
         self.status.subscribe()
     }
 
-    /// Runs until all senders are gone.
+    /// Handles the replica's inputs until all senders of the `inputs` channel are dropped.
     pub(crate) async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input<MetaReplySender>>) {
         while let Some(input) = inputs.recv().await {
             let actions = self.replica.handle(&node_status(&self.log, &self.peers), input);

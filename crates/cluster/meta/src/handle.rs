@@ -46,15 +46,15 @@ use crate::{
 
 /// How long to search for a leader after the last one was lost.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a reader waits for a leader.
+/// How long a read of the metadata waits for the metadata Raft group to have a leader.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Delay between two attempts to find a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for the leader's response to a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a change waits for the reachable nodes to see it before it is acknowledged.
+/// How long the response to a committed metadata change waits until all reachable nodes have applied it.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval between log messages of a node that waits for the others.
+/// Interval between the log messages of a starting node that waits for other nodes.
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The error for a reply of the wrong variant, which is a bug.
@@ -132,7 +132,7 @@ impl MetaHandle {
         Ok(this)
     }
 
-    /// The committed state, as far as this node knows. It may be outdated.
+    /// The committed cluster metadata, as far as this node knows. It may be outdated.
     #[must_use]
     pub fn snapshot(&self) -> arc_swap::Guard<Arc<Snapshot>> {
         self.snapshot.load()
@@ -160,8 +160,8 @@ impl MetaHandle {
         }
     }
 
-    /// Waits for the next metadata change after this call, even if the future is awaited later. Storage heartbeats do
-    /// not count as changes.
+    /// Waits for the next metadata change after this call, even if the future is awaited later. Heartbeats to the
+    /// backup or archive storage do not count as changes.
     pub fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut status = self.status.clone();
         let before = status.borrow_and_update().changed_at;
@@ -178,13 +178,13 @@ impl MetaHandle {
         self.peers.protocol()
     }
 
-    /// The leading node; 0 if unknown.
+    /// The node that leads the metadata Raft group; 0 if unknown.
     #[must_use]
     pub fn leader(&self) -> u64 {
         self.status.borrow().leader
     }
 
-    /// True if this node leads the group, as far as it knows.
+    /// True if this node leads the metadata Raft group, as far as it knows.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.leader() == self.peers.me()
@@ -200,7 +200,7 @@ impl MetaHandle {
         own.map(|status| status.votes).unwrap_or_default()
     }
 
-    /// Waits until this node sees all changes that the leader has now.
+    /// Waits until this node sees all metadata changes that the leader has committed so far.
     ///
     /// # Errors
     /// `UNAVAILABLE` without a leader, or if this node does not get them in a few seconds.
@@ -381,7 +381,7 @@ impl MetaHandle {
         }
     }
 
-    /// Sends a request to this node's replica.
+    /// Sends a request to this node's replica of the metadata Raft group, and waits for the reply.
     async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
         let gone = || Error::unavailable("the metadata Raft group has stopped on this node");
         let (done, answer) = oneshot::channel();
@@ -433,7 +433,7 @@ impl MetaHandle {
         }
     }
 
-    /// Like [`Self::local_rows`], for the replica on another node.
+    /// Reads a page of metadata rows from the replica on another node, like [`Self::local_rows`] does on this one.
     ///
     /// # Errors
     /// Also if that node does not answer.
@@ -441,8 +441,8 @@ impl MetaHandle {
         request_rows(&self.peers, node, index, from).await
     }
 
-    /// Answers a metadata request from another node. Before a node gets a new incarnation, `check_spare` is called for
-    /// it, and must fail if a shard may still need that node's old log.
+    /// Answers a metadata request from another node. Before a node that has lost its log may rejoin, `check_spare` is
+    /// called for it, and must fail if a shard may still need that node's old log.
     ///
     /// # Errors
     /// If the bytes do not decode.

@@ -22,7 +22,7 @@ pub struct LeaderRounds {
 }
 
 impl LeaderRounds {
-    /// Creates a timer that waits for `pause` before each round.
+    /// Creates a timer that waits for `pause` before each round of a cluster-wide background job.
     #[must_use]
     pub fn new(meta: &MetaHandle, pause: Duration) -> Self {
         Self {
@@ -61,7 +61,7 @@ impl LeaderRounds {
         Self { leads: MetaHandle::leads, ..self }
     }
 
-    /// Skips the next pause.
+    /// Makes the job's next round start without the usual pause.
     pub fn skip_pause(&mut self) {
         self.is_due = true;
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// Retention of the namespaces that the server creates itself.
 pub(crate) const RETENTION_DEFAULT: Duration = Duration::from_secs(24 * 3600);
-/// Longest name, in bytes.
+/// Maximum length of a namespace's name, in bytes.
 const NAME_MAX: usize = 1_000;
 /// The cluster name that namespace descriptions report. Clients expect this value.
 pub const CLUSTER: &str = "active";
@@ -26,11 +26,11 @@ pub type AttributeTypes = BTreeMap<String, i32>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NamespaceLifecycle {
     Registered,
-    /// Still in use, but no longer meant for new work.
+    /// The namespace is still in use, but accepts no new work.
     Deprecated,
-    /// Gone for callers. The server deletes its data in the background.
+    /// The namespace no longer exists for callers. The server deletes its data in the background.
     Deleted,
-    /// Rejects calls, and its executions are suspended. All data is kept for a restore. Since
+    /// The namespace rejects calls, and its executions are suspended. All data is kept for a restore. Since
     /// [`everspan_types::wire::SOFT_DELETIONS`].
     SoftDeleted,
 }
@@ -115,8 +115,8 @@ impl Namespace {
         Retention::from_stored(self.retention, self.data.get(COMPLETED_KEY))
     }
 
-    /// Validates the retention settings after a request. `entry` is the retention of completed runs in the request's
-    /// `data`, if it had one. Removes the stored entry if it has no effect.
+    /// Validates the retention settings after a request has changed them. `entry` is the retention of completed runs in
+    /// the request's `data` map, if it had one. Removes that setting from the namespace's `data` if it has no effect.
     fn with_checked_retention(mut self, old: Retention, entry: Option<&String>) -> Result<Self> {
         if old.with_update(Some(self.retention), entry)?.completed.is_none() {
             self.data.remove(COMPLETED_KEY);
@@ -124,7 +124,7 @@ impl Namespace {
         Ok(self)
     }
 
-    /// The namespace after its deletion. It has another name, so that a new one can take the old name.
+    /// Returns this namespace marked as deleted and renamed to `name`, so that a new namespace can take the old name.
     pub(crate) fn as_deleted(&self, name: String, kept_until: Time) -> Namespace {
         Namespace {
             name,
@@ -134,7 +134,7 @@ impl Namespace {
         }
     }
 
-    /// Applies an update.
+    /// Returns this namespace with an UpdateNamespace request applied.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, or `UNIMPLEMENTED` for bad binaries and for features that need several clusters.

@@ -31,7 +31,7 @@ impl QueueName {
     }
 }
 
-/// The concurrency limit on a whole queue in the API's form.
+/// Converts the concurrency limit of a whole task queue to the API's message.
 pub(crate) fn concurrency_to_proto(limit: &ConcurrencyLimit) -> taskqueue::ConcurrencyLimitConfig {
     let tasks = limit.permits.count().and_then(|permits| i32::try_from(permits).ok());
     taskqueue::ConcurrencyLimitConfig {
@@ -45,10 +45,10 @@ pub(crate) fn concurrency_to_proto(limit: &ConcurrencyLimit) -> taskqueue::Concu
     }
 }
 
-/// A rate limit, or its removal, and who set it.
+/// A task queue's rate limit, or the removal of that limit, together with who made the change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RateLimit {
-    /// Tasks a second. None if there is no limit.
+    /// Maximum number of tasks per second. `None` if there is no limit.
     pub per_second: Option<f32>,
     pub reason: String,
     pub identity: String,
@@ -94,7 +94,7 @@ impl QueueConfig {
         }
     }
 
-    /// Applies an update.
+    /// Returns this configuration with an UpdateTaskQueueConfig request applied.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the messages of the Temporal server.

@@ -29,10 +29,10 @@ use crate::{
 
 /// Delay before a failed step is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Most changes in one entry.
+/// Maximum number of metadata changes that share one log entry.
 const CHANGES_MAX: usize = 100;
 
-/// The settings of a replica.
+/// The settings of a node's replica of the metadata Raft group.
 #[derive(Clone, Debug)]
 pub struct MetaReplicaOptions {
     pub me: u64,
@@ -41,11 +41,11 @@ pub struct MetaReplicaOptions {
     pub is_alone: bool,
     /// The ID for the cluster, used if this replica becomes leader while the cluster has none yet.
     pub cluster_id: Uuid,
-    /// True for names of system search attributes.
+    /// Returns true if a name is that of a system search attribute.
     pub is_system: fn(&str) -> bool,
 }
 
-/// The state of the node at the time of an input.
+/// The state of this node's log and peers, passed to the metadata replica with each input.
 #[derive(Clone, Debug, Default)]
 pub struct NodeStatus {
     /// Why the log cannot be written. None if it can.
@@ -54,29 +54,29 @@ pub struct NodeStatus {
     pub has_others: bool,
 }
 
-/// A request to a replica.
+/// A request to this node's replica of the metadata Raft group.
 #[derive(Clone, Debug)]
 pub enum MetaRequest {
     /// Validate and commit a change. Returns [`MetaReply::Committed`].
     Change(Change),
-    /// Read the rows for a backup. Returns [`MetaReply::Backup`].
+    /// Read the metadata records that go into a backup. Returns [`MetaReply::Backup`].
     Backup,
-    /// Read rows for another replica, as of this entry or a later one, starting at this key. Returns
-    /// [`MetaReply::Rows`].
+    /// Read a page of metadata records for another replica, as of the given log index or later, starting at the given
+    /// key. Returns [`MetaReply::Rows`].
     Rows(u64, Bytes),
 }
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MetaReply {
-    /// The index of the entry with the change, or of a later one.
+    /// The change is committed, in the log entry with this index or an earlier one.
     Committed(u64),
-    /// All rows for a backup.
+    /// All metadata records that go into a backup, as keys and values.
     Backup(Vec<(Bytes, Bytes)>),
     Rows(Page),
 }
 
-/// An input for a replica.
+/// An input for the state machine of the metadata replica.
 #[derive(Debug)]
 pub enum Input<C> {
     /// A request. Its caller waits for a [`MetaAction::Answer`].
@@ -88,7 +88,7 @@ pub enum Input<C> {
         /// The `number` of the [`MetaAction::Fetch`] that this result belongs to.
         number: u64,
         page: Result<Page>,
-        /// All other nodes that may have a replica.
+        /// All other nodes that may have a replica of the metadata to copy from.
         others: Vec<u64>,
     },
     /// The end of a [`MetaAction::Checkpoint`], and whether it was written.
@@ -100,15 +100,15 @@ pub enum Input<C> {
 /// A message that a replica sends to itself after a delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetaSelfMessage {
-    /// Read the rows again after a failure.
+    /// Read the metadata from the database again, after a read failed.
     Reread,
-    /// Request the next page of another replica's rows.
+    /// Request the next page of the metadata that is being copied from another replica.
     Fetch,
-    /// Check again if the copied rows are on disk.
+    /// Check again if the metadata copied from another replica is on disk.
     EndCopy,
 }
 
-/// A side effect for the driver. The driver runs actions in order.
+/// A side effect that the metadata replica asks its task to execute. The task runs actions in order.
 #[derive(Debug)]
 pub enum MetaAction<C> {
     Answer(C, Result<MetaReply>),
@@ -120,13 +120,13 @@ pub enum MetaAction<C> {
     Publish(Arc<Snapshot>, u64),
     /// Publish the leader's node number; 0 if it is unknown.
     SetLeader(u64),
-    /// Fetch rows from another node's replica. The result is [`Input::Fetched`].
+    /// Fetch a page of metadata records from another node's replica. The result is [`Input::Fetched`].
     Fetch(Fetch),
     /// Write a checkpoint. The result is [`Input::CheckpointDone`].
     Checkpoint(Checkpoint),
     /// Send this message back to the replica after a delay, as [`Input::FromSelf`].
     After(Duration, MetaSelfMessage),
-    /// Stop the node, because its rows are permanently unreadable.
+    /// Stop the node, because its stored metadata is permanently unreadable.
     Fail(String),
 }
 
@@ -135,9 +135,10 @@ pub enum MetaAction<C> {
 enum Role {
     /// Another replica leads, or none does.
     Following,
-    /// Elected for this term. It leads as soon as it can read its rows.
+    /// This replica was elected for the given term. It starts to lead as soon as it can read the metadata from the
+    /// database.
     Elected(u64),
-    /// It is the leader of this term, and accepts changes.
+    /// This replica leads in the given term, and accepts changes.
     Leading(u64),
 }
 
@@ -149,7 +150,7 @@ struct ProposedChanges<C> {
     /// For each change: its waiting caller, and whether it was accepted. A refusal may depend on the changes before it,
     /// so it is also returned only after their commit.
     decided: Vec<(Option<C>, Result<()>)>,
-    /// True if these changes replace all damaged rows.
+    /// True if these changes replace all damaged metadata records.
     is_repair: bool,
 }
 
@@ -162,18 +163,19 @@ pub struct Replica<C> {
     role: Role,
     /// The leading node; 0 if unknown.
     leader: u64,
-    /// True if `meta` is out of date, because the rows could not be read.
+    /// True if `meta` is out of date, because it could not be reloaded from the database.
     is_stale: bool,
     seq: u64,
     proposed: Option<ProposedChanges<C>>,
     waiting: VecDeque<(Change, Option<C>)>,
     is_writing: bool,
-    /// A copy of another replica's rows that is under way.
+    /// The state of a running copy of the metadata from another replica.
     copy: Option<RowCopy>,
     last_fetch: u64,
-    /// True if rows are damaged and not replaced yet.
+    /// True if stored metadata records are damaged and not replaced yet.
     is_damaged: bool,
-    /// The log index of the last completed copy of rows. Entries up to it are skipped if the log reports them again.
+    /// The log index as of which the metadata was last copied from another replica. Entries up to it are skipped if the
+    /// log reports them again.
     restored_at: u64,
     /// Side effects of the current input.
     actions: Vec<MetaAction<C>>,
@@ -275,13 +277,13 @@ impl<C> Replica<C> {
         }
     }
 
-    /// True if rows are damaged, or are being copied from another replica.
+    /// True if the stored metadata is damaged, or is being copied from another replica.
     #[must_use]
     pub fn is_copying(&self) -> bool {
         self.is_damaged || self.copy.is_some()
     }
 
-    /// The replica's rows.
+    /// The database table in which this replica stores the metadata.
     #[must_use]
     pub fn table(&self) -> &Table {
         &self.table
@@ -357,7 +359,7 @@ impl<C> Replica<C> {
         self.checkpoint();
     }
 
-    /// Reads the state from the rows, and starts to lead if elected. Tries again later if the rows are
+    /// Reloads the metadata from the database, and starts to lead if elected. Tries again later if the database is
     /// unreadable now, for example after a failed write.
     fn reread(&mut self, at: &NodeStatus) -> Result<()> {
         let is_due_later = std::mem::replace(&mut self.is_stale, true);
@@ -395,7 +397,7 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// Reads the committed rows that go into a backup.
+    /// Reads the committed metadata records that go into a backup.
     fn backup(&mut self, at: &NodeStatus) -> Result<Vec<(Bytes, Bytes)>> {
         if self.copy.is_some() {
             return Err(Error::unavailable("this node is copying the metadata Raft group's data"));
@@ -431,7 +433,7 @@ impl<C> Replica<C> {
         self.act(MetaAction::SetLeader(leader));
     }
 
-    /// Publishes the state, and updates the known nodes and the members of the group.
+    /// Publishes the metadata to this node's readers, and updates the known nodes and the members of the group.
     fn publish(&mut self) {
         let snapshot = Arc::new(self.meta.snapshot().clone());
         if !self.options.is_alone {
@@ -443,8 +445,8 @@ impl<C> Replica<C> {
         self.act(MetaAction::Publish(snapshot, self.table.applied()));
     }
 
-    /// Applies waiting changes to a copy of the state, and proposes their rows as one log entry. If they change no row,
-    /// it answers them at once.
+    /// Applies waiting changes to a copy of the state, and proposes their database writes as one log entry. If they
+    /// write nothing, it answers them at once.
     fn next(&mut self, at: &NodeStatus) {
         while self.proposed.is_none() && !self.waiting.is_empty() {
             let (mut meta, mut rows, mut decided) =
@@ -511,8 +513,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Applies an entry that another leader proposed, or this replica before a restart. Returns false if the
-    /// state has to be read again from the rows.
+    /// Applies an entry that another leader proposed, or this replica before a restart. Returns false if the metadata
+    /// has to be reloaded from the database.
     fn replay(&mut self, index: u64, data: &Bytes) -> Result<bool> {
         // During a copy, or if rows could not be read, the state is older than the rows.
         let is_current = !self.is_stale && self.copy.is_none();
@@ -540,7 +542,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Handles the end of a checkpoint. If it failed, its rows stay in the log, and the next checkpoint writes them.
+    /// Handles the end of a checkpoint. If it failed, its changes stay in the log, and the next checkpoint writes them.
     fn end_checkpoint(&mut self, at: &NodeStatus, is_written: bool) -> Result<()> {
         self.is_writing = false;
         self.table.end_checkpoint(is_written);
@@ -552,13 +554,13 @@ impl<C> Replica<C> {
     }
 }
 
-/// Why the rows are unreadable.
+/// Why the metadata cannot be read from the database.
 enum RowsError {
     /// An I/O error, which may be temporary.
     Now(String),
-    /// A row is damaged.
+    /// A stored metadata record is damaged.
     Damaged(String),
-    /// This release does not know the rows' format.
+    /// This release does not know the format of a stored metadata record.
     Never(String),
 }
 

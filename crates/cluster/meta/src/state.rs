@@ -67,7 +67,7 @@ use crate::{
     shared_map::SharedMap,
 };
 
-/// The format version of all rows.
+/// The format version of the metadata records in the database.
 pub(crate) const VERSION: u8 = 1;
 /// Minimum gap between the timestamps of two recreations of the same shard.
 const RENEWAL_GAP_MIN: Duration = Duration::from_secs(3_600);
@@ -84,7 +84,8 @@ pub struct Snapshot {
     pub by_name: SharedMap<String, Arc<Namespace>>,
     /// Namespaces by ID.
     pub by_id: SharedMap<NamespaceId, Arc<Namespace>>,
-    /// Namespaces that were removed, and when. Data that still arrives for them is deleted, too.
+    /// Deleted namespaces whose data has been removed, each with the time of that purge. Data that still arrives for
+    /// them is deleted, too.
     pub purged: SharedMap<NamespaceId, Time>,
     /// The ID of each node's data directory. Includes all nodes that ever joined.
     pub nodes: BTreeMap<u64, Uuid>,
@@ -100,22 +101,22 @@ pub struct Snapshot {
     pub sizing: Option<Sizing>,
     /// The hash slots of each shard. `None` while they are as at the cluster's creation.
     pub slots: Option<SlotMap>,
-    /// Slots that are moving to another shard.
+    /// Hash slots that are moving to another shard.
     pub moves: Vec<SlotMove>,
     /// Shards added since the cluster was founded, and the nodes where they started.
     pub added: BTreeMap<ShardId, Vec<u64>>,
     /// Shards that were recreated after all of their replicas were lost.
     pub renewed: BTreeMap<ShardId, Renewal>,
-    /// The configuration of single task queues.
+    /// The configuration of each task queue that has one of its own.
     pub queue_configs: SharedMap<QueueName, Arc<QueueConfig>>,
     /// Batch operations, including some that ended.
     pub batches: SharedMap<BatchName, BatchJob>,
     pub endpoints: SharedMap<Uuid, Endpoint>,
     /// Workflow rules by namespace and ID.
     pub rules: SharedMap<(NamespaceId, String), Arc<Rule>>,
-    /// Subscriptions by namespace and name.
+    /// Subscriptions to notifications about runs, by namespace and name.
     pub subscriptions: SharedMap<(NamespaceId, String), Arc<Subscription>>,
-    /// Limits of single namespaces.
+    /// The limits of each namespace that overrides the configured defaults.
     pub limits: SharedMap<NamespaceId, Arc<LimitOverrides>>,
     /// The concurrency limits of each namespace that has, or once had, any.
     pub concurrency: SharedMap<NamespaceId, Arc<ConcurrencyLimits>>,
@@ -132,14 +133,14 @@ pub struct Snapshot {
     /// The worker versions that get each task queue's tasks, for all queues that versioned workers ever polled. See
     /// [`Snapshot::route`].
     pub(crate) routes: SharedMap<QueueName, Arc<QueueRoute>>,
-    /// The number of cuts made for backups.
+    /// How many cuts (consistent points across all shards) have been made for backups.
     pub cuts: u64,
     /// The backup that this cluster was restored from, if any.
     pub restore: Option<Restore>,
     pub role: ClusterRole,
     /// How many times the cluster's role has changed to or from primary.
     pub role_number: u64,
-    /// The state for following a primary's backup. `None` until a role is first stored.
+    /// A standby's bookkeeping for copying its primary's metadata. `None` until the cluster's role is first stored.
     pub(crate) following: Option<FollowedRows>,
     pub(crate) erasures: SharedMap<erasures::ErasurePageId, Arc<erasures::ErasurePage>>,
     pub(crate) claims: claim::StoreClaims,
@@ -182,10 +183,10 @@ pub(crate) fn namespace_row(id: NamespaceId) -> Vec<u8> {
 }
 
 impl Meta {
-    /// The start and the end of the key range whose rows [`Meta::load`] reads.
+    /// The start and the end of the key range whose metadata records [`Meta::load`] reads.
     pub const ROWS: (&'static [u8], &'static [u8]) = (b"a", b"{");
 
-    /// The state for readers.
+    /// The current metadata, in the form that readers share.
     #[must_use]
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
@@ -273,8 +274,8 @@ impl Meta {
         self.snapshot.members.insert(node, member);
     }
 
-    /// Sets the state of a node. `founding` lists the nodes with replicas of shards that have not moved since
-    /// the cluster was founded.
+    /// Marks a node as up, draining or removed. `founding` lists the nodes that hold the shards which still have their
+    /// initial placement.
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such node. `FAILED_PRECONDITION` if it was removed, if it still has replicas
@@ -403,7 +404,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Records that a slot move is complete.
+    /// Records that a move of hash slots between two shards is complete.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if there was no such move.

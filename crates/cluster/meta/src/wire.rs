@@ -13,7 +13,7 @@ pub(crate) enum MetaPeerRequest {
     Change(Change),
     /// Wait until the node sees changes up to this index. The answer is an empty `Result`.
     AwaitIndex(u64),
-    /// Read a page of the replica's rows, as of this index or later, starting at this key.
+    /// Read a page of the node's metadata records, as of the given log index or later, starting at the given key.
     Rows(u64, Bytes),
     /// Grant a new incarnation to a node that has lost its log: see [`Change::Reincarnate`]. The answer is a `Result`
     /// with the incarnation number.

@@ -31,7 +31,7 @@ fn meta_with_archive() -> Meta {
 }
 
 #[test]
-fn golden_meta_archives() {
+fn golden_namespace_archive_encoding_is_unchanged() {
     let mut meta = meta_with_archive();
     meta.change_archive(NAMESPACE, &ArchiveChange::SetProblem("gone".into())).unwrap();
     meta.change_archive(NAMESPACE, &ArchiveChange::TakeOver).unwrap();
@@ -47,7 +47,7 @@ fn golden_meta_archives() {
 }
 
 #[test]
-fn golden_meta_archive_orders() {
+fn golden_archive_writer_request_encoding_is_unchanged() {
     let (mut meta, runs) = (meta_with_archive(), vec![("order".to_owned(), RunId(WRITER))]);
     let order = ArchiveOrder { id: Uuid::from_u128(3), kind: ArchiveOrderKind::Erase, runs };
     let ops = meta.change_archive(NAMESPACE, &ArchiveChange::Order(order)).unwrap().ops;
@@ -76,7 +76,7 @@ fn archive_move_is_refused_if_the_copy_lacks_the_latest_commit() {
 }
 
 #[test]
-fn recorded_archive_root_number_never_decreases() {
+fn recorded_number_of_the_latest_archive_commit_never_decreases() {
     let mut meta = meta_with_archive();
     let mut after = |change| {
         meta.change_archive(NAMESPACE, &change).unwrap();
@@ -88,7 +88,7 @@ fn recorded_archive_root_number_never_decreases() {
 }
 
 #[test]
-fn archive_takeover_ignores_results_of_earlier_attempts() {
+fn request_to_become_archive_writer_ignores_results_of_earlier_attempts() {
     let mut meta = meta_with_archive();
     let mut after = |change| {
         meta.change_archive(NAMESPACE, &change).unwrap();

@@ -22,7 +22,7 @@ fn blocked_claim(cause: BlockCause) -> StoreClaim {
 }
 
 #[test]
-fn block_on_backup_storage_stops_the_cluster_but_one_on_archives_does_not() {
+fn losing_ownership_of_backup_storage_stops_writes_but_of_archive_storage_does_not() {
     let (mut meta, claim) = (Meta::default(), blocked_claim(BlockCause::Copy));
     let state = |meta: &Meta| {
         let now = meta.snapshot();
@@ -51,7 +51,7 @@ fn block_on_backup_storage_stops_the_cluster_but_one_on_archives_does_not() {
 }
 
 #[test]
-fn golden_meta_claims() {
+fn golden_storage_ownership_claim_encoding_is_unchanged() {
     let mut meta = Meta::default();
     for (url, cause) in [("/a", BlockCause::Copy), ("/b", BlockCause::OtherOwner)] {
         meta.set_claim(StoreName::Archives(url.into()), None, Some(blocked_claim(cause))).unwrap();

@@ -150,7 +150,7 @@ fn concurrency_limits_are_renumbered_and_recounted_after_data_loss() {
 }
 
 #[test]
-fn golden_meta_concurrency_limits() {
+fn golden_concurrency_limit_encoding_is_unchanged() {
     let mut stored = Stored::with_all_kinds();
     let action = override_action(["gold".to_owned()], PermitCount::Unlimited);
     let change = ConcurrencyChange {
@@ -168,7 +168,7 @@ fn configure_action(rate: Option<StartRate>, keeps_newest: bool) -> ConcurrencyA
 }
 
 #[test]
-fn golden_meta_rate_limits() {
+fn golden_rate_limit_encoding_is_unchanged() {
     let mut stored = Stored::new();
     let whole = Scope::ActivityType { activity_type: "Send".into() };
     stored.change(whole, configure_action(Some(RATE), false)).unwrap();
@@ -178,7 +178,7 @@ fn golden_meta_rate_limits() {
 }
 
 #[test]
-fn golden_meta_several_rates() {
+fn golden_limit_with_several_rates_encoding_is_unchanged() {
     let mut stored = Stored::new();
     let settings = everspan_meta::LimitSettings {
         rates: Some("500/1m + 100000/1d".parse().unwrap()),
@@ -254,7 +254,7 @@ fn long_limit_keys_are_truncated_and_stay_distinct() {
 }
 
 #[test]
-fn recreated_concurrency_limit_gets_a_new_number() {
+fn recreated_concurrency_limit_does_not_reuse_its_old_id_number() {
     let mut stored = Stored::new();
     assert_eq!(stored.meta.snapshot().known_limits(NAMESPACE), KnownLimits::None);
     stored.set(queue("mail"), 1).unwrap();
@@ -303,7 +303,7 @@ fn purging_a_namespace_removes_its_concurrency_limits() {
 
 /// The backup may have the shards' state from before they counted their running work for the limit.
 #[test]
-fn limit_activated_during_a_backup_is_recounted_after_restore() {
+fn limit_activated_during_a_backup_recounts_running_work_after_restore() {
     let mut stored = Stored::new();
     stored.set(queue("a"), 1).unwrap();
     stored.activate(1);

@@ -65,7 +65,7 @@ fn excluded_node_may_join_a_minute_after_the_last_set_nodes() {
 }
 
 #[test]
-fn golden_desired_nodes() {
+fn golden_desired_nodes_encoding_is_unchanged() {
     let ops =
         cluster_of(1).set_nodes([1, 3].into(), &[1].into(), Time::ZERO).unwrap().ops.into_iter();
     let rows = ops.map(|(key, value)| (key.to_vec(), value.unwrap().to_vec())).collect();

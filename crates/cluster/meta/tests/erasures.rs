@@ -21,7 +21,7 @@ fn add(numbers: Range<u128>) -> ErasureChange {
 }
 
 #[test]
-fn full_erasure_record_drops_oldest_runs_of_the_largest_namespace() {
+fn full_list_of_erased_runs_drops_the_oldest_of_the_largest_namespace() {
     let mut meta = Meta::default();
     meta.change_erasures(SHOP, add(0..2));
     meta.change_erasures(SHOP, add(1..3));
@@ -35,7 +35,7 @@ fn full_erasure_record_drops_oldest_runs_of_the_largest_namespace() {
 }
 
 #[test]
-fn erasures_inherited_from_another_cluster_stay_pending_until_repeated() {
+fn runs_erased_by_another_cluster_stay_pending_until_erased_here_too() {
     let mut meta = Meta::default();
     meta.ensure(SHOP, "shop").unwrap();
     meta.change_erasures(SHOP, add(0..1));
@@ -48,7 +48,7 @@ fn erasures_inherited_from_another_cluster_stay_pending_until_repeated() {
 }
 
 #[test]
-fn inherited_erasures_may_exceed_the_size_limit_until_repeated() {
+fn list_of_runs_erased_elsewhere_may_exceed_its_limit_until_they_are_erased_here() {
     let mut meta = Meta::default();
     meta.found(Uuid::from_u128(9));
     meta.ensure(SHOP, "shop").unwrap();
@@ -64,7 +64,7 @@ fn inherited_erasures_may_exceed_the_size_limit_until_repeated() {
 }
 
 #[test]
-fn golden_erasures() {
+fn golden_erased_runs_encoding_is_unchanged() {
     let ops = Meta::default().change_erasures(SHOP, add(7..9)).ops;
     let rows: Vec<_> = ops.into_iter().map(|(k, v)| (k.to_vec(), v.unwrap().to_vec())).collect();
     let manifest_dir = env!("CARGO_MANIFEST_DIR");

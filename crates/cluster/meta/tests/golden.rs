@@ -22,7 +22,7 @@ use everspan_types::{
 use uuid::Uuid;
 
 #[test]
-fn golden_meta_rows() {
+fn golden_metadata_record_encoding_is_unchanged() {
     let mut meta = Meta::default();
     let mut ops = meta.found(Uuid::from_u128(1)).ops;
     ops.extend(meta.raise_protocol(3).ops);
@@ -97,7 +97,7 @@ fn golden_meta_rows() {
 
 /// The workflows that a running batch job has found.
 #[test]
-fn golden_meta_batch_seen() {
+fn golden_batch_job_found_workflows_encoding_is_unchanged() {
     let mut meta = Meta::default();
     let name = BatchName { namespace: NamespaceId(Uuid::from_u128(2)), job_id: "job".into() };
     let signal = api::start_batch_operation_request::Operation::SignalOperation(Default::default());
@@ -125,7 +125,7 @@ fn golden_meta_batch_seen() {
 }
 
 #[test]
-fn golden_meta_batch_failures() {
+fn golden_batch_job_failures_encoding_is_unchanged() {
     let (mut meta, id) = (Meta::default(), Uuid::from_u128(7));
     let name = BatchName { namespace: NamespaceId(Uuid::from_u128(2)), job_id: "job".into() };
     let order = BatchOrder { id, start_time: Time::ZERO, request: Box::default() };
@@ -157,7 +157,7 @@ fn golden_meta_batch_failures() {
 
 /// A workflow rule.
 #[test]
-fn golden_meta_rules() {
+fn golden_workflow_rule_encoding_is_unchanged() {
     let mut meta = Meta::default();
     let namespace = NamespaceId(Uuid::from_u128(2));
     let day = prost_types::Duration { seconds: 86_400, nanos: 0 };
@@ -183,7 +183,7 @@ fn golden_meta_rules() {
 
 /// An API key.
 #[test]
-fn golden_meta_api_keys() {
+fn golden_api_key_encoding_is_unchanged() {
     let mut meta = Meta::default();
     let now = Time::from_millis(1_000);
     let key = ApiKey {
@@ -208,7 +208,7 @@ fn golden_meta_api_keys() {
 
 /// Copysets, and the stored state of automatic shard splitting.
 #[test]
-fn golden_meta_placement() {
+fn golden_shard_placement_encoding_is_unchanged() {
     use everspan_meta::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason};
     let (from, to) = (everspan_types::ShardId(1), everspan_types::ShardId(5));
     let mut meta = Meta::default();
@@ -239,7 +239,7 @@ fn golden_meta_placement() {
 
 /// Each role of a cluster.
 #[test]
-fn golden_meta_roles() {
+fn golden_cluster_role_encoding_is_unchanged() {
     use everspan_meta::{ClusterRole, OtherCluster, StandbyProgress, TimelineEpoch};
     let (timeline, at) = (Uuid::from_u128(4), Time::from_millis(9));
     let writes = TimelineEpoch { timeline, epoch: 2 };
@@ -276,7 +276,7 @@ fn golden_meta_roles() {
 
 /// Limits of a namespace.
 #[test]
-fn golden_meta_limits() {
+fn golden_namespace_limits_encoding_is_unchanged() {
     check_limits("meta-limits", false);
     check_limits("meta-size-limits", true);
 }
@@ -299,7 +299,7 @@ fn check_limits(name: &'static str, are_sizes: bool) {
 
 /// A deployment with a current version, a ramping one, and one with pinned runs.
 #[test]
-fn golden_meta_deployments() {
+fn golden_worker_deployment_encoding_is_unchanged() {
     let mut meta = Meta::default();
     let namespace = NamespaceId(Uuid::from_u128(2));
     let request = api::RegisterNamespaceRequest {
@@ -345,7 +345,7 @@ fn golden_meta_deployments() {
 
 /// A namespace that is soft-deleted again after a restore, and a batch operation with its creator.
 #[test]
-fn golden_meta_soft_deletion() {
+fn golden_namespace_soft_deletion_encoding_is_unchanged() {
     let (mut meta, id) = (Meta::default(), NamespaceId(Uuid::from_u128(2)));
     let (uuid, at) = (Uuid::from_u128(5), Time::from_millis(1_700_000_000_000));
     let mut ops = meta.ensure(id, "billing").unwrap().ops;

@@ -106,7 +106,7 @@ fn search_attributes_are_validated_and_scoped_to_their_namespace() {
 }
 
 #[test]
-fn placement_keeps_previous_replicas_until_the_move_settles() {
+fn shard_placement_lists_previous_nodes_until_the_replicas_have_moved() {
     let mut meta = Meta::default();
     let shard = ShardId(1);
     let before = |meta: &Meta| meta.snapshot().placements[&shard].before.clone();

@@ -125,7 +125,7 @@ fn standby_mirrors_primary_metadata_and_keeps_its_own_api_keys() {
 }
 
 #[test]
-fn backup_with_another_initial_shard_count_gets_an_explicit_slot_map() {
+fn backup_with_another_initial_shard_count_gets_an_explicit_hash_slot_map() {
     let rows = with_explicit_slots(Vec::new(), 4).unwrap();
     let map = Meta::load(&rows).unwrap().snapshot().slots.clone().unwrap();
     assert_eq!(map.by_shard(), SlotMap::initial(4).by_shard());

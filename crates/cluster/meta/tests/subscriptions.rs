@@ -43,7 +43,7 @@ fn purging_a_namespace_removes_its_subscriptions() {
 }
 
 #[test]
-fn golden_meta_subscriptions() {
+fn golden_notification_subscription_encoding_is_unchanged() {
     let (mut meta, manifest_dir) = (Meta::default(), env!("CARGO_MANIFEST_DIR"));
     meta.ensure(SHOP, "shop").unwrap();
     let ops = meta.change_subscriptions(add()).unwrap().ops;

@@ -7,33 +7,33 @@ use crate::{EntryNote, Handle, Members, handle::LogCall};
 /// A request of a shard's replica to its Raft group. The results come as [`crate::LogEvent`]s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogAction {
-    /// Proposes an entry in this term. Its events carry `seq`.
+    /// Proposes a log entry in the given term. The events that report its outcome carry `seq`.
     Propose {
         term: u64,
         seq: u64,
-        /// An encoded batch.
+        /// The entry's content: an encoded batch of database writes.
         data: Bytes,
     },
     /// Checks that this replica still leads. [`crate::LogEvent::Confirmed`] returns the token.
     Confirm { term: u64, token: u64 },
-    /// Allows the log to drop entries up to this index, because their rows are in the database.
+    /// Allows the log to drop entries up to this index, because their changes are in the database.
     Compact(u64),
-    /// Transfers the leadership to this node.
+    /// Transfers the leadership to the node with the given number.
     Transfer(u64),
     /// Transfers the leadership to the most up-to-date node.
     Resign,
     /// Makes the group refuse pending proposals, and start a new term once the log can be written.
     GiveUp,
-    /// Reports that all rows have been copied from another replica, as of this log index.
+    /// Reports that the shard's data has been copied from another replica, as of the given log index.
     Restored(u64),
-    /// Reports whether rows of this replica are damaged.
+    /// Reports whether this replica's data in the database is damaged.
     SetDamaged(bool),
-    /// Reports that this replica is still fetching rows from this node.
+    /// Reports that this replica is still copying the shard's data from the given node.
     Fetching(u64),
     /// Sets the desired members of the group.
     SetMembers(Members),
-    /// Attaches a note to the group's next proposal, if that has the sequence number `seq`. Followers remember the
-    /// note.
+    /// Attaches a note (a key and a value that followers remember for some seconds) to the group's next proposal, if
+    /// that proposal has the sequence number `seq`.
     Annotate { seq: u64, note: EntryNote },
 }
 

@@ -41,8 +41,8 @@ impl GroupSet {
 /// One heartbeat from a node to another that stands for all of their idle (sleeping) Raft groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beat {
-    /// Sleeping groups that the sender leads and the receiver follows.
+    /// Idle (sleeping) Raft groups that the sender leads and the receiver follows.
     pub(crate) leads: GroupSet,
-    /// Groups that the receiver reported as sleeping, but that cannot sleep at the sender.
+    /// Raft groups that the receiver reported as idle (sleeping), but that must stay awake at the sender.
     pub(crate) cannot_sleep: GroupSet,
 }

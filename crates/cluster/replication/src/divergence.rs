@@ -13,7 +13,8 @@ use raft::{
 
 use crate::log::Log;
 
-/// Maximum number of entries that a fingerprint skips in its backward search for a proposal.
+/// Maximum number of Raft's own entries to skip when searching backward for the proposal that a log's fingerprint
+/// covers.
 const SKIPPED_MAX: u32 = 1_024;
 /// Number of leading bytes of a proposal's data that its checksum covers. The entry's context already differs between
 /// processes, but that is not enough: a snapshot of a machine may include the running process.
@@ -23,7 +24,7 @@ const SUMMED_BYTES: usize = 4 << 10;
 /// two different histories.
 #[derive(Clone, Copy, Debug)]
 struct Fingerprint {
-    /// Number of entries between the proposal and that index.
+    /// Number of entries between the checksummed proposal and the log index that the fingerprint was taken at.
     skipped: u32,
     /// Checksum of the proposal; 0 if the log does not reach back to one.
     checksum: u32,
@@ -52,7 +53,8 @@ impl Fingerprint {
         (u64::from(self.skipped) << 32) | u64::from(self.checksum)
     }
 
-    /// True if the fingerprint `other` proves that its log has a different entry where this one has its proposal.
+    /// True if `other`, the fingerprint of another replica's log, proves that that log has a different entry at the
+    /// index of this fingerprint's proposal.
     fn is_missing_in(self, other: Self) -> bool {
         self.checksum != 0
             && (self.skipped < other.skipped || ![0, self.checksum].contains(&other.checksum))
@@ -91,7 +93,8 @@ fn preceding_entry(message: &Message) -> Option<(u64, u64)> {
     }
 }
 
-/// Adds this log's fingerprint to an outgoing append or snapshot message.
+/// Adds this log's fingerprint (a checksum of the proposal that precedes the message's entries) to an outgoing append
+/// or snapshot message.
 pub(crate) fn stamp(log: &RaftLog<Log>, message: &mut Message) {
     // A later leader may have replaced the entry meanwhile.
     if let Some((index, _)) =

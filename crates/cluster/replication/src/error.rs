@@ -10,7 +10,7 @@ pub enum Error {
     /// reopens it.
     #[error("log: {0}; the state of the disk is unknown: check the disk and restart the server")]
     Unsynced(String),
-    /// The log differs from what was written, or does not match the stored rows.
+    /// The log's files differ from what was written, or do not match the data in the database.
     #[error("the log is damaged: {0}")]
     Corrupt(String),
     /// The log refused a proposal. See [`crate::LogEvent::Refused`].
@@ -19,7 +19,7 @@ pub enum Error {
     /// The proposal belongs to a term that has ended. [`crate::LogEvent::Lost`] has already reported the end.
     #[error("Raft term {0} has ended")]
     Stale(u64),
-    /// The input is invalid for the group.
+    /// A call or a message is invalid for the Raft group that it addresses.
     #[error("raft: {0}")]
     Raft(String),
 }

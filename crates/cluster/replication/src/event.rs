@@ -12,13 +12,13 @@ pub enum LogEvent {
         index: u64,
         term: u64,
         /// The proposal's sequence number, if this leader made it in this term and no proposal was refused since. The
-        /// proposer then already has the change staged. If `None`, it must apply `data`.
+        /// shard then already holds the change in memory. If `None`, the shard must apply `data`.
         seq: Option<u64>,
         /// The proposed data; empty for Raft's own entries.
         data: Bytes,
     },
-    /// Some reported entries are on a majority of disks, but maybe not on this node's. Their rows must not reach the
-    /// database before they do: after a crash, the database would be ahead of the log.
+    /// Some entries reported as committed are on a majority of disks, but maybe not on this node's. Their changes must
+    /// not be written to the database until they are: after a crash, the database would be ahead of the log.
     DiskLag {
         /// Index of the last entry on this node's disk. `None` once the disk has all reported entries again.
         synced: Option<u64>,
@@ -29,7 +29,7 @@ pub enum LogEvent {
     ///
     /// The proposer drops its staged batches, as on `Lost`.
     Refused {
-        /// The proposal's number.
+        /// The sequence number of the refused proposal.
         seq: u64,
         reason: String,
     },
@@ -38,11 +38,11 @@ pub enum LogEvent {
         /// Node of the leader; 0 if unknown.
         leader: u64,
     },
-    /// This replica lacks entries that the leader no longer has. The caller must copy the rows of another
-    /// replica, as of `index` or later, and then call [`crate::RaftNode::report_restored`]. Until then the group
-    /// accepts no further entries, but it may still commit those that it has.
+    /// This replica lacks entries that the leader no longer has. The caller must copy the data of another replica, as
+    /// of `index` or later, and then call [`crate::RaftNode::report_restored`]. Until then the group accepts no further
+    /// entries, but it may still commit those that it has.
     Behind {
-        /// Log index that the replica from which the rows are copied must have applied.
+        /// Lowest log index that the source replica of the copy must have applied.
         index: u64,
         /// Term of the entry at `index`.
         term: u64,
@@ -52,7 +52,7 @@ pub enum LogEvent {
     /// A majority has confirmed that this replica was still the leader when [`crate::RaftNode::confirm`] was called
     /// with this token.
     Confirmed {
-        /// The token of that call. Calls with lower tokens are confirmed too.
+        /// The token that was passed to `RaftNode::confirm`. Leadership checks with lower tokens are confirmed too.
         token: u64,
     },
     /// This replica no longer leads. Uncommitted proposals may or may not be committed later.

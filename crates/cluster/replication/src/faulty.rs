@@ -92,7 +92,8 @@ impl Contents {
 }
 
 impl DiskState {
-    /// Counts one write or sync. Fails if the handle is from before a crash, or the simulated power is off.
+    /// Counts one write or sync against the number that may still succeed. Fails if the handle is from before a crash,
+    /// or the simulated power is off.
     fn step(&mut self, generation: u64) -> Result<()> {
         if generation != self.generation {
             return Err(Error::other("the machine has crashed since"));
@@ -155,7 +156,7 @@ impl FaultyFs {
         self.state.lock().fail_syncs = errno;
     }
 
-    /// Limits the total size of all files. A write beyond the limit is cut short.
+    /// Limits the total size of all files. A write that goes beyond the limit is cut short.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
     }
@@ -165,7 +166,7 @@ impl FaultyFs {
         self.state.lock().skip_sync = skip;
     }
 
-    /// Blocks the next write that contains `bytes`, until the result is dropped.
+    /// Blocks the next write that contains `bytes`, until the returned sender is dropped.
     #[must_use]
     pub fn block_write_of(&self, bytes: &'static [u8]) -> mpsc::Sender<()> {
         let (block, released) = mpsc::channel();
@@ -187,7 +188,8 @@ impl FaultyFs {
         Ok(self.state.lock().contents(path)?.live.clone())
     }
 
-    /// Replaces all files, as if another disk had been mounted. Their directories must exist.
+    /// Replaces all in-memory files, as if another disk had been mounted. Their directories must exist on the real file
+    /// system.
     ///
     /// # Errors
     /// If the empty counterparts in the real directory cannot be removed or created.

@@ -22,8 +22,8 @@ pub(crate) const HARD_STATE: &[u8] = b"hard-state";
 pub(crate) const CONF_STATE: &[u8] = b"conf-state";
 /// Key of the index of the last membership change; missing if the initial members are still the members.
 const CONF_INDEX: &[u8] = b"conf-index";
-/// Key of the commit index at the replica's removal. If the replica returns, it may vote only once its log reaches that
-/// index.
+/// Key under which the log stores the commit index at the time when this replica was removed. If the replica is added
+/// again, it may vote only once its log reaches that index.
 pub(crate) const FLOOR: &[u8] = b"floor";
 /// Keys of the membership of the snapshot that this replica is fetching, and of that snapshot's index.
 const OFFERED_STATE: &[u8] = b"offered-state";
@@ -45,13 +45,13 @@ pub(crate) const ELECTION_TICKS: usize = 10;
 /// Difference in ticks between the election timeouts of consecutive initial members. It is fixed rather than random, so
 /// that no two of them start an election at once, and a simulation can be replayed.
 const ELECTION_STEP: usize = 3;
-/// Extra ticks of election timeout for members that joined later. They lie between and after those of the initial
-/// members. The node's number selects one, so six consecutive nodes have different values. If two nodes have the same,
-/// their clocks drift apart over time.
+/// Extra ticks of election timeout for members that joined later. The resulting timeouts lie between and after those of
+/// the initial members. The node's number selects a value, so six consecutive nodes have different values. If two nodes
+/// have the same, their clocks drift apart over time.
 const LATER_MEMBER_EXTRA_TICKS: [usize; 6] = [1, 2, 4, 5, 7, 8];
 /// Ticks between a leader's heartbeats.
 pub(crate) const HEARTBEAT_TICKS: usize = 3;
-/// Ticks within which all reachable nodes answer a leader.
+/// Ticks within which every reachable node is expected to answer a leader's heartbeat.
 pub(crate) const COUNTED_TICKS: usize = ELECTION_TICKS - 2;
 /// Number of new entries per tick from which a group counts as busy. A busy group's leader sends the commit index only
 /// with the next entries or the next heartbeat, because a message for each commit would double the followers' traffic.
@@ -59,11 +59,12 @@ pub(crate) const COUNTED_TICKS: usize = ELECTION_TICKS - 2;
 /// together, so that the same load costs no more on many groups than on a few.
 const BUSY_ENTRIES: u64 = 3;
 
-/// Ticks without a message of a leader after which a replica with damaged rows starts an election. By then no
-/// other replica can lead, for example because only this one has all committed entries.
+/// Ticks without a message of a leader after which a replica with damaged data starts an election. By then no other
+/// replica can lead, for example because only this one has all committed entries.
 const DAMAGED_TICKS: usize = 5 * ELECTION_TICKS;
 
-/// Ticks without a progress report from a replica that fetches rows, after which the leader offers it a snapshot again.
+/// Ticks without a progress report from a replica that is copying a snapshot's data, after which the leader offers it a
+/// snapshot again.
 const FETCH_TICKS: usize = 50;
 
 /// Ticks that a replica waits in addition to [`ELECTION_TICKS`] before it starts an election.
@@ -77,12 +78,12 @@ fn extra_election_ticks(node: u64, initial_members: &[u64]) -> usize {
 /// Whether a group is asleep: idle, with its Raft clock stopped and no heartbeats of its own.
 #[derive(Debug, Default)]
 pub(crate) enum Sleep {
-    /// The group is awake.
+    /// The group is awake: its Raft clock runs, and its leader sends heartbeats.
     #[default]
     Awake,
-    /// The group sleeps, and this node leads it. Lists the followers.
+    /// The group is idle with its Raft clock stopped, and this node leads it. Lists the followers.
     Leads(Vec<u64>),
-    /// The group sleeps, and the given node leads it.
+    /// The group is idle with its Raft clock stopped, and the given node leads it.
     Follows(u64),
 }
 
@@ -100,13 +101,14 @@ pub(crate) struct RaftGroup {
     pub(crate) reported_index: u64,
     /// True if some entries that were reported as committed are not on this node's disk yet.
     pub(crate) is_ahead_of_disk: bool,
-    /// Index up to which a checkpoint has written the entries' rows to the database.
+    /// Index up to which a checkpoint has written the entries' changes to the database.
     pub(crate) checkpointed: u64,
-    /// The value of `reported_index` at the previous secure deletion.
+    /// The index that had been reported as committed at the previous secure deletion. The next one drops entries up to
+    /// it.
     pub(crate) scrub_mark: u64,
     /// The replica ignores and sends no messages, because it is about to be removed.
     pub(crate) is_silent: bool,
-    /// True if the replica's rows are damaged, so that other replicas should lead.
+    /// True if the replica's data is damaged, so that other replicas should lead.
     pub(crate) is_damaged: bool,
     /// True after a proposal was refused. The group then refuses all proposals until it next becomes the leader.
     pub(crate) is_fenced: bool,
@@ -114,9 +116,9 @@ pub(crate) struct RaftGroup {
     pub(crate) reported_leader: u64,
     /// The highest index that a leader has announced as present on all replicas. No replica needs the entries up to it.
     pub(crate) announced_shared: u64,
-    /// Ticks since the group was opened, at most [`ELECTION_TICKS`].
+    /// Ticks since the group was opened, capped at [`ELECTION_TICKS`].
     pub(crate) age: usize,
-    /// True if the log had the group before this process opened it.
+    /// True if the group was already stored in the log before this process opened it.
     pub(crate) is_old: bool,
     /// The snapshot that this replica is fetching, as reported with [`crate::LogEvent::Behind`].
     pub(crate) behind: Option<Snapshot>,
@@ -125,31 +127,34 @@ pub(crate) struct RaftGroup {
     pub(crate) fetching: BTreeMap<u64, (u64, usize)>,
     /// The leader's latest snapshot offer, postponed because this node is already copying the maximum number of shards.
     pub(crate) deferred_offer: Option<Box<Message>>,
-    /// The replicas in `fetching` that have begun to copy, each with the index of the snapshot that it has accepted.
+    /// The replicas that have begun to copy a snapshot's data, each with the index of the snapshot that it has
+    /// accepted. A subset of `fetching`.
     pub(crate) copying: BTreeMap<u64, u64>,
     /// Replicas that lack the entry at this index lag too far: no entries are retained on disk for them.
     pub(crate) given_up_at: u64,
     pub(crate) lag_age: LagAge,
-    /// For each replica: the first index of the latest chunk of retained entries sent to it, and the tick of that send.
+    /// For each lagging replica: the first index of the latest chunk of entries that was read from disk and sent to it,
+    /// and the tick of that send.
     pub(crate) sent_retained: BTreeMap<u64, (u64, usize)>,
-    /// Replicas that answered a heartbeat within [`COUNTED_TICKS`], and the ticks since. raft-rs forgets all answers at
-    /// each quorum check.
+    /// Replicas that answered a heartbeat within [`COUNTED_TICKS`], each with the ticks since its answer. raft-rs
+    /// forgets all answers at each quorum check.
     pub(crate) answered: BTreeMap<u64, usize>,
     /// True if the group is not stored in the log yet. Its first write then includes the membership.
     pub(crate) is_new: bool,
-    /// Whether the group sleeps.
+    /// Whether the group is asleep: idle, with its Raft clock stopped.
     pub(crate) sleep: Sleep,
-    /// Ticks since the last activity.
+    /// Ticks since the group's last activity. After enough of them, the group stops its Raft clock and sleeps.
     pub(crate) idle_ticks: usize,
     /// Index of the last entry at the previous tick.
     ticked_index: u64,
-    /// See [`crate::RaftNode::allow_holding`].
+    /// True if the leader may delay telling followers about commits, because no caller waits for them: see
+    /// [`crate::RaftNode::allow_holding`].
     pub(crate) allows_holding: bool,
 }
 
 impl RaftGroup {
-    /// Opens a group from the log, as replica `node`. `applied` is the index up to which its rows are
-    /// applied. `initial_members` are its voters if the log does not have the group.
+    /// Opens this node's replica of a group from the log, with the replica ID `node`. The caller says up to which index
+    /// the database has applied entries. `initial_members` are the voters if the log does not have the group yet.
     pub(crate) fn open<F: FileSystem>(
         id: u64,
         node: u64,
@@ -284,8 +289,8 @@ impl RaftGroup {
             .unwrap_or(0)
     }
 
-    /// Records which replicas these messages offer a snapshot, so that the log keeps the entries after it. A replica
-    /// that is already fetching an older snapshot continues with that one.
+    /// Records the replicas to which these outgoing messages offer a snapshot, so that the log keeps the entries that
+    /// follow the snapshot. A replica that is already fetching an older snapshot continues with that one.
     pub(crate) fn record_fetching(&mut self, messages: &[Message]) {
         for message in messages.iter().filter(|m| m.get_msg_type() == MessageType::MsgSnapshot) {
             let index = message.get_snapshot().get_metadata().index;
@@ -310,8 +315,8 @@ impl RaftGroup {
         }
     }
 
-    /// Counts a tick for replicas that are fetching a snapshot. Stops tracking those that have it and most entries
-    /// since. Offers a snapshot again to those that reported no progress for too long.
+    /// Counts a tick for replicas that are fetching a snapshot. Stops tracking those that have restored the snapshot
+    /// and received most later entries. Offers a snapshot again to those that reported no progress for too long.
     pub(crate) fn expire_fetching(&mut self) {
         let leads = self.raw.raft.state == StateRole::Leader;
         let committed = self.raw.raft.raft_log.committed;
@@ -370,7 +375,7 @@ impl RaftGroup {
         self.reported_index >= self.raw.store().floor
     }
 
-    /// Number of entries since the last tick.
+    /// Number of entries appended to the group's log since the last tick.
     pub(crate) fn new_entries(&self) -> u64 {
         self.raw.raft.raft_log.last_index().saturating_sub(self.ticked_index)
     }
@@ -380,8 +385,8 @@ impl RaftGroup {
         self.broken.is_none() && !self.is_silent && self.may_stand()
     }
 
-    /// Advances the group's Raft clock by one tick. `held_entries` is the number of new entries in all groups that use
-    /// [`crate::RaftNode::allow_holding`]. Returns true if there is something to write or send.
+    /// Advances the group's Raft clock by one tick. `held_entries` is the number of new entries in all groups that may
+    /// delay commit messages ([`crate::RaftNode::allow_holding`]). Returns true if there is something to write or send.
     pub(crate) fn tick(&mut self, held_entries: u64) -> bool {
         let entries = if self.allows_holding { held_entries } else { self.new_entries() };
         self.ticked_index = self.raw.raft.raft_log.last_index();
@@ -415,7 +420,7 @@ impl RaftGroup {
     }
 }
 
-/// How far a replica's rows in the database have followed the log, at the time when the replica is opened.
+/// How much of the log a replica's data in the database reflects, at the time when the replica is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowsAt {
     /// Index up to which committed entries are applied.
@@ -456,7 +461,7 @@ pub(crate) fn restart_log(
     put_members(batch, id, conf_state, at.0)
 }
 
-/// Writes the membership as of the entry at `index`.
+/// Adds to the log's next write the group's membership as of the entry at `index`.
 pub(crate) fn put_members(
     batch: &mut LogBatch,
     id: u64,
@@ -478,8 +483,8 @@ pub(crate) fn put_offered(batch: &mut LogBatch, id: u64, snapshot: &Snapshot) ->
     Ok(())
 }
 
-/// Records that the replica was removed. Its vote stays, because the replica may return and must not vote
-/// differently in the same term. `floor` stays too; see [`RaftGroup::may_vote`].
+/// Records that the replica was removed. Its vote stays, because the replica may return and must not vote differently
+/// in the same term. `floor`, the commit index at the removal, stays too; see [`RaftGroup::may_vote`].
 pub(crate) fn put_removed(
     batch: &mut LogBatch,
     id: u64,

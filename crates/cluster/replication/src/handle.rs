@@ -139,7 +139,7 @@ pub(crate) enum LogCall {
 }
 
 impl LogCall {
-    /// True if the call must wait for the end of a running write.
+    /// True if the log's thread cannot handle this call until the running disk write has ended.
     pub(crate) fn needs_idle_disk(&self) -> bool {
         matches!(
             self,
@@ -282,13 +282,13 @@ impl Handle {
         self.shared.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX / 2
     }
 
-    /// Allows the log to drop a group's entries up to `index`, because their rows are in the database.
+    /// Allows the log to drop a group's entries up to `index`, because their changes are in the database.
     pub fn compact(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Compact { group, index });
     }
 
-    /// Looks up a note that a leader attached to an entry: see [`crate::RaftNode::find_note`]. The call waits while the
-    /// log's thread waits for the disk.
+    /// Looks up by key the value (a note) that a leader recently attached to a log entry: see
+    /// [`crate::RaftNode::find_note`]. The call waits while the log's thread waits for the disk.
     pub async fn find_note(&self, key: Bytes) -> Option<(Duration, Bytes)> {
         let (done, answer) = oneshot::channel();
         let _ = self.tx.send(LogCall::FindNote { key, done });
@@ -309,7 +309,8 @@ impl Handle {
         let _ = self.tx.send(LogCall::SetRetainedBytesMax(bytes));
     }
 
-    /// See [`crate::RaftNode::review_retention`].
+    /// Drops the entries kept on disk for lagging replicas if they are too old, or if a copy of the shard is much
+    /// cheaper: see [`crate::RaftNode::review_retention`].
     pub fn review_retention(&self, review: crate::RetentionReview) {
         let _ = self.tx.send(LogCall::ReviewRetention(review));
     }
@@ -327,16 +328,17 @@ impl Handle {
         answer.await.unwrap_or(0)
     }
 
-    /// Returns the range of committed entries of each replica. First, for each group and index in `kept`, it releases
-    /// the backup's entries before that index: see [`crate::RaftNode::keep_from`]. Empty if the log's thread has ended.
+    /// Returns the range of committed entries of each replica on this node; empty if the log's thread has ended. For
+    /// each group and index in `kept`, it first stops keeping the entries before that index for the backup: see
+    /// [`crate::RaftNode::keep_from`].
     pub async fn extents(&self, kept: Vec<(u64, u64)>) -> Vec<LogExtent> {
         let (done, answer) = oneshot::channel();
         let _ = self.tx.send(LogCall::Extents { kept, done });
         answer.await.unwrap_or_default()
     }
 
-    /// Returns the [`crate::RaftNode::fingerprint`] of each entry, given by group and index. Empty if the log's thread
-    /// has ended.
+    /// Returns a hash of the term and data ([`crate::RaftNode::fingerprint`]) of each entry, given by group and index.
+    /// Empty if the log's thread has ended.
     pub async fn fingerprints(&self, entries: Vec<(u64, u64)>) -> Vec<u64> {
         let (done, answer) = oneshot::channel();
         let _ = self.tx.send(LogCall::Fingerprints { entries, done });
@@ -420,7 +422,7 @@ impl Handle {
         let _ = self.tx.send(LogCall::Silence { group, is_silent });
     }
 
-    /// Marks a replica's rows as damaged or repaired. See [`crate::RaftNode::set_damaged`].
+    /// Marks a replica's data as damaged or repaired. See [`crate::RaftNode::set_damaged`].
     pub fn set_damaged(&self, group: u64, is_damaged: bool) {
         let _ = self.tx.send(LogCall::Damaged { group, is_damaged });
     }
@@ -436,13 +438,14 @@ impl Handle {
         let _ = self.tx.send(LogCall::Remove { group, committed, done: Box::new(done) });
     }
 
-    /// Reports that this replica is fetching rows: to the leader, or to `from` if no leader is known. Call it
-    /// at least once a second while the replica fetches rows.
+    /// Reports that this replica is still copying its shard's data. The report goes to the leader, or to the node
+    /// `from` if no leader is known. Call it at least once a second during the copy.
     pub fn fetching(&self, group: u64, from: u64) {
         let _ = self.tx.send(LogCall::Fetching { group, from });
     }
 
-    /// Reports that a replica's rows have been copied as of `index`. See [`crate::RaftNode::report_restored`].
+    /// Reports that a replica's data has been copied from another replica, as of the log index `index`. See
+    /// [`crate::RaftNode::report_restored`].
     pub fn report_restored(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Restored { group, index });
     }

@@ -12,7 +12,7 @@ use crate::LogEvent;
 /// Longest time for which an event is buffered.
 const HOLD_PERIOD: Duration = Duration::from_millis(20);
 
-/// Events by group, each in order.
+/// Log events by Raft group ID, each list in the order in which the events occurred.
 pub(crate) type GroupEvents = HashMap<u64, Vec<LogEvent>>;
 
 /// Buffered log events that are not delivered to their shards yet.
@@ -20,7 +20,8 @@ pub(crate) type GroupEvents = HashMap<u64, Vec<LogEvent>>;
 pub(crate) struct HeldEvents {
     /// The groups whose committed entries may be buffered.
     holdable: HashSet<u64>,
-    /// The groups that got entries as followers in this period, each with the events buffered since.
+    /// The groups that received entries as followers in the current buffering period, each with the events buffered
+    /// since then.
     groups: GroupEvents,
     /// When the current buffering period ends.
     until: Option<Instant>,
@@ -60,7 +61,7 @@ impl HeldEvents {
         incoming
     }
 
-    /// When to call [`HeldEvents::pass`] at the latest.
+    /// When the buffered events are due for delivery, so that [`HeldEvents::pass`] must be called.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.until
     }

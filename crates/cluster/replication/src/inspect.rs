@@ -34,7 +34,7 @@ use raft_engine::env::{FileSystem, Handle, Permission};
 use crate::{Error, Result, closed};
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
-/// Version and alignment that follow the magic in our files.
+/// The format version and the alignment, as they follow the magic bytes in the header of each log file.
 const FORMAT: [u8; 16] = [0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0];
 const FILE_HEADER: usize = MAGIC.len() + FORMAT.len();
 const BATCH_HEADER: usize = 16;
@@ -132,8 +132,8 @@ fn read<F: FileSystem>(path: &Path, fs: &Arc<F>) -> std::io::Result<Vec<u8>> {
     Ok(data)
 }
 
-/// Byte range of the last intact batch before the first broken one. The range of a file's first batch includes the file
-/// header.
+/// Returns the byte range of the last intact write batch of a log file, stopping at the first broken one. The range of
+/// a file's first batch includes the file header.
 fn walk(data: &[u8], signature: u32) -> Range<usize> {
     let has_header = data.strip_prefix(MAGIC).is_some_and(|rest| rest.starts_with(&FORMAT));
     let first = if has_header { FILE_HEADER } else { 0 };
@@ -145,8 +145,8 @@ fn walk(data: &[u8], signature: u32) -> Range<usize> {
     last
 }
 
-/// Range of the last intact batch. If an intact batch follows a broken one, the error has the positions of
-/// both.
+/// Returns the byte range of a log file's last intact write batch. If an intact batch follows a broken one, the error
+/// has the offsets of both.
 fn check(data: &[u8], signature: u32) -> Result<Range<usize>, (usize, usize)> {
     let last = walk(data, signature);
     // Preallocated space is all zeros, and no batch begins with zeros.
@@ -156,7 +156,7 @@ fn check(data: &[u8], signature: u32) -> Result<Range<usize>, (usize, usize)> {
     }
 }
 
-/// Length of the intact batch at `at`, if there is one.
+/// Length in bytes of the intact write batch at the offset `at` of a log file, if there is one.
 fn batch(data: &[u8], at: usize, signature: u32) -> Option<usize> {
     let rest = data.get(at..)?;
     let number = |n: usize| -> Option<u64> {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_signed_for_another_log_file_do_not_count_as_intact() {
+    fn batches_with_the_checksum_of_another_log_file_do_not_count_as_intact() {
         let mut raw = file(7);
         raw[FILE_HEADER] ^= 1;
         assert_eq!(check(&raw, 8), Ok(0..FILE_HEADER));

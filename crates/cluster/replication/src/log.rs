@@ -31,9 +31,11 @@ pub(crate) struct Log {
     pub(crate) floor: u64,
     /// Index of the last entry reported as committed. The shard has applied it, or is about to.
     pub(crate) reported: u64,
-    /// Compacted entries that are kept on disk for lagging replicas. They have no gap, and end at `before`.
+    /// Compacted entries that are kept on disk for lagging replicas. They are consecutive, and end with the last
+    /// compacted entry (`before`).
     pub(crate) retained: VecDeque<RetainedChunk>,
-    /// The retained entries that the leader is sending right now.
+    /// Entries that were read back from disk for a lagging replica, while the leader builds the message that sends
+    /// them.
     pub(crate) sending: Vec<Entry>,
 }
 
@@ -68,7 +70,8 @@ impl Log {
         self.hard_state.commit = commit;
     }
 
-    /// Index and term after which the log has all entries, in memory or retained.
+    /// Index and term of the entry just before the oldest one that the log still has, in memory or on disk for lagging
+    /// replicas.
     pub(crate) fn start(&self) -> (u64, u64) {
         self.retained.front().map_or(self.before, |chunk| chunk.before)
     }
@@ -78,7 +81,7 @@ impl Log {
         chunk.filter(|chunk| chunk.before.0 < index)
     }
 
-    /// The size in bytes of each chunk on disk that has entries after `index`.
+    /// The size in bytes of each chunk of entries that is kept on disk for lagging replicas and reaches beyond `index`.
     pub(crate) fn retained_sizes_after(&self, index: u64) -> impl Iterator<Item = u64> {
         let first = self.retained.partition_point(|chunk| chunk.last.0 <= index);
         self.retained.range(first..).map(RetainedChunk::bytes)
@@ -96,13 +99,13 @@ impl Log {
         self.entries.iter().take_while(fits).cloned().collect()
     }
 
-    /// Replaces the oldest entries in memory with their copy on disk.
+    /// Drops the oldest entries from memory, and records `chunk` as their copy on disk for lagging replicas.
     pub(crate) fn retain(&mut self, chunk: RetainedChunk) {
         self.drop_from_memory(chunk.last.0);
         self.retained.push_back(chunk);
     }
 
-    /// Drops the retained chunks that end at `index` or earlier.
+    /// Drops the chunks of entries kept on disk for lagging replicas, if they end at `index` or earlier.
     pub(crate) fn release(&mut self, index: u64) {
         let count = self.retained.partition_point(|chunk| chunk.last.0 <= index);
         self.retained.drain(..count);
@@ -125,7 +128,7 @@ impl Log {
         }
     }
 
-    /// The lowest compaction index that keeps at most `bytes` of entries.
+    /// The lowest index up to which the log must be compacted so that at most `bytes` of entries stay in memory.
     pub(crate) fn index_with(&self, bytes: usize) -> u64 {
         let (mut left, mut index) = (self.bytes, self.before.0);
         for entry in &self.entries {
@@ -249,7 +252,8 @@ impl Storage for Log {
         Ok(self.last())
     }
 
-    /// Returns a snapshot that has only an index, a term and the membership. Its receiver fetches the rows separately.
+    /// Returns a snapshot that has only an index, a term and the membership. Its receiver fetches the shard's data
+    /// separately.
     fn snapshot(&self, at_least: u64, _: u64) -> raft::Result<Snapshot> {
         // The membership may have been written before the rows.
         if self.reported < at_least.max(self.conf_index).max(1) {

@@ -51,8 +51,9 @@ pub struct Members {
 }
 
 impl Members {
-    /// Converts node numbers to the replica IDs of the nodes' latest incarnations. The group's membership `now` may
-    /// have a later incarnation than this node's `witness` knows.
+    /// Converts node numbers to the replica IDs of the nodes' latest incarnations (a node that loses its log rejoins as
+    /// a new one). The group's membership `now` may have a later incarnation than `witness`, this node's record of its
+    /// peers' logs.
     pub(crate) fn by_id(&self, now: &ConfState, witness: &Witness) -> Self {
         let latest = |node: &u64| {
             let members = now.voters.iter().chain(&now.learners).copied();
@@ -66,8 +67,8 @@ impl Members {
     }
 }
 
-/// The voters whose majority commits a group's entries. A node's earlier incarnation is listed as `incarnation::former`
-/// of that node.
+/// The voters whose majority commits a group's entries. If a node has lost its log and rejoined, its old replica is
+/// listed as `incarnation::former` of that node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Votes {
     /// The current voters. A majority of them must agree.
@@ -82,7 +83,8 @@ impl Votes {
         Self { now: set(&members.voters), before: set(&members.voters_outgoing) }
     }
 
-    /// Like [`Votes::of`], but with node numbers instead of replica IDs.
+    /// Returns the current and outgoing voters of a membership, like [`Votes::of`], but as node numbers instead of
+    /// replica IDs.
     pub(crate) fn by_node(members: &ConfState, witness: &Witness) -> Self {
         let set = |ids: &[u64]| ids.iter().map(|id| witness.name_of(*id)).collect();
         Self { now: set(&members.voters), before: set(&members.voters_outgoing) }
@@ -110,7 +112,7 @@ impl Votes {
     }
 }
 
-/// The state of a replica.
+/// The status of this node's replica of a Raft group: its leader, commit index and membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
     pub group: u64,
@@ -121,7 +123,7 @@ pub struct GroupStatus {
     pub committed: u64,
     /// Nodes that vote, including those that lose their vote in the current change.
     pub voters: BTreeSet<u64>,
-    /// The voters whose majorities decide now.
+    /// The voters whose majority is needed for a commit now. During a membership change, there are two such sets.
     pub votes: Votes,
     /// Nodes that do not vote.
     pub learners: BTreeSet<u64>,
@@ -132,9 +134,10 @@ pub struct GroupStatus {
     /// For each node that lags by megabytes of entries which have moved to disk: the bytes that it lacks. Only a leader
     /// knows.
     pub missing_bytes: BTreeMap<u64, u64>,
-    /// True if rows of the replica are damaged; see [`crate::RaftNode::set_damaged`].
+    /// True if the replica's data is damaged; see [`crate::RaftNode::set_damaged`].
     pub is_damaged: bool,
-    /// True while the replica copies rows or waits to, because the log no longer has the entries that it lacks.
+    /// True while the replica copies its shard's data or waits to do so, because the log no longer has the entries that
+    /// it lacks.
     pub is_copying: bool,
 }
 
@@ -143,8 +146,8 @@ pub struct GroupStatus {
 pub enum Trace {
     Nothing,
     Replica,
-    /// A replica was removed from this node. Entries up to this index were committed then. The caller must
-    /// delete its remaining rows before it opens the group again.
+    /// A replica was removed from this node, when entries up to the given index were committed. The caller must delete
+    /// the replica's remaining data before it opens the group again.
     Removed(u64),
 }
 
@@ -153,10 +156,10 @@ pub enum Trace {
 pub(crate) enum MemberStep {
     /// The group has the desired membership.
     Done,
-    /// Another step has to finish first.
+    /// The leader must wait, because an earlier step of the membership change has not finished.
     Wait,
     Change(ConfChangeV2),
-    /// Transfers the leadership to a node that stays.
+    /// Transfers the leadership to the given node, which remains a voter.
     Transfer(u64),
 }
 

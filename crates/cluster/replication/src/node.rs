@@ -63,9 +63,9 @@ const LAG_BYTES_MAX: usize = 256 << 20;
 /// Minimum share of one group in the memory limit for lagging replicas, in bytes.
 const LAG_BYTES_MIN: usize = 64 << 10;
 /// Multiplies the memory limit for lagging replicas while replicas fetch snapshots, so that the log still has the
-/// entries that they need afterwards. It applies only if the disk allows less space for those entries.
+/// entries that they need afterwards. It applies only if the disk limit for those entries is smaller.
 const FETCH_SHARE: usize = 4;
-/// Default number of idle ticks before a group sleeps.
+/// Default number of idle ticks before a group sleeps: it stops its Raft clock and its heartbeats.
 const SLEEP_TICKS: usize = 20;
 
 /// Options of the log.
@@ -86,7 +86,7 @@ pub struct Config {
     pub lag_bytes_max: usize,
     /// Maximum bytes of entries, over all groups, kept in memory for a continuous backup. 0 keeps none.
     pub kept_bytes_max: usize,
-    /// Idle ticks before a group sleeps; 0: never.
+    /// Number of idle ticks before a group sleeps (stops its Raft clock and its heartbeats). 0 means never.
     pub sleep_ticks: usize,
     /// Injects disk faults, on servers that allow fault injection.
     pub disk: Option<DiskSwitch>,
@@ -132,9 +132,10 @@ pub(crate) struct Proposal {
 pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) engine: Arc<Engine<GuardedFs<F>>>,
     pub(crate) doubt: Arc<SyncFailure>,
-    /// The replica ID.
+    /// This node's ID in Raft. It combines the node number with a count of how often the node has lost its log.
     pub(crate) id: u64,
-    /// See [`Config::salt`].
+    /// A random number for this process, which makes its entries differ from those of any other process: see
+    /// [`Config::salt`].
     salt: u64,
     pub(crate) witness: Witness,
     /// Why this log may have lost votes or entries, if it may have: see [`RaftNode::amnesia`].
@@ -147,16 +148,16 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     retained: RetainedFiles,
     bug: Option<retention::RetentionBug>,
     pub(crate) notes: EntryNotes,
-    /// Bytes of entries in memory at the last [`RaftNode::measure`].
+    /// Bytes of all groups' entries in memory at the last [`RaftNode::measure`].
     pub(crate) measured_bytes: usize,
     pub(crate) groups: BTreeMap<u64, RaftGroup>,
-    /// Groups that do not sleep.
+    /// Groups that are awake: their Raft clocks run. Idle groups sleep instead.
     pub(crate) awake: BTreeSet<u64>,
-    /// See [`Config::sleep_ticks`].
+    /// Number of idle ticks before a group stops its Raft clock and its heartbeats: see [`Config::sleep_ticks`].
     pub(crate) sleep_ticks: usize,
-    /// Nodes that share, or shared, sleeping groups with this one.
+    /// Other nodes that have, or had, a replica of one of this node's idle (sleeping) groups.
     pub(crate) neighbours: BTreeMap<u64, Neighbour>,
-    /// Heartbeats for sleeping groups that wait to be sent, each with its destination node.
+    /// Heartbeats for idle (sleeping) groups that wait to be sent, each with its destination node.
     pub(crate) beats: Vec<(u64, Beat)>,
     /// Ticks since the log was opened.
     pub(crate) ticks: usize,
@@ -164,12 +165,12 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) touched: BTreeSet<u64>,
     /// Groups that refused a proposal, and must start a new term.
     pub(crate) fenced: BTreeSet<u64>,
-    /// Groups that wait for a running or a failed write.
+    /// Groups whose raft-rs `Ready` is not on disk yet, because its write is still running or has failed.
     pub(crate) unwritten: Vec<(u64, Ready)>,
     /// For each group that this node leads: the appended entries that the next write must sync.
     unsynced: BTreeMap<u64, UnsyncedEntries>,
     writing: Option<WriteContent>,
-    /// Input that waits for a running or a failed write, in order.
+    /// Proposals and other input, in order, that wait until a running write ends or a failed one is retried.
     pub(crate) waiting: VecDeque<PendingInput>,
     /// Errors of received messages that had to wait for a write, by group: see [`RaftNode::take_rejected`].
     rejected: Vec<(u64, Error)>,
@@ -177,17 +178,17 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) waiting_bytes_max: usize,
     /// For each group: the token of the latest leadership check that waits for the current write.
     pub(crate) confirms: BTreeMap<u64, u64>,
-    /// Groups whose membership the next write includes.
+    /// Groups whose membership has changed, and must be stored with the log's next write.
     pub(crate) reconfigured: BTreeSet<u64>,
     /// `Behind` events to report once the membership of the offered snapshot is on disk.
     pub(crate) offered: Vec<(u64, LogEvent)>,
-    /// Indices up to which the next write compacts the groups.
+    /// For each group: the index up to which the next write compacts its log on disk.
     pub(crate) compactions: BTreeMap<u64, u64>,
-    /// Error of the last write, if it failed. Its content is kept for a retry. `Unsynced` is permanent.
+    /// Error of the last write, if it failed. The write's content is kept for a retry. `Unsynced` is permanent.
     pub(crate) stalled: Option<Error>,
     /// The empty batch of the last write, if that succeeded. The next write uses its memory.
     pub(crate) spare_batch: Option<LogBatch>,
-    /// Bytes written since the last purge.
+    /// Bytes written since old log files were last purged.
     pub(crate) written_bytes: u64,
     /// Messages to peers, by group.
     pub(crate) outbox: Vec<(u64, Message)>,
@@ -320,10 +321,10 @@ impl<F: FileSystem> RaftNode<F> {
         self.add_replica(group, RowsAt { applied, restored: None }, &[self.id])
     }
 
-    /// Opens this node's replica of a group, or creates it with the voters `initial_members`. All replicas must
-    /// always use the same initial members in the same order. A node that is not an initial member waits until the
-    /// leader makes it a member. The next polls report every committed entry after `rows.applied`. This writes only if
-    /// a crash came between the restore of a snapshot and its record in the log.
+    /// Opens this node's replica of a group, or creates it with the voters `initial_members`. All replicas must always
+    /// use the same initial members in the same order. A node that is not an initial member waits until the leader
+    /// makes it a member. The next polls report every committed entry after `rows.applied`. The call writes to disk
+    /// only if a snapshot was restored, and a crash prevented the log from recording that.
     ///
     /// # Errors
     /// [`Error::Corrupt`] if the log does not match the rows.
@@ -343,8 +344,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Proposes an entry. `seq` comes back when it is committed. While the log cannot be written, the
-    /// proposal waits, up to a limit.
+    /// Proposes an entry to a group. The event that reports its commit carries `seq`. While the log cannot be written,
+    /// the proposal waits, up to a limit.
     ///
     /// # Errors
     /// [`Error::Refused`] or [`Error::Unsynced`]: the group refuses this and all later proposals until the
@@ -377,7 +378,7 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// True if input must wait for a running or a failed write.
+    /// True if new input must wait, because a log write is still running, or has failed and must be retried.
     fn awaits_write(&self) -> bool {
         let has_failed =
             self.stalled.is_some() && !(self.unsynced.is_empty() && self.waiting.is_empty());
@@ -393,8 +394,8 @@ impl<F: FileSystem> RaftNode<F> {
         !self.awaits_write() || (self.writing.is_some() && self.is_leading(group))
     }
 
-    /// True if `bytes` more of input may wait for a write. Always true during a running write, when the caller limits
-    /// the input.
+    /// True if another `bytes` of input fit into the queue that waits for the log to become writable. Always true while
+    /// a write is running, because the caller then limits the input.
     fn has_room_to_wait(&self, bytes: usize) -> bool {
         self.writing.is_some() || self.waiting_bytes + bytes <= self.waiting_bytes_max
     }
@@ -411,13 +412,14 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Attaches a note to the group's next proposal, if that has the number `seq`.
+    /// Attaches a note (a key and a value that followers remember for some seconds) to the group's next proposal, if
+    /// that proposal has the sequence number `seq`.
     pub fn annotate(&mut self, group: u64, seq: u64, note: EntryNote) {
         self.notes.annotate(group, seq ^ self.salt, note);
     }
 
-    /// Returns the age and the value of the latest note with this key that this node received from a leader. The note's
-    /// entry may be uncommitted.
+    /// Looks up a note, a key-value pair that a leader attached to a log entry. Returns the age and the value of the
+    /// latest one received with this key. The note's entry may be uncommitted.
     #[must_use]
     pub fn find_note(&self, key: &[u8]) -> Option<(Duration, Bytes)> {
         let (tick, value) = self.notes.get(key)?;
@@ -455,8 +457,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Makes the group refuse proposals until it leads again. Call it when a proposal was dropped before it
-    /// arrived here, because later ones may depend on it.
+    /// Makes the group refuse proposals until this replica next becomes its leader. Call it when a proposal was dropped
+    /// before it reached the log, because later ones may depend on it.
     pub fn fence(&mut self, group: u64) {
         self.keep_awake(group);
         if let Some(opened) = self.groups.get_mut(&group) {
@@ -465,9 +467,9 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Compacts entries up to `index`, whose rows are in the database: in memory now, and on disk with the next write.
-    /// In a cluster, it keeps entries that some replica lacks, unless they use too much memory. The leader knows which
-    /// these are, and informs the followers.
+    /// Compacts entries up to `index`, whose changes are in the database: in memory now, and on disk with the next
+    /// write. In a cluster, it keeps entries that some replica lacks, unless they use too much memory. The leader knows
+    /// which entries are lacking, and informs the followers.
     ///
     /// # Errors
     /// [`Error::Raft`] if the entries have not been reported as committed yet.

@@ -12,9 +12,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use foldhash::HashMap;
 
-/// Minimum number of ticks for which a follower remembers a note. Nodes detect a failed node sooner than that.
+/// Minimum number of ticks for which a follower remembers a note (a key-value pair attached to a log entry). Nodes
+/// detect a failed node sooner than that.
 const GENERATION_TICKS: usize = 150;
-/// Bytes of new notes after which the older generation of notes is dropped early.
+/// Bytes of new notes (key-value pairs attached to log entries) after which the older of the two maps of notes is
+/// dropped early.
 const GENERATION_BYTES_MAX: usize = 4 << 20;
 const SEQ_BYTES: usize = 8;
 
@@ -30,13 +32,14 @@ impl EntryNote {
     }
 }
 
-/// Values by their keys, each with the tick at which it arrived.
+/// The values of the notes received in one period, by key, each with the tick at which it arrived.
 type Generation = HashMap<Box<[u8]>, (usize, Box<[u8]>)>;
 
-/// The notes of all groups of a node.
+/// The notes (key-value pairs attached to log entries) that a node is about to send, or has recently received, for all
+/// of its groups.
 #[derive(Debug, Default)]
 pub(crate) struct EntryNotes {
-    /// The note for the next proposal of each group, with that proposal's number.
+    /// For each group: the note to attach to its next proposal, with that proposal's sequence number.
     next: BTreeMap<u64, (u64, EntryNote)>,
     young: Generation,
     young_bytes: usize,
@@ -56,7 +59,7 @@ impl EntryNotes {
         }
     }
 
-    /// Remembers the note in the context of a received entry, if it has one.
+    /// Remembers the note (a key-value pair) in the `context` field of a received entry, if it has one.
     pub(crate) fn record(&mut self, tick: usize, context: &[u8]) {
         let Some([length, rest @ ..]) = context.get(SEQ_BYTES..) else { return };
         let Some((key, value)) = rest.split_at_checked(usize::from(*length)) else { return };
@@ -77,7 +80,7 @@ impl EntryNotes {
         (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
     }
 
-    /// The latest value of a key, and the tick at which it arrived.
+    /// The value of the latest received note with this key, and the tick at which the note arrived.
     pub(crate) fn get(&self, key: &[u8]) -> Option<(usize, &[u8])> {
         self.young.get(key).or_else(|| self.old.get(key)).map(|(tick, value)| (*tick, &value[..]))
     }
@@ -91,7 +94,7 @@ mod tests {
     const CONTEXT: &[u8] = b"\x07\0\0\0\0\0\0\0\x04polltask";
 
     #[test]
-    fn entry_note_has_stable_encoding_and_attaches_only_to_its_proposal() {
+    fn key_value_note_has_stable_encoding_and_attaches_only_to_its_proposal() {
         let (mut notes, note) = (EntryNotes::default(), EntryNote::new(b"poll", b"task").unwrap());
         notes.annotate(1, 7, note.clone());
         assert_eq!(notes.context(2, 7).len(), SEQ_BYTES);
@@ -101,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_note_survives_one_generation_and_expires_after_the_second() {
+    fn note_on_a_log_entry_survives_one_expiry_period_but_not_two() {
         let mut notes = EntryNotes::default();
         (0..=CONTEXT.len()).for_each(|length| notes.record(3, &CONTEXT[..length]));
         notes.tick(GENERATION_TICKS);

@@ -15,7 +15,8 @@ use crate::{metrics, wire};
 /// must not block. Lost batches are sent again.
 pub type Outgoing = Box<dyn FnMut(u64, Bytes) + Send>;
 
-/// Size after which a new batch starts, in bytes. The transport drops a batch that does not fit as a whole.
+/// Size after which a new batch of messages to a node starts, in bytes. The transport drops a batch that does not fit
+/// as a whole.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// Batches Raft messages by destination node, and sends them in order.
@@ -38,13 +39,13 @@ impl LogOutbox {
         has_any
     }
 
-    /// Sends the messages that were deferred before, and defers these until the next call of any method.
+    /// Sends the messages that were deferred before, and holds back `messages` until the outbox is next used.
     pub(crate) fn defer(&mut self, messages: Vec<(u64, Message)>) {
         self.flush();
         self.deferred = messages;
     }
 
-    /// Sends what `put` writes, as a batch of its own.
+    /// Sends the bytes that `put` writes to the node `to`, as a batch of their own.
     pub(crate) fn send_alone(&mut self, to: u64, put: impl FnOnce(&mut BytesMut)) {
         self.flush();
         let mut batch = BytesMut::new();

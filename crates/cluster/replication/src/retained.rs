@@ -20,14 +20,16 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message};
 
-/// A file is freed only as a whole, so it gets this part of the limit, up to [`FILE_BYTES_MAX`].
+/// Each file of entries for lagging replicas may grow to the disk limit divided by this number, up to
+/// [`FILE_BYTES_MAX`]. Files must be small because each is freed only as a whole.
 const FILES_MIN: u64 = 32;
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// One file with chunks of any groups. It lives as long as one of them.
+/// A temporary file with chunks of log entries for lagging replicas, from any groups. It exists as long as one of its
+/// chunks does.
 #[derive(Debug)]
 struct RetainedFile {
-    /// `None` only while it is dropped.
+    /// The open file. `None` only during `drop`.
     file: Option<File>,
     number: u64,
     bytes: AtomicU64,
@@ -49,10 +51,10 @@ impl Drop for RetainedFile {
     }
 }
 
-/// Consecutive entries of one group and one term, on disk.
+/// Consecutive entries of one group and one term, kept on disk for lagging replicas.
 #[derive(Debug)]
 pub(crate) struct RetainedChunk {
-    /// Index and term of the entry before the first.
+    /// Index and term of the entry just before the chunk's first entry.
     pub(crate) before: (u64, u64),
     /// Index and term of the last entry.
     pub(crate) last: (u64, u64),
@@ -76,18 +78,18 @@ impl RetainedChunk {
         self.length as u64
     }
 
-    /// Older files have lower numbers.
+    /// The sequence number of the file that holds this chunk. Older files have lower numbers.
     pub(crate) fn file_number(&self) -> u64 {
         self.file.number
     }
 }
 
-/// Writes the chunks of a node.
+/// The temporary files in which a node keeps log entries for lagging replicas.
 #[derive(Debug)]
 pub(crate) struct RetainedFiles {
     dir: PathBuf,
     newest: Weak<RetainedFile>,
-    /// When [`RetainedFiles::rotate_every`] last ended a file.
+    /// When [`RetainedFiles::rotate_every`] last closed a file to new entries.
     rotated_at: Duration,
     created: u64,
     bytes: Arc<AtomicU64>,
@@ -107,12 +109,13 @@ impl RetainedFiles {
         }
     }
 
-    /// The size of all files, including their released chunks.
+    /// The total size of the files in bytes, including chunks of entries that are no longer needed.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
 
-    /// Writes entries of one term, which follow the index and term `before`.
+    /// Writes consecutive entries of one term to a file, as one chunk. `before` is the index and term of the entry that
+    /// precedes them.
     pub(crate) fn write(
         &mut self,
         before: (u64, u64),
@@ -149,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_to_any_byte_is_an_error() -> io::Result<()> {
+    fn reading_entries_from_disk_fails_if_any_byte_is_damaged() -> io::Result<()> {
         let mut files = RetainedFiles::new(std::env::temp_dir());
         let entries = vec![Entry { index: 5, term: 2, data: "order".into(), ..Entry::default() }];
         let length = files.write((4, 1), entries.clone())?.length;

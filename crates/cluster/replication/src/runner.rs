@@ -37,7 +37,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const PURGE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between measurements of the entries in memory, in a cluster.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of calls, and of their bytes, handled before the next write, so that a flood cannot starve the disk.
+/// Maximum number of calls, and of their bytes, that the log's thread handles before its next write, so that a flood
+/// cannot starve the disk.
 const DRAIN_MAX: usize = 8_192;
 const DRAIN_BYTES_MAX: usize = 32 << 20;
 /// How long leaders keep handling input during one write. After that they stop responding, so that nodes with working
@@ -124,9 +125,9 @@ impl Drop for Runner {
     }
 }
 
-/// True if this node's checkpoints lag too far to accept the message's entries. The leader sends them again. Entries
-/// that are already committed are dropped first, because no commit waits for them. That happens before this node's own
-/// leaders must reject calls.
+/// True if this node has too many changes in memory that await a checkpoint to accept the message's entries. The leader
+/// sends them again. Messages with entries that are already committed are dropped first, because no commit waits for
+/// them. That happens before this node's own leaders must reject calls.
 fn lacks_room_for(message: &crate::Message, tables: Fill) -> bool {
     message.entries.last().is_some_and(|last| {
         tables >= if last.index < message.commit { Fill::Full } else { Fill::Double }
@@ -144,7 +145,7 @@ struct LogDriver<F: FileSystem> {
     retry_at: Option<Instant>,
     /// A sync failed. Nothing can be written until a restart reopens the log.
     is_failed: bool,
-    /// Whether there are peers; `None` if that may have changed since the last check.
+    /// Whether any group has replicas on other nodes; `None` if that may have changed since the last check.
     has_peers: Option<bool>,
     /// Number of proposals in the last batch of handled calls, and when that batch began.
     proposals: usize,
@@ -228,7 +229,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         }
     }
 
-    /// Gives other threads time to add to the next write.
+    /// Waits briefly, so that other threads can add proposals to the log's next write.
     async fn await_more(&mut self, has_peers: bool) {
         match pace::pause(self.proposals, self.drained_at.elapsed(), has_peers) {
             // If threads are waiting for a processor, they have more to write.
@@ -434,7 +435,8 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         }
     }
 
-    /// Runs the next write on another thread, and serves the leaders meanwhile. Returns false if there was none.
+    /// Runs the next log write on another thread, and meanwhile handles input for the groups that this node leads.
+    /// Returns false if there was nothing to write.
     async fn write_in_background(&mut self) -> bool {
         let mut write = self.node.start_write().map(|write| spawn_blocking(|| write.run()));
         let began = Instant::now();

@@ -9,7 +9,7 @@ use crate::{
     held::{GroupEvents, HeldEvents},
 };
 
-/// The sinks of all open groups.
+/// The event callbacks (sinks) of all open Raft groups.
 #[derive(Default)]
 pub(crate) struct Sinks {
     pub(crate) by_group: HashMap<u64, Sink>,
@@ -17,7 +17,8 @@ pub(crate) struct Sinks {
 }
 
 impl Sinks {
-    /// Delivers these events, unless they may be buffered, and the buffered ones that are due.
+    /// Passes the `reported` events to their groups' callbacks, except those that may be buffered. Also delivers the
+    /// buffered events that are due.
     pub(crate) fn deliver(&mut self, reported: Vec<(u64, LogEvent)>) {
         let mut by_group = GroupEvents::default();
         for (group, event) in reported {

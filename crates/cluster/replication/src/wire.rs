@@ -30,13 +30,13 @@ pub(crate) enum PeerMessage {
     Message(u64, Message),
     /// A group, and the index up to which all its replicas have the entries.
     SharedIndex(u64, u64),
-    /// A group, and the node whose replica is still fetching rows.
+    /// A group, and the node whose replica is still copying the shard's data.
     Fetching(u64, u64),
-    /// A node, and its heartbeat for sleeping groups.
+    /// A node, and its heartbeat for all idle (sleeping) groups.
     Beat(u64, Beat),
 }
 
-/// Appends a message.
+/// Encodes a group's Raft message, and appends it to `out`.
 pub(crate) fn put_message(out: &mut BytesMut, group: u64, message: &Message) -> Result<()> {
     let length = message.compute_size();
     out.put_u8(MESSAGE);
@@ -57,7 +57,7 @@ pub fn message_len(message: &Message) -> usize {
     put_message(&mut out, 0, message).map_or(0, |()| out.len())
 }
 
-/// The encoded size of a [`Beat`] between nodes, in bytes.
+/// The encoded size of a node's heartbeat for its idle groups ([`Beat`]), in bytes.
 #[must_use]
 pub fn beat_len(beat: &Beat) -> usize {
     let mut out = BytesMut::new();
@@ -65,22 +65,22 @@ pub fn beat_len(beat: &Beat) -> usize {
     out.len()
 }
 
-/// Appends the index up to which all replicas have the entries.
+/// Appends to `out` an announcement that all replicas of a group have the entries up to `index`.
 pub(crate) fn put_shared_index(out: &mut BytesMut, group: u64, index: u64) {
     out.put_u8(SHARED_INDEX);
     out.put_u64_le(group);
     out.put_u64_le(index);
 }
 
-/// Appends a report that the replica on `node` is still fetching rows.
+/// Appends a report that the replica on `node` is still copying the shard's data.
 pub(crate) fn put_fetching(out: &mut BytesMut, group: u64, node: u64) {
     out.put_u8(FETCHING);
     out.put_u64_le(group);
     out.put_u64_le(node);
 }
 
-/// Appends a [`Beat`] from `node`. Each set of groups is encoded as its number of bitmap words, followed by each word's
-/// position and bits.
+/// Appends the heartbeat of `node` for its idle groups ([`Beat`]). Each set of groups is encoded as its number of
+/// bitmap words, followed by each word's position and bits.
 pub(crate) fn put_beat(out: &mut BytesMut, node: u64, beat: &Beat) {
     out.put_u8(BEAT);
     out.put_u64_le(node);

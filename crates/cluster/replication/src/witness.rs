@@ -14,28 +14,31 @@ use raft::eraftpb::Message;
 
 const VERSION: u8 = 1;
 
-/// The latest known incarnation of another node.
+/// What this node knows about another node's current log: its replica ID, and the write counts that the two have
+/// exchanged.
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerLog {
     id: u64,
     writes: u64,
-    /// The highest write count of this log that the peer may have received. It is stored before it is sent.
+    /// The highest count of this log's synced writes that the peer may have been sent. A count is stored before it is
+    /// sent.
     sent_max: u64,
     /// True once a message from the peer has arrived since this log was opened. Until then `sent_max` does not rise, so
     /// a rolled-back log cannot catch up with the count that the peer has seen.
     has_answered: bool,
-    /// The value of `has_answered` in the latest stored record. The peer's first message may arrive while that record
-    /// is being written.
+    /// The value of `has_answered` when the write counts were last encoded for the disk. The peer's first message may
+    /// arrive while they are being written.
     is_recorded: bool,
 }
 
-/// What a received message shows about the incarnations and write counts of its sender and of this node.
+/// What a received message shows about lost logs: whether its sender or receiver ID is outdated, or this node's log was
+/// rolled back.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Testimony {
     Consistent,
-    /// The message was addressed to an earlier incarnation of this node.
+    /// The message was addressed to the replica ID that this node had before it lost its log.
     ToFormer,
-    /// The message comes from an earlier incarnation of the sending node.
+    /// The message comes from the replica ID that the sending node had before it lost its log.
     FromFormer,
     /// This node's log has lost writes. The text explains the evidence.
     Amnesia(String),
@@ -44,7 +47,8 @@ pub(crate) enum Testimony {
 #[derive(Debug)]
 pub(crate) struct Witness {
     me: u64,
-    /// True if the log counts its writes. False until all nodes support `wire::INCARNATIONS`.
+    /// True if the log counts its synced writes, so that peers can detect a rollback. False until all nodes support
+    /// `wire::INCARNATIONS`.
     pub(crate) is_counting: bool,
     pub(crate) writes: u64,
     /// The state of each peer's log, by node number.
@@ -52,8 +56,8 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
-    /// Loads the write counts of the replica `me`. `record` is the last result of [`Witness::next_record`] that was
-    /// written, if any.
+    /// Loads the counts of synced writes by which the replica `me` detects rolled-back logs. `record` is the last
+    /// result of [`Witness::next_record`] that was written, if any.
     pub(crate) fn open(me: u64, record: Option<&[u8]>) -> Result<Self, EnvelopeError> {
         let stored = record.map(|raw| decode(VERSION, raw)).transpose()?;
         let (writes, peers): (u64, Vec<(u64, u64, u64)>) = stored.unwrap_or_default();
@@ -64,7 +68,7 @@ impl Witness {
         Ok(Self { me, is_counting: record.is_some(), writes, peers })
     }
 
-    /// Encodes the write counts that the log's next write must store.
+    /// Encodes the counts of synced writes, of this log and of its peers, that the log's next write must store.
     pub(crate) fn next_record(&mut self) -> Vec<u8> {
         self.peers.values_mut().for_each(|peer| peer.is_recorded = peer.has_answered);
         let next = self.writes + 1;
@@ -74,7 +78,7 @@ impl Witness {
         encode(VERSION, &(next, self.peers.values().map(stored).collect::<Vec<_>>()))
     }
 
-    /// Records that [`Witness::next_record`] is on disk.
+    /// Counts one synced write of this log. Call it once the result of [`Witness::next_record`] is on disk.
     pub(crate) fn count_write(&mut self) {
         self.writes += 1;
         for peer in self.peers.values_mut().filter(|peer| peer.is_recorded) {
@@ -82,12 +86,12 @@ impl Witness {
         }
     }
 
-    /// True if the log must write once more before a peer may be sent its current write count.
+    /// True if the log must write once more before a peer may be sent the log's current count of synced writes.
     pub(crate) fn needs_write(&self) -> bool {
         self.peers.values().any(|peer| peer.has_answered && peer.sent_max < self.writes)
     }
 
-    /// The replica ID of a node's latest known incarnation.
+    /// The latest known replica ID of a node. The ID changes each time that the node loses its log and rejoins.
     pub(crate) fn id_of(&self, node: u64) -> u64 {
         if node == node_of(self.me) {
             return self.me;
@@ -95,8 +99,8 @@ impl Witness {
         self.peers.get(&node).map_or(node, |peer| peer.id)
     }
 
-    /// Converts a replica ID to the node number that callers outside the log use. For a superseded incarnation, it
-    /// returns [`former`] of that node.
+    /// Converts a replica ID to the node number that callers outside the log use. For an ID from before the node lost
+    /// its log, it returns [`former`] of that node.
     pub(crate) fn name_of(&self, id: u64) -> u64 {
         let node = node_of(id);
         if id < self.id_of(node) { former(node) } else { node }
@@ -106,7 +110,8 @@ impl Witness {
         self.peers.get(&node).map_or(0, |peer| peer.writes)
     }
 
-    /// Records that an incarnation exists. Returns true if it replaces another.
+    /// Records a peer's replica ID. Returns true if it replaces an older ID, which means that the peer has lost its log
+    /// and rejoined.
     pub(crate) fn learn(&mut self, id: u64) -> bool {
         let node = node_of(id);
         if id == node || node == node_of(self.me) || id <= self.id_of(node) {
@@ -126,7 +131,8 @@ impl Witness {
         self.peers.values_mut().for_each(|peer| peer.writes = 0);
     }
 
-    /// Adds this log's write count, and the highest one seen of the receiver, to an outgoing message.
+    /// Adds two counts of synced writes to an outgoing message: this log's, and the highest one seen from the receiver.
+    /// They reveal a rolled-back log.
     pub(crate) fn stamp(&self, message: &mut Message) {
         let peer = self.peers.get(&node_of(message.to));
         let Some(peer) = peer.filter(|peer| peer.id == message.to) else { return };
@@ -136,7 +142,8 @@ impl Witness {
         }
     }
 
-    /// Checks a message to this node, and records the sender's count. Call [`Witness::learn`] with the sender first.
+    /// Checks a received message for an outdated replica ID or a sign that this log was rolled back, and records the
+    /// sender's count of synced writes. Call [`Witness::learn`] with the sender first.
     pub(crate) fn hear(&mut self, message: &Message) -> Testimony {
         let (id, node) = (message.from, node_of(message.from));
         if message.to < self.me {
@@ -213,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_to_or_from_another_incarnation_are_detected() {
+    fn messages_to_or_from_the_old_id_of_a_rejoined_node_are_detected() {
         let [mut one, mut old, mut new] =
             [1, 2, replica_id(2, 1)].map(|id| Witness::open(id, None).unwrap());
         assert_eq!(send(&one, &mut new), Testimony::ToFormer);
@@ -225,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_witness() {
+    fn golden_log_write_counts_encoding_is_unchanged() {
         let (mut witness, id) = (Witness::open(1, None).unwrap(), replica_id(2, 3));
         witness.hear(&Message { from: id, to: 1, priority: 9, ..Message::default() });
         let rows = vec![(b"witness".to_vec(), witness.next_record())];

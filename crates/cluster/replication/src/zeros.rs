@@ -17,10 +17,10 @@ use raft_engine::env::WriteExt;
 
 /// Zeros are written in pieces of this size. After larger ones, Linux has more to scan at each sync.
 static PIECE: [u8; 64 << 10] = [0; 64 << 10];
-/// Bytes of zeros to write ahead once the log's data has passed the earlier zeros.
+/// Bytes of zeros to write ahead of the log's end, each time that its data has filled the zeros written before.
 const AHEAD: usize = 512 << 10;
-/// Largest write that gets zeros after it, in bytes. With larger ones, writing everything twice would cost more than
-/// it saves.
+/// Largest log write, in bytes, for which the file space after it is filled with zeros to speed up later syncs. With
+/// larger ones, writing everything twice would cost more than it saves.
 const WRITE_MAX: usize = 64 << 10;
 
 /// A writer that appends to a file, and puts zeros into the allocated space after its end.
@@ -108,7 +108,7 @@ mod tests {
     const UNWRITTEN: u8 = 0xEE;
     const DATA: u8 = 7;
 
-    /// A file whose allocated space differs from written zeros.
+    /// A mock file in which space that is only allocated can be told apart from written zeros.
     #[derive(Default)]
     struct MarkedFile {
         bytes: Cursor<Vec<u8>>,
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn rewrite_files_are_not_zero_filled() {
+    fn raft_engine_rewrite_files_are_not_zero_filled() {
         let mut writer = ZeroingWriter::new(MarkedFile::default(), Path::new("1.rewrite"));
         writer.allocate(0, 1_000).unwrap();
         writer.write_all(&[DATA; 100]).unwrap();

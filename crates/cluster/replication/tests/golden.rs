@@ -50,7 +50,7 @@ fn directory(files: &Rows) -> tempfile::TempDir {
 }
 
 #[test]
-fn golden_log() {
+fn golden_raft_log_encoding_is_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let mut sample = Vec::new();
     {
@@ -74,7 +74,7 @@ fn golden_log() {
 
 /// Secure deletion has removed the last entry's data, but its fingerprint must stay readable.
 #[test]
-fn golden_scrubbed_log() {
+fn golden_raft_log_after_secure_deletion_encoding_is_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = RaftNode::open(&Config::new(dir.path())).unwrap();
     node.add_group(3, 0).unwrap();
@@ -101,7 +101,7 @@ fn golden_scrubbed_log() {
 
 /// The entry that adds a learner also tells it the voters.
 #[test]
-fn golden_change_of_members() {
+fn golden_membership_change_encoding_is_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let mut leader = RaftNode::open(&Config::new(dir.path())).unwrap();
     leader.add_group(3, 0).unwrap();

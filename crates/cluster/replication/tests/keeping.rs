@@ -77,7 +77,7 @@ fn backup_progress_does_not_compact_entries_beyond_the_checkpoint() {
 }
 
 #[test]
-fn largest_group_drops_its_backup_entries_when_over_the_limit() {
+fn largest_group_drops_entries_kept_for_backup_when_over_the_memory_limit() {
     let disk = Disk::new();
     let mut node = open(&disk, 50_000, &[(1, 0), (2, 0)]);
     (1..=5).for_each(|seq| node.propose(2, seq, noise(seq)).unwrap());

@@ -309,7 +309,7 @@ fn partial_write_to_a_full_disk_is_retried_without_losing_entries() {
 }
 
 #[test]
-fn proposals_over_the_wait_limit_are_refused_until_a_new_term() {
+fn proposals_beyond_the_queue_limit_of_a_stalled_log_are_refused_until_a_new_term() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
     node.add_group(2, 0).unwrap();

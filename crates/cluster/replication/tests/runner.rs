@@ -122,7 +122,7 @@ fn runner_reports_a_full_disk_and_commits_once_there_is_space() {
 }
 
 #[test]
-fn runner_refuses_proposals_over_the_wait_limit_and_regains_leadership() {
+fn runner_refuses_proposals_beyond_the_queue_limit_and_regains_leadership() {
     let disk = Disk::new();
     let mut node = disk.open();
     node.set_waiting_bytes_max(0);

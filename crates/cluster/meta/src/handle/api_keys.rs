@@ -6,7 +6,7 @@ use super::MetaHandle;
 use crate::{change::Change, state::api_keys::ApiKey};
 
 impl MetaHandle {
-    /// Adds a key. Requires that all nodes speak [`wire::API_KEYS`].
+    /// Adds an API key. All nodes must support the protocol version [`wire::API_KEYS`].
     ///
     /// # Errors
     /// See [`crate::Meta::create_api_key`]; `UNIMPLEMENTED` while a node does not support API keys.
@@ -18,7 +18,7 @@ impl MetaHandle {
         self.change(Change::CreateApiKey(key)).await
     }
 
-    /// Revokes a key.
+    /// Revokes an API key.
     ///
     /// # Errors
     /// See [`crate::Meta::revoke_api_key`].

@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl MetaHandle {
-    /// Waits until the archive's writer has carried out the [`crate::ArchiveOrder`] with this ID.
+    /// Waits until the writer of a namespace's archive has carried out the request ([`crate::ArchiveOrder`]) with this
+    /// ID, such as an erasure of runs.
     pub async fn await_archive_order(&self, namespace: NamespaceId, id: uuid::Uuid) {
         loop {
             let changed = self.changed();
@@ -48,8 +49,8 @@ impl MetaHandle {
         self.change(change).await
     }
 
-    /// Records the number of the latest root object that the archive's writer has committed. It does not wait until
-    /// other nodes see the change.
+    /// Records the number of the latest root object (one version of the archive's state) that the archive's writer has
+    /// committed to the storage. It does not wait until other nodes see the change.
     ///
     /// # Errors
     /// `UNAVAILABLE` without a quorum, or if the archive has a new generation.

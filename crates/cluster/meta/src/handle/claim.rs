@@ -11,7 +11,8 @@ use crate::{
     state::claim::{StoreClaim, StoreName},
 };
 
-/// How long a backup or archive writer waits for this node's first storage heartbeat.
+/// How long a backup or archive writer waits for this node's first heartbeat to the storage, which confirms that the
+/// cluster owns it.
 const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// For each backup or archive store: `Ok` once it has accepted a heartbeat from this process, or else the reason why
@@ -19,8 +20,8 @@ const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) type Confirmations = Option<BTreeMap<StoreName, Result<(), String>>>;
 
 impl MetaHandle {
-    /// Makes this node's backup and archive writers wait for a successful storage heartbeat, once all nodes support
-    /// heartbeats.
+    /// Makes this node's backup and archive writers wait for a successful heartbeat to their storage, which confirms
+    /// that the cluster owns it. This applies once all nodes support heartbeats.
     pub fn require_heartbeats(&self) {
         self.confirmations.send_replace(Some(BTreeMap::new()));
     }
@@ -31,8 +32,9 @@ impl MetaHandle {
         self.confirmations.borrow().is_some() && self.protocol() >= wire::STORE_OWNERS
     }
 
-    /// Records the outcome of a storage heartbeat; `None` if the store belongs to another cluster. A failure after a
-    /// success is ignored, because writers will run into it themselves.
+    /// Records the outcome of a heartbeat, the periodic write that confirms ownership of a backup or archive store;
+    /// `None` if the store belongs to another cluster. A failure after a success is ignored, because writers will run
+    /// into the error themselves.
     pub fn record_heartbeat(&self, store: &StoreName, outcome: Option<Result<(), String>>) {
         self.confirmations.send_modify(|known| match (known, outcome) {
             (Some(known), None) => drop(known.remove(store)),

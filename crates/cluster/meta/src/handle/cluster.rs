@@ -24,7 +24,7 @@ impl MetaHandle {
         self.peers.is_alone() || are_all_there || self.votes().await.has_quorum(is_there)
     }
 
-    /// True if a replica on this node has stopped because another one contradicts it.
+    /// True if a replica on this node has stopped because another replica's log contradicts its own.
     #[must_use]
     pub fn has_diverged(&self) -> bool {
         *self.log.watch_broken().borrow()
@@ -39,8 +39,8 @@ impl MetaHandle {
         self.peers.delays_callers().then_some("slow\n")
     }
 
-    /// Waits until a node comes or goes after this call, or [`Self::impairment`] changes, even if the future is awaited
-    /// later.
+    /// Waits until a node becomes reachable or unreachable, or this node's own health ([`Self::impairment`]) changes.
+    /// Any change after this call counts, even if the future is awaited later.
     pub fn health_changed(&self) -> impl Future<Output = ()> + use<> {
         let (mut views, mut broken) = (self.peers.watch(), self.log.watch_broken());
         async move {
@@ -52,7 +52,8 @@ impl MetaHandle {
         }
     }
 
-    /// Sets the state of a node. `founding` lists the nodes with replicas of shards that have never moved.
+    /// Marks a node as up, draining or removed. `founding` lists the nodes that hold the shards which still have their
+    /// initial placement.
     ///
     /// # Errors
     /// See [`crate::Meta::set_member`].
@@ -60,8 +61,8 @@ impl MetaHandle {
         self.change(Change::SetMember(node, state, founding.to_vec())).await
     }
 
-    /// Stores the desired nodes of the cluster. When it returns, [`Self::votes`] includes every promotion to voter that
-    /// was already under way.
+    /// Stores the nodes that the cluster should consist of. When it returns, [`Self::votes`] includes every promotion
+    /// to voter that was already under way.
     ///
     /// # Errors
     /// See [`crate::Meta::set_nodes`]. `UNIMPLEMENTED` until all nodes are upgraded. `UNAVAILABLE` while voters change.
@@ -113,7 +114,8 @@ impl MetaHandle {
         self.change(Change::MoveSlots(founded, order, nodes.to_vec())).await
     }
 
-    /// Regroups the nodes into the copysets `after`, if the current ones are still `before`.
+    /// Regroups the nodes into the copysets `after`, if the current ones are still `before`. A copyset is a set of
+    /// nodes that holds all replicas of some shards.
     ///
     /// # Errors
     /// See [`crate::Meta::set_copysets`].
@@ -121,7 +123,7 @@ impl MetaHandle {
         self.change(Change::SetCopysets(before, after)).await
     }
 
-    /// Records a decision on the number of shards, and starts its shard split if it has one.
+    /// Records a decision on the number of shards, and starts the shard split if the decision includes one.
     ///
     /// # Errors
     /// See [`crate::Meta::resize`].
@@ -129,7 +131,7 @@ impl MetaHandle {
         self.change(Change::Resize(Box::new(resize))).await
     }
 
-    /// Records that a slot move is complete.
+    /// Records that a move of hash slots between two shards is complete.
     ///
     /// # Errors
     /// See [`crate::Meta::slots_moved`].
@@ -176,7 +178,7 @@ impl MetaHandle {
         self.change(Change::BeginRestore(backup, added)).await
     }
 
-    /// Ends a restore, after the shards have their rows. `rows` are the metadata Raft group's rows of the backup.
+    /// Ends a restore, after the shards have their data. `rows` are the backup's metadata records.
     ///
     /// # Errors
     /// See [`crate::Meta::end_restore`].

@@ -58,19 +58,21 @@ impl MetaHandle {
         Ok(())
     }
 
-    /// True if all nodes support limits that have a rate, keep the newest run or apply to an activity type.
+    /// True if all nodes support concurrency limits that restrict the start rate, keep only the newest waiting run, or
+    /// apply to an activity type.
     #[must_use]
     pub fn supports_rate_limits(&self) -> bool {
         self.protocol() >= wire::RATE_LIMITS.max(wire::DEBOUNCE)
     }
 
-    /// True if all nodes support limits with several rates, or with rates for single keys.
+    /// True if all nodes support concurrency limits with several start rates, or with start rates for individual keys.
     #[must_use]
     pub fn supports_several_rates(&self) -> bool {
         self.protocol() >= wire::SEVERAL_RATES
     }
 
-    /// Creates, changes or removes a concurrency limit. Requires that all nodes speak [`wire::CONCURRENCY_LIMITS`].
+    /// Creates, changes or removes a concurrency limit. All nodes must support the protocol version
+    /// [`wire::CONCURRENCY_LIMITS`].
     ///
     /// # Errors
     /// See [`crate::Meta::change_concurrency`]; `UNIMPLEMENTED` while a node does not support such limits.
@@ -91,8 +93,8 @@ impl MetaHandle {
         self.change(Change::ChangeConcurrency(id, Box::new(change))).await
     }
 
-    /// Records that all shards have counted their running work for a limit: see
-    /// [`crate::Meta::activate_concurrency_limit`].
+    /// Records that all shards have counted the work that was already running under a new concurrency limit, so that
+    /// the limit takes effect: see [`crate::Meta::activate_concurrency_limit`].
     ///
     /// # Errors
     /// `UNAVAILABLE` if the metadata Raft group takes no changes now.
@@ -100,7 +102,8 @@ impl MetaHandle {
         self.change(Change::ActivateConcurrencyLimit(id, number)).await
     }
 
-    /// Rebuilds the permit counts of all limits after data loss: see [`crate::Meta::recount_concurrency`].
+    /// Recounts the running work under all concurrency limits after data loss: see
+    /// [`crate::Meta::recount_concurrency`].
     ///
     /// # Errors
     /// `UNAVAILABLE` if the metadata Raft group takes no changes now; `UNIMPLEMENTED` while a node does not support
@@ -110,8 +113,8 @@ impl MetaHandle {
         self.change(Change::RecountConcurrency(recovered_at)).await
     }
 
-    /// Waits up to `wait` until the shards have counted their running work for the limit of a scope, and returns the
-    /// limit. `None` if there is no such limit.
+    /// Waits up to `wait` until the shards have counted the work that was already running under the concurrency limit
+    /// of `scope`, and returns that limit. `None` if there is no such limit.
     pub async fn counted_concurrency_limit(
         &self,
         id: NamespaceId,

@@ -8,7 +8,8 @@ use super::{CHANGE_TIMEOUT, MetaHandle};
 use crate::{change::Change, state::members::MemberState, wire::MetaPeerRequest};
 
 impl MetaHandle {
-    /// Asks the reachable nodes for a new incarnation number for this node, whose new data directory has the ID `dir`.
+    /// Asks the reachable nodes for a new incarnation number, which lets this node rejoin after losing its log. Its new
+    /// data directory has the ID `dir`.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the node was removed, or runs at another address. `ALREADY_EXISTS` if its previous

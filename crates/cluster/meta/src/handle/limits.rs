@@ -6,7 +6,7 @@ use super::MetaHandle;
 use crate::{change::Change, state::limits::LimitChanges};
 
 impl MetaHandle {
-    /// Changes the limits of a namespace. Requires that all nodes speak [`wire::NAMESPACE_LIMITS`].
+    /// Changes the limits of a namespace. All nodes must support the protocol version [`wire::NAMESPACE_LIMITS`].
     ///
     /// # Errors
     /// See [`crate::Meta::set_limits`]; `UNIMPLEMENTED` while a node does not support such limits.

@@ -29,7 +29,7 @@ impl MetaHandle {
         self.change(Change::Register(id, Box::new(r.clone()), max as u64)).await
     }
 
-    /// Registers a namespace with a retention unless it exists.
+    /// Registers a namespace with the given retention period, unless one with this name exists.
     ///
     /// # Errors
     /// See [`crate::Meta::ensure`].
@@ -52,7 +52,8 @@ impl MetaHandle {
         }
     }
 
-    /// Checks that all nodes support a request's value of [`retention::COMPLETED_KEY`], if it has one.
+    /// Checks that all nodes support a separate retention for completed runs, if a request sets one. `entry` is the
+    /// request's value of [`retention::COMPLETED_KEY`].
     ///
     /// # Errors
     /// `UNIMPLEMENTED` until all nodes speak [`wire::COMPLETED_RETENTION`].
@@ -116,7 +117,8 @@ impl MetaHandle {
         }
     }
 
-    /// Deletes a namespace and returns its new name. It can be described until `kept_until` at least.
+    /// Deletes a namespace and returns its new name. DescribeNamespace finds it under that name at least until
+    /// `kept_until`.
     ///
     /// # Errors
     /// See [`crate::Meta::delete`]; `FAILED_PRECONDITION` for a protected one.
@@ -140,7 +142,7 @@ impl MetaHandle {
         self.change(Change::Purge(id, now)).await
     }
 
-    /// Drops the record of these purged namespaces' IDs.
+    /// Forgets the IDs of these purged namespaces (deleted ones whose data has been removed).
     ///
     /// # Errors
     /// `UNAVAILABLE` if the group has no leader.
@@ -196,7 +198,7 @@ impl MetaHandle {
         self.change(Change::DeleteEndpoint(id)).await
     }
 
-    /// Applies a change to a worker deployment. Requires that all nodes speak [`wire::VERSIONS`].
+    /// Applies a change to a worker deployment. All nodes must support the protocol version [`wire::VERSIONS`].
     ///
     /// # Errors
     /// See [`crate::Meta::deploy`]; `UNIMPLEMENTED` while a node does not support deployments.
@@ -213,7 +215,8 @@ impl MetaHandle {
         self.change(Change::Deploy(now, name, order)).await
     }
 
-    /// Starts a batch operation. A `creator` requires that all nodes speak [`wire::PRINCIPALS`].
+    /// Starts a batch operation. Recording its `creator` requires that all nodes support the protocol version
+    /// [`wire::PRINCIPALS`].
     ///
     /// # Errors
     /// See [`crate::Meta::start_batch`].

@@ -67,8 +67,8 @@ impl MetaHandle {
         self.change(Change::AddShards(added)).await
     }
 
-    /// Replaces a standby's backed-up metadata rows with `rows` from a backup manifest. `follower` numbers the caller,
-    /// so that an outdated one is refused.
+    /// Replaces a standby's metadata with `rows`, the primary's metadata from a backup manifest. `follower` is the
+    /// sequence number of the task that applies the backup, so that an outdated task is refused.
     ///
     /// # Errors
     /// See [`crate::Meta::replace_rows`].

@@ -8,7 +8,7 @@ use super::MetaHandle;
 use crate::{change::Change, state::rules::Rule};
 
 impl MetaHandle {
-    /// Adds a rule. Requires that all nodes speak [`wire::WORKFLOW_RULES`].
+    /// Adds a workflow rule. All nodes must support the protocol version [`wire::WORKFLOW_RULES`].
     ///
     /// # Errors
     /// See [`crate::Meta::create_rule`]; `UNIMPLEMENTED` while a node does not support rules.
@@ -22,7 +22,7 @@ impl MetaHandle {
         self.snapshot().rule(namespace, &id).cloned()
     }
 
-    /// Removes a rule.
+    /// Removes a workflow rule.
     ///
     /// # Errors
     /// See [`crate::Meta::delete_rule`].

@@ -15,7 +15,7 @@ impl MetaHandle {
         Ok(())
     }
 
-    /// Soft-deletes a namespace. Requires that all nodes speak [`wire::SOFT_DELETIONS`].
+    /// Soft-deletes a namespace. All nodes must support the protocol version [`wire::SOFT_DELETIONS`].
     ///
     /// # Errors
     /// See [`crate::Meta::soft_delete`]; `UNIMPLEMENTED` while a node does not support it.
@@ -34,7 +34,7 @@ impl MetaHandle {
         self.change(Change::RestoreNamespace(id, Uuid::new_v4(), now)).await
     }
 
-    /// Completes a restore: see [`crate::Meta::complete_restore`].
+    /// Completes the restore of a soft-deleted namespace: see [`crate::Meta::complete_restore`].
     ///
     /// # Errors
     /// `UNAVAILABLE` if the group has no leader.

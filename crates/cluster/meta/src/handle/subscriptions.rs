@@ -12,7 +12,7 @@ impl MetaHandle {
         self.protocol() >= wire::NOTIFICATIONS
     }
 
-    /// Changes subscriptions.
+    /// Adds, removes or takes over subscriptions to notifications about runs (`everspan notify`).
     ///
     /// # Errors
     /// See [`crate::Meta::change_subscriptions`]; `FAILED_PRECONDITION` while a node does not support them.

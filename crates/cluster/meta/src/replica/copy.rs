@@ -11,13 +11,13 @@ use tracing::{error, info, warn};
 
 use crate::replica::{MetaAction, MetaSelfMessage, NodeStatus, RETRY_DELAY, Replica, read};
 
-/// Bytes of a page of rows.
+/// Size of one page of metadata records that is sent to another replica, in bytes.
 const PAGE_BYTES: usize = 512 << 10;
-/// Delay before the retry of a page that could not be stored because the disk is full or damaged.
+/// Delay before fetching a page of copied metadata again that could not be stored because the disk is full or damaged.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl<C> Replica<C> {
-    /// Reads a page for another replica.
+    /// Reads a page of metadata records for a replica that copies them from this one.
     pub(super) fn page(&mut self, at: &NodeStatus, index: u64, from: &Bytes) -> Result<Page> {
         if self.copy.is_some() || self.table.applied() < index {
             return Err(Error::unavailable(format!(
@@ -42,7 +42,7 @@ impl<C> Replica<C> {
         Error::unavailable(format!("the metadata Raft group's records: {error}"))
     }
 
-    /// Replaces damaged rows with those of another replica.
+    /// Starts to replace this replica's damaged metadata with a copy from another replica.
     pub(super) fn copy_over_damage(&mut self, row: &str) {
         if !mem::replace(&mut self.is_damaged, true) {
             error!(
@@ -58,14 +58,16 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Starts to copy the rows of the node `from`, because the log no longer has the entries that this replica lacks.
+    /// Starts to copy the metadata from the node `from`, because the log no longer has the entries that this replica
+    /// lacks.
     pub(super) fn begin_copy(&mut self, index: u64, term: u64, from: u64) {
         info!(index, from, "copying the metadata Raft group's data from another node");
         self.copy = Some(RowCopy::new(TableCopy::new(index, term), from));
         self.fetch();
     }
 
-    /// Requests the next page. Ignores the replies to earlier requests.
+    /// Requests the next page of the metadata that is being copied from another replica. Ignores the replies to earlier
+    /// requests.
     pub(super) fn fetch(&mut self) {
         let Some(copy) = self.copy.as_mut().filter(|copy| !copy.is_done()) else { return };
         self.last_fetch += 1;
@@ -77,7 +79,7 @@ impl<C> Replica<C> {
         self.act(MetaAction::Fetch(fetch));
     }
 
-    /// Stores a page. The last page ends the copy.
+    /// Stores a page of metadata received from another replica. The last page ends the copy.
     pub(super) fn take_page(
         &mut self,
         at: &NodeStatus,
@@ -110,7 +112,8 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// Starts a checkpoint of the completed copy. The replica resumes following the log only once the copy is on disk.
+    /// Starts a checkpoint of the metadata that was copied from another replica. The replica resumes following the log
+    /// only once the copy is on disk.
     fn write_copy(&mut self) {
         if let Some(copy) = self.copy.as_ref().filter(|copy| copy.index() > 0) {
             let from = copy.from();
@@ -120,7 +123,8 @@ impl<C> Replica<C> {
         self.act(MetaAction::After(RETRY_DELAY, MetaSelfMessage::EndCopy));
     }
 
-    /// Ends the copy if it is on disk by now. Otherwise it retries the checkpoint.
+    /// Finishes copying the metadata from another replica if the copy is on disk by now. Otherwise retries the
+    /// checkpoint that writes it.
     pub(super) fn end_copy_later(&mut self, at: &NodeStatus) -> Result<()> {
         self.end_copy(at)?;
         if !self.copy.as_ref().is_some_and(RowCopy::is_done) {
@@ -138,7 +142,8 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// Ends the copy if it is completely on disk, and resumes following the log from its index.
+    /// Finishes copying the metadata from another replica if the copy is completely on disk, and resumes following the
+    /// log from the copy's index.
     pub(super) fn end_copy(&mut self, at: &NodeStatus) -> Result<()> {
         let table = &self.table;
         let Some(copy) = self.copy.take_if(|copy| copy.is_whole(table)) else { return Ok(()) };

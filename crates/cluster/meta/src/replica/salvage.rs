@@ -8,8 +8,8 @@ use everspan_types::{Error, Result};
 use super::{Replica, RowsError, read};
 use crate::state::{Meta, backup::is_backed_up, claim::CLAIMS, role::ClusterRole};
 
-/// Reads all rows, with `None` for each damaged value. Returns `None` unless the cluster is a standby, and the rows
-/// that no backup has are intact.
+/// Reads all metadata records, with `None` for each damaged value. Returns `None` unless the cluster is a standby, and
+/// the records that backups exclude are intact.
 fn rows_of_standby(table: &Table) -> Option<Vec<(Bytes, Option<Bytes>)>> {
     let (start, end) = Meta::ROWS;
     let mut own = Vec::new();
@@ -33,7 +33,8 @@ fn rows_of_standby(table: &Table) -> Option<Vec<(Bytes, Option<Bytes>)>> {
     Some(rows)
 }
 
-/// Reads the state. A standby without other nodes leaves damaged rows out.
+/// Loads the metadata from the database. A single-node standby skips damaged records, because it can get them from its
+/// primary's backup.
 pub(super) fn read_or_salvage(table: &Table, has_others: bool) -> Result<Meta, RowsError> {
     let salvage = || {
         let rows = rows_of_standby(table)?.into_iter();
@@ -45,16 +46,16 @@ pub(super) fn read_or_salvage(table: &Table, has_others: bool) -> Result<Meta, R
     }
 }
 
-/// Reads the rows that a standby replaces from its primary's backup. A damaged row is returned empty, so that it
-/// differs from any valid one.
+/// Reads the metadata records that a standby replaces from its primary's backup. A damaged record is returned empty, so
+/// that it differs from any valid one.
 pub(super) fn replaceable_rows(table: &Table) -> Option<Vec<(Bytes, Bytes)>> {
     let rows = rows_of_standby(table)?.into_iter().filter(|(key, _)| is_backed_up(key));
     Some(rows.map(|(key, value)| (key, value.unwrap_or_default())).collect())
 }
 
 impl<C> Replica<C> {
-    /// Fails while rows that an earlier read found damaged are still damaged: with `Damaged` if a standby can replace
-    /// them from its primary's backup, and otherwise with `Internal`.
+    /// Fails while metadata records that an earlier read found damaged are still damaged: with `Damaged` if a standby
+    /// can replace them from its primary's backup, and otherwise with `Internal`.
     pub(super) fn check_known_damage(&mut self) -> Result<()> {
         if !self.table.has_damage() {
             return Ok(());

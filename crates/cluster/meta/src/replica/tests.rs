@@ -9,7 +9,7 @@ use crate::{DeploymentName, DeploymentOrder};
 
 type CallerId = u32;
 
-/// A replica and its disk, with the side effects that remain.
+/// A metadata replica under test, with its database and the side effects that the test has not handled yet.
 struct TestReplica {
     replica: Replica<CallerId>,
     store: Arc<MemStore>,
@@ -102,7 +102,8 @@ fn change_waits_until_the_previous_entry_is_committed() {
     assert_eq!(answers(node.take(again)), [(3, Ok(MetaReply::Committed(3)))]);
 }
 
-/// An entry and its sync cost more than a change. A refusal waits for the change that causes it.
+/// Changes share a log entry because an entry and its sync cost more than a change. A refusal is returned only after
+/// the change that causes it is committed.
 #[test]
 fn queued_changes_are_batched_into_one_log_entry() {
     let mut node = TestReplica::new(1);
@@ -147,7 +148,7 @@ fn queued_changes_are_batched_into_one_log_entry() {
     assert_eq!(names, ["a", "b", "c"]);
 }
 
-/// A follower must have the same state as one that reads all rows.
+/// A follower that applies entries one by one must reach the same state as a replica that loads the whole database.
 #[test]
 fn follower_state_matches_the_leader_after_each_change() {
     let (mut leader, mut follower) = (TestReplica::new(1), TestReplica::new(2));

@@ -14,7 +14,7 @@ use super::{Meta, Snapshot, VERSION, role::ClusterRole};
 
 /// Maximum number of API keys in a cluster. Every node keeps all of them in memory.
 const KEYS_MAX: usize = 10_000;
-/// First byte of the rows' keys.
+/// First byte of the database keys under which API keys are stored.
 pub(crate) const API_KEY: u8 = b'h';
 
 /// An API key without its secret.
@@ -98,7 +98,7 @@ impl Meta {
         self.snapshot.api_keys.insert(key.id.clone(), Arc::new(key));
     }
 
-    /// Adds an API key. If the cluster has the maximum number, the key that expired first makes room.
+    /// Adds an API key. If the cluster has the maximum number, the key that expired first is removed instead.
     ///
     /// # Errors
     /// `NOT_FOUND` if the namespace does not exist, `FAILED_PRECONDITION` if the limit is reached.
@@ -133,7 +133,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Revokes a key.
+    /// Revokes an API key.
     ///
     /// # Errors
     /// `NOT_FOUND` if it does not exist. `FAILED_PRECONDITION` on a standby or during a switchover, if the key belongs
@@ -156,7 +156,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Revokes all keys of a removed namespace.
+    /// Revokes all API keys of a removed namespace.
     pub(crate) fn forget_api_keys(&mut self, namespace: NamespaceId, batch: &mut Batch) {
         let keys = self.snapshot.api_keys.values();
         let ids: Vec<String> =

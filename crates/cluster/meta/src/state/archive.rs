@@ -12,7 +12,7 @@ use super::{Meta, Snapshot, VERSION, archive_orders::ArchiveOrder, namespace_row
 
 /// The byte appended to a namespace's row key to form the key of its archive's row. Since [`wire::ARCHIVES`].
 pub(crate) const ARCHIVE: u8 = b'a';
-/// Shortest retention of an archive. It expires by whole days.
+/// Shortest retention of an archive. Archived runs expire by whole days.
 const RETENTION_MIN: Duration = Duration::from_secs(24 * 3_600);
 
 /// The archive of a namespace. This record exists from the first time that archival is enabled, until the namespace is
@@ -31,22 +31,24 @@ pub struct NamespaceArchive {
     /// The ID of the cluster that writes the archive. A cluster restored from a backup has another ID, so it does not
     /// write there. Nil if the archive is abandoned.
     pub writer: Uuid,
-    /// The former primaries whose root objects a promoted standby may build on, until it has written its own.
+    /// The IDs of former primaries whose version of the archive a promoted standby may continue, until it has committed
+    /// a version (a root object) of its own.
     pub predecessors: Vec<Uuid>,
-    /// True once the archive's first root object was written. If the storage has no root after that, the archive is
-    /// lost.
+    /// True once the archive's first root object (a committed version of its state) was written. If the storage has no
+    /// root after that, the archive is lost.
     pub is_begun: bool,
-    /// Increases whenever the archive may lack runs that the shards have: when archival or history archival is enabled,
-    /// and at a takeover, a move or a loss. Shards then ignore their receipts for runs archived in earlier generations.
+    /// A counter that increases whenever the archive may lack runs that the shards have: when archival or history
+    /// archival is enabled, when another cluster takes it over, and when it is moved or lost. Shards then no longer
+    /// trust their records of runs archived under an earlier value.
     pub generation: u32,
-    /// The last generation for which all runs that closed before it have been marked for archiving.
+    /// The latest value of `generation` for which all runs that closed before it began have been marked for archiving.
     pub marked: u32,
     /// The error that stops the archive's writer; empty while it works.
     pub problem: String,
-    /// Number of the newest root object that the writer has committed. If the storage has only older roots, it has lost
-    /// changes. After a takeover, root numbers continue above this one.
+    /// Number of the newest root object (a version of the archive's state) that the writer has committed. If the
+    /// storage has only older roots, it has lost changes. After a takeover, root numbers continue above this one.
     pub promised_root: u64,
-    /// The last takeover request, if it is pending or has failed.
+    /// The last request that this cluster become the archive's writer, if it is pending or has failed.
     pub take_over: Option<ArchiveTakeOver>,
 }
 
@@ -54,7 +56,8 @@ pub struct NamespaceArchive {
 /// stops if the takeover is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveTakeOver {
-    /// The takeover is pending for the cluster with this ID. A cluster restored from its backup does not attempt it.
+    /// The cluster with this ID is waiting to become the archive's writer. A cluster restored from its backup does not
+    /// attempt that.
     Requested(Uuid),
     Failed(String),
 }
@@ -66,13 +69,14 @@ impl NamespaceArchive {
         self.keeps_histories || self.keeps_lists
     }
 
-    /// True if a takeover of this archive is pending for the cluster `cluster_id`.
+    /// True if the cluster `cluster_id` has a pending request to become this archive's writer.
     #[must_use]
     pub fn awaits_take_over(&self, cluster_id: Uuid) -> bool {
         self.take_over == Some(ArchiveTakeOver::Requested(cluster_id))
     }
 
-    /// The prefix of `problem` while the writer retries the takeover of the current generation.
+    /// The text with which `problem` starts while this cluster retries its current request to become the archive's
+    /// writer.
     #[must_use]
     pub fn take_over_problem(&self) -> String {
         format!("the take-over failed, and the writer keeps trying (request {}): ", self.generation)
@@ -93,8 +97,8 @@ impl NamespaceArchive {
         }
     }
 
-    /// Applies the outcome of the takeover that was requested in `generation`. Ignores it if the generation has
-    /// changed, because a later request needs its own attempt.
+    /// Applies the outcome of the request, made in `generation`, that this cluster become the archive's writer. Ignores
+    /// it if the archive's generation has changed since, because a later request needs its own attempt.
     fn after_take_over(self, generation: u32, outcome: &Result<u64, String>) -> Self {
         let Some(ArchiveTakeOver::Requested(writer)) = self.take_over else { return self };
         match outcome {
@@ -131,7 +135,7 @@ pub struct ArchivalRequest {
     pub keeps_lists: Option<bool>,
     pub history_uri: String,
     pub visibility_uri: String,
-    /// The URI of a new archive if the request has none.
+    /// The URI to use for a new archive if the request names none.
     pub default_uri: String,
 }
 
@@ -172,7 +176,8 @@ impl ArchivalRequest {
 pub struct ArchiveLocation {
     pub history_uri: String,
     pub visibility_uri: String,
-    /// Number of the newest root object at this location; 0 if there is none.
+    /// Number of the newest root object (a committed version of the archive's state) at this location; 0 if there is
+    /// none.
     pub root: u64,
 }
 
@@ -190,34 +195,38 @@ pub enum ArchiveChange {
     SetRetention(Option<Duration>),
     /// Asks this cluster to become the archive's writer, even if another cluster writes it or the storage has lost it.
     TakeOver,
-    /// Records that the writer has written its first root object.
+    /// Records that the archive's writer has committed the first version of the archive's state (its first root
+    /// object).
     Begun,
-    /// Records that all runs which closed before this generation have been marked for archiving.
+    /// Records that all runs which closed before the given generation of the archive (see
+    /// `NamespaceArchive::generation`) have been marked for archiving.
     Marked(u32),
     SetProblem(String),
     /// Drops the archive's record, after its namespace is purged and the writer has finished with it.
     Forget,
-    /// Records that only root objects remain of a deleted namespace's archive. Their absence then no longer counts as a
-    /// loss.
+    /// Records that only root objects (the versions of its state) remain of a deleted namespace's archive. Their
+    /// absence then no longer counts as a loss.
     Emptied,
     /// Stops writing or deleting the archive of a deleted namespace. Its remaining objects stay in the storage.
     Abandon,
-    /// Records that the writer has committed the root object with this number.
+    /// Records that the archive's writer has committed the root object (a version of the archive's state) with this
+    /// number.
     Committed(u64),
-    /// Records the outcome of the takeover requested in this generation: the number of its first root object, or why it
-    /// failed.
+    /// Records the outcome of the request, made in the given generation, that this cluster become the archive's writer:
+    /// the number of the first root object that it committed, or why it failed.
     TakeOverEnded(u32, Result<u64, String>),
-    /// Like `Committed`, with the generation first. Fails if that generation is over, because the archive may have
-    /// moved away from the storage that has the root.
+    /// Records a committed root object like `Committed`, with the archive's generation as the first field. Fails if
+    /// that generation is over, because the archive may have moved away from the storage that has the root.
     CommittedIn(u32, u64),
-    /// Records that the storage has lost runs, with this error text. Retention then keeps the runs that the shards
-    /// still have.
+    /// Records that the archive's storage has lost runs, with this error text. Retention then keeps the runs that the
+    /// shards still have.
     Lost(String),
     Order(ArchiveOrder),
     OrderDone(Uuid),
-    /// Moves the archive to a copy at this location. Fails if the copy lacks the newest committed root object.
+    /// Moves the archive to a copy at this location. Fails if the copy lacks the newest committed version of the
+    /// archive (its root object).
     Move(ArchiveLocation),
-    /// Attaches the existing archive at a location to the namespace, and requests its takeover.
+    /// Attaches the existing archive at a location to the namespace, and requests that this cluster become its writer.
     Attach {
         location: ArchiveLocation,
         /// The archive's retention, used only if the namespace had no archive before.

@@ -9,13 +9,13 @@ use uuid::Uuid;
 
 use super::{Meta, VERSION, namespace_row};
 
-/// The byte appended to a namespace's row key to form the key of its archive orders. Since
+/// The byte appended to a namespace's row key to form the key of the pending requests to its archive's writer. Since
 /// [`everspan_types::wire::ERASURES`].
 pub(crate) const ARCHIVE_ORDERS: u8 = b'o';
-/// Maximum number of pending archive orders of one namespace.
+/// Maximum number of pending requests, such as erasures, to the writer of one namespace's archive.
 const ORDERS_MAX: usize = 4;
 
-/// A request to the writer of an archive. It may be carried out twice.
+/// A request to the writer of an archive, such as to erase or undelete runs. It may be carried out twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveOrder {
     pub id: Uuid,
@@ -42,8 +42,8 @@ impl Meta {
         self.snapshot.archive_orders.insert(id, Arc::new(orders));
     }
 
-    /// Edits the pending archive orders of a namespace. Fails with `UNAVAILABLE` if more than [`ORDERS_MAX`] would be
-    /// pending.
+    /// Edits the pending requests to the writer of a namespace's archive. Fails with `UNAVAILABLE` if more than
+    /// [`ORDERS_MAX`] would be pending.
     pub(super) fn edit_archive_orders(
         &mut self,
         id: NamespaceId,

@@ -17,7 +17,7 @@ use super::{
     sizing::SIZING,
 };
 
-/// First bytes of the keys of rows that stay out of backups. See [`Meta::load`].
+/// First bytes of the database keys of the metadata records that stay out of backups. See [`Meta::load`].
 const OWN: &[u8] = b"acdfgjmpekrsw";
 
 /// The backup that a cluster was restored from.
@@ -28,9 +28,9 @@ pub struct Restore {
     pub is_done: bool,
 }
 
-/// Combines two reads of the metadata into the rows for a backup. `older` was read before the shards were cut, and
-/// `newer` afterwards. The progress of batch operations comes from `older`: the backup lacks their later work, so they
-/// repeat it after a restore.
+/// Combines two reads of the metadata into the records for a backup. `older` was read before the backup's restore point
+/// was fixed in the shards, and `newer` afterwards. The progress of batch operations comes from `older`: the backup
+/// lacks their later work, so they repeat it after a restore.
 #[must_use]
 pub fn rows_as_of_a_cut(
     older: Vec<(Bytes, Bytes)>,
@@ -49,19 +49,19 @@ pub fn rows_as_of_a_cut(
     rows.into_iter().collect()
 }
 
-/// Extracts the batch operation's name from the key of one of its progress rows. `None` for other rows.
+/// Extracts the batch operation's name from the key of a database record with its progress. `None` for other records.
 fn job_of_progress(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[PROGRESS])
         .or_else(|| key.strip_prefix(super::batch_failures::FAILURES))
         .or_else(|| super::batch_seen::job_in(key))
 }
 
-/// True if backups include a row.
+/// True if backups include the metadata record with this key.
 pub(crate) fn is_backed_up(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| !OWN.contains(kind)) && key != super::claim::CLAIMS
 }
 
-/// Loads the metadata from a backup's rows. Fails if any of them is a row that backups exclude.
+/// Loads the metadata from a backup's records. Fails if any of them is a record that backups exclude.
 pub(super) fn load_backed_up(rows: &[(Bytes, Bytes)]) -> Result<Meta> {
     let bad = |what: String| Error::invalid(format!("records of a backup: {what}"));
     if !rows.iter().all(|(key, _)| is_backed_up(key)) {
@@ -71,8 +71,8 @@ pub(super) fn load_backed_up(rows: &[(Bytes, Bytes)]) -> Result<Meta> {
 }
 
 impl Snapshot {
-    /// True if a backup's rows contain one of this cluster's namespace IDs. That shows that one cluster descends from
-    /// the other.
+    /// True if a backup's metadata contains one of this cluster's namespace IDs. That shows that one cluster descends
+    /// from the other.
     #[must_use]
     pub fn shares_a_namespace(&self, rows: &Batch) -> bool {
         let keys: std::collections::BTreeSet<&[u8]> =

@@ -24,12 +24,12 @@ use crate::shared_map::SharedMap;
 
 /// Maximum number of batch jobs in all namespaces together, including ended ones.
 const JOBS_MAX: usize = 10_000;
-/// Most ended jobs kept in a namespace. The oldest are removed first.
+/// Maximum number of ended batch jobs kept in a namespace. The oldest are removed first.
 const ENDED_MAX: usize = 100;
 /// Maximum bytes of start requests kept for the ended batch jobs of a namespace.
 const ENDED_BYTES_MAX: usize = 8 << 20;
 
-/// Identifies a job.
+/// Identifies a batch job by its namespace and job ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BatchName {
     pub namespace: NamespaceId,
@@ -37,10 +37,10 @@ pub struct BatchName {
     pub job_id: String,
 }
 
-/// The request that started a job.
+/// The request that started a batch job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BatchOrder {
-    /// Unique to this job, even if a later one reuses its name.
+    /// An ID that is unique to this batch job, even if a later job reuses its name.
     pub id: Uuid,
     /// When the request arrived.
     pub start_time: Time,
@@ -49,12 +49,12 @@ pub struct BatchOrder {
     pub request: Box<api::StartBatchOperationRequest>,
 }
 
-/// The state of a job.
+/// Whether a batch job is running, has completed or has failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BatchState {
     #[default]
     Running,
-    /// The job tried all executions.
+    /// The batch job has tried its operation on all of its executions.
     Completed,
     /// The job was stopped, or cannot run.
     Failed,
@@ -66,9 +66,9 @@ pub enum BatchCursor {
     /// The search has not started.
     #[default]
     Start,
-    /// Continue the list at this page token.
+    /// Continue listing the executions that match the job's query, at this page token.
     Page(Bytes),
-    /// Continue at this index of the executions that the request names.
+    /// Continue at this position in the request's explicit list of executions.
     Given(u64),
     /// There are no further executions.
     End,
@@ -78,7 +78,7 @@ pub enum BatchCursor {
     Continued(Bytes),
 }
 
-/// An execution that the job applies to.
+/// An execution that a batch job applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchTarget {
     pub workflow_id: String,
@@ -86,14 +86,14 @@ pub struct BatchTarget {
     pub run_id: String,
 }
 
-/// An execution for which a job failed for good.
+/// An execution on which a batch job's operation failed permanently.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchFailure {
     pub target: BatchTarget,
     pub reason: String,
 }
 
-/// The progress of a job.
+/// The progress of a batch job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchProgress {
     /// Number of progress updates so far. A node whose update has an older number must stop running the job.
@@ -103,13 +103,13 @@ pub struct BatchProgress {
     pub close_time: Option<Time>,
     /// Number of executions that the job applies to: an estimate at first, and exact at the end.
     pub total: u64,
-    /// Executions that succeeded.
+    /// Number of executions on which the operation succeeded.
     pub done: u64,
-    /// Executions that failed permanently.
+    /// Number of executions on which the operation failed permanently.
     pub failed: u64,
     /// Executions that are being processed, or are next.
     pub pending: Vec<BatchTarget>,
-    /// Where to find further executions.
+    /// Where the job continues its search for further executions.
     pub next: BatchCursor,
 }
 
@@ -118,11 +118,11 @@ pub struct BatchProgress {
 pub struct BatchJob {
     pub order: Arc<BatchOrder>,
     pub progress: Arc<BatchProgress>,
-    /// The authenticated caller that started the job. It has a row of its own.
+    /// The authenticated caller that started the job. It is stored in a separate database record.
     pub creator: Option<Arc<Principal>>,
     /// The first executions for which the job failed, with the reasons.
     pub failures: Arc<[BatchFailure]>,
-    /// Fingerprints of the workflows that the job has found, by page number. See [`Self::seen_workflows`].
+    /// Hashes of the workflow IDs that the job has found, by page of its search results. See [`Self::seen_workflows`].
     pub(super) seen: SharedMap<u32, Vec<u64>>,
 }
 
@@ -204,7 +204,7 @@ impl Meta {
         self.snapshot.batches.range(first..).take_while(move |(n, _)| n.namespace == namespace)
     }
 
-    /// Starts a job. At most `running_max` jobs of a namespace run at once.
+    /// Starts a batch job. At most `running_max` jobs of a namespace run at once.
     ///
     /// # Errors
     /// `RESOURCE_EXHAUSTED` at that limit. `ALREADY_EXISTS` if a job has this name, even an ended one.
@@ -250,7 +250,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Starts a job on behalf of an authenticated caller.
+    /// Starts a batch job on behalf of an authenticated caller.
     ///
     /// # Errors
     /// Like [`Meta::start_batch`].
@@ -267,7 +267,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Records the progress of a job. A stopped job stays stopped.
+    /// Records the progress of a batch job. A stopped job stays stopped.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if another node recorded progress since, or the job does not exist.
@@ -300,7 +300,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Stops a job.
+    /// Stops a batch job.
     ///
     /// # Errors
     /// `NOT_FOUND` if the job does not exist or has ended.
@@ -320,7 +320,8 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Removes the jobs that [`Snapshot::old_batches`] returns.
+    /// Removes the batch jobs that ended longer ago than their namespace's retention, and those of deleted namespaces:
+    /// see [`Snapshot::old_batches`].
     ///
     /// [`Snapshot::old_batches`]: crate::Snapshot::old_batches
     pub fn forget_batches(&mut self, now: Time) -> Batch {
@@ -341,7 +342,7 @@ impl Meta {
         batch.delete(row(PROGRESS, name));
     }
 
-    /// Removes all jobs of a namespace.
+    /// Removes all batch jobs of a namespace.
     pub(crate) fn forget_batches_of(&mut self, namespace: NamespaceId, batch: &mut Batch) {
         let names: Vec<_> = self.jobs_of(namespace).map(|(name, _)| name.clone()).collect();
         for name in names {
@@ -349,7 +350,7 @@ impl Meta {
         }
     }
 
-    /// Removes ended jobs of a namespace that exceed the limits.
+    /// Removes a namespace's oldest ended batch jobs while their number or total size exceeds the limit.
     fn forget_surplus(&mut self, namespace: NamespaceId, batch: &mut Batch) {
         let ended = self.jobs_of(namespace).filter(|(_, job)| !job.is_running());
         let size = |job: &BatchJob| job.order.request.encoded_len();
@@ -369,7 +370,7 @@ impl Meta {
 }
 
 impl crate::Snapshot {
-    /// Jobs to remove: those that ended longer ago than their namespace's retention, and those of deleted
+    /// The batch jobs to remove: those that ended longer ago than their namespace's retention, and those of deleted
     /// namespaces.
     #[must_use]
     pub fn old_batches(&self, now: Time) -> Vec<BatchName> {

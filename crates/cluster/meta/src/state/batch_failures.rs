@@ -9,7 +9,7 @@ use super::{
     batch::{BatchFailure, BatchName, BatchProgress},
 };
 
-/// First bytes of the keys. The job's name follows.
+/// Prefix of the database keys under which batch jobs' failures are stored. The job's name follows.
 pub(super) const FAILURES: &[u8] = b"zf";
 
 fn row(name: &BatchName) -> Vec<u8> {
@@ -26,7 +26,7 @@ impl Meta {
         Ok(())
     }
 
-    /// Records the progress of a job together with its first failures.
+    /// Records the progress of a batch job together with its first failures.
     ///
     /// # Errors
     /// Like [`Meta::record_batch_progress`].

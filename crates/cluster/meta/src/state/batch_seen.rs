@@ -12,16 +12,17 @@ use super::{
     batch::{BatchJob, BatchName, BatchOrder, BatchTarget},
 };
 
-/// First bytes of the keys. The page's number and the job's name follow.
+/// Prefix of the database keys under which the workflows found by batch jobs are stored. The number of the page of
+/// search results and the job's name follow.
 pub(super) const SEEN: &[u8] = b"zw";
-/// Maximum number of stored pages per job. Each has up to 100 workflows, and takes up to 1 kB.
+/// Maximum number of pages of search results stored per batch job. Each has up to 100 workflows, and takes up to 1 kB.
 const PAGES_MAX: usize = 1_000;
 
 fn row(name: &BatchName, page: u32) -> Vec<u8> {
     [SEEN, &page.to_be_bytes(), name.namespace.0.as_bytes(), name.job_id.as_bytes()].concat()
 }
 
-/// Extracts the job's name from the key of one of these rows. `None` for other rows.
+/// Extracts the batch job's name from the database key of a stored page of its search results. `None` for other keys.
 pub(super) fn job_in(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(SEEN)?.get(size_of::<u32>()..)
 }
@@ -60,7 +61,7 @@ impl BatchJob {
         PAGES_MAX.saturating_sub(self.seen.len())
     }
 
-    /// The fingerprints of the workflows that the job has found so far, including the pending ones.
+    /// The hashes of the workflow IDs that the job has found so far, including the pending ones.
     pub fn seen_workflows(&self) -> impl Iterator<Item = u64> {
         let pending = self.progress.pending.iter().map(|target| self.order.fingerprint(target));
         self.seen.values().flatten().copied().chain(pending)
@@ -77,7 +78,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Stores a new page with those workflows in `pending` that are not in the job's stored progress yet.
+    /// Stores, as a new page of a batch job's search results, those workflows in `pending` that are not in the job's
+    /// stored progress yet.
     pub(super) fn add_batch_seen(
         &mut self,
         name: &BatchName,

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION, role::ClusterRole};
 
-/// The key of the row. Since `wire::STORE_OWNERS`.
+/// The database key of the cluster's ownership claims on backup and archive storage. Since `wire::STORE_OWNERS`.
 pub(crate) const CLAIMS: &[u8] = b"zo";
 
 /// Identifies a configured storage location: that of the backup, or one of archives.
@@ -36,9 +36,9 @@ pub enum BlockCause {
     Unconfirmed,
     /// Another cluster with the same ID has continued from a copy of the same data.
     Copy,
-    /// A cluster with another ID owns the store, and does this cluster's work.
+    /// A cluster with another ID owns the backup or archive store, and has taken this cluster's place.
     OtherOwner,
-    /// This cluster is empty, and the store has another cluster's backup. A restore ends the block.
+    /// This cluster is empty, and the store has another cluster's backup. A restore lets the cluster proceed.
     Unused,
     /// After `everspan recover`, the backup and its standbys may have newer data than this cluster.
     Recovered,
@@ -65,13 +65,14 @@ pub struct StoreClaim {
     /// mounted.
     pub has_backup: bool,
     pub has_standby: bool,
-    /// True if an operator has forced the cluster to serve without the store. It lasts until the backup works again.
+    /// True if an operator has forced the cluster to serve without its backup store. This lasts until the backup works
+    /// again.
     pub is_forced: bool,
     /// When the cluster stops accepting writes, unless it confirms its ownership of the store again before then.
     pub lease_end: Option<Time>,
     pub block: Option<StoreBlock>,
-    /// The timestamp in the manifest of a standby's latest takeover. A clone of the standby would record a different
-    /// one.
+    /// The timestamp in the backup manifest by which this cluster, as a standby, last took over as the primary. A clone
+    /// of the standby would record a different one.
     pub take_over_at: Option<Time>,
 }
 
@@ -82,7 +83,7 @@ impl StoreClaim {
         self.block.as_ref().is_some_and(|block| block.cause == BlockCause::Recovered)
     }
 
-    /// The block, if only an operator can end it.
+    /// What prevents the cluster from writing to this store, if only an operator can lift it.
     #[must_use]
     pub fn lasting_block(&self) -> Option<&StoreBlock> {
         self.block.as_ref().filter(|block| {
@@ -91,16 +92,17 @@ impl StoreClaim {
     }
 }
 
-/// The cluster's claims on all stores, as they are stored in one row.
+/// The cluster's ownership claims on all backup and archive stores, kept in one database record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoreClaims {
     by_store: BTreeMap<StoreName, StoreClaim>,
-    /// How many times a block on the backup store has begun or ended.
+    /// How many times the cluster has become blocked from its backup store, or unblocked again.
     pub(super) block_changes: u64,
 }
 
 impl StoreClaims {
-    /// True if these claims differ from `earlier`, but only in their heartbeats and the ends of their leases.
+    /// True if these ownership claims on storage differ from `earlier`, but only in their heartbeats and the ends of
+    /// their leases.
     pub(crate) fn is_a_beat_after(&self, earlier: &Self) -> bool {
         let without_beats = |all: &Self| {
             let mut all = all.clone();
@@ -120,7 +122,7 @@ impl Snapshot {
         self.claims.by_store.get(store)
     }
 
-    /// The timestamp of this cluster's latest takeover as a standby: see [`StoreClaim::take_over_at`].
+    /// The time at which this cluster, as a standby, last took over as the primary: see [`StoreClaim::take_over_at`].
     #[must_use]
     pub fn take_over_at(&self) -> Option<Time> {
         self.claim(&StoreName::Backup)?.take_over_at
@@ -131,7 +133,8 @@ impl Snapshot {
         self.claims.by_store.iter()
     }
 
-    /// The block on the backup store, if there is one. It makes the cluster reject writes.
+    /// What prevents the cluster from acting as the owner of its backup store, if anything does. The cluster then
+    /// rejects writes.
     #[must_use]
     pub fn block(&self) -> Option<&StoreBlock> {
         self.claim(&StoreName::Backup)?.block.as_ref()
@@ -191,7 +194,7 @@ impl Meta {
         batch.put(CLAIMS, encode(VERSION, &self.snapshot.claims));
     }
 
-    /// Updates the claim on the backup store after a role change or a restore.
+    /// Updates the cluster's ownership claim on its backup store after a role change or a restore.
     pub(super) fn adapt_claim(&mut self, batch: &mut Batch) {
         let Some(known) = self.snapshot.claim(&StoreName::Backup) else { return };
         let mut claim = known.clone();

@@ -22,59 +22,67 @@ use serde::{Deserialize, Serialize};
 use super::{Meta, Snapshot, VERSION};
 use crate::{namespace::Namespace, queue_config::QueueName};
 
-/// Most concurrency limits of a namespace. Each new task is compared with all of them.
+/// Maximum number of concurrency limits of a namespace. Each new task is compared with all of them.
 pub const CONCURRENCY_LIMITS_MAX: usize = 100;
 /// Maximum number of per-key overrides in all concurrency limits of a namespace. Every node keeps them in memory.
 pub const CONCURRENCY_OVERRIDES_MAX: usize = 2_000;
-/// Maximum number of permits of a limit or a key, because the API's field has 31 bits.
+/// Maximum number of permits (activities or workflows that may run at once) of a concurrency limit or of one of its
+/// keys. The API's field has only 31 bits.
 const PERMITS_MAX: u32 = i32::MAX.unsigned_abs();
-/// Longest reason, identity, and name of a task queue or a type, in bytes.
+/// Maximum length in bytes of the texts in a concurrency limit: the reason, the identity, and the name of a task queue
+/// or a type.
 const TEXT_MAX: usize = 1_000;
-/// An upper bound on how many limit numbers a namespace can have allocated in changes that a recovery of the metadata
-/// Raft group loses.
+/// Each new concurrency limit takes the next number in its namespace. This is an upper bound on how many such numbers a
+/// recovery of the metadata Raft group from quorum loss can forget.
 const LOST_NUMBERS_MAX: u64 = 1_000;
-/// Start of the keys of rows with a namespace's counters.
+/// Prefix of the database keys under which each namespace's counters for its concurrency limits are stored.
 pub(crate) const COUNTERS: &[u8] = b"zc";
-/// Start of the keys of rows with a limit.
+/// Prefix of the database keys under which concurrency limits are stored.
 pub(crate) const LIMIT: &[u8] = b"zl";
-/// Version of the row of a limit that needs protocol 15. Other limits are stored as release 0.5.0 stores them.
+/// Format version of a stored concurrency limit that uses features of protocol 15, such as a start rate. Other limits
+/// are stored as release 0.5.0 stores them.
 const RATE_VERSION: u8 = 2;
-/// Version of the row of a limit that has several rates, or rates for single keys.
+/// Format version of a stored concurrency limit that has several start rates, or rates for individual keys.
 const SEVERAL_RATES_VERSION: u8 = 3;
 
-/// A user's operation on the concurrency limit of a scope. It is idempotent.
+/// A user's operation that sets or removes a concurrency limit. It is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConcurrencyAction {
     /// Creates or changes the limit. Absent fields keep their values.
     Set {
-        /// The number of permits, for each key without an override. If absent, a new per-key limit is unlimited.
+        /// How many activities or workflows may run at once, for each key without a number of its own in `overrides`.
+        /// If absent, a new per-key limit is unlimited.
         permits: Option<PermitCount>,
-        /// Per-key overrides of the number of permits. `None` removes the key's override.
+        /// How many activities or workflows may run at once for individual keys. `None` returns a key to the limit's
+        /// default.
         overrides: Vec<(String, Option<PermitCount>)>,
     },
     /// Removes the limit, if there is one.
     Remove,
-    /// Like `Set`, with the fields of protocol 15. Absent fields keep their values.
+    /// Creates or changes the limit like `Set`, and can also set a start rate and `keeps_newest`. Needs protocol 15.
+    /// Absent fields keep their values.
     Configure {
         permits: Option<PermitCount>,
         overrides: Vec<(String, Option<PermitCount>)>,
-        /// `Some(None)` removes the rate.
+        /// The new limit on starts per period. `Some(None)` removes that limit, and `None` keeps it.
         rate: Option<Option<StartRate>>,
         keeps_newest: Option<bool>,
     },
-    /// Like `Configure`, with the fields of protocol 16.
+    /// Creates or changes the limit like `Configure`, and can also set several start rates, or rates for individual
+    /// keys. Needs protocol 16.
     Change(LimitSettings),
 }
 
-/// New settings of a limit. Absent ones keep their values.
+/// New settings of a concurrency limit. Absent ones keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitSettings {
     pub permits: Option<PermitCount>,
-    /// Per-key overrides of the number of permits. `None` removes the key's override.
+    /// How many activities or workflows may run at once for individual keys. `None` returns a key to the limit's
+    /// default.
     pub overrides: Vec<(String, Option<PermitCount>)>,
-    /// Replaces all rates.
+    /// If set, replaces all of the limit's start rates (maximum starts per period).
     pub rates: Option<StartRates>,
-    /// Per-key overrides of the rates. `None` removes the key's override.
+    /// Start rates for individual keys. `None` returns a key to the limit's default rates.
     pub rate_overrides: Vec<(String, Option<StartRates>)>,
     pub keeps_newest: Option<bool>,
 }
@@ -108,7 +116,8 @@ impl ConcurrencyAction {
         }
     }
 
-    /// An action that sets only the number of permits, for each key without an override.
+    /// An action that sets only how many activities or workflows may run at once, for each key that has no number of
+    /// its own.
     #[must_use]
     pub fn set(permits: PermitCount) -> Self {
         Self::Set { permits: Some(permits), overrides: Vec::new() }
@@ -213,8 +222,9 @@ fn decode_limit(value: &[u8]) -> Result<(NamespaceId, ConcurrencyLimit), Envelop
     Ok((namespace, ConcurrencyLimit { rates, rate_overrides, keeps_newest, ..limit }))
 }
 
-/// Sets the limits in a backup's `rows` back to the counting state, unless they were already active in `older`, the
-/// rows from before the shards were cut. The backed-up shards may not have counted their running work for those limits.
+/// Marks the concurrency limits in a backup's `rows` as having to count their running work again, unless they were
+/// already active in `older`, the metadata from before the restore point. The backed-up shards may not have counted
+/// their running work for those limits.
 pub(super) fn recount_newer(older: &[(Bytes, Bytes)], rows: &mut BTreeMap<Bytes, Bytes>) {
     let read = |value: &[u8]| decode_limit(value).ok();
     let older: BTreeMap<&Bytes, &Bytes> =
@@ -245,7 +255,7 @@ impl Snapshot {
         }
     }
 
-    /// The concurrency limit of a scope.
+    /// The concurrency limit on a scope, such as a task queue or a type, if the namespace has one.
     #[must_use]
     pub fn concurrency_limit(
         &self,
@@ -255,7 +265,7 @@ impl Snapshot {
         self.concurrency.get(&namespace)?.find(scope)
     }
 
-    /// The concurrency limits of a namespace, by number.
+    /// The concurrency limits of a namespace, ordered by their ID numbers.
     pub fn concurrency_limits_of(
         &self,
         namespace: NamespaceId,
@@ -270,7 +280,7 @@ impl Snapshot {
         !self.concurrency.values().map(revision).eq(before.concurrency.values().map(revision))
     }
 
-    /// Checks that a namespace can get a new limit with this scope.
+    /// Checks that a namespace can get a new concurrency limit with this scope.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` over [`CONCURRENCY_LIMITS_MAX`].
@@ -321,7 +331,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Stores the limit with this number, or removes it if `limit` is `None`. Increments the namespace's revision.
+    /// Stores the concurrency limit with this number, or removes it if `limit` is `None`. Increments the namespace's
+    /// revision.
     fn put_concurrency_limit(
         &mut self,
         namespace: NamespaceId,
@@ -440,8 +451,8 @@ impl Meta {
         Ok(ConcurrencyLimit::new(last + 1, scope.clone(), PermitCount::Unlimited))
     }
 
-    /// Records that all shards have counted their running work for a limit, so it may grant permits. Does nothing if
-    /// the limit is already active, or was removed.
+    /// Records that all shards have counted the work that was already running under a concurrency limit, so that the
+    /// limit may let new work start. Does nothing if the limit is already active, or was removed.
     pub fn activate_concurrency_limit(&mut self, namespace: NamespaceId, number: u64) -> Batch {
         let limit =
             self.snapshot.concurrency.get(&namespace).and_then(|all| all.limits.get(&number));
@@ -452,9 +463,9 @@ impl Meta {
         self.put_concurrency_limit(namespace, number, Some(active))
     }
 
-    /// Gives each limit a new number after shards have lost changes, so that all runs claim or request their permits
-    /// again, at new gates. `recovered_at` is set if the metadata Raft group has lost changes too: shards may then know
-    /// higher limit numbers and revisions, in any namespace.
+    /// Gives each concurrency limit a new number after shards have lost changes. That resets its counts, so all runs
+    /// must claim or request their right to run again. `recovered_at` is set if the metadata Raft group has lost
+    /// changes too: shards may then know higher limit numbers and revisions, in any namespace.
     pub fn recount_concurrency(&mut self, recovered_at: Option<Time>) -> Batch {
         let mut batch = Batch::default();
         let namespaces: Vec<NamespaceId> = match recovered_at {
@@ -495,7 +506,8 @@ impl Meta {
     }
 }
 
-/// Refuses overrides whose keys are not integers, if the limit is keyed by a search attribute of type Int.
+/// Refuses per-key settings whose keys are not integers, if the concurrency limit is keyed by a search attribute of
+/// type Int.
 fn check_int_keys<T>(
     namespace: &Namespace,
     scope: &ConcurrencyScope,

@@ -5,14 +5,16 @@ use everspan_types::{Error, Result, encode};
 
 use super::{Meta, Snapshot, VERSION, members::MemberState};
 
-/// The key of the row. Since `wire::SHARD_SIZES`.
+/// The database key under which the copysets (the sets of nodes that hold shards) are stored. Since
+/// `wire::SHARD_SIZES`.
 pub(crate) const COPYSETS: u8 = b'f';
 
 /// Disjoint sets of nodes. All replicas of a shard belong in one set. Empty if all nodes form one set.
 pub type Copysets = Vec<Vec<u64>>;
 
 impl Snapshot {
-    /// The index of a node's copyset. `None` for a node that is drained or lost.
+    /// The index of a node's copyset, the set of nodes with which it shares shards. `None` for a node that is drained
+    /// or lost.
     #[must_use]
     pub fn copyset_of(&self, node: u64) -> Option<usize> {
         if !self.copysets.is_empty() {
@@ -24,7 +26,8 @@ impl Snapshot {
 }
 
 impl Meta {
-    /// Regroups the nodes into the copysets `after`.
+    /// Regroups the nodes into the copysets `after`. A copyset is a set of nodes that holds all replicas of some
+    /// shards.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the current ones differ from `before`.

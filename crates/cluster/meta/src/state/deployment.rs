@@ -26,20 +26,20 @@ use crate::queue_config::QueueName;
 
 pub use order::{DeploymentOrder, Settings, missing_queues};
 
-/// Most deployments of a namespace. As in the Temporal server.
+/// Maximum number of worker deployments in a namespace. As in the Temporal server.
 pub(crate) const DEPLOYMENTS_MAX: usize = 100;
-/// Most versions of a deployment. As in the Temporal server.
+/// Maximum number of versions of a worker deployment. As in the Temporal server.
 pub const VERSIONS_MAX: usize = 100;
-/// Most task queues of a version. As in the Temporal server.
+/// Maximum number of task queues of a worker deployment version. As in the Temporal server.
 pub(crate) const VERSION_QUEUES_MAX: usize = 100;
-/// Most metadata entries of a version.
+/// Maximum number of metadata entries of a worker deployment version.
 const METADATA_MAX: usize = 1_000;
 
 /// Identifies a deployment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeploymentName {
     pub namespace: NamespaceId,
-    /// Unique within the namespace.
+    /// The deployment's name, unique within its namespace.
     pub name: String,
 }
 
@@ -58,11 +58,11 @@ pub struct DeploymentRouting {
     pub ramping_changed: Option<Time>,
     /// When the ramping version or its percentage last changed.
     pub percentage_changed: Option<Time>,
-    /// Increases with each change.
+    /// A counter that increases with each change of the routing.
     pub revision: i64,
 }
 
-/// A deployment without its versions.
+/// The properties of a worker deployment, without its versions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeploymentHead {
     /// When the deployment was created.
@@ -82,7 +82,7 @@ pub struct DeploymentHead {
 /// Whether a version still has open pinned runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drainage {
-    /// True if the last check found none.
+    /// True if the last check found no open run pinned to the version.
     pub is_drained: bool,
     /// When `is_drained` last changed.
     pub changed: Time,
@@ -105,7 +105,7 @@ pub struct DeploymentVersion {
     pub last_current: Option<Time>,
     /// When the version stopped being current or ramping. None while it is either.
     pub last_inactive: Option<Time>,
-    /// When its routing last changed.
+    /// When the version's share of tasks (its routing) last changed.
     pub routing_changed: Option<Time>,
     /// Since when the version is current, if it is.
     pub current_since: Option<Time>,
@@ -166,7 +166,7 @@ impl Snapshot {
             .map(|(name, deployment)| (name.name.as_str(), deployment))
     }
 
-    /// True if workers of a version polled a queue, and the version still exists.
+    /// True if workers of this deployment version have polled this task queue, and the version still exists.
     #[must_use]
     pub fn has_worker(&self, version: &Version, queue: &QueueName) -> bool {
         self.deployment(queue.namespace, &version.deployment)

@@ -16,11 +16,11 @@ use super::{
     members::{Member, MemberState, removed_node_error},
 };
 
-/// The key of the row. Since `wire::INCARNATIONS`.
+/// The database key of the nodes that `everspan cluster set-nodes` named. Since `wire::INCARNATIONS`.
 pub(crate) const DESIRED_NODES: &[u8] = b"gw";
-/// Most nodes that one call may name.
+/// Maximum number of nodes that one `set-nodes` call may name.
 const NODES_MAX: usize = 10_000;
-/// How long new nodes outside the set cannot join. The caller of `set-nodes` has this time to stop them.
+/// How long new nodes that `set-nodes` did not name cannot join. The caller of `set-nodes` has this time to stop them.
 const EXCLUSION_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Like [`Meta::admit`], at the new node's own request.
+    /// Lets a new node that `set-nodes` excluded join, like [`Meta::admit`], but at the node's own request.
     ///
     /// # Errors
     /// `NOT_FOUND` within a minute after [`Meta::set_nodes`].
@@ -97,7 +97,7 @@ impl Meta {
         }
     }
 
-    /// Adds a node to the desired nodes. Does nothing if [`Meta::set_nodes`] was never called.
+    /// Adds a node to those that the cluster should consist of. Does nothing if [`Meta::set_nodes`] was never called.
     pub fn admit(&mut self, node: u64) -> Batch {
         let mut batch = Batch::default();
         if let Some(desired) = &mut self.snapshot.desired_nodes

@@ -16,7 +16,7 @@ use crate::namespace::Namespace;
 pub struct Endpoint {
     /// The endpoint's permanent ID.
     pub id: Uuid,
-    /// Increases with each change, from 1.
+    /// The endpoint's version. It starts at 1, and increases with each change.
     pub version: i64,
     /// When the endpoint was created.
     pub created: Time,
@@ -105,7 +105,7 @@ impl Meta {
         batch
     }
 
-    /// Checks that the namespace still exists: it may have been deleted since the caller looked.
+    /// Checks that the endpoint's target namespace still exists: it may have been deleted since the caller looked.
     fn check_target(&self, spec: &EndpointSpec) -> Result<()> {
         if spec.external_url().is_some() {
             return Ok(());
@@ -120,7 +120,7 @@ impl Meta {
         )))
     }
 
-    /// Adds an endpoint.
+    /// Adds a Nexus endpoint.
     ///
     /// # Errors
     /// `ALREADY_EXISTS` if the name is taken, `FAILED_PRECONDITION` if the namespace is gone.
@@ -169,7 +169,7 @@ impl Meta {
         Ok(self.put_endpoint(Endpoint { version, modified: Some(now), spec, ..old }))
     }
 
-    /// Removes an endpoint.
+    /// Removes a Nexus endpoint.
     ///
     /// # Errors
     /// `NOT_FOUND` if it does not exist.

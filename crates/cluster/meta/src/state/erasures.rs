@@ -16,11 +16,12 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION};
 
-/// The start of the rows' keys. Since [`everspan_types::wire::ERASURES`].
+/// Prefix of the database keys under which the IDs of erased runs are stored. Since [`everspan_types::wire::ERASURES`].
 pub(crate) const ERASURES: &[u8] = b"ze";
-/// Number of run IDs from which a namespace's last page is full, so that further erasures start a new page.
+/// Number of erased runs' IDs at which one stored page of them is full, so that further erasures start a new page.
 const PAGE_RUNS: usize = 1_000;
-/// Maximum number of run IDs in the record. A continuous backup uploads the whole record with each metadata change.
+/// Maximum number of run IDs in the cluster's record of erased runs. A continuous backup uploads the whole record with
+/// each metadata change.
 const RUNS_MAX: usize = 100_000;
 /// Number of erased runs at which a restore stops searching for more, because they all go into one metadata change.
 const RESTORED_RUNS_MAX: usize = 1_000_000;
@@ -33,7 +34,8 @@ pub(crate) type ErasurePageId = (NamespaceId, u64);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErasureChange {
     Add(Vec<RunId>),
-    /// Records that this cluster has repeated the inherited erasures: its shards no longer have those runs.
+    /// Records that this cluster has also erased the runs that another cluster had erased: its shards no longer have
+    /// those runs.
     Repeated,
     /// Adds runs that another cluster has erased, and that a restore may have brought back. The record keeps all of
     /// them until [`Self::Repeated`], and afterwards only those that fit. The archive still records the erasure of the
@@ -52,7 +54,8 @@ pub(crate) struct ErasurePage {
 }
 
 impl ErasurePage {
-    /// The number of the next page, which is the count of runs recorded up to the end of this one.
+    /// The count of the namespace's erased runs up to the end of this page. It also serves as the number of the next
+    /// page.
     fn end(&self) -> u64 {
         self.id.1.saturating_add(self.runs.len() as u64)
     }
@@ -81,7 +84,7 @@ impl LaterErasures {
         }
     }
 
-    /// True if the merged record is below the size limit for a restore, so that more may be added.
+    /// True if the merged list of erased runs is below the size limit for a restore, so that more may be added.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.pages.values().map(|page| page.runs.len()).sum::<usize>() < RESTORED_RUNS_MAX
@@ -114,8 +117,8 @@ impl Snapshot {
         self.erasure_pages(namespace).last().map_or(0, ErasurePage::end)
     }
 
-    /// The number of a namespace's [`Self::erasures_recorded`] up to the last dropped one. The record still has all
-    /// later ones.
+    /// How many of a namespace's recorded erasures ([`Self::erasures_recorded`]) came up to and including the last one
+    /// that was dropped to save space. The cluster still remembers all later ones.
     #[must_use]
     pub fn erasures_forgotten(&self, namespace: NamespaceId) -> u64 {
         let (mut forgotten, mut end) = (0, 0);
@@ -128,14 +131,14 @@ impl Snapshot {
         forgotten
     }
 
-    /// True if a run is among the [`Self::erased_runs`].
+    /// True if the cluster remembers that this run was erased: see [`Self::erased_runs`].
     #[must_use]
     pub fn is_erased(&self, namespace: NamespaceId, run: RunId) -> bool {
         self.erasure_pages(namespace).any(|page| page.runs.binary_search(&run).is_ok())
     }
 
-    /// True if a page was inherited from an archive, and this cluster has yet to delete its runs. Such a page does not
-    /// count towards [`RUNS_MAX`].
+    /// True if a page of erased runs' IDs was inherited from an archive, and this cluster has yet to delete its runs.
+    /// Such a page does not count towards [`RUNS_MAX`].
     fn is_borrowed(&self, page: &ErasurePage) -> bool {
         page.deleted_by.is_nil() && !self.cluster_id.is_nil() && self.by_id.contains_key(&page.id.0)
     }
@@ -226,8 +229,8 @@ impl Meta {
         batch
     }
 
-    /// The page to drop if the record is too large: the oldest of the namespace with the most runs. Pages whose runs
-    /// this cluster has yet to delete are never chosen.
+    /// The page of run IDs to drop if the record of erased runs is too large: the oldest of the namespace with the most
+    /// runs. Pages whose runs this cluster has yet to delete are never chosen.
     fn surplus_erasures(&self) -> Option<ErasurePageId> {
         let known = &self.snapshot;
         let settled = || {

@@ -9,7 +9,8 @@ use everspan_types::{Error, Result, ShardId, SlotMap};
 use super::{Meta, api_keys, backup::load_backed_up, role::ClusterRole};
 
 /// Adapts the metadata rows of a cluster that was created with `founded` shards for a cluster that was created with a
-/// different number. The result has an explicit slot map, whose version is higher than that of any initial map.
+/// different number. The result has an explicit map of hash slots to shards, whose version is higher than that of any
+/// initial map.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if the rows are invalid.
@@ -24,8 +25,9 @@ pub fn with_explicit_slots(rows: Vec<(Bytes, Bytes)>, founded: u32) -> Result<Ve
 }
 
 impl Meta {
-    /// Replaces `own`, this standby's current backed-up rows, with its primary's `rows`. Only the API keys that were
-    /// issued on this cluster stay. `follower` numbers the caller, so that an outdated one is refused.
+    /// Replaces `own`, this standby's current copy of the backed-up metadata, with its primary's `rows`. Only the API
+    /// keys that were issued on this cluster stay. `follower` is the sequence number of the task that applies the
+    /// backup, so that an outdated task is refused.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the cluster is not a standby, or a higher `follower` has already replaced rows.
@@ -82,7 +84,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Adds the shards that the primary has added, with the nodes where they start here.
+    /// Adds to a standby the shards that its primary has added, with the nodes where they start here.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the cluster is no standby.

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION};
 
-/// The key of the row. Since `wire::INCARNATIONS`.
+/// The database key of the counts of how often each node has rejoined after losing its log. Since `wire::INCARNATIONS`.
 pub(crate) const INCARNATIONS: &[u8] = b"gi";
 
 /// A shard that was added or recreated after the cluster's creation, with the time of its recreation if any.
@@ -18,10 +18,10 @@ type LaterShard = (ShardId, Option<Time>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Incarnations {
-    /// The incarnation number of each node. Nodes that never lost their log have 0, and are not listed.
+    /// How often each node has rejoined after losing its log. Nodes that never did are not listed.
     current: BTreeMap<u64, u32>,
-    /// The initial voters' replica IDs of shards that were created before a node last rejoined. Newer shards use the
-    /// current IDs.
+    /// For each shard created before a node last rejoined with an empty log: the replica IDs of its initial voters.
+    /// Newer shards use the nodes' current IDs.
     first_voters: BTreeMap<LaterShard, Vec<u64>>,
 }
 
@@ -38,7 +38,7 @@ impl Snapshot {
         self.incarnations.current.iter().map(|(node, count)| replica_id(*node, *count)).collect()
     }
 
-    /// The initial voters' replica IDs of each added or recreated shard. They never change.
+    /// For each shard that was added or recreated: the replica IDs of its initial voters, which never change.
     #[must_use]
     pub fn first_voters(&self) -> BTreeMap<ShardId, Vec<u64>> {
         self.later_shards().map(|((shard, _), voters)| (shard, voters)).collect()
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn rejoining_node_never_reuses_an_incarnation_number() {
+    fn node_that_rejoins_after_losing_its_log_never_reuses_an_incarnation_number() {
         assert!(matches!(returns(&mut Meta::default(), 7), Err(Error::Unavailable(_))));
         let mut meta = meta_with_incarnations();
         let given = [7, 7, 8, 7].map(|dir| {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_voters_of_a_shard_keep_the_incarnations_at_its_creation() {
+    fn initial_voter_ids_of_a_shard_do_not_change_when_a_node_rejoins() {
         let mut meta = meta_with_incarnations();
         returns(&mut meta, 7).unwrap();
         meta.snapshot.added.insert(ShardId(6), vec![2]);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_incarnations() {
+    fn golden_node_incarnations_encoding_is_unchanged() {
         let mut meta = meta_with_incarnations();
         let ops = returns(&mut meta, 7).unwrap().ops.into_iter();
         let rows = ops.map(|(key, value)| (key.to_vec(), value.unwrap().to_vec())).collect();

@@ -9,7 +9,7 @@ use everspan_types::{
 
 use super::{Meta, Snapshot, VERSION};
 
-/// First byte of the rows' keys.
+/// First byte of the database keys under which namespaces' own limits are stored.
 pub(crate) const LIMITS: u8 = b'i';
 
 /// A namespace's own limits; 0 means unlimited.

@@ -13,7 +13,7 @@ const VOTERS_MAX: usize = 5;
 /// The state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
-    /// The node takes its share of replicas.
+    /// The node is in service, and holds its share of replicas.
     #[default]
     Up,
     /// The node's replicas move to other nodes.
@@ -25,10 +25,10 @@ pub enum MemberState {
 /// A node of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// `HOST:PORT` for other nodes.
+    /// The `HOST:PORT` at which other nodes reach this one.
     pub address: String,
     pub state: MemberState,
-    /// Nodes in the same zone may fail together. Empty if unknown.
+    /// The node's failure domain, such as a rack: nodes in the same zone may fail together. Empty if unknown.
     pub zone: String,
 }
 

@@ -19,7 +19,7 @@ pub enum ClusterMode {
     Fenced,
 }
 
-/// How a cluster mode treats a call that would write.
+/// How the cluster, in a mode such as standby or frozen, treats a call that would write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeRule {
     Serve,
@@ -28,7 +28,7 @@ pub enum ChangeRule {
     /// The call waits until the mode ends, and then fails with an error that clients retry. Otherwise SDKs would use up
     /// their retries while no cluster is the primary.
     RetryLater,
-    /// The call fails permanently, unless it stops a batch operation or pauses a schedule. Polls wait.
+    /// The call fails permanently, unless it stops a batch operation or pauses a schedule. Workers' polls wait.
     OnlyStops,
 }
 
@@ -147,7 +147,8 @@ impl Snapshot {
         !self.role.is_primary() || self.block().is_some()
     }
 
-    /// A counter that increases whenever [`Self::freezes_shards`] changes.
+    /// A counter that increases whenever the shards must be frozen (stop making progress) or may resume: see
+    /// [`Self::freezes_shards`].
     #[must_use]
     pub fn freeze_number(&self) -> u64 {
         self.role_number + self.claims.block_changes
@@ -155,7 +156,8 @@ impl Snapshot {
 }
 
 impl ClusterRole {
-    /// The mode of a cluster with this role that is neither blocked nor being restored.
+    /// The mode of a cluster with this role that is neither being restored, nor blocked because another cluster may be
+    /// the primary.
     pub(super) fn mode(&self) -> ClusterMode {
         match self {
             Self::Primary { .. } => ClusterMode::Primary,

@@ -9,7 +9,7 @@ use everspan_types::{Error, Result, Time, encode};
 use super::{Meta, Snapshot, VERSION, concurrency};
 use crate::queue_config::{self, QueueName};
 
-/// Most task queues with a configuration of their own.
+/// Maximum number of task queues with a configuration of their own.
 const QUEUE_CONFIGS_MAX: usize = 10_000;
 
 pub(crate) fn queue_row(queue: &QueueName) -> Vec<u8> {

@@ -9,11 +9,11 @@ use crate::namespace::{AttributeTypes, Namespace, NamespaceLifecycle, RETENTION_
 
 /// Longest name of a search attribute, in bytes. All attributes of a namespace share one row.
 const ATTRIBUTE_NAME_MAX: usize = 1_000;
-/// Most custom search attributes of one type in a namespace.
+/// Maximum number of custom search attributes of one type in a namespace.
 const ATTRIBUTES_MAX: usize = 100;
-/// Prefix of names that are reserved for the server.
+/// Prefix of the search attribute names that are reserved for the server.
 const RESERVED: &str = "Temporal";
-/// Minimum number of characters of its ID that a deleted namespace's new name ends with. As in the Temporal server.
+/// A deleted namespace's new name ends with at least this many characters of its ID. As in the Temporal server.
 const SUFFIX: usize = 5;
 /// Maximum number of purged namespace IDs that are remembered. The oldest are dropped first.
 const PURGED_MAX: usize = 10_000;
@@ -178,7 +178,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Drops the record of these purged namespaces' IDs.
+    /// Forgets the IDs of these purged namespaces (deleted ones whose data has been removed).
     pub fn forget_purged(&mut self, ids: &[NamespaceId]) -> Batch {
         let mut batch = Batch::default();
         self.forget(ids, &mut batch);

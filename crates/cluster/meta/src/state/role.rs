@@ -9,23 +9,25 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION};
 
-/// The key of the row. Since `wire::CLUSTER_ROLES`.
+/// The database key of the cluster's role, such as primary or standby. Since `wire::CLUSTER_ROLES`.
 pub(crate) const ROLE: u8 = b'j';
 
-/// Identifies a backup timeline, and the epoch in which one primary writes it.
+/// Identifies a timeline (a continuous backup that successive primaries extend), and the epoch in which one of those
+/// primaries writes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineEpoch {
     pub timeline: Uuid,
     pub epoch: u64,
 }
 
-/// Another cluster that shares this one's backup timeline. The default value stands for one that is not known yet.
+/// Another cluster that writes or follows the same continuous backup as this one. The default value stands for one that
+/// is not known yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherCluster {
     pub cluster_id: Uuid,
-    /// Its `cluster.name`.
+    /// The other cluster's `cluster.name` setting.
     pub name: String,
-    /// Where clients reach it.
+    /// The address at which clients reach the other cluster.
     pub address: String,
 }
 
@@ -45,7 +47,7 @@ impl fmt::Display for OtherCluster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterRole {
     Primary {
-        /// The timeline and epoch of its continuous backup, if it writes one.
+        /// Identifies the primary's continuous backup and its own period (epoch) as the writer, if it writes one.
         writes: Option<TimelineEpoch>,
     },
     /// The cluster was restored from a backup, and is read-only until `everspan cluster thaw`.
@@ -54,27 +56,27 @@ pub enum ClusterRole {
     HandingOver {
         writes: TimelineEpoch,
         to: OtherCluster,
-        /// When the cluster withdraws the offer.
+        /// When the cluster withdraws its offer of the primary role.
         until: Time,
-        /// The number of the backup manifest that carries the offer; 0 until one is chosen. It changes only after a
-        /// manifest with that number exists.
+        /// The number of the backup manifest that carries the offer of the primary role; 0 until one is chosen. It
+        /// changes only after a manifest with that number exists.
         offer: u64,
     },
     Standby {
-        /// The backup timeline that the standby follows. `None` before its first restore point.
+        /// The ID of the continuous backup that the standby follows. `None` before its first restore point.
         timeline: Option<Uuid>,
-        /// The number of the last manifest that all shards have applied; 0 before the first restore point.
+        /// The number of the last backup manifest that all shards have applied; 0 before the first restore point.
         applied: u64,
         /// The time of the applied manifest's restore point.
         taken_at: Time,
         primary: OtherCluster,
         progress: StandbyProgress,
     },
-    /// The cluster was the primary until another one took over its backup timeline. It rejects writes permanently.
+    /// The cluster was the primary until another one took over its continuous backup. It rejects writes permanently.
     Fenced {
         writes: TimelineEpoch,
         by: OtherCluster,
-        /// The number of this cluster's last manifest that the new primary has; 0 if unknown.
+        /// The number of this cluster's last backup manifest that the new primary has; 0 if unknown.
         last_own: u64,
     },
 }
@@ -82,10 +84,9 @@ pub enum ClusterRole {
 /// A standby's progress in applying its primary's backup, and in its promotion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyProgress {
-    /// The number of shards in the applied manifest.
+    /// The number of shards in the backup manifest that the standby has applied.
     pub shards: u32,
-    /// The number of the latest follower, the task that applies the primary's backup, that has begun to apply a
-    /// manifest.
+    /// The sequence number of the latest task that has begun to apply a manifest of the primary's backup.
     pub follower: u64,
     /// The manifest that is being applied. While this is set, the shards may be at different restore points.
     pub applying: Option<Applying>,
@@ -105,16 +106,18 @@ pub struct Applying {
 /// The state of a standby's promotion to primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
-    /// When the promotion is abandoned, unless `claim` is set by then.
+    /// When the promotion is abandoned, unless the standby has begun to write its takeover manifest (`claim`) by then.
     pub until: Time,
     /// True if the standby may take over from an earlier restore point when it cannot apply the newest.
     pub accepts_loss: bool,
-    /// How many times another writer has taken the manifest number that the standby claimed.
+    /// How many times another cluster has written a backup manifest under the number that the standby chose for its
+    /// takeover.
     pub chases: u32,
-    /// The manifest that the standby is writing to take over. While this is set, no row changes. It is cleared only
-    /// once a manifest with that number exists.
+    /// The backup manifest that the standby is writing to take over. While this is set, the standby's data does not
+    /// change. It is cleared only once a manifest with that number exists.
     pub claim: Option<TakeOverClaim>,
-    /// The newest epoch when the promotion began. The promotion is abandoned if another cluster begins a later one.
+    /// The backup's newest epoch (one primary's period as its writer) when the promotion began. The promotion is
+    /// abandoned if another cluster begins a later epoch.
     pub epoch: u64,
 }
 
@@ -140,20 +143,21 @@ impl Default for ClusterRole {
 }
 
 impl ClusterRole {
-    /// True for a primary. [`Snapshot::mode`] says whether it takes changes.
+    /// True if the cluster has the primary role. It may still reject writes: see [`Snapshot::mode`].
     #[must_use]
     pub fn is_primary(&self) -> bool {
         matches!(self, Self::Primary { .. })
     }
 
-    /// True for a standby that may already have written the manifest by which it takes over.
+    /// True for a standby that may already have written the backup manifest by which it takes over as the primary.
     #[must_use]
     pub fn is_taking_over(&self) -> bool {
         matches!(self, Self::Standby { progress, .. }
             if progress.promotion.is_some_and(|promotion| promotion.claim.is_some()))
     }
 
-    /// The backup timeline and epoch that the cluster writes, if any.
+    /// Identifies the continuous backup that the cluster writes, and its period (epoch) as the writer. `None` if it
+    /// writes none.
     #[must_use]
     pub fn writes(&self) -> Option<TimelineEpoch> {
         match self {
@@ -186,10 +190,11 @@ impl ClusterRole {
     }
 }
 
-/// The state for following a primary's metadata. It is stored in the same row as the role.
+/// A standby's bookkeeping for copying its primary's metadata. It is stored in the same database record as the
+/// cluster's role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FollowedRows {
-    /// The number of the latest follower, the task that applies the primary's backup, that has replaced rows.
+    /// The sequence number of the latest task that has replaced this standby's metadata from the primary's backup.
     pub(crate) follower: u64,
     /// IDs of the API keys that were issued on this cluster and are in no backup manifest.
     pub(crate) own_keys: BTreeSet<String>,
@@ -212,7 +217,8 @@ impl Meta {
         (snapshot.role, snapshot.role_number, snapshot.following) = (role, number, Some(following));
     }
 
-    /// Applies `change` to the [`FollowedRows`], and writes them together with the current role.
+    /// Applies `change` to a standby's bookkeeping ([`FollowedRows`]), and stores that together with the cluster's
+    /// current role.
     pub(crate) fn put_role(&mut self, batch: &mut Batch, change: impl FnOnce(&mut FollowedRows)) {
         let Snapshot { role, role_number, following, .. } = &mut self.snapshot;
         let following = following.get_or_insert_default();

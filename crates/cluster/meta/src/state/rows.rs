@@ -13,7 +13,7 @@ use super::{
 };
 
 impl Meta {
-    /// Reads the state back from its rows.
+    /// Loads the cluster metadata from its database records.
     ///
     /// # Errors
     /// If a row is damaged or of a newer version.
@@ -26,8 +26,8 @@ impl Meta {
         Ok(meta)
     }
 
-    /// Applies the rows of a committed change that another node proposed. Returns false if the state must be reloaded
-    /// from all rows instead.
+    /// Applies the database writes of a committed change that another node proposed. Returns false if the metadata must
+    /// be reloaded from the database instead.
     pub(crate) fn follow(&mut self, batch: &Batch) -> bool {
         for (key, value) in &batch.ops {
             // Few changes delete rows.
@@ -44,7 +44,7 @@ impl Meta {
         true
     }
 
-    /// Decodes one row into the state, replacing the earlier value of its key.
+    /// Decodes one database record into the metadata, replacing the earlier value of its key.
     fn load_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), EnvelopeError> {
         let bad = || EnvelopeError::Body("unexpected key".into());
         match key.split_first() {

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION};
 
-/// Most rules of a namespace, as in the Temporal server. Each start of an activity checks all of them.
+/// Maximum number of workflow rules in a namespace, as in the Temporal server. Each start of an activity checks all of
+/// them.
 const RULES_MAX: usize = 10;
-/// First byte of the rows' keys.
+/// First byte of the database keys under which workflow rules are stored.
 pub(crate) const RULE: u8 = b'y';
 
 /// A workflow rule.
@@ -26,13 +27,13 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Unique within the namespace.
+    /// The rule's ID, unique within its namespace.
     #[must_use]
     pub fn id(&self) -> &str {
         self.rule.spec.as_ref().map_or("", |spec| &spec.id)
     }
 
-    /// The activity filter of a rule with this trigger.
+    /// The predicate of a rule's trigger, which selects the activities that the rule applies to.
     #[must_use]
     pub fn predicate(trigger: &Trigger) -> &str {
         match trigger {
@@ -82,7 +83,7 @@ impl Meta {
         self.snapshot.rules.insert(name, Arc::new(rule));
     }
 
-    /// Adds a workflow rule. If the namespace has the maximum number, the rule that expired first makes room.
+    /// Adds a workflow rule. If the namespace has the maximum number, the rule that expired first is removed instead.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the ID is taken or the limit is reached, `NOT_FOUND` if the namespace is gone.
@@ -111,7 +112,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Removes a rule. Activities that it paused stay paused.
+    /// Removes a workflow rule. Activities that it paused stay paused.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if it does not exist.
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn new_rule_replaces_an_expired_rule_at_the_limit() {
+    fn new_rule_replaces_an_expired_rule_when_the_namespace_has_the_maximum() {
         let (mut meta, now) = (meta(), Time::from_millis(5));
         meta.create_rule(now, rule("old", Some(5), "")).unwrap();
         for n in 1..RULES_MAX {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Meta, VERSION};
 
-/// The key of the row. Since `wire::SHARD_SIZES`.
+/// The database key of the state of automatic shard splitting. Since `wire::SHARD_SIZES`.
 pub(crate) const SIZING: u8 = b's';
 
 /// The stored state of automatic shard splitting.
@@ -19,13 +19,15 @@ pub struct Sizing {
     /// Shards that are not split again for their size until they have doubled in size.
     pub holds: BTreeMap<ShardId, SizeHold>,
     pub last: Option<AutomaticSplit>,
-    /// True from the start of the `last` split until the placement driver has measured the two resulting shards.
+    /// True from the start of the latest automatic split until the placement driver (the task that splits and moves
+    /// shards) has measured the two resulting shards.
     pub is_unmeasured: bool,
-    /// True from the end of a merge until the driver has recorded it in `chosen` and `holds`.
+    /// True from the end of a shard merge until the placement driver (the task that splits and moves shards) has
+    /// recorded it in `chosen` and `holds`.
     pub is_merged: bool,
 }
 
-/// A number of shards that an operator chose, and the cores that the cluster had then.
+/// A number of shards that an operator chose, and the number of CPU cores that the cluster had then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChosenCount {
     pub shards: u32,
@@ -36,11 +38,12 @@ pub struct ChosenCount {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SizeHold {
     pub bytes: u64,
-    /// True if the shard kept nearly all bytes in its last split. Otherwise an operator merged it.
+    /// True if the shard is exempt from splits because it kept nearly all of its bytes in its last split. False if it
+    /// is exempt because an operator merged it.
     pub is_indivisible: bool,
 }
 
-/// A split that the cluster started by itself.
+/// A shard split that the cluster started by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutomaticSplit {
     pub at: Time,
@@ -83,16 +86,16 @@ impl fmt::Display for AutomaticSplit {
 pub struct Resize {
     /// The cluster's initial number of shards.
     pub founded: u32,
-    /// The version of the slot map when the decision was made.
+    /// The version of the map of hash slots to shards when the decision was made.
     pub slots_version: u64,
     pub before: Option<Sizing>,
     pub after: Sizing,
-    /// The slots that move, and the nodes on which a new shard starts.
+    /// The shard split to start, if any: the hash slots that move, and the nodes on which a new shard starts.
     pub split: Option<(SlotMove, Vec<u64>)>,
 }
 
 impl Meta {
-    /// Records a decision on the number of shards, and starts its split.
+    /// Records a decision on the number of shards, and starts the shard split if the decision includes one.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if hash slots are moving or have moved since the decision, or a restore has begun. So two
@@ -114,7 +117,7 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Records that a shard was merged into another, so that the placement driver takes that into account.
+    /// Records that a shard was merged into another, so that automatic shard splitting takes that into account.
     pub(super) fn record_merge(&mut self, batch: &mut Batch) {
         if let Some(sizing) = self.snapshot.sizing.clone() {
             self.put_sizing(Sizing { is_merged: true, ..sizing }, batch);

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{Meta, Snapshot, VERSION};
 use crate::namespace::{Namespace, NamespaceLifecycle};
 
-/// First bytes of the rows' keys.
+/// Prefix of the database keys under which namespaces' soft deletions are stored.
 pub(crate) const SOFT_DELETION: &[u8] = b"zs";
 /// Maximum time after a namespace's restore during which none of its runs expire.
 const GRACE_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -20,7 +20,7 @@ const GRACE_MAX: Duration = Duration::from_secs(24 * 3_600);
 pub struct SoftDeletion {
     /// True from the soft deletion until a restore. It stays true if the namespace is deleted permanently.
     pub is_suspended: bool,
-    /// The most recent restore.
+    /// The namespace's most recent restore from a soft deletion.
     pub restore: Option<NamespaceRestore>,
 }
 
@@ -72,7 +72,7 @@ impl Meta {
         known.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))
     }
 
-    /// Soft-deletes a namespace. A running restore fails. The call is idempotent.
+    /// Soft-deletes a namespace. If a restore of it is running, that restore fails. The call is idempotent.
     ///
     /// # Errors
     /// `NOT_FOUND`, `FAILED_PRECONDITION` for a deleted one.
@@ -116,7 +116,8 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Completes a restore. Does nothing if it has ended, or if another one has begun.
+    /// Completes the restore of a soft-deleted namespace. Does nothing if that restore has already ended, or if another
+    /// one has begun.
     pub fn complete_restore(
         &mut self,
         id: NamespaceId,

@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION};
 
-/// Prefix of the rows' keys. Since `wire::NOTIFICATIONS`.
+/// Prefix of the database keys under which subscriptions to notifications are stored. Since `wire::NOTIFICATIONS`.
 pub(crate) const SUBSCRIPTION: &[u8] = b"zn";
-/// Most subscriptions of a namespace. Each close of a run checks all of them.
+/// Maximum number of subscriptions to notifications in a namespace. All of them are checked whenever a run closes.
 const SUBSCRIPTIONS_MAX: usize = 10;
 
-/// A change of subscriptions.
+/// A change of the subscriptions to notifications about runs (`everspan notify`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SubscriptionChange {
     Add(Box<Subscription>),
@@ -61,7 +61,7 @@ impl Meta {
         self.load_subscription(new);
     }
 
-    /// Changes subscriptions.
+    /// Adds, removes or takes over subscriptions to notifications about runs (`everspan notify`).
     ///
     /// # Errors
     /// `NOT_FOUND`, `ALREADY_EXISTS` if a name is taken, or `FAILED_PRECONDITION` at the limit of their number.

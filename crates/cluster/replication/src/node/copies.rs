@@ -1,4 +1,4 @@
-//! Starts and ends the copying of a shard's rows to a replica that lags too far to catch up from the log.
+//! Starts and ends the copying of a shard's data to a replica that lags too far to catch up from the log.
 //!
 //! A node copies a few shards at a time, so each copy is short, and a restart loses little. The leader renews its offer
 //! to a waiting replica every few seconds. The copy thus begins at a recent index, however long it has waited.
@@ -21,8 +21,8 @@ use crate::{
 const COPIES_MAX: usize = 3;
 
 impl RaftGroup {
-    /// True if this replica is copying rows and its group has a leader. A copy without a leader may never end, so it
-    /// must not block other copies.
+    /// True if this replica is copying its shard's data and its group has a leader. A copy without a leader may never
+    /// end, so it must not block other copies.
     fn has_active_copy(&self) -> bool {
         let raft = &self.raw.raft;
         let has_leader =
@@ -36,7 +36,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.range(1..).filter(|(_, group)| group.has_active_copy()).count() < COPIES_MAX
     }
 
-    /// Starts postponed copies while the node is below [`COPIES_MAX`].
+    /// Starts postponed shard copies, as long as this node runs fewer than [`COPIES_MAX`] of them.
     pub(super) fn admit_copies(&mut self) {
         let waits =
             |id: &&u64| self.groups.get(id).is_some_and(|group| group.deferred_offer.is_some());
@@ -52,8 +52,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Handles a leader's snapshot offer. Unless this replica already has those entries, it reports
-    /// [`LogEvent::Behind`], or postpones the offer while the node copies too many shards.
+    /// Handles a leader's snapshot offer. Unless this replica already has the entries that the snapshot covers, it
+    /// reports [`LogEvent::Behind`], or postpones the offer while the node copies too many shards.
     pub(super) fn receive_snapshot(&mut self, group: u64, message: Message) -> Result<()> {
         // The sender leads. Handle its term first, as with a heartbeat.
         let mut heartbeat = Message { from: message.from, to: message.to, ..Message::default() };
@@ -80,8 +80,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Reports that the rows which [`LogEvent::Behind`] requested have been copied as of `index`, and are on disk. The
-    /// group then accepts the entries that follow.
+    /// Reports that the shard's data, which [`LogEvent::Behind`] asked to copy, is on disk as of the log index `index`.
+    /// The group then accepts the entries that follow.
     pub fn report_restored(&mut self, group: u64, index: u64) {
         if self.awaits_write() {
             return self.waiting.push_back(PendingInput::Restored { group, index });
@@ -101,7 +101,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Records that the replica on another node is still fetching rows.
+    /// Records that the replica on another node is still copying its shard's data.
     pub fn receive_fetching(&mut self, group: u64, node: u64) {
         if let Some(found) = self.groups.get_mut(&group)
             && found.raw.raft.state == StateRole::Leader

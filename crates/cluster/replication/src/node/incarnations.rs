@@ -15,8 +15,8 @@ use crate::{
 /// The group ID of records and messages that concern the whole log, not one group.
 const WHOLE_LOG: u64 = u64::MAX;
 const WITNESS: &[u8] = b"witness";
-/// Ticks after its start during which a log asks its peers how many of its writes they have seen. Later, Raft's own
-/// messages carry that count.
+/// Ticks after its start during which a log asks its peers how many of its disk writes they have seen, to detect that
+/// it was rolled back. Later, Raft's own messages carry that count.
 const INQUIRY_TICKS: usize = 3 * ELECTION_TICKS;
 
 pub(super) fn read_witness<F: FileSystem>(me: u64, engine: &Engine<F>) -> Result<Witness> {
@@ -25,21 +25,23 @@ pub(super) fn read_witness<F: FileSystem>(me: u64, engine: &Engine<F>) -> Result
 }
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Sets the replica IDs of the nodes that have returned as new incarnations. Leaders then replace the earlier ones.
-    /// From the first call on, the log counts its writes, so all nodes must speak `wire::INCARNATIONS`.
+    /// Sets the replica IDs of the nodes that have rejoined after losing their logs. Leaders then replace those nodes'
+    /// old replicas. From the first call on, the log counts its writes, so all nodes must support the protocol version
+    /// `wire::INCARNATIONS`.
     pub fn set_incarnations(&mut self, ids: &[u64]) {
         self.witness.is_counting = true;
         ids.iter().for_each(|id| self.learn_incarnation(*id));
     }
 
     /// The reason why this log may have lost votes or entries, or `None`. With a reason, the log neither accepts nor
-    /// sends messages, and the node must rejoin as a new incarnation.
+    /// sends messages, and the node must rejoin with an empty log and a new replica ID.
     #[must_use]
     pub fn amnesia(&self) -> Option<&str> {
         self.amnesia.as_deref()
     }
 
-    /// The write count of a node's log as stored on this log's disk, and so as known after a crash.
+    /// The number of synced writes that another node's log is known to have made. Only a count stored on this node's
+    /// disk is returned, because only that survives a crash.
     #[must_use]
     pub fn stored_writes_of(&self, node: u64) -> u64 {
         let count = |stored: Witness| {
@@ -55,7 +57,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Adds the write counts to a batch. Returns false if the log does not count its writes yet.
+    /// Adds to a batch the numbers of synced writes of this log and its peers' logs, which reveal a rolled-back log.
+    /// Returns false if the log does not count its writes yet.
     pub(super) fn put_count(&mut self, batch: &mut LogBatch) -> Result<bool> {
         if self.witness.is_counting {
             batch.put(WHOLE_LOG, WITNESS.to_vec(), self.witness.next_record())?;
@@ -63,7 +66,7 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(self.witness.is_counting)
     }
 
-    /// Writes and syncs a batch, and counts that write.
+    /// Writes and syncs a batch, and increments the write count by which peers detect a rolled-back log.
     pub(super) fn write_counted(&mut self, batch: &mut LogBatch) -> Result<usize> {
         let is_counted = self.put_count(batch)?;
         let size = self.guarded(|engine| engine.write(batch, true))?;
@@ -73,7 +76,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(size)
     }
 
-    /// Checks the addresses and write counts of a received message. Returns true if its group should handle it.
+    /// Checks a received message for an outdated sender or receiver ID, and for a sign that this log has lost writes.
+    /// Returns true if the message's group should handle it.
     pub(super) fn admits(&mut self, group: u64, message: &Message) -> Result<bool> {
         let (kind, from, to) = (message.get_msg_type(), message.from, message.to);
         if node_of(to) != self.id() || kind == MessageType::MsgPropose {
@@ -97,8 +101,8 @@ impl<F: FileSystem> RaftNode<F> {
         Error::Corrupt(self.amnesia.get_or_insert(reason).clone())
     }
 
-    /// Shortly after the start, while this node still withholds its votes, asks peers how many of its writes they have
-    /// seen. Sleeping groups send no messages that would carry that count.
+    /// Shortly after the start, while this node still withholds its votes, asks peers how many of its disk writes they
+    /// have seen, to detect a rolled-back log. Idle (sleeping) groups send no messages that would carry that count.
     pub(super) fn inquire(&mut self) {
         let is_due = self.ticks < INQUIRY_TICKS && self.ticks.is_multiple_of(HEARTBEAT_TICKS);
         if is_due && self.witness.is_counting {

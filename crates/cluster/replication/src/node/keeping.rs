@@ -20,9 +20,10 @@ const READ_ENTRIES_MAX: usize = 16_384;
 /// Tracks the log entries that a node's groups keep in memory for the continuous backup.
 #[derive(Debug)]
 pub(crate) struct KeptEntries {
-    /// The limit for all groups together; 0 without a backup.
+    /// Maximum bytes of entries that all groups together keep for the backup; 0 without a backup.
     bytes_max: usize,
-    /// Index of the first entry that each group keeps. A group that is not listed keeps all.
+    /// For each group: the index of the first entry that it keeps for the backup. A group that is not listed keeps all
+    /// entries.
     from: BTreeMap<u64, u64>,
     /// For each group: bytes of entries that only the backup needs, as of its last compaction.
     bytes: BTreeMap<u64, usize>,
@@ -35,7 +36,7 @@ impl KeptEntries {
         Self { bytes_max, from, bytes, total_bytes: 0 }
     }
 
-    /// The highest index up to which a group may be compacted.
+    /// The highest index up to which a group's log may be compacted without dropping entries that the backup needs.
     pub(super) fn limit(&self, group: u64) -> u64 {
         if self.bytes_max == 0 || group == 0 {
             return u64::MAX;
@@ -49,7 +50,8 @@ impl KeptEntries {
         self.total_bytes = self.total_bytes + bytes - before.unwrap_or(0);
     }
 
-    /// The group that keeps the most bytes, if the total exceeds the limit. It must drop its entries next.
+    /// The group that keeps the most bytes of entries for the backup, if all groups together exceed their limit. That
+    /// group must drop its entries next.
     fn excess(&self) -> Option<u64> {
         if self.total_bytes <= self.bytes_max {
             return None;
@@ -72,14 +74,14 @@ pub struct LogExtent {
     pub last: u64,
     /// Index of the last committed entry with data, or `first` if the log has none.
     pub changed_at: u64,
-    /// Fingerprint of the first entry that the group keeps for the backup; 0 if unknown.
+    /// Hash of the term and data of the first entry that the group keeps for the backup; 0 if unknown.
     pub kept_fingerprint: u64,
 }
 
 /// Consecutive committed entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryRange {
-    /// Fingerprint of the entry just before the range; 0 if unknown.
+    /// Hash of the term and data of the entry just before the range; 0 if unknown.
     pub after_fingerprint: u64,
     /// Index of the last entry in the range.
     pub last: u64,
@@ -90,10 +92,10 @@ pub struct EntryRange {
 /// Why a replica cannot return a range of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MissingEntries {
-    /// The log is compacted up to `first`.
+    /// The requested entries are gone: the log is compacted up to `first`.
     #[error("the log no longer has the entries up to {first}")]
     Gone { first: u64 },
-    /// The replica knows of commits up to `reached` only.
+    /// The requested entries are not known to be committed yet: the replica knows of commits up to `reached` only.
     #[error("the log has only reached entry {reached}")]
     NotYet { reached: u64 },
     /// The group has no replica on this node.
@@ -156,7 +158,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.kept.record_bytes(group, kept);
     }
 
-    /// The range of committed entries of each working replica on this node. The call wakes no sleeping group.
+    /// The range of committed entries of each working replica on this node. The call wakes no idle (sleeping) group.
     #[must_use]
     pub fn extents(&self) -> Vec<LogExtent> {
         let working = self.groups.iter().filter(|(_, group)| group.broken.is_none());
@@ -189,8 +191,8 @@ impl<F: FileSystem> RaftNode<F> {
         found.or_else(|| self.scrubbed_fingerprint(group, index)).unwrap_or(0)
     }
 
-    /// Returns a prefix of the committed entries `after + 1..=last`. It ends with the entry that reaches `bytes_max`,
-    /// or earlier if there are too many entries.
+    /// Returns a prefix of the committed entries `after + 1..=last`. The prefix ends with the entry that brings its
+    /// size to `bytes_max`, or earlier if there are too many entries.
     ///
     /// # Errors
     /// If the log does not have the whole range as committed.

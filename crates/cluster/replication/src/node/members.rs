@@ -16,7 +16,8 @@ use crate::{
     witness::Witness,
 };
 
-/// Takes the next membership step if this replica leads. Returns true if there is something to write or send.
+/// Takes the next step toward the group's desired membership, if this replica leads. Returns true if there is something
+/// to write or send.
 pub(crate) fn step_membership(me: u64, group: &mut RaftGroup, witness: &Witness) -> bool {
     if group.broken.is_some() || !group.leads() || group.raw.raft.has_pending_conf() {
         return false;
@@ -192,13 +193,14 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Index up to which a group's log is compacted. The database has the rows of all those entries.
+    /// Index up to which a group's log is compacted. The database has the changes of all those entries.
     #[must_use]
     pub fn compacted_index(&self, group: u64) -> u64 {
         self.engine.first_index(group).filter(|first| *first > 1).unwrap_or(0)
     }
 
-    /// The index that was committed when this node's replica was removed; 0 if it never was, or has fetched rows since.
+    /// The index that was committed when this node's replica was removed; 0 if it never was, or has restored a snapshot
+    /// since.
     ///
     /// # Errors
     /// If the log is damaged.

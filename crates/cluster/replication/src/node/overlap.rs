@@ -51,7 +51,7 @@ impl<F: FileSystem> RaftNode<F> {
         None
     }
 
-    /// Ends the write that [`RaftNode::start_write`] returned. Call `start_write` again before
+    /// Ends the disk write that [`RaftNode::start_write`] returned. Call `start_write` again before
     /// [`RaftNode::take_events`]. If the write failed, [`RaftNode::stall_error`] has the error.
     pub fn finish_write(&mut self, outcome: WriteOutcome) {
         self.stalled = self.record_write(outcome).err();
@@ -72,8 +72,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.pending_events = reported;
     }
 
-    /// True for a follower's reply to this node as the current leader. Only such messages reach their group during a
-    /// write.
+    /// True for a follower's reply to this node as the current leader. Only such messages are handled while a log write
+    /// is running.
     pub(super) fn is_reply_to_leader(&self, group: u64, message: &Message) -> bool {
         let kind = message.get_msg_type();
         matches!(kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)

@@ -15,7 +15,7 @@ use crate::{
     group::RaftGroup,
 };
 
-/// Receives the messages and events that need not wait for a write, each with its group.
+/// A callback for the messages and events that can be passed on before the log's next disk write, each with its group.
 pub type BeforeWrite<'a> = dyn FnMut(&mut Vec<(u64, Message)>, &mut Vec<(u64, LogEvent)>) + 'a;
 type ByGroup<T> = Vec<(u64, T)>;
 
@@ -68,7 +68,7 @@ impl<F: FileSystem> RaftNode<F> {
             && self.offered.is_empty())
     }
 
-    /// Resumes the groups, and handles the input that waited, after a write has ended.
+    /// Advances the Raft groups after a log write has ended, and handles the input that waited for that write.
     pub(super) fn after_write(&mut self, reported: &mut Vec<(u64, LogEvent)>) -> Result<()> {
         reported.append(&mut self.offered);
         self.advance(reported);
@@ -76,8 +76,9 @@ impl<F: FileSystem> RaftNode<F> {
         self.start_new_terms()
     }
 
-    /// Begins a poll, and returns the messages and events that need not wait for its write. `None` if there is nothing
-    /// to write. The node handles no input until [`RaftNode::poll_sending`] completes the poll.
+    /// Begins a poll (one round of writing and syncing the log), and returns the messages and events that need not wait
+    /// for its write. `None` if there is nothing to write. The node handles no input until [`RaftNode::poll_sending`]
+    /// completes the poll.
     pub(crate) fn before_write(&mut self) -> Option<(ByGroup<Message>, ByGroup<LogEvent>)> {
         if self.stalled.is_some() || !self.unwritten.is_empty() {
             return None;
@@ -191,7 +192,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// The errors of [`RaftNode::receive`] for messages that had to wait for a write, by group.
+    /// Returns and clears the errors of received messages whose handling had to wait for a log write, each with its
+    /// group. [`RaftNode::receive`] could not return them.
     pub fn take_rejected(&mut self) -> Vec<(u64, Error)> {
         std::mem::take(&mut self.rejected)
     }

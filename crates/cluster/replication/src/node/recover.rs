@@ -25,14 +25,15 @@ use crate::{
     members::Votes,
 };
 
-/// Number of terms that a recovery skips: far more than the lost replicas can have used on their own.
+/// Number of terms that a recovery from quorum loss skips: far more than the lost replicas can have used on their own.
 const SKIPPED_TERMS: u64 = 1 << 16;
 
-/// The [`RaftNode::restart_reason`] after a replica was removed because of a recovery.
+/// The [`RaftNode::restart_reason`] after a replica was removed because a recovery from quorum loss discarded entries
+/// that it had committed.
 pub const SUPERSEDED: &str =
     "a non-voting replica had log entries that `everspan recover` discarded";
 
-/// A group without a majority among the remaining nodes.
+/// A Raft group that has no majority among the nodes that survive a permanent loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrphanedGroup {
     pub group: u64,
@@ -119,8 +120,9 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(found)
     }
 
-    /// Removes a non-voting replica, and returns an error, if a message shows that a recovery discarded entries which
-    /// it has committed. The replica has acknowledged nothing to the recovered group, so it need not be silenced first.
+    /// Removes a non-voting replica, and returns an error, if a message shows that a recovery from quorum loss
+    /// discarded entries which the replica has committed. The replica has acknowledged nothing to the recovered group,
+    /// so it need not stop its messages for a while first.
     pub(super) fn remove_if_superseded(&mut self, id: u64, message: &Message) -> Result<()> {
         if !self.groups.get(&id).is_some_and(|group| is_superseded(group, message)) {
             return Ok(());
@@ -131,7 +133,8 @@ impl<F: FileSystem> RaftNode<F> {
     }
 }
 
-/// True if a non-voting replica has committed entries that the message's leader no longer has after a recovery.
+/// True if a non-voting replica has committed entries that the message's leader no longer has after a recovery from
+/// quorum loss.
 fn is_superseded(group: &RaftGroup, message: &Message) -> bool {
     let (raft, log) = (&group.raw.raft, &group.raw.raft.raft_log);
     if raft.promotable() || message.term < raft.term {

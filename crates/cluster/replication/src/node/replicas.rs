@@ -95,8 +95,8 @@ impl<F: FileSystem> RaftNode<F> {
         (leader != raft::INVALID_ID && leader != self.id).then_some(node_of(leader))
     }
 
-    /// Why a replica has stopped, if the node should restart to reopen it. `None` after a divergence: this log may be
-    /// the only copy of its history, and a restart could hide that.
+    /// Why a replica has stopped, if the node should restart to reopen it. `None` if another replica's log contradicts
+    /// this one: this log may be the only copy of its history, and a restart could hide that.
     #[must_use]
     pub fn restart_reason(&self) -> Option<&str> {
         let reason = self.groups.values().find_map(|group| group.broken.as_deref());
@@ -203,8 +203,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Sets whether rows of this replica are damaged. A damaged replica refuses a transferred leadership. It
-    /// starts an election only after all other replicas had time to do so.
+    /// Sets whether this replica's data is damaged. A damaged replica refuses a transferred leadership. It starts an
+    /// election only after all other replicas had time to do so.
     pub fn set_damaged(&mut self, group: u64, is_damaged: bool) {
         if let Some(found) = self.groups.get_mut(&group) {
             found.is_damaged = is_damaged;
@@ -229,8 +229,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Returns and clears the announcements for [`RaftNode::receive_shared_index`] on other nodes. Each has the
-    /// destination node, the group and the index.
+    /// Returns and clears this node's announcements that all replicas of a group have the entries up to an index. Each
+    /// has the destination node, the group and the index, for [`RaftNode::receive_shared_index`] on that node.
     pub fn take_shared_indexes(&mut self) -> Vec<(u64, u64, u64)> {
         std::mem::take(&mut self.shared_indexes)
     }
@@ -332,7 +332,7 @@ pub(crate) fn merge_appends(messages: Vec<(u64, Message)>) -> Vec<(u64, Message)
     all
 }
 
-/// True if both are appends, and the second continues the first.
+/// True if both messages are Raft appends, and the second one's entries directly follow the first one's.
 fn follows(first: &Message, second: &Message) -> bool {
     let appends = |m: &Message| m.get_msg_type() == MessageType::MsgAppend;
     let end = first.entries.last().map_or((first.index, first.log_term), |e| (e.index, e.term));

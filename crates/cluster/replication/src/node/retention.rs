@@ -17,42 +17,48 @@ use crate::{
     retained::RetainedChunk,
 };
 
-/// Most chunks on their way to one node. This bounds the memory of a catch-up, and the reads of one poll.
+/// Maximum number of unacknowledged chunks of log entries sent from disk to one lagging node. This bounds the memory of
+/// a catch-up, and the disk reads of one poll.
 const CHUNKS_IN_FLIGHT: usize = 4;
-/// Ticks before a lost chunk is sent again. A node drops chunks while its checkpoints lag.
+/// Ticks before an unacknowledged chunk of entries is sent to a lagging node again. A node drops chunks while its
+/// checkpoints lag.
 const RESEND_TICKS: usize = 5;
-/// Ticks between two reports of how far the lagging replicas have come.
+/// Ticks between a leader's announcements of the index up to which all replicas have the entries.
 const ANNOUNCE_TICKS: usize = 10;
 
-/// Fewest retained bytes of a group that are replaced by a copy. A copy has fixed costs, and its size is an estimate.
+/// A lagging replica must lack more than this many bytes of entries before a copy of the shard is preferred to them. A
+/// copy has fixed costs, and its size is an estimate.
 const COPY_THRESHOLD_MIN: u64 = 16 << 20;
-/// A file takes new entries for this part of the maximum age.
+/// A new file of entries for lagging replicas is started each time that their maximum age, divided by this number, has
+/// passed.
 const FILE_AGE_DIVISOR: u32 = 18;
 
-/// The input of [`RaftNode::review_retention`].
+/// The current time and the limits by which [`RaftNode::review_retention`] drops entries kept for lagging replicas.
 #[derive(Clone, Debug)]
 pub struct RetentionReview {
-    /// The time of a monotonic clock.
+    /// The current time, on a monotonic clock.
     pub now: Duration,
     /// How long entries are kept for a replica that does not fetch them.
     pub age_max: Duration,
-    /// The approximate size of a copy of each group's rows, in bytes. Other groups have no limit of this kind.
+    /// The approximate size of a full copy of each group's data, in bytes. A group that is not listed never drops
+    /// entries in favor of a copy.
     pub copy_bytes: BTreeMap<u64, u64>,
 }
 
 /// A deliberate bug. Only the simulator plants one, to prove that its checks find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetentionBug {
-    /// Retained entries lose their data.
+    /// Entries sent from disk to a lagging replica lose their data.
     LoseData,
-    /// Retained entries are never sent.
+    /// Entries kept on disk for a lagging replica are never sent.
     NeverSend,
-    /// A copy that had to wait never begins.
+    /// A shard copy that was postponed, because the node ran too many, never begins.
     NeverAdmit,
 }
 
 impl RaftGroup {
-    /// No replica needs the entries up to this index. A new leader knows absent ones only from its predecessor.
+    /// The index up to which no replica needs entries. It includes the previous leader's announcement, because a new
+    /// leader does not know the progress of unreachable replicas.
     fn unneeded_index(&self) -> u64 {
         self.shared_index().max(self.announced_shared)
     }
@@ -68,24 +74,24 @@ impl RaftGroup {
 }
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Sets how much disk space the retained entries may take, in bytes. It is 0 at first.
+    /// Sets how much disk space the entries kept for lagging replicas may take, in bytes. The default is 0.
     pub fn set_retained_bytes_max(&mut self, bytes: u64) {
         self.retained.bytes_max = bytes;
         self.enforce_retention_limit();
     }
 
-    /// The disk space that retained entries take, in bytes.
+    /// The disk space that the entries kept for lagging replicas take, in bytes.
     #[must_use]
     pub fn retained_bytes(&self) -> u64 {
         self.retained.bytes()
     }
 
-    /// For the simulator.
+    /// Enables a deliberate bug, so that the simulator can prove that its checks find it.
     pub fn plant_bug(&mut self, bug: RetentionBug) {
         self.bug = Some(bug);
     }
 
-    /// Removes a group's entries up to `index` from memory, and retains those that a replica needs.
+    /// Removes a group's entries up to `index` from memory, and moves to disk those that a lagging replica needs.
     pub(super) fn evict_entries(&mut self, id: u64, index: u64) {
         while let Some(group) = self.groups.get_mut(&id) {
             let unneeded = group.unneeded_index();
@@ -109,7 +115,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Running copies lose their entries last, because they would start again.
+    /// Drops groups' entries for lagging replicas, oldest first, until the files fit their disk limit. Groups with a
+    /// running shard copy come last, because the copy would have to start again.
     fn enforce_retention_limit(&mut self) {
         while self.retained.bytes() > self.retained.bytes_max {
             let ranked = self.groups.iter_mut().filter_map(|(id, group)| {
@@ -124,9 +131,10 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Drops retained entries that are too old, or that exceed twice the size of a copy. Call it every few seconds.
+    /// Drops the entries kept on disk for lagging replicas if they are too old, or exceed twice the size of a copy of
+    /// their shard. Call it every few seconds.
     ///
-    /// A running copy keeps its entries, because it would start again.
+    /// A group with a running shard copy keeps its entries, because the copy would have to start again.
     pub fn review_retention(&mut self, review: &RetentionReview) {
         self.retained.rotate_every(review.now, review.age_max / FILE_AGE_DIVISOR);
         for (id, group) in &mut self.groups {
@@ -152,7 +160,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// The groups that retain entries beyond the maximum age, for a copy or a replica that is catching up.
+    /// The groups that keep entries on disk beyond the maximum age, for a replica that is copying its shard or catching
+    /// up.
     pub(super) fn groups_with_old_entries(&self) -> Vec<u64> {
         let is_old = |group: &RaftGroup| {
             group.lag_age.verdict != LagVerdict::Recent && !group.raw.store().retained.is_empty()
@@ -160,7 +169,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.iter().filter(|(_, group)| is_old(group)).map(|(id, _)| *id).collect()
     }
 
-    /// If this replica leads, tells the followers which entries no replica needs.
+    /// If this replica leads, tells the followers the index up to which all replicas have the entries.
     pub(super) fn announce_shared_index(&mut self, id: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         if group.has_peers() && group.raw.raft.state == StateRole::Leader {
@@ -189,7 +198,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Sends the next chunk to followers that have acknowledged all before it.
+    /// Sends each lagging follower the next chunk of entries from disk, once it has acknowledged all earlier entries.
     pub(super) fn send_retained(&mut self) {
         if self.retained.bytes() == 0 || self.bug == Some(RetentionBug::NeverSend) {
             return;

@@ -11,17 +11,18 @@ use raft_engine::{Command, LogBatch, env::FileSystem};
 use super::RaftNode;
 use crate::{Error, Result, group::EntryExt};
 
-/// Key of the index and the fingerprint of the entry whose data a scrub removed.
+/// Key under which the log stores the index and the original hash of the entry whose data secure deletion removed.
 const SCRUBBED: &[u8] = b"scrubbed";
-/// Size in bytes from which the next group goes into another write.
+/// Size in bytes at which secure deletion ends one log write, and continues with the next group in another.
 const BATCH_BYTES: usize = 8 << 20;
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Copies what the groups still need to new files, and deletes all others.
+    /// Securely deletes old entries: copies what the groups still need to new log files, and deletes all other files.
     ///
     /// First it drops the entries that were committed at the previous call. Those that a replica lacks move to the
-    /// retained files, which [`RaftNode::review_retention`] drops by age. It keeps the entries that the rows, the backup
-    /// or a fetching replica need. It returns their groups, and those whose retained entries are beyond their age.
+    /// files for lagging replicas, which [`RaftNode::review_retention`] drops by age. It keeps entries that are not
+    /// checkpointed yet, or that the backup or a replica that fetches a snapshot needs. It returns the groups with such
+    /// entries, and the groups that keep entries for lagging replicas beyond the maximum age.
     ///
     /// The disk needs room for twice [`RaftNode::memory_bytes`], because raft-engine panics if the copy fails.
     ///
@@ -75,8 +76,9 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Makes the stored log of a group start at its mark, or as near as it may, with an entry without data. Returns
-    /// that entry's index.
+    /// Adds to `batch` a rewrite of a group's stored log, so that it starts with an entry without data. That entry is
+    /// the last one committed at the previous secure deletion, or an earlier one if entries are still needed. Returns
+    /// its index.
     fn put_blank_start(&self, batch: &mut LogBatch, id: u64) -> Result<Option<u64>> {
         let group = self.groups.get(&id).filter(|g| g.broken.is_none() && g.behind.is_none());
         let Some(group) = group else { return Ok(None) };
@@ -99,7 +101,7 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(Some(index))
     }
 
-    /// The fingerprint that an entry had before a scrub removed its data.
+    /// The hash of term and data that an entry had before secure deletion removed its data.
     pub(super) fn scrubbed_fingerprint(&self, group: u64, index: u64) -> Option<u64> {
         let record = self.engine.get(group, SCRUBBED)?;
         let fingerprint = record.strip_prefix(&index.to_le_bytes())?;

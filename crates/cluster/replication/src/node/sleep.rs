@@ -43,33 +43,35 @@ use crate::{
     witness::Witness,
 };
 
-/// Ticks without a [`Beat`] from the leader after which a sleeping follower wakes: one tick before the earliest
-/// possible election.
+/// Ticks without a node-level heartbeat ([`Beat`]) from the leader after which the follower of an idle group restarts
+/// its Raft clock: one tick before the earliest possible election.
 const FOLLOWER_TICKS: usize = ELECTION_TICKS - 1;
-/// Ticks without a [`Beat`] from a follower's node after which a sleeping leader wakes. This can be long: nobody waits
-/// for it, and a slow node should not have to answer thousands of heartbeats.
+/// Ticks without a node-level heartbeat ([`Beat`]) from a follower's node after which the leader of an idle group
+/// restarts its Raft clock. This can be long: nobody waits for the wake-up, and a slow node should not have to answer
+/// thousands of heartbeats.
 const LEADER_TICKS: usize = 5 * ELECTION_TICKS;
 
-/// Another node that shares sleeping groups with this one.
+/// Another node that has replicas of some of this node's sleeping groups (idle groups whose Raft clocks are stopped).
 #[derive(Debug, Default)]
 pub(crate) struct Neighbour {
-    /// Sleeping groups that this node leads and the other is a member of.
+    /// Idle (sleeping) groups that this node leads and the other node is a member of.
     led: GroupSet,
-    /// The groups in `led` that fell asleep while the other node was unreachable.
+    /// The idle groups led by this node that fell asleep while the other node was unreachable. A subset of `led`.
     missed: GroupSet,
-    /// Sleeping groups that the other node leads and this one follows.
+    /// Idle (sleeping) groups that the other node leads and this one follows.
     followed: GroupSet,
     cannot_sleep: GroupSet,
-    /// Ticks since the last [`Beat`] from the other node.
+    /// Ticks since the last node-level heartbeat ([`Beat`]) from the other node.
     silence: usize,
-    /// True if the two nodes shared sleeping groups at the last [`Beat`]. One more must then be sent when none are
-    /// left.
+    /// True if the last node-level heartbeat ([`Beat`]) was sent while the two nodes shared sleeping groups. One more
+    /// heartbeat must then be sent when no such groups are left.
     listed_sleepers: bool,
 }
 
 impl RaftGroup {
-    /// Returns the reachable followers if this node leads the group and it may sleep. For that, each of them
-    /// must have all entries and know that they are committed, and nothing may be pending.
+    /// Returns the reachable followers if this node leads the group and the group may sleep (stop its Raft clock). For
+    /// that, each of those followers must have all entries and know that they are committed, and nothing may be
+    /// pending.
     fn sleeps_with(&self, me: u64, witness: &Witness) -> Option<Vec<u64>> {
         let (raft, conf) = (&self.raw.raft, self.raw.store().conf_state());
         let (log, last) = (&raft.raft_log, raft.raft_log.last_index());
@@ -107,13 +109,13 @@ impl RaftGroup {
         Some(there.into_iter().map(node_of).collect())
     }
 
-    /// The nodes of the other members.
+    /// The node numbers of the group's other members.
     fn other_nodes(&self) -> impl Iterator<Item = u64> {
         let me = node_of(self.raw.raft.id);
         self.raw.raft.prs().iter().map(|(id, _)| node_of(*id)).filter(move |node| *node != me)
     }
 
-    /// True if the replica may sleep while `leader` reports that it leads.
+    /// True if this follower may stop its Raft clock (sleep) while the node `leader` reports that it leads the group.
     fn may_follow_asleep(&self, leader: u64) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Follower && node_of(raft.leader_id) == leader && self.has_all()
@@ -144,7 +146,7 @@ impl RaftGroup {
 }
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Wakes a group because of some activity. It stays awake for a while.
+    /// Restarts a group's Raft clock if it was asleep, and resets its idle time, because of some activity.
     pub(crate) fn keep_awake(&mut self, id: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.idle_ticks = 0;
@@ -168,8 +170,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.awake.insert(id);
     }
 
-    /// Wakes a group for a received message. Heartbeats of an awake group, and late replies to a sleeping leader, do
-    /// not count as activity.
+    /// Wakes an idle (sleeping) group for a received message. Heartbeats of an awake group, and late replies to a
+    /// sleeping leader, do not count as activity.
     pub(crate) fn keep_awake_for(&mut self, id: u64, message: &Message) {
         let kind = message.get_msg_type();
         let is_beat = matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse);
@@ -181,13 +183,13 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Number of sleeping groups on this node.
+    /// Number of groups on this node that are asleep: idle, with their Raft clocks stopped.
     #[must_use]
     pub fn asleep(&self) -> usize {
         self.groups.len() - self.awake.len()
     }
 
-    /// Puts the idle groups that this node leads to sleep.
+    /// Puts the idle groups that this node leads to sleep, which stops their Raft clocks and heartbeats.
     pub(crate) fn sleep_idle_groups(&mut self) {
         if self.sleep_ticks == 0 {
             return;
@@ -219,8 +221,8 @@ impl<F: FileSystem> RaftNode<F> {
         });
     }
 
-    /// Counts a tick for the nodes that share sleeping groups with this one. Wakes the groups of nodes that have gone
-    /// silent, and queues the [`Beat`]s that are due.
+    /// Counts a tick for the nodes that share idle (sleeping) groups with this one. Wakes the groups of nodes that have
+    /// gone silent, and queues the node-level heartbeats ([`Beat`]) that are due.
     pub(crate) fn beat(&mut self) {
         if matches!(self.stalled, Some(Error::Unsynced(_))) {
             // This node can no longer lead. Its silence makes the others elect new leaders.
@@ -255,7 +257,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Handles another node's heartbeat for sleeping groups. Puts followers to sleep or wakes groups, as it says.
+    /// Handles the one heartbeat that another node sends for all idle (sleeping) groups. Puts this node's followers to
+    /// sleep, or wakes groups, according to the groups that it lists.
     pub fn receive_beat(&mut self, from: u64, beat: &Beat) {
         if self.writing.is_some() {
             return self.waiting.push_back(PendingInput::Beat { from, beat: beat.clone() });
@@ -286,7 +289,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Returns and clears the heartbeats for [`RaftNode::receive_beat`] on other nodes, each with its destination node.
+    /// Returns and clears the heartbeats for idle (sleeping) groups, each with the node whose
+    /// [`RaftNode::receive_beat`] should get it.
     pub fn take_beats(&mut self) -> Vec<(u64, Beat)> {
         std::mem::take(&mut self.beats)
     }

@@ -20,7 +20,7 @@ use crate::{
     metrics,
 };
 
-/// A batch to write and sync, on any thread.
+/// A batch of log entries and Raft state, ready to be written and synced on any thread.
 pub struct LogWrite<F: FileSystem> {
     engine: Arc<Engine<GuardedFs<F>>>,
     doubt: Arc<SyncFailure>,
@@ -28,7 +28,7 @@ pub struct LogWrite<F: FileSystem> {
     entries: usize,
 }
 
-/// The result of a [`LogWrite`]: the emptied batch, and the number of bytes.
+/// The result of a [`LogWrite`]: the emptied batch, and the number of bytes written.
 #[derive(Debug)]
 pub struct WriteOutcome(pub(crate) Result<(LogBatch, usize)>);
 
@@ -40,7 +40,8 @@ pub(super) struct UnsyncedEntries {
     pub(super) number: u64,
 }
 
-/// The pending state that the running write took from the node. It is put back if the write fails.
+/// The unwritten Raft state that was moved out of the `RaftNode` for the running log write. It is put back if the write
+/// fails.
 pub(super) struct WriteContent {
     unsynced: BTreeMap<u64, UnsyncedEntries>,
     compactions: BTreeMap<u64, u64>,
@@ -181,7 +182,8 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Records that a leader's entries are on its disk. From now on, it counts itself toward their majority.
+    /// Records that a leader's entries are on its disk. From now on, the leader counts itself toward the majority that
+    /// commits them.
     fn record_synced(&mut self, synced: BTreeMap<u64, UnsyncedEntries>) {
         for (id, UnsyncedEntries { entries, number }) in synced {
             let Some(group) = self.groups.get_mut(&id) else { continue };

@@ -104,7 +104,7 @@ fn busy_leader_sends_commit_index_with_the_next_entries_or_heartbeat() {
 }
 
 #[test]
-fn groups_that_allow_delayed_commit_messages_count_their_load_together() {
+fn commit_messages_are_delayed_based_on_the_combined_load_of_groups() {
     for allows in [false, true] {
         let mut three = ThreeReplicas::new();
         let node = &mut three.nodes[three.leader.unwrap()].0;

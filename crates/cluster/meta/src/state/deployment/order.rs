@@ -27,7 +27,7 @@ pub struct Settings {
     pub allow_no_pollers: bool,
 }
 
-/// A change of a deployment.
+/// A requested change of a worker deployment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum DeploymentOrder {
     /// A worker with this build ID polls a queue, given by name and `TaskQueueType`.
@@ -380,7 +380,8 @@ impl DeploymentEdit<'_> {
         Ok(())
     }
 
-    /// Updates a version's timestamps and drainage state after the deployment's routing changed.
+    /// Updates the timestamps and the drainage status of the version with this build ID after the deployment's routing
+    /// changed.
     fn follow(&mut self, build_id: Option<String>) {
         let Some(build_id) = build_id else { return };
         let (now, routing) = (self.now, self.deployment.head.routing.clone());
@@ -440,7 +441,7 @@ impl DeploymentEdit<'_> {
     }
 }
 
-/// Task queues of the current version that the next version's workers do not poll.
+/// Task queues of the current version that the workers of the version `build_id` do not poll.
 #[must_use]
 pub fn missing_queues(deployment: &Deployment, build_id: &str) -> Vec<(String, i32)> {
     let of = |build_id: &str| deployment.versions.get(build_id).map(|version| &version.queues);

@@ -108,7 +108,7 @@ fn queue_key(name: &QueueName) -> Option<QueueKey> {
 }
 
 impl Meta {
-    /// Updates the routes of these queues.
+    /// Recomputes which worker versions get the tasks of these task queues.
     pub(super) fn update_routes(
         &mut self,
         namespace: NamespaceId,
@@ -125,7 +125,7 @@ impl Meta {
         }
     }
 
-    /// Updates the routes of all queues, after loading.
+    /// Computes which worker versions get the tasks of every task queue, after the metadata is loaded.
     pub(crate) fn route_all(&mut self) {
         let mut all = Vec::new();
         for (name, deployment) in &self.snapshot.deployments {

@@ -11,7 +11,7 @@ fn name(name: &str) -> DeploymentName {
     DeploymentName { namespace: NAMESPACE, name: name.into() }
 }
 
-/// A metadata Raft group, its rows, and a clock that advances with each order.
+/// Cluster metadata for tests, with its database records and a clock that advances with each deployment change.
 struct DeploymentHarness {
     meta: Meta,
     rows: BTreeMap<bytes::Bytes, bytes::Bytes>,
@@ -36,7 +36,7 @@ impl DeploymentHarness {
         }
     }
 
-    /// Applies an order. The rows must then match the state in memory.
+    /// Applies a change to a deployment, and checks that the stored records then match the state in memory.
     fn order(&mut self, deployment: &str, order: DeploymentOrder) -> everspan_types::Result<()> {
         self.now = self.now + std::time::Duration::from_secs(1);
         let batch = self.meta.deploy(self.now, &name(deployment), order)?;
