@@ -13,7 +13,7 @@ use crate::replica::{MetaAction, MetaSelfMessage, NodeStatus, RETRY_DELAY, Repli
 
 /// Size of one page of metadata records that is sent to another replica, in bytes.
 const PAGE_BYTES: usize = 512 << 10;
-/// Delay before fetching a page of copied metadata again that could not be stored because the disk is full or damaged.
+/// Delay before a page of copied metadata is retried, if a full or damaged disk could not store it.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl<C> Replica<C> {
