@@ -33,13 +33,13 @@ use crate::{
     usage::load::LoadMeter,
 };
 
-/// The caller that waits for a shard's answer.
+/// The caller that waits for a shard's answer, and the way in which that answer reaches it.
 pub(crate) enum Caller {
     /// A caller whose call is traced, with the spans of that call.
     Traced(Box<Caller>, CallSpans),
-    /// Waits on a channel.
+    /// A caller that waits for the answer on a channel.
     Channel(oneshot::Sender<Result<ShardResponse>>),
-    /// Waits on a channel, and its call was admitted by fair scheduling between namespaces.
+    /// A caller that waits on a channel, with the ticket by which fair scheduling between namespaces admitted its call.
     InTurn(oneshot::Sender<Result<ShardResponse>>, TurnTicket),
     /// A callback that runs on the shard's thread.
     Callback(Box<dyn FnOnce(Result<ShardResponse>) + Send>),
@@ -112,7 +112,7 @@ impl Caller {
 /// The [`Driver`] of replicas in a real server, as opposed to the simulator.
 #[derive(Debug)]
 pub(crate) struct Server {
-    /// See [`Driver::is_shared`].
+    /// True if several namespaces share the node, so scans and timers work in shorter steps. See [`Driver::is_shared`].
     is_shared: bool,
     brokers: Brokers,
     load: Arc<LoadMeter>,

@@ -37,7 +37,7 @@ impl InvariantAlarm {
         self.raise(&subject, invariant)
     }
 
-    /// The last broken invariant since the previous call.
+    /// Takes the description of the last invariant that was broken since the previous call, if any.
     pub fn take(&mut self) -> Option<String> {
         self.last.take()
     }

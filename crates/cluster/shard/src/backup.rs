@@ -1,4 +1,5 @@
-//! A shard's part in backups: consistent cuts across shards, and the feed of changes for copying its rows.
+//! A shard's part in backups: marking one consistent point in all shards (a *cut*), and supplying the shard's rows and
+//! committed changes.
 
 pub(crate) mod audit;
 pub(crate) mod change_feed;

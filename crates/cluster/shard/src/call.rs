@@ -58,7 +58,7 @@ macro_rules! calls {
         )* }
 
         impl Call {
-            /// The call's row in the RPC table.
+            /// The entry for this call's RPC in the table that describes all RPCs.
             #[must_use]
             pub fn rpc(&self) -> &'static Rpc {
                 match self { $(
@@ -91,7 +91,7 @@ macro_rules! calls {
                 }
             }
 
-            /// True if the call may wait for something to happen.
+            /// True if the call may wait for something to happen, as a long poll does.
             pub(crate) fn waits(&self) -> bool {
                 match self { $(Call::$name(r) => r.waits(),)* }
             }
@@ -163,7 +163,8 @@ impl Call {
         self.rpc().name
     }
 
-    /// True for the one start that quotas never refuse: the activity that serves as a lease for undoing an import.
+    /// True for the one start that quotas never refuse: that of the standalone activity which serves as a lease while
+    /// an import is undone.
     pub(crate) fn is_exempt_from_quotas(&self) -> bool {
         matches!(self, Self::StartActivityExecution(r) if r.activity_id == UNDO_LEASE_ID)
     }
@@ -234,9 +235,10 @@ pub struct Request {
     pub call: Call,
     /// When the caller stops waiting. Long polls are answered before that.
     pub deadline: Time,
-    /// Set by [`Request::identify`].
+    /// Identifies this attempt of the call, so that the shard recognizes a retry. Set by [`Request::identify`].
     pub attempt: Option<CallAttempt>,
-    /// The authenticated caller, for the events that the call causes. None unless all nodes can record it.
+    /// The authenticated caller, for the events that the call causes. None unless all nodes support recording the
+    /// caller.
     pub principal: Option<Arc<Principal>>,
     pub options: Option<Box<options::CallOptions>>,
 }

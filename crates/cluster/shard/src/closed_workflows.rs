@@ -20,13 +20,14 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, register_int_counter_vec};
 use tracing::warn;
 
-/// The label value that replaces names beyond the limits.
+/// The metric label that stands for all namespaces, workflow types and errors beyond the limits on label values.
 const OTHERS: &str = "(others)";
-/// Most namespaces with labels of their own.
+/// Most namespaces that get their own label value in the metrics of closed workflows.
 const NAMESPACES_MAX: usize = 1_000;
 /// Most workflow types with their own label in one namespace, and likewise most errors.
 const NAMES_MAX: usize = 100;
-/// The limit that replaces [`NAMES_MAX`] once all namespaces together have [`NAMES_SHARED`] names.
+/// How many workflow types, and how many errors, get their own metric label in one namespace, once all namespaces
+/// together have [`NAMES_SHARED`] labels. It replaces [`NAMES_MAX`] then.
 const NAMES_OF_EACH: usize = 5;
 const NAMES_SHARED: usize = 5_000;
 /// Rate limit for a namespace's log lines about failures. `LOG_BURST` is how long unused lines accumulate.
@@ -59,7 +60,7 @@ struct NamespaceNames {
     types: BTreeSet<String>,
     errors: BTreeSet<[String; 3]>,
     log: RateLimiter,
-    /// Failures since the last line in the log.
+    /// The number of workflow failures that were not logged since the namespace's last log line.
     omitted: u64,
 }
 

@@ -45,25 +45,28 @@ pub trait ClusterView: Send + Sync {
     /// The IDs of the notification subscriptions that match the close of a run.
     fn subscriptions(&self, kind: NotifyOn, will_retry: bool, record: &Record) -> Vec<Uuid>;
 
-    /// Most events that a shard keeps for a subscription.
+    /// Most undelivered events that a shard keeps for one notification subscription.
     fn notifications_max(&self) -> u64;
 
     /// True if the node may store a compressed row. A shard calls this before each row that it might compress, so that
     /// a single node can first mark its data directory as unreadable for older releases.
     fn may_compress(&self) -> bool;
 
-    /// Whether the cluster's role requires frozen shards. A new leader applies this before it wakes any run.
+    /// Whether the cluster's role, such as standby, requires frozen (read-only) shards. A new leader applies this
+    /// before it fires any timers.
     fn freeze_order(&self) -> FreezeOrder;
 
-    /// True if a frozen shard may pause schedules and delete runs. This requires that no other cluster relies on its
-    /// rows.
+    /// True if a frozen (read-only) shard may still pause schedules and delete runs. This requires that no other
+    /// cluster relies on the shard's rows.
     fn permits_pauses(&self) -> bool;
 
-    /// True if the run was erased, and a restore has brought it back. Workers get none of its tasks.
+    /// True if the run was erased (permanently deleted), but restoring a backup has brought it back. Workers get none
+    /// of its tasks.
     fn awaits_erasure(&self, namespace: NamespaceId, run: RunId) -> bool;
 
-    /// True if a shard may lead despite damaged rows, in order to wipe and reload them. The cluster must be a standby,
-    /// and the shard must have no other replica, which would keep the rows whose keys are lost here.
+    /// True if a shard may lead despite damaged rows, in order to wipe them and reload them from the primary's backup.
+    /// The cluster must be a standby. The shard must have no other replica, since that would keep the rows whose keys
+    /// are lost here.
     fn is_refillable(&self, shard: ShardId) -> bool;
 }
 
@@ -94,8 +97,8 @@ impl Archival {
     }
 }
 
-/// An order to freeze or thaw a shard, to match the cluster's role. A shard ignores an order whose role number is not
-/// newer than the last.
+/// An order to freeze a shard (make it read-only) or to thaw it, to match the cluster's role. A shard ignores the order
+/// unless `role_number` is higher than that of the last order it applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreezeOrder {
     pub role_number: u64,

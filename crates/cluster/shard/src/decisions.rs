@@ -1,5 +1,6 @@
-//! The decisions of a run. Each is a method of `Run` that takes a call, a task, a message or a timer,
-//! together with the time and the shard. It returns an `Outcome`. Those that need no loaded run are functions.
+//! The logic by which a run reacts to its inputs. Each decision is a method of `Run` that takes a call, a task, a
+//! message or a timer, together with the time and the shard, and returns an `Outcome`. Decisions that need no loaded
+//! run are functions.
 
 mod activity;
 mod bookmarks;

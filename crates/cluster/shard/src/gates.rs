@@ -1,5 +1,6 @@
-//! Gates: each holds the state of one concurrency limit for one key. A gate is only rows: see [`crate::rows::gate`].
-//! The leader keeps in memory a few numbers for each limit, and nothing for a gate.
+//! Gates: each holds the state of one concurrency limit for one key, such as its permit holders and its queue. A gate
+//! exists only as database rows: see [`crate::rows::gate`]. The leader keeps in memory a few numbers for each limit,
+//! and nothing for a gate.
 
 mod audit;
 mod change;
@@ -53,16 +54,18 @@ use crate::{
     store::ShardStore,
 };
 
-/// Most permits that one change grants. A sweep grants the rest.
+/// Most concurrency permits that one change grants. A background pass over the limit's keys (a sweep) grants the rest.
 const GRANTS_MAX: usize = 64;
-/// Number of messages after which sweeps and reviews wait for the outbox to drain. A shard handles incoming messages
-/// one at a time, and most of these load a run. So at each hop, another namespace's message waits for the bursts of all
-/// shards.
+/// Number of messages that the background passes for a changed concurrency limit send before they wait for the outbox
+/// to drain. A shard handles incoming messages one at a time, and most of these load a run. So at each hop, another
+/// namespace's message waits for the bursts of all shards.
 const BURST: usize = 16;
-/// Longest wait between two bursts. A shard without a leader must not stop the grants for the others.
+/// Longest time that the background passes for a changed concurrency limit wait for one burst of their messages to be
+/// delivered. A receiving shard without a leader must not stop the grants for other shards.
 const BURST_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The leader's in-memory state of the shard's gates. It includes changes that are proposed but not committed.
+/// The leader's in-memory state of the shard's gates (one per concurrency limit and key). It includes changes that are
+/// proposed but not committed.
 #[derive(Debug, Default)]
 pub struct Gates {
     /// The concurrency limits, as far as this node knows them.
@@ -76,16 +79,18 @@ pub struct Gates {
     /// The key at which the search for expired attempts of deleted runs continues. None if the shard has no such
     /// attempts.
     next_orphan: Option<Bytes>,
-    /// The number of messages that sweeps and reviews have posted in the current burst.
+    /// The number of messages that the background passes for changed limits have sent since they last waited for
+    /// delivery.
     posted: usize,
-    /// The next burst waits until all messages up to this sequence are delivered, but at most until this time. Those
-    /// include the requests that the previous burst caused, which would otherwise pile up in front of a slow shard.
+    /// The background passes send no more messages until all up to this sequence number are delivered, or until this
+    /// time. Those include the requests that the previous burst caused, which would otherwise pile up in front of a
+    /// slow shard.
     burst_end: Option<(u64, Time)>,
-    /// Counts the steps, to rotate among the due sweeps and reviews.
+    /// Counts the steps of background work, to rotate among the limits and namespaces that have some due.
     steps: usize,
-    /// The number of steps since the last one that made progress.
+    /// The number of steps of background work since the last one that made progress.
     idle_steps: usize,
-    /// True if a sweep or a review may be due.
+    /// True if background work for a changed concurrency limit may be due: a pass over its keys, or over the open runs.
     has_work: bool,
 }
 
@@ -95,12 +100,13 @@ impl Gates {
         self
     }
 
-    /// Drops all state that the leader has loaded or proposed.
+    /// Drops all in-memory state about concurrency limits that the leader has loaded or proposed.
     pub(crate) fn clear(&mut self) {
         *self = Self::default().with_concurrency(self.concurrency.clone());
     }
 
-    /// Replaces the totals of a limit in memory.
+    /// Replaces a concurrency limit's totals (its numbers of keys, holders and waiters on this shard) in memory and in
+    /// the metrics.
     fn set_totals(&mut self, limit: LimitId, totals: LimitTotals) {
         let old = match totals.gates {
             0 => self.totals.remove(&limit),
@@ -109,7 +115,8 @@ impl Gates {
         metrics::replace_permits(limit.0, old.unwrap_or_default().permits(), totals.permits());
     }
 
-    /// Changes the totals of a limit, and writes them.
+    /// Changes a concurrency limit's totals (its numbers of keys, holders and waiters on this shard), and adds them to
+    /// `batch`.
     fn change_totals(
         &mut self,
         limit: LimitId,
@@ -128,7 +135,7 @@ impl Gates {
         }
     }
 
-    /// Restarts the sweep of a limit's gates from the first gate.
+    /// Restarts, from the first key, the background pass that grants the free permits of a concurrency limit.
     fn sweep_again(&mut self, limit: LimitId, batch: &mut Batch) {
         self.change_totals(limit, batch, |totals| totals.swept = None);
         if let Some(sweep) = self.sweeps.get_mut(&limit) {
@@ -137,7 +144,8 @@ impl Gates {
         self.has_work = true;
     }
 
-    /// Loads the totals of limits, and the limit revisions that the shard has seen for each namespace.
+    /// Loads each concurrency limit's numbers of keys, holders and waiters, and the revision of each namespace's limits
+    /// that the shard has seen.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -163,17 +171,18 @@ impl Gates {
         Ok(())
     }
 
-    /// Call this when the node's copy of the concurrency limits has changed.
+    /// Schedules the background work that applies changed concurrency limits. Call it when the node's copy of the
+    /// limits has changed.
     pub(crate) fn on_concurrency_changed(&mut self) {
         self.has_work = !self.totals.is_empty() || !self.marks.is_empty() || self.knows_limits();
     }
 
-    /// True if any namespace has or had a limit.
+    /// True if any namespace has or had a concurrency limit.
     pub(crate) fn knows_limits(&self) -> bool {
         !self.concurrency.all().is_empty()
     }
 
-    /// True while sweeps or reviews for a change of concurrency limits may be pending.
+    /// True while background work that applies changed concurrency limits may be pending.
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.has_work
@@ -191,8 +200,8 @@ impl Gates {
         }
     }
 
-    /// Returns the call with the weight that its task queue configures for its fairness key. None if the call needs no
-    /// change.
+    /// Returns a copy of a permit request, with the weight that its task queue configures for its fairness key. None if
+    /// the request needs no change.
     fn with_queue_weight(
         &self,
         namespace: NamespaceId,
@@ -212,7 +221,8 @@ impl Gates {
         Some(call)
     }
 
-    /// Handles a run's message to a gate, and grants the permits that are free then.
+    /// Handles a run's message to a gate (the state of one concurrency limit for one key), and then grants the permits
+    /// that are free.
     ///
     /// # Errors
     /// If rows cannot be read. Nothing changes then.
@@ -285,7 +295,8 @@ impl Gates {
         Ok(out)
     }
 
-    /// Adds the rows and the grants of a gate's change to `out`.
+    /// Adds the result of a change to a gate (one key of a concurrency limit) to `out`: the rows to write, and the
+    /// messages that grant permits.
     fn record_gate_result(
         &mut self,
         store: &ShardStore,
@@ -329,7 +340,8 @@ impl Gates {
         }
     }
 
-    /// Does the next step of the sweeps and reviews that apply changed limits. Returns none if nothing is left.
+    /// Does the next step of applying changed concurrency limits: granting the permits that became free, or counting
+    /// open runs under a new limit. Returns none if nothing is left.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -379,7 +391,7 @@ impl Gates {
         Ok(Some(step))
     }
 
-    /// Sweeps the next gates of a limit.
+    /// Does the next step of the pass over a changed concurrency limit's keys, which grants their free permits.
     fn continue_sweep(
         &mut self,
         store: &ShardStore,
@@ -412,7 +424,8 @@ impl LimitTotals {
         PermitCounts { holders: self.holders, waiters: self.waiters }
     }
 
-    /// Replaces a gate's old counts in the totals with its new ones. `old` must have passed [`Gates::check_totals`].
+    /// Updates a concurrency limit's totals for one key whose counts changed from `old` to `new`. `old` must have
+    /// passed [`Gates::check_totals`].
     fn replace(&mut self, old: &GateHead, new: &GateHead) {
         let totals = [&mut self.gates, &mut self.holders, &mut self.waiters];
         for (sum, (old, new)) in totals.into_iter().zip(old.counts().into_iter().zip(new.counts()))
@@ -422,18 +435,19 @@ impl LimitTotals {
     }
 }
 
-/// The limit of a gate, as far as the shard knows it.
+/// The concurrency limit to which a gate (the state for one key) belongs, as far as the shard knows it.
 #[derive(Debug)]
 enum GateLimit {
     Exists(Arc<ConcurrencyLimit>),
-    /// The limit is on hold during an import. Its gates grant nothing until that has ended, and are swept then.
+    /// The limit is on hold during an import. It grants no permits until the import has ended, and then grants those
+    /// that are free.
     Held(Arc<ConcurrencyLimit>),
     Removed,
     Unknown,
 }
 
 impl GateLimit {
-    /// How many permits the gate with this key may have granted at a time.
+    /// How many permits the limit allows at a time for this key.
     fn permits(&self, key: &str) -> PermitCount {
         match self {
             Self::Exists(limit) if limit.admits(key, 0) => limit.permits_of(key),

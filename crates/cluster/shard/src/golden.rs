@@ -66,7 +66,7 @@ fn kind(name: &str, version: u8) -> RecordKind<'_> {
 }
 
 #[test]
-fn golden_latest_run_record() {
+fn golden_latest_run_record_encoding_is_unchanged() {
     let sample = Current {
         run_id: RUN,
         first_run_id: RunId(Uuid::from_u128(3)),
@@ -79,7 +79,7 @@ fn golden_latest_run_record() {
 }
 
 #[test]
-fn golden_backlog() {
+fn golden_backlog_row_encoding_is_unchanged() {
     let task = TaskRef::Activity { scheduled_event_id: 5, stamp: 3 };
     let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Activity, name: "money".into() };
     let priority = Priority { key: 2, fairness_key: "tenant".into(), fairness_weight: 1_500 };
@@ -103,7 +103,7 @@ fn golden_backlog() {
 }
 
 #[test]
-fn golden_fair_scheduling_rows() {
+fn golden_fair_scheduling_row_encoding_is_unchanged() {
     let (range, at) = (WakeRange::Of(NAMESPACE), (Time::from_millis(9), RUN));
     let message = Message::review_permits(NAMESPACE, "order", RUN);
     let early = ShardMessage::Early { after: 3, message };
@@ -120,7 +120,7 @@ fn golden_fair_scheduling_rows() {
 
 /// Keys have no version of their own. Changing them changes the format of the data directory.
 #[test]
-fn golden_keys() {
+fn golden_row_key_encoding_is_unchanged() {
     let sample = Some((Time::from_millis(9), RUN));
     let rows: Rows = [
         WakeRange::Mixed.key((Time::from_millis(9), RUN)),
@@ -137,7 +137,7 @@ fn golden_keys() {
 }
 
 #[test]
-fn golden_shard_messages() {
+fn golden_shard_message_encoding_is_unchanged() {
     let message = Message {
         namespace: NAMESPACE,
         workflow_id: "order".into(),
@@ -164,7 +164,7 @@ fn golden_shard_messages() {
 }
 
 #[test]
-fn golden_slots() {
+fn golden_slot_ownership_encoding_is_unchanged() {
     let slots = |start, end| Slots { start, end };
     let mut sample = SlotRecord {
         slots: slots(100, 200),
@@ -195,9 +195,9 @@ fn golden_slots() {
     });
 }
 
-/// The usage of a namespace, and the runs that are counted.
+/// The rows with a namespace's usage, and with which runs that usage includes, keep their encoding.
 #[test]
-fn golden_usage() {
+fn golden_namespace_usage_encoding_is_unchanged() {
     let sample =
         (NAMESPACE, Usage { open: 3, bytes: 400 }, [CountedRuns::UpTo(RUN), CountedRuns::All]);
     let mut rows: Rows = vec![(keys::usage(NAMESPACE), usage::total_to_bytes(sample.1))];
@@ -210,9 +210,9 @@ fn golden_usage() {
     });
 }
 
-/// The time at which a run of a slot was last deleted.
+/// The row with the time of the last deletion of a run in a hash slot keeps its encoding.
 #[test]
-fn golden_last_deletion() {
+fn golden_last_deletion_time_encoding_is_unchanged() {
     let at = Time::from_millis(9);
     let rows: Rows = vec![(keys::last_deletion(300), keys::deletion_time(at))];
     kind("last-deletion", 1).check(&Some(at), &rows, |rows| {
@@ -221,7 +221,7 @@ fn golden_last_deletion() {
 }
 
 #[test]
-fn golden_deleted_schedules() {
+fn golden_deleted_schedule_encoding_is_unchanged() {
     let requests: crate::store::deleted_schedules::CreationRequests =
         vec![(NAMESPACE.0, Time::from_millis(9))];
     let rows: Rows = vec![(keys::deleted_schedules(300), everspan_types::encode(1, &requests))];
@@ -230,7 +230,7 @@ fn golden_deleted_schedules() {
 }
 
 #[test]
-fn golden_list_totals() {
+fn golden_list_totals_encoding_is_unchanged() {
     let division = ("TemporalNamespaceDivision".to_owned(), visibility::Value::Keyword("x".into()));
     let record = visibility::Record {
         namespace: NAMESPACE,
@@ -255,7 +255,7 @@ fn golden_list_totals() {
 }
 
 #[test]
-fn golden_restore_progress() {
+fn golden_restore_progress_encoding_is_unchanged() {
     let (backup, attempt) = (Uuid::from_u128(3), Uuid::from_u128(4));
     let sample = FillProgress { backup, attempt, count: 5, is_full: true };
     let rows: Rows = vec![(keys::FILLING.to_vec(), sample.to_bytes())];
@@ -264,7 +264,7 @@ fn golden_restore_progress() {
 }
 
 #[test]
-fn golden_freezing() {
+fn golden_frozen_shard_record_encoding_is_unchanged() {
     let sample = Freezing {
         role_number: 3,
         is_frozen: true,
@@ -279,14 +279,14 @@ fn golden_freezing() {
 }
 
 #[test]
-fn golden_history_tokens() {
+fn golden_history_token_encoding_is_unchanged() {
     let sample = Token { run_id: RUN, from: 5, to: 300, is_running: true };
     let rows = vec![(Vec::new(), sample.to_bytes().to_vec())];
     kind("history-token", rows[0].1[0]).check(&sample, &rows, |rows| Token::from_bytes(&rows[0].1));
 }
 
 #[test]
-fn golden_bookmarks() {
+fn golden_bookmark_token_encoding_is_unchanged() {
     let position = Token { run_id: RUN, from: 5, to: 300, is_running: true };
     let last_event_time = Time::from_millis(1_700_000_000_000);
     let seen = SeenRun { last_event_id: 299, last_event_time, standalone: 7 };
@@ -356,7 +356,7 @@ fn import_steps() -> [ImportCall; 9] {
 }
 
 #[test]
-fn golden_legacy_shard_requests() {
+fn golden_legacy_shard_request_encoding_is_unchanged() {
     let (now, shard, namespace, from) = (Time::from_millis(9), SHARD, NAMESPACE, b"k"[..].into());
     let id = Uuid::from_u128(8);
     let request = Request::new(
@@ -553,7 +553,7 @@ fn golden_legacy_shard_requests() {
 }
 
 #[test]
-fn golden_legacy_shard_responses() {
+fn golden_legacy_shard_response_encoding_is_unchanged() {
     let nodes = [1, 2].into_iter().collect::<std::collections::BTreeSet<u64>>();
     let status = ReplicaStatus {
         shard: SHARD,

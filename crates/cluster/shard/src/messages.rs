@@ -30,23 +30,24 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// State of a shard's messages to and from other shards.
 #[derive(Debug, Default)]
 pub struct MessageState {
-    /// Number of the last backup cut.
+    /// Number of the last backup cut (a marker of one consistent point in all shards) that this shard wrote.
     cut: u64,
-    /// Sequence of the last message sent.
+    /// Sequence number of the last message that this shard sent to any shard.
     pub(crate) sent: u64,
-    /// The slot map by which messages are routed. None while it is the cluster's initial map.
+    /// The map from hash slots to shards by which messages are routed. None while it is the cluster's initial map.
     pub(crate) posting: Option<PostingMap>,
-    /// The last sequence sent when the shard last checked for messages posted by older maps.
+    /// The value of `sent` when the shard last checked whether messages routed by an older slot map are still
+    /// undelivered.
     pub(crate) checked_sequence: u64,
     /// Sequence of the last forwarded message, by original sender and receiver.
     pub(crate) forwarded: BTreeMap<(ShardId, ShardId), u64>,
-    /// The receiver and the sequence of the last forwarded message, by original sender and slot.
+    /// The receiver and the sequence of the last forwarded message, by original sender and hash slot.
     pub(crate) forwarded_of: BTreeMap<(ShardId, u16), (ShardId, u64)>,
     pub(crate) parked: ParkedMessages,
-    /// True if damaged outbox rows were dropped: from [`crate::Shard::salvage_outbox`] until the sweep that follows it
-    /// ends.
+    /// True from the moment that [`crate::Shard::salvage_outbox`] drops damaged outgoing messages, until the shard has
+    /// finished checking its runs for the effects of that loss.
     pub(crate) has_gap: bool,
-    /// The senders and sequences of the messages that were applied ahead of their sequence.
+    /// The sender and the sequence number of each message that was applied before earlier messages of the same sender.
     pub(crate) early: BTreeSet<(ShardId, u64)>,
 }
 
@@ -78,20 +79,21 @@ impl MessageState {
         self.sent
     }
 
-    /// Sequence of the last message sent.
+    /// Sequence number of the last message that this shard sent to any shard.
     #[must_use]
     pub fn last_sent_sequence(&self) -> u64 {
         self.sent
     }
 
-    /// Number of the last backup cut, including one that is proposed but not committed.
+    /// Number of the last backup cut (a marker of one consistent point in all shards), including one that is proposed
+    /// but not committed.
     #[must_use]
     pub fn cut(&self) -> u64 {
         self.cut
     }
 
-    /// Writes a backup cut, unless the last cut has this number or a later one. Submit the outcome before applying any
-    /// message from a shard that has this cut.
+    /// Writes a backup cut (a marker of one consistent point in all shards), unless the last cut has this number or a
+    /// later one. Submit the outcome before applying any message from a shard that has this cut.
     pub fn cut_at(&mut self, number: u64) -> Option<Outcome> {
         if number <= self.cut {
             return None;
@@ -102,7 +104,8 @@ impl MessageState {
         Some(out)
     }
 
-    /// Loads the last sequence and the last cut.
+    /// Loads the sequence number of the last message sent, and the number of the last backup cut (a marker of one
+    /// consistent point in all shards).
     ///
     /// The next sequence is at least the current time in nanoseconds. After `everspan recover`
     /// drops the end of a log, other shards may have taken messages whose sequences this shard no
@@ -158,7 +161,8 @@ impl MessageState {
         Ok(())
     }
 
-    /// True if a message took effect, even if that change is not committed yet.
+    /// True if the message with this sequence number from shard `from` was applied here, even if that change is not
+    /// committed yet.
     ///
     /// # Errors
     /// If it cannot be read.

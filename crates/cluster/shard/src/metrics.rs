@@ -57,7 +57,7 @@ pub(crate) fn record_permit_wait(wait: Duration) {
     }
 }
 
-/// The numbers of permit holders and waiters, summed over some gates.
+/// The numbers of holders of, and waiters for, the permits of one or more concurrency limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PermitCounts {
     pub holders: u64,
@@ -66,7 +66,8 @@ pub struct PermitCounts {
 
 static PERMITS: Mutex<BTreeMap<NamespaceId, PermitCounts>> = Mutex::new(BTreeMap::new());
 
-/// Replaces one limit's share of a namespace's permit counts, from `old` to `new`.
+/// Updates a namespace's numbers of permit holders and waiters, after those of one of its concurrency limits changed
+/// from `old` to `new`.
 pub(crate) fn replace_permits(namespace: NamespaceId, old: PermitCounts, new: PermitCounts) {
     let mut all = PERMITS.lock();
     let sum = all.entry(namespace).or_default();
@@ -121,7 +122,7 @@ static SIZE_WARNINGS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     register_int_counter_vec!("everspan_size_warnings_total", help, &["kind"]).ok()
 });
 
-/// Counts a warning about a size.
+/// Counts a warning about a large history, event or memo.
 pub(crate) fn count_size_warning(kind: &str) {
     if let Some(counter) = SIZE_WARNINGS.as_ref() {
         counter.with_label_values(&[kind]).inc();
@@ -134,7 +135,7 @@ static EVICTION_TASKS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     register_int_counter!("everspan_eviction_tasks_total", help).ok()
 });
 
-/// Counts an eviction task.
+/// Counts a task that makes a worker drop a run from its cache.
 pub(crate) fn count_eviction() {
     if let Some(counter) = EVICTION_TASKS.as_ref() {
         counter.inc();

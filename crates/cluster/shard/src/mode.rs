@@ -1,4 +1,4 @@
-//! A shard's mode: active, frozen, or being restored from a backup.
+//! A shard's mode: active, frozen (read-only), or being restored from a backup.
 
 pub(crate) mod filling;
 pub(crate) mod freezing;
@@ -14,12 +14,13 @@ use crate::{
     store::ShardStore,
 };
 
-/// Whether a shard is frozen or being restored. In both cases it does no work of its own.
+/// Whether a shard is frozen (read-only) or being restored from a backup. In both cases it does no work of its own.
 #[derive(Debug, Default)]
 pub struct ShardMode {
     /// The progress of the restore from a backup, while one is running.
     pub(crate) filling: Option<FillProgress>,
-    /// The stored freeze state, including changes that are not committed yet.
+    /// The stored record of whether the shard is frozen and how far it has applied the primary's backup. Includes
+    /// changes that are not committed yet.
     pub(crate) freezing: Freezing,
     is_frozen: bool,
 }
@@ -31,13 +32,15 @@ impl ShardMode {
         self.filling.is_some()
     }
 
-    /// True from the decision to freeze until the commit of a thaw.
+    /// True if the shard is frozen (read-only): from the moment the leader decides to freeze it until a thaw is
+    /// committed.
     #[must_use]
     pub fn is_frozen(&self) -> bool {
         self.is_frozen
     }
 
-    /// True if the shard is frozen or being restored. It then wakes no run, sends no message and transfers no slots.
+    /// True if the shard is frozen (read-only) or being restored. It then fires no timers, sends no messages and
+    /// transfers no hash slots.
     pub(crate) fn is_halted(&self) -> bool {
         self.is_frozen || self.is_filling()
     }
@@ -48,8 +51,8 @@ impl ShardMode {
         Some(Error::unavailable(format!("backup {} is being restored", filling.backup)))
     }
 
-    /// The error for a change while the shard is frozen. Only calls that raced with the change of the cluster's role
-    /// get it.
+    /// The error for a write while the shard is frozen (read-only). Only calls that raced with the change of the
+    /// cluster's role get it.
     pub(crate) fn refusal_while_frozen(&self, id: ShardId) -> Option<Error> {
         self.is_frozen.then(|| Error::unavailable(format!("shard {} is frozen", id)))
     }
@@ -60,7 +63,8 @@ impl ShardMode {
         self.freezing.is_torn.then(|| Error::unavailable(what()))
     }
 
-    /// Lets a standby's shard lead although it cannot load its records, since only a leader can be refilled.
+    /// Lets a shard of a standby cluster lead although it cannot load its records, since only a leader can be reloaded
+    /// from the primary's backup.
     ///
     /// # Errors
     /// `error`, if no refill would help.
@@ -101,8 +105,8 @@ impl ShardMode {
         Ok(())
     }
 
-    /// Handles an order to freeze or to thaw. The outcome has no rows if the shard has already applied this order or a
-    /// later one.
+    /// Handles an order to freeze the shard (make it read-only) or to thaw it. The outcome has no rows if the shard has
+    /// already applied this order or a later one.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` for a thaw while the rows may be from different points in time.

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 /// Memory of a usual page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// Number of pages that never wait for memory: one for each shard copy that a node may run at a time.
+/// Number of copied pages that never wait for memory: one for each shard that a node may copy at a time.
 const PAGES_MIN: usize = 3;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 

@@ -1,4 +1,4 @@
-//! The actor of one loaded run: its mailbox, and the timer for in-memory work.
+//! The actor of one loaded run. It has the run's mailbox, and a timer for work that exists only in memory.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(crate) struct ExecutionActor {
     /// Boxed, since starting an actor copies it several times.
     execution: Box<Execution>,
     timer: Option<SpawnHandle>,
-    /// Total time skipped when the last input arrived.
+    /// The total time that the test server had skipped when this actor got its last input.
     skipped: Duration,
 }
 

@@ -48,7 +48,7 @@ pub(crate) trait ClusterAccess {
         done: Box<dyn FnOnce(Result<Receipt>) + Send>,
     );
 
-    /// Reads a page of rows from the replica on another node.
+    /// Reads a page of a shard's database rows from its replica on another node.
     fn rows(
         &self,
         node: u64,
@@ -93,11 +93,11 @@ pub(crate) struct Host {
     checkpointer: Checkpointer,
     on_leading: Option<OnLeading>,
     own: Option<Addr<ShardActor>>,
-    /// Actors of loaded runs by execution number.
+    /// The actors of the loaded runs, by the number that the replica assigned to each loaded run.
     runs: HashMap<u64, Addr<ExecutionActor>>,
-    /// The timer for the first wake-up.
+    /// The timer that fires when the shard's earliest wake-up (a run's next timer or timeout) is due.
     timer: Option<JoinHandle<()>>,
-    /// Activity of the shard's runs, for time skipping.
+    /// Which of the shard's runs have work in progress. A test server checks this before it skips time.
     pub(super) activity: RunActivity,
     runs_memory: Account,
     table_memory: Account,
@@ -214,7 +214,7 @@ impl Host {
         self.act(shared, actions);
     }
 
-    /// Passes an input to a loaded run. Returns how to change its timer, and whether the run left
+    /// Passes an input to a loaded run. Returns how to change the run's timer, and whether the run was unloaded from
     /// memory.
     pub(super) fn handle_run(
         &mut self,

@@ -10,7 +10,7 @@ use tokio::task::yield_now;
 
 use crate::turns::scans::{ScanTurns, burst};
 
-/// Does one step. Returns true if several namespaces share the node.
+/// Does one step of a scan. Returns true if several namespaces share the node.
 type ScanStep = Box<dyn FnOnce() -> bool>;
 
 thread_local! {

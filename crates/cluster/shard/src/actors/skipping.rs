@@ -21,7 +21,8 @@ use crate::{
     run::Run,
 };
 
-/// Run activity that matters for time skipping. A production server does not track it.
+/// Tracks which runs have work in progress, so that a test server knows when it may skip time. A production server does
+/// not track this.
 #[derive(Debug, Default)]
 pub(super) struct RunActivity {
     /// Runs with work in progress.
@@ -39,7 +40,7 @@ pub(super) struct RunActivity {
 }
 
 impl RunActivity {
-    /// Updates the activity of a run after an input.
+    /// Records what a run is working on and waiting for, after it has handled an input.
     pub(super) fn update(&mut self, run: &Run) {
         if !skipping::can_skip() {
             return;
@@ -93,8 +94,8 @@ impl RunActivity {
         skipping::record(|skipping| skipping.set_attempts(run, monotonic_time(), &started));
     }
 
-    /// The time of the next pending work. `wake` is the first wake-up among the runs that are not in `closed` or
-    /// `awaiting_workers`.
+    /// When the next timer or deadline of any run is due. `wake` is the earliest wake-up among the runs that are not in
+    /// `closed` or `awaiting_workers`.
     fn next_due(&self, wake: Option<Time>) -> Option<Time> {
         wake.into_iter().chain(self.awaiting_workers.values().copied().flatten()).min()
     }
@@ -139,7 +140,7 @@ impl Host {
     }
 }
 
-/// Request to skip time if possible.
+/// Asks the shard of a test server to skip time to its next timer, if no work is in progress.
 #[derive(actix::Message)]
 #[rtype(result = "SkipDecision")]
 pub(crate) struct Skip {

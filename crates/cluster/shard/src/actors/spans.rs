@@ -8,7 +8,7 @@ pub(super) fn are_on() -> bool {
     span_enabled!(target: TRACE_TARGET, Level::INFO)
 }
 
-/// The spans of a call, which end with this value.
+/// The tracing spans of a call. They end when this value is dropped.
 pub(crate) struct CallSpans {
     /// The span of the write to the log. Declared first, so that it ends before the shard's span.
     log: Option<Span>,

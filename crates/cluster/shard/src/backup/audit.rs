@@ -1,5 +1,5 @@
-//! Checks that the shards of a backup are consistent with each other: no message is lost or duplicated, and each slot
-//! has one owner.
+//! Checks that the shards of a backup are consistent with each other: no message is lost or duplicated, and each hash
+//! slot has one owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +21,22 @@ struct AuditedShard {
     acknowledged: BTreeMap<ShardId, u64>,
     slot_record: Option<Bytes>,
     has_rewound: bool,
-    /// True if the shard has lost messages, and has not told the other shards yet.
+    /// True if the shard has lost messages between shards, and has not told the other shards yet.
     has_untold_loss: bool,
     /// The shard's undelivered messages that report or acknowledge a loss, by receiver and sequence.
     loss_messages: BTreeSet<(ShardId, u64)>,
 }
 
 impl AuditedShard {
-    /// True after a merge has taken all its slots.
+    /// True if the shard owns no hash slots any more, because it was merged into another shard.
     fn is_retired(&self) -> bool {
         let record = self.slot_record.as_deref().and_then(|raw| SlotRecord::from_bytes(raw).ok());
         record.is_some_and(|record| record.slots.is_empty() && record.giving.is_none())
     }
 }
 
-/// Checks a backup while its rows stream by. It keeps only the sequences of undelivered messages, and a few counters
-/// for each shard.
+/// Checks that the shards of a backup are consistent, while their rows stream by. It keeps only the sequence numbers of
+/// undelivered messages, and a few counters for each shard.
 #[derive(Debug, Default)]
 pub struct BackupAudit {
     shards: BTreeMap<ShardId, AuditedShard>,
@@ -47,17 +47,18 @@ pub struct BackupAudit {
 pub struct AuditFindings {
     /// A sentence for each inconsistency.
     pub faults: Vec<String>,
-    /// The number of messages that were not acknowledged at the cut.
+    /// The number of messages between shards that were not yet acknowledged at the backup's restore point.
     pub undelivered: u64,
-    /// Slots that were being transferred between two shards. Their executions are unavailable until the transfer
+    /// Hash slots that were being transferred between two shards. Their executions are unavailable until the transfer
     /// continues.
     pub moving: Vec<Slots>,
-    /// True if the shards were still telling each other of a loss, so that their messages cannot be compared.
+    /// True if the shards were still telling each other that messages were lost. Their sent and received messages
+    /// cannot be compared then.
     pub is_after_loss: bool,
 }
 
 impl BackupAudit {
-    /// Records the next rows of a shard.
+    /// Adds the next batch of a shard's backed-up rows to the audit.
     pub fn record(&mut self, shard: ShardId, batch: &Batch) {
         let own = self.shards.entry(shard).or_default();
         let own_loss = SweepCause::OwnLoss.to_bytes();

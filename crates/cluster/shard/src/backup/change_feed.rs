@@ -1,5 +1,5 @@
-//! Keeps committed entries for clients that copy a shard's rows. The copied rows alone are not from
-//! a single moment; together with the entries they are consistent (`everspan_storage` says why).
+//! Keeps committed log entries for clients that copy a shard's rows. The copied rows alone are not from a single
+//! moment; together with the entries they are consistent (`everspan_storage` says why).
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -8,25 +8,26 @@ use everspan_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Most bytes of log entries kept for one copy. A copy that falls further behind must start over.
+/// Most bytes of log entries kept for one client that copies the shard. A client that falls further behind must start
+/// over.
 const BYTES_MAX: usize = 64 << 20;
-/// Most concurrent copies of one shard.
+/// Most clients that may copy one shard at the same time.
 const FEEDS_MAX: usize = 4;
-/// A copy that requests nothing for this long is abandoned.
+/// A copy of the shard is abandoned if its client requests nothing for this long.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Bytes in one reply. The last entry may exceed it.
+/// Most bytes of log entries in one reply. The last entry may exceed this.
 const ANSWER_BYTES: usize = 1 << 20;
 
-/// Entries committed while rows are copied.
+/// The log entries that a shard committed while a client was copying its rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
-    /// Index of the last entry that the rows contain.
+    /// Index of the last log entry that is applied to the shard's rows.
     pub applied: u64,
-    /// Indices and encoded batches, in order.
+    /// The index and the encoded batch of each log entry, in log order.
     pub entries: Vec<(u64, Bytes)>,
 }
 
-/// The feeds of all copies of this shard.
+/// The committed log entries that are kept for the clients that copy this shard, in one queue (a *feed*) per client.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds(Vec<Feed>);
 
@@ -40,7 +41,7 @@ struct Feed {
 }
 
 impl Feeds {
-    /// Records a committed entry, once the table has its rows.
+    /// Adds a committed log entry to the queue of each copying client. Call it once the entry is applied to the table.
     pub(crate) fn record(&mut self, index: u64, data: &Bytes) {
         for feed in &mut self.0 {
             feed.bytes += data.len();
@@ -49,7 +50,7 @@ impl Feeds {
         self.0.retain(|feed| feed.bytes <= BYTES_MAX);
     }
 
-    /// Bytes of the kept entries, which the feeds share.
+    /// Bytes of the log entries that are kept for copying clients. Their queues share this memory.
     pub(crate) fn bytes(&self) -> usize {
         self.0.iter().map(|feed| feed.bytes).max().unwrap_or(0)
     }
@@ -58,12 +59,13 @@ impl Feeds {
         self.0.is_empty()
     }
 
-    /// Drops the feeds of abandoned copies.
+    /// Drops the queued log entries of clients that have stopped copying the shard.
     pub(crate) fn forget_idle(&mut self, now: Duration) {
         self.0.retain(|feed| now.saturating_sub(feed.requested_at) < IDLE_MAX);
     }
 
-    /// Drops all feeds, since the rows are about to be replaced without log entries.
+    /// Drops the queued log entries of all copying clients, since the shard's rows are about to be replaced without log
+    /// entries.
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
@@ -79,7 +81,8 @@ impl Feeds {
         Ok(())
     }
 
-    /// Returns the next entries after index `after`, and drops the earlier ones. `u64::MAX` ends the copy.
+    /// Returns the next log entries after index `after` for one copy of the shard, and drops the earlier ones. An
+    /// `after` of `u64::MAX` ends the copy.
     pub(crate) fn take(
         &mut self,
         now: Duration,
@@ -116,7 +119,7 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     #[test]
-    fn feed_keeps_entries_until_acknowledged_and_drops_slow_readers() {
+    fn log_entries_are_kept_until_acknowledged_and_slow_readers_are_dropped() {
         let mut feeds = Feeds::default();
         let (one, other) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let data = Bytes::from(vec![0; ANSWER_BYTES / 2]);

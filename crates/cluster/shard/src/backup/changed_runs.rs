@@ -17,11 +17,11 @@ use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time, checksum}
 
 use crate::rows::{history, keys};
 
-/// A run that started at least this long before a restore point existed at that point, even if a slot transfer has
-/// written its history again since.
+/// A run that started at least this long before a restore point existed at that point, even if a move to another shard
+/// has written its history again since.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
-/// What happened to a run.
+/// What happened to a run after a restore point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunChange {
     New,
@@ -57,7 +57,7 @@ impl ChangedRun {
     }
 }
 
-/// The run ID in `key`, if it is the key of a run's head row.
+/// The run ID in `key`, if it is the key of a run's head row (the main record of the run's state).
 fn run_of_head(key: &[u8]) -> Option<RunId> {
     keys::parse_run(key).filter(|run| key == keys::run_row(*run, &State::head_row()))
 }
@@ -67,7 +67,7 @@ fn head(run: RunId, raw: &[u8]) -> Result<RunHead> {
 }
 
 /// Collects the runs that log entries changed after a restore point, shard by shard. Every change of a run writes its
-/// head row.
+/// head row (the main record of its state).
 #[derive(Debug)]
 pub struct LoggedRuns {
     restore_point: Time,
@@ -89,7 +89,7 @@ impl LoggedRuns {
         }
     }
 
-    /// Records the next merged entries of the current shard.
+    /// Records the runs that a batch of merged log entries changes. The batch belongs to the shard that is being read.
     ///
     /// # Errors
     /// If a head row is damaged.
@@ -124,7 +124,8 @@ impl LoggedRuns {
         Ok(())
     }
 
-    /// Ends the current shard. A run that one shard deleted and another one wrote has moved.
+    /// Finishes the shard that is being read. A run that one shard deleted and another one wrote has moved, and does
+    /// not count as deleted.
     pub fn end_shard(&mut self) {
         for (id, run) in std::mem::take(&mut self.open) {
             if run.change != RunChange::Deleted || !self.done.contains_key(&id) {
@@ -146,7 +147,8 @@ impl LoggedRuns {
     }
 }
 
-/// Compares the runs of a backup with those of the shards, by their head rows.
+/// Compares the runs in a backup with those in the live shards, by the checksum of each run's head row (the main record
+/// of its state).
 #[derive(Debug, Default)]
 pub struct RunComparison {
     /// The backup's runs that have not been found in a shard yet, with the checksums of their head rows. A run that was
@@ -155,7 +157,7 @@ pub struct RunComparison {
 }
 
 impl RunComparison {
-    /// Records the backup's next rows of a shard. Returns the number of runs so far.
+    /// Records the runs in the next batch of a shard's backed-up rows. Returns the number of runs recorded so far.
     ///
     /// # Errors
     /// If a head row is damaged.
@@ -175,7 +177,7 @@ impl RunComparison {
     /// The key prefix of the rows to pass to [`Self::compare`].
     pub const ROWS: &'static [u8] = b"r";
 
-    /// The new and the changed runs among a shard's rows.
+    /// Returns the runs among a live shard's rows that are new or changed, compared with the backup.
     ///
     /// # Errors
     /// If a head row is damaged.
@@ -196,7 +198,8 @@ impl RunComparison {
         Ok(found)
     }
 
-    /// The deleted runs, once all shards are compared.
+    /// Returns the runs that the backup has but the live shards lack, which were deleted. Call it after all shards are
+    /// compared.
     #[must_use]
     pub fn finish(self) -> Vec<ChangedRun> {
         let mut runs: Vec<_> = self.unseen.into_values().map(|(_, run)| run).collect();
@@ -226,7 +229,7 @@ impl RunScan {
         Self { restore_point, next_run, undecided: BTreeMap::new(), next_history: Bytes::new() }
     }
 
-    /// The first key of the next page; None at the end.
+    /// The key at which the caller must read the next page of the shard's rows. None when the scan is complete.
     #[must_use]
     pub fn next_key(&self) -> Option<Bytes> {
         match self.undecided.first_key_value() {

@@ -16,27 +16,27 @@ use everspan_types::{Error, Result, ShardId};
 
 use crate::{rows::keys, shard::Shard};
 
-/// The number of the backup cut that a batch writes, if any.
+/// The number of the backup cut (a marker of one consistent point in all shards) that a batch writes, if any.
 #[must_use]
 pub fn cut_of(batch: &Batch) -> Option<u64> {
     let cut = batch.ops.iter().find(|(key, _)| key.as_ref() == keys::CUT);
     cut.and_then(|(_, raw)| Some(u64::from_be_bytes(raw.as_deref()?.try_into().ok()?)))
 }
 
-/// State of the messages between shards, from one shard's committed rows. A cut must keep it
-/// consistent.
+/// Which messages one shard has sent to other shards and applied from them, according to its committed rows. In a
+/// backup, this must be consistent between all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageProgress {
-    /// Sequence of the last message sent to any shard.
+    /// Sequence number of the last message that this shard sent to any shard.
     pub sent: u64,
-    /// Undelivered messages: receiving shard and sequence.
+    /// The receiving shard and the sequence number of each undelivered message.
     pub waiting: BTreeSet<(ShardId, u64)>,
     /// For each sending shard, the sequence of the last message applied from it.
     pub taken: BTreeMap<ShardId, u64>,
 }
 
 impl MessageProgress {
-    /// Reads the state of a shard.
+    /// Reads a shard's sent, undelivered and applied messages from its committed rows.
     ///
     /// # Errors
     /// If its rows cannot be read.
@@ -65,8 +65,8 @@ impl MessageProgress {
         sent.filter_map(|(key, _)| keys::parse_outbox(key))
     }
 
-    /// Checks one message from shard `from` to another. `self` is the sender's state at its cut, `receiver`
-    /// the other's at the same cut. Returns the inconsistency, if any.
+    /// Checks that a message from shard `from` is neither lost, nor received without being sent. `self` is the sender's
+    /// state and `receiver` the receiver's, both at the same point of a backup. Returns the inconsistency, if any.
     #[must_use]
     pub fn fault(&self, from: ShardId, receiver: &Self, (to, n): (ShardId, u64)) -> Option<String> {
         let is_taken = receiver.taken.get(&from).is_some_and(|last| n <= *last);
@@ -132,7 +132,7 @@ mod tests {
             }
         }
 
-        /// The state of the shard's messages at the cut with this number.
+        /// The shard's sent and applied messages at the point where its log reached the backup cut with this number.
         fn posted_at(&self, number: u64) -> MessageProgress {
             let at = self.log.iter().position(|b| cut_of(b).is_some_and(|n| n >= number)).unwrap();
             let mut then = Self::new(self.shard.id.0).shard;
@@ -165,9 +165,10 @@ mod tests {
     }
 
     proptest! {
-        /// At any cut, no sent message is lost, and no message is applied without having been sent.
+        /// At any backup cut (one consistent point in all shards), no sent message is lost, and no message is applied
+        /// without having been sent.
         #[test]
-        fn cut_never_loses_or_duplicates_a_message(steps in steps()) {
+        fn backup_never_loses_or_duplicates_a_message_between_shards(steps in steps()) {
             let mut nodes: BTreeMap<u32, CutNode> =
                 (1..=SHARDS).map(|n| (n, CutNode::new(n))).collect();
             let mut deliveries: Vec<(u32, Delivery)> = Vec::new();

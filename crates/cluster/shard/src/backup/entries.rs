@@ -1,4 +1,4 @@
-//! Turns a range of a shard's log into the rows that a continuous backup ships.
+//! Merges a range of a shard's log entries into the changed rows that a continuous backup uploads.
 
 use bytes::Bytes;
 use everspan_replication::{EntryRange, MissingEntries};
@@ -11,17 +11,17 @@ use crate::shard::restore::is_local_row;
 /// The merged changes of consecutive log entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergedRows {
-    /// Index of the last entry.
+    /// Index of the last log entry that was merged.
     pub last: u64,
     /// An encoded batch with the last value or the deletion of each row. Rows that a restore would drop are left out.
     pub rows: Bytes,
     /// True if the batch has no operations.
     pub is_empty: bool,
-    /// Fingerprint of the entry before the first; 0 if unknown.
+    /// Fingerprint of the log entry just before the merged range; 0 if unknown.
     pub after_fingerprint: u64,
 }
 
-/// Why a replica cannot return the rows of a range. Another replica may have them.
+/// Why a replica cannot return the changes in a range of its log. Another replica may have them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RangeError {
     /// The log is compacted up to `first`.
@@ -49,7 +49,7 @@ impl From<MissingEntries> for RangeError {
 }
 
 impl MergedRows {
-    /// Merges entries.
+    /// Merges a range of log entries into one batch with the last change of each row.
     ///
     /// # Errors
     /// If an entry cannot be decoded as a batch.

@@ -1,5 +1,5 @@
 //! Decides from the reports of the nodes' logs whether all shards have a leader, and how long shards may pause their
-//! commits for a cut.
+//! commits for a backup cut (one consistent point in all shards).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,12 +7,13 @@ use everspan_replication::{LogExtent, Votes};
 use everspan_types::{Error, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// Lowest time limit of a commit pause, used while all shards answer quickly.
+/// Lowest time limit for pausing a shard's commits to create a restore point. It applies while all shards answer
+/// quickly.
 const HOLD_MIN: Duration = Duration::from_millis(50);
-/// Time limit of a commit pause, as a multiple of the time that the last pause took.
+/// The time limit for pausing commits to create a restore point, as a multiple of the time that the last pause took.
 const HOLD_MARGIN: u32 = 4;
 
-/// Why a backup cut cannot be taken now. A later attempt may succeed.
+/// Why a backup cut (one consistent point in all shards) cannot be taken now. A later attempt may succeed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum VoidCut {
     /// Some nodes run a release without continuous backups.
@@ -24,13 +25,13 @@ pub enum VoidCut {
     /// The node with this number did not answer in time.
     #[error("node {0} did not respond in time")]
     Silent(u64),
-    /// The shard's commits were not paused from the start of the cut to its end.
+    /// The shard's commits were not paused for the whole time in which the restore point was created.
     #[error("cannot pause commits on shard {0}: {1}")]
     Refused(ShardId, Error),
 }
 
 impl VoidCut {
-    /// The reason as `UNAVAILABLE`.
+    /// Converts this reason into an `UNAVAILABLE` error.
     #[must_use]
     pub fn into_error(self) -> Error {
         Error::unavailable(self.to_string())
@@ -40,7 +41,7 @@ impl VoidCut {
 /// The log status of all shards, each read after the report was requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogReport {
-    /// In order from shard 1.
+    /// The log status of each shard, in order from shard 1.
     pub shards: Vec<ShardLogReport>,
 }
 
@@ -52,7 +53,7 @@ pub struct ShardLogReport {
     pub leader: u64,
     /// Index of the last committed entry.
     pub index: u64,
-    /// No entry after this index has rows.
+    /// No log entry after this index changes any rows.
     pub changed_at: u64,
     /// The leader has all entries after this index.
     pub first: u64,
@@ -61,7 +62,7 @@ pub struct ShardLogReport {
 }
 
 impl ShardLogReport {
-    /// True if entries after `index` may have rows. The empty entry of a new leader is no change.
+    /// True if log entries after `index` may change rows. The empty entry of a new leader does not count.
     #[must_use]
     pub fn has_rows_after(&self, index: u64) -> bool {
         self.changed_at > index
@@ -71,14 +72,14 @@ impl ShardLogReport {
 /// One node's report on the logs of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLogs {
-    /// The term of each of its replicas.
+    /// The Raft term of each replica on the node.
     pub(crate) terms: Vec<(ShardId, u64)>,
     /// The shards that the node leads, each with its set of voters. During a membership change, the former set follows.
     pub(crate) led: Vec<(ShardLogReport, Vec<Vec<u64>>)>,
 }
 
 impl NodeLogs {
-    /// The report of a node with these logs.
+    /// Builds a node's report from the status of each of its Raft logs.
     #[must_use]
     pub fn new(node: u64, extents: Vec<LogExtent>) -> Self {
         let mut logs = Self::default();
@@ -112,8 +113,8 @@ fn voter_sets(votes: &Votes) -> Vec<Vec<u64>> {
 }
 
 impl LogReport {
-    /// Combines the reports of nodes. A leader counts if a majority is in its term: then no later leader had committed
-    /// anything when the report began.
+    /// Combines the log reports of the nodes into one for all shards. A shard's leader counts only if a majority of
+    /// voters is in its term: then no later leader had committed anything when the report began.
     ///
     /// # Errors
     /// If one of `shards` has no such leader.
@@ -134,11 +135,12 @@ impl LogReport {
     }
 }
 
-/// Adapts the time limit of the next commit pause for a backup cut.
+/// Adapts how long shards may pause their commits for the next restore point, based on how long earlier pauses took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HoldPace {
     pub(crate) max: Duration,
-    /// True if the last cut failed. All shards must then answer a trial request before any is paused again.
+    /// True if the last attempt to create a restore point failed. All shards must then answer a trial request before
+    /// any of them pauses its commits again.
     pub(crate) needs_rehearsal: bool,
 }
 
@@ -149,13 +151,15 @@ impl Default for HoldPace {
 }
 
 impl HoldPace {
-    /// Records a successful cut. `took` is the time until all shards were paused.
+    /// Adapts the time limit of commit pauses after a restore point was created. `took` is the time until all shards
+    /// were paused.
     pub(crate) fn record_cut(&mut self, took: Duration, limit: Duration) {
         self.max = (took * HOLD_MARGIN).max(self.max / 4 * 3).clamp(HOLD_MIN, limit);
         self.needs_rehearsal = false;
     }
 
-    /// Records a failed cut. `took` is the time spent on pausing the shards.
+    /// Raises the time limit of commit pauses after creating a restore point failed. `took` is the time spent on
+    /// pausing the shards.
     pub(crate) fn record_void(&mut self, took: Duration, limit: Duration) {
         self.max = (self.max.max(took) * 2).min(limit);
         self.needs_rehearsal = true;

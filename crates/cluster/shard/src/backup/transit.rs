@@ -15,7 +15,7 @@ use crate::{
 /// Scans the rows of a backup as a restore writes them, and keeps only those needed to build [`InTransit`].
 #[derive(Debug, Default)]
 pub struct TransitScan {
-    /// Values are copies: a slice would keep its whole batch in memory.
+    /// The needed rows, by shard and key. The values are copied, since a slice would keep its whole batch in memory.
     rows: BTreeMap<(ShardId, Vec<u8>), Vec<u8>>,
     inactive_copies: BTreeSet<(ShardId, RunId)>,
 }
@@ -66,7 +66,7 @@ impl TransitScan {
         Ok(())
     }
 
-    /// Forgets the rows of a shard whose copy starts again.
+    /// Forgets the recorded rows of a shard, because its restore starts over.
     pub fn restart(&mut self, shard: u32) {
         self.rows.retain(|(of, _), _| of.0 != shard);
         self.inactive_copies.retain(|(of, _)| of.0 != shard);

@@ -1,7 +1,7 @@
 //! Gives `ResetActivity` a request ID.
 //!
-//! The API has no field for it, so the identity carries it, which no event or row records. Nodes of earlier releases
-//! ignore it.
+//! The API has no field for it, so it is appended to the request's `identity`, which no event or row records. Nodes of
+//! earlier releases ignore it.
 
 const SEPARATOR: &str = " everspan-request:";
 
@@ -11,7 +11,7 @@ pub fn identity(caller: &str, request_id: &str) -> String {
     format!("{caller}{SEPARATOR}{request_id}")
 }
 
-/// The request ID in an identity; empty if it has none.
+/// Extracts the request ID that was appended to the `identity` of a `ResetActivity` request. Empty if there is none.
 pub(crate) fn request_id(identity: &str) -> &str {
     identity.split_once(SEPARATOR).map_or("", |(_, id)| id)
 }

@@ -18,7 +18,7 @@ pub struct CallAttempt {
     pub call: Uuid,
     /// Number of earlier attempts whose outcome is unknown.
     pub lost: u32,
-    /// From the first attempt to the call's deadline. A duration, since clocks differ between nodes.
+    /// The time from the first attempt to the call's deadline. It is a duration, since clocks differ between nodes.
     pub timeout: Duration,
 }
 
@@ -59,7 +59,7 @@ impl Request {
         self.attempt.is_some() || self.call.is_repeatable()
     }
 
-    /// When the first attempt was sent, if an earlier attempt may have taken effect.
+    /// When the first attempt of the call was sent. None unless an earlier attempt may have taken effect.
     pub(crate) fn repeated_since(&self) -> Option<Time> {
         let attempt = self.attempt.filter(|attempt| attempt.lost > 0)?;
         Some(self.deadline - attempt.timeout)

@@ -17,7 +17,7 @@ use crate::run_key::RunKey;
 pub enum ImportStep {
     /// Reports the import's progress, and changes nothing.
     Describe,
-    /// Adds the next events. The first ones create the run.
+    /// Appends events to the imported run's history. The first events create the run.
     Events {
         first_event_id: i64,
         /// An encoded `History`.
@@ -26,38 +26,40 @@ pub enum ImportStep {
         /// workflow ID. Also true for imports from files, whose last step decides which run is the latest.
         is_closed: bool,
     },
-    /// Ends the history of a run that will continue on this server.
+    /// Marks the imported history as complete, for a run that will continue on this server.
     Complete {
         /// The other server's last `DescribeWorkflowExecutionResponse`.
         description: Bytes,
-        /// The open run that has this one as its child, if any.
+        /// The ID of the open parent run of the imported run, if any.
         parent_run_id: Option<RunId>,
     },
-    /// Ends the history of a run that will not run here: it is closed, or a read-only import.
+    /// Marks the imported history as complete, for a run that will not execute here: it is closed, or a read-only
+    /// import.
     Keep,
     Begin,
-    /// Stops an imported run that has begun but made no progress yet.
+    /// Deactivates an imported run that was activated on this server, but has made no progress yet.
     Return,
-    /// Deletes an imported run that has not begun, or a closed run that came from a file.
+    /// Deletes an imported run that was not activated yet, or a closed run that came from a file.
     Discard,
     /// Reads a standalone execution, also from a frozen shard. The answer is [`StandaloneRows`]. Since
     /// [`everspan_types::wire::STANDALONE_IMPORTS`].
     ExportStandalone,
     /// Creates a standalone execution, unless the run exists. Since the same protocol as `ExportStandalone`.
     Standalone(StandaloneRows),
-    /// Like `Keep`, but the run does not become the latest of its workflow ID, even if there is none. Since
+    /// Marks the history of a run that will not execute here as complete, like `Keep`. But the run does not become the
+    /// latest of its workflow ID, even if that ID has no other run. Since
     /// [`everspan_types::wire::COMPLETED_RETENTION`].
     KeepReplaced,
 }
 
-/// All that a shard stores of a standalone execution.
+/// The state and the history of a standalone activity or Nexus operation, as its shard stores them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandaloneRows {
     /// The rows of the run's state, as pairs of key within the run and value.
     pub rows: Vec<(Bytes, Bytes)>,
     /// An encoded `History`.
     pub history: Bytes,
-    /// True if it is the latest run of its ID.
+    /// True if this run is the latest one of its activity or operation ID.
     pub is_latest: bool,
 }
 
@@ -68,7 +70,7 @@ impl ImportStep {
         matches!(self, Self::Events { first_event_id: 1, .. } | Self::Standalone(_))
     }
 
-    /// Size of the events and rows that it adds, in bytes.
+    /// Size in bytes of the events and rows that this import step adds.
     pub(crate) fn history_bytes(&self) -> usize {
         match self {
             Self::Events { history, .. } => history.len(),
@@ -122,10 +124,10 @@ pub struct ImportProgress {
     pub stage: Option<ImportStage>,
     /// ID of the next event; 1 without a run.
     pub next_event_id: i64,
-    /// `task_id` of the last event.
+    /// The `task_id` of the last event in the imported run's history.
     pub last_task_id: i64,
     pub is_closed: bool,
-    /// See [`State::is_untouched`].
+    /// True if the imported run was activated here, and nothing has changed it since. See [`State::is_untouched`].
     pub is_untouched: bool,
 }
 

@@ -24,19 +24,19 @@ impl MultiOperation {
         update_of(&self.request)
     }
 
-    /// The error for both operations when the update failed.
+    /// Builds the error of an update-with-start whose update failed. It has one entry for each of the two operations.
     pub(crate) fn update_failed(&self, error: Error) -> Error {
         let start = (!self.start.started).then_some(Error::OperationAborted);
         Error::MultiOperation(Box::new([start, Some(error)]))
     }
 }
 
-/// The error for both operations when the start failed.
+/// Builds the error of an update-with-start whose start failed. The update is reported as aborted.
 pub(crate) fn start_failed(error: Error) -> Error {
     Error::MultiOperation(Box::new([Some(error), Some(Error::OperationAborted)]))
 }
 
-/// The start operation. The gateway has checked that there is one.
+/// The start request within an update-with-start. The gateway has checked that there is one.
 pub(crate) fn start_of(r: &ExecuteMultiOperationRequest) -> Result<&StartWorkflowExecutionRequest> {
     r.operations
         .iter()
@@ -56,7 +56,7 @@ pub(crate) fn update_of(
     })
 }
 
-/// ID of the update.
+/// The update ID within an update-with-start request; empty if there is none.
 pub(crate) fn update_id(r: &ExecuteMultiOperationRequest) -> &str {
     update_of(r)
         .and_then(|u| u.request.as_ref()?.meta.as_ref())
@@ -70,7 +70,7 @@ pub(crate) fn is_idempotent(r: &ExecuteMultiOperationRequest) -> bool {
     start_of(r).is_ok_and(is_known) && !update_id(r).is_empty()
 }
 
-/// The part of a reply that is about the start.
+/// The start response within the response to an update-with-start.
 pub(crate) fn start_reply_of(
     r: &mut api::ExecuteMultiOperationResponse,
 ) -> Option<&mut StartWorkflowExecutionResponse> {

@@ -45,8 +45,8 @@ pub(crate) fn base_of(r: &api::ResetWorkflowExecutionRequest) -> Result<Option<R
     }
 }
 
-/// The run named in a reset call. The driver notifies that run once the call is handled: its row changes,
-/// although another run may handle the call.
+/// The ID of the run that a reset call names; none for other calls. That run must be refreshed after the call: the
+/// reset changes its stored state, even if another run handles the call.
 #[must_use]
 pub fn reset_base(call: &Call) -> Option<RunId> {
     match call {

@@ -21,7 +21,8 @@ pub struct CallOptions {
     /// Deduplicates a call whose message has no request ID.
     #[prost(string, tag = "3")]
     pub request_id: String,
-    /// Turns an update of workflow options into an immediate retry.
+    /// Turns an `UpdateWorkflowExecutionOptions` call into an immediate retry of the workflow task, an activity, or all
+    /// of them.
     #[prost(oneof = "ImmediateRetry", tags = "4, 5, 6")]
     pub retry_now: Option<ImmediateRetry>,
 }

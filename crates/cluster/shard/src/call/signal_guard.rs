@@ -1,4 +1,4 @@
-//! Signals that reach the latest run only if it belongs to a certain chain.
+//! Signals that reach the latest run only if it belongs to a certain chain (the runs with one first run ID).
 //!
 //! The API has no field for that, so the deprecated `control` carries it, which no event records.
 

@@ -28,7 +28,8 @@ pub(crate) struct StandaloneStart<'a> {
     pub(crate) kind: StandaloneKind,
     pub(crate) request_id: &'a str,
     pub(crate) reuse: IdReuse,
-    /// True if an open execution with this ID may be used instead.
+    /// True if the conflict policy is `USE_EXISTING`: an open execution with this ID is used instead of starting a new
+    /// one.
     pub(crate) uses_existing: bool,
     pub(crate) options: Option<OnConflictOptions>,
     pub(crate) links: &'a [Link],

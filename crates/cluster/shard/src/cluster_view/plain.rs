@@ -1,4 +1,4 @@
-//! A view without a cluster behind it, for tests and the simulator.
+//! A fixed view of the cluster's state, for tests and the simulator, which have no real cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,7 +38,7 @@ impl PlainView {
         }
     }
 
-    /// The default view, with another protocol.
+    /// The default view of the cluster, except that `protocol` supplies the protocol version.
     #[must_use]
     pub fn with_protocol(protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {
         Self { protocol: Box::new(protocol), ..Self::default() }

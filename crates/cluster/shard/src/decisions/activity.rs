@@ -34,7 +34,7 @@ impl Run {
     }
 
     /// Starts the first attempt of a new standalone activity, and returns its task for the start's response. None if a
-    /// delay, a limit or a rule holds it back.
+    /// start delay, a concurrency limit or a workflow rule holds the activity back.
     pub(crate) fn start_eagerly(
         &mut self,
         shard: &mut Shard,
@@ -58,7 +58,8 @@ impl Run {
         self.activity_task(event, self.state.the_activity()?.clone()).ok()
     }
 
-    /// The eagerly started first attempt, if this same request started it and it is still running.
+    /// The task of a standalone activity's first attempt, if this same request started it eagerly and it is still
+    /// running.
     fn eager_task(
         &self,
         shard: &Shard,

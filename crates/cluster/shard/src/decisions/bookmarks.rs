@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Run {
-    /// Builds the token for a reader at `position`. An empty position gives an empty token. `batch` has changes that
-    /// are not yet written.
+    /// Builds a page or long-poll token from a read `position` and a fingerprint of the run. An empty position gives an
+    /// empty token. `batch` has changes that are not yet written.
     pub(crate) fn bookmark(&self, shard: &Shard, batch: &Batch, position: Bytes) -> Result<Bytes> {
         if position.is_empty() || shard.store.view.protocol() < BOOKMARKS {
             return Ok(position);
@@ -20,7 +20,7 @@ impl Run {
         Ok(Bookmark { position, seen: Some(self.seen_run(shard, batch)?) }.to_bytes())
     }
 
-    /// A fingerprint of the run's current state, to store in a reader's bookmark.
+    /// A fingerprint of the run's current state, to store in a client's page or long-poll token.
     pub(crate) fn seen_run(&self, shard: &Shard, batch: &Batch) -> Result<SeenRun> {
         let state = &self.state;
         let last_event_id = state.info.next_event_id - 1;

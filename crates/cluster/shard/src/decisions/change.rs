@@ -1,4 +1,4 @@
-//! Changes a run, and turns the change into rows, messages and offers.
+//! Changes a run, and turns the change into rows to write, messages to other executions, and tasks to offer to workers.
 
 use std::sync::Arc;
 
@@ -77,7 +77,8 @@ impl Run {
         Ok(value)
     }
 
-    /// Turns a transition into rows and offers.
+    /// Turns a state transition of the run into rows to write, messages to send and tasks to offer, and adds them to
+    /// `out`.
     pub(crate) fn record(&mut self, shard: &mut Shard, t: &Transition, out: &mut Outcome) {
         let run_id = self.id();
         if t.is_soft {
@@ -181,7 +182,7 @@ impl Run {
         }
     }
 
-    /// Charges the run's current usage to its namespace.
+    /// Replaces this run's share in its namespace's usage totals (open runs and bytes) with `now`.
     pub(crate) fn charge(&mut self, shard: &mut Shard, now: Usage) {
         let _fatal = FatalSection::enter_for_change();
         failpoint("shared", self.workflow_id());
@@ -189,7 +190,7 @@ impl Run {
         shard.summaries.usage.record(self.state.info.namespace, self.id(), before, now);
     }
 
-    /// Writes and deletes the rows of waiting tasks, and offers new ones.
+    /// Writes and deletes the backlog rows of the run's waiting tasks, and offers the new tasks to brokers.
     pub(crate) fn record_tasks(
         &self,
         shard: &mut Shard,
@@ -237,10 +238,11 @@ impl Run {
         }
     }
 
-    /// Updates the run's one wake-up row. While the run has tasks, the row stays when a deadline is postponed: the
-    /// early wake-up finds nothing due and sets the next one. That is cheaper than a row for each deadline that never
-    /// fires, and the checks of activities' workers rely on it. Without tasks the row moves, since the run may be idle
-    /// for long. A closed run wakes up to be deleted, or to retry a callback.
+    /// Updates the run's wake-up row, which stores when the shard must next check the run's timers. While the run has
+    /// tasks, the row stays when a deadline is postponed: the early wake-up finds nothing due and sets the next one.
+    /// That is cheaper than a row for each deadline that never fires, and the checks of activities' workers rely on it.
+    /// Without tasks the row moves, since the run may be idle for long. A closed run wakes up to be deleted, or to
+    /// retry a callback.
     pub(crate) fn record_wake(
         &mut self,
         shard: &mut Shard,
@@ -283,7 +285,7 @@ impl Run {
         self.write_list_record(shard, batch);
     }
 
-    /// Writes the run's list record.
+    /// Writes the run's visibility record, which list and count queries read.
     pub(crate) fn write_list_record(&mut self, shard: &mut Shard, batch: &mut Batch) {
         let _fatal = FatalSection::enter_for_change();
         let mut new = list_record::record(&self.state);

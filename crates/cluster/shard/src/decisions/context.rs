@@ -8,7 +8,7 @@ use crate::{
     shard::Shard,
 };
 
-/// The reply to a call. None if the reply comes later, or is already among the effects.
+/// The reply to a call. None if the reply comes later, or was already added to the outcome's effects.
 pub(crate) type CallResult = Result<Option<Reply>>;
 
 /// Context of a call: its shard, time and ID, and the outcome to fill.

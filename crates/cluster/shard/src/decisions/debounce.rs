@@ -1,4 +1,4 @@
-//! Handles a gate's request to replace a run with a newer one.
+//! Replaces a run with a newer one, for a concurrency limit that keeps only the newest run of each key.
 
 use everspan_execution::gate::{DebounceCandidate, GateId};
 use everspan_proto::enums::EventType;
@@ -10,7 +10,8 @@ use crate::{outcome::Outcome, run::Run, shard::Shard};
 const PAGE: usize = 32;
 
 impl Run {
-    /// Terminates the run in favor of `successor`, unless a worker has started it or it has left the gate.
+    /// Terminates the run in favor of `successor`, under a concurrency limit that keeps only the newest run of each
+    /// key. Does nothing if a worker has started the run, or `gate` (the limit and key) no longer applies to it.
     pub(crate) fn replace_with(
         &mut self,
         shard: &mut Shard,

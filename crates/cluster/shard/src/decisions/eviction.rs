@@ -1,4 +1,5 @@
-//! Makes each worker drop a run from its cache, before it gets a task or a query of that run after a rewind.
+//! Makes each worker drop a run from its cache before it gets a task or a query of that run after a rewind (a loss of
+//! the shard's latest changes, as in a restore).
 //!
 //! Older Core-based SDKs send no `worker_instance_key`, so workers with the same identity differ only by connection.
 //! Behind an HTTP/2 proxy, or after 64 evictions of a run, some of them can keep lost events.
@@ -48,14 +49,15 @@ use crate::{
 
 const SCHEDULED_EVENT_ID: i64 = EVICTION_EVENT_ID - 1;
 
-/// The task reference in the token of an eviction task. It differs for each rewind, so older tokens do not match.
+/// The task reference in the token of an eviction task, which makes a worker drop a cached run. It differs for each
+/// rewind (rollback of the shard), so older tokens do not match.
 fn eviction_ref(rewind: Rewind) -> TaskRef {
     TaskRef::Workflow { scheduled_event_id: SCHEDULED_EVENT_ID, stamp: checksum(&rewind.until) }
 }
 
 impl Run {
-    /// The later of the shard's last rewind and this run's restore from a backup into a namespace. Such a restore may
-    /// have kept the run ID.
+    /// The last time at which this run may have lost changes: the shard's last rewind (rollback), or the run's restore
+    /// from a backup into a namespace, whichever is later. Such a restore may have kept the run ID.
     pub(crate) fn last_rewind(&self, shard: &Shard) -> Option<Rewind> {
         let restore = self.state.import.as_ref().and_then(|import| match import.stage {
             ImportStage::Begun { at, .. }
@@ -68,7 +70,8 @@ impl Run {
         restore.into_iter().chain(shard.wait_checks.rewinds.last).max_by_key(|rewind| rewind.until)
     }
 
-    /// The eviction task that a worker gets in place of `task`. None if it may have the task itself.
+    /// Returns an eviction task, which makes the worker drop its cached copy of the run, to send in place of `task`.
+    /// None if the worker may have `task` itself.
     ///
     /// # Errors
     /// `NOT_FOUND` while the run waits for a worker's response. It offers the task again afterwards.
@@ -126,7 +129,8 @@ impl Run {
         Ok(self.evictions.get_or_insert_default())
     }
 
-    /// Handles a worker's response to an eviction task. None for other calls.
+    /// Handles a worker's response to an eviction task, which made it drop its cached copy of the run. None for other
+    /// calls.
     ///
     /// # Errors
     /// `NOT_FOUND` for a completion, since only an error makes a worker that completed the task drop the run.
@@ -162,14 +166,15 @@ impl Run {
         }
     }
 
-    /// Offers the tasks that were held back until a worker confirmed an eviction.
+    /// Offers the tasks that were held back until a worker confirmed that it dropped the run from its cache.
     pub(crate) fn release_held_tasks(&mut self, shard: &Shard, out: &mut Outcome) {
         if self.evictions.as_mut().is_some_and(|evictions| evictions.release()) {
             self.repeat_offers(shard, out);
         }
     }
 
-    /// Offers the held-back tasks if a worker has not confirmed an eviction in time.
+    /// Offers the run's held-back tasks again, if a worker has not confirmed in time that it dropped the run from its
+    /// cache.
     pub(crate) fn expire_evictions(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         if self.evictions.as_mut().is_some_and(|evictions| evictions.expire(now)) {
             self.repeat_offers(shard, out);
@@ -221,8 +226,8 @@ impl Run {
         }
     }
 
-    /// The history of an eviction task, which has a gap in its event IDs. It begins like a full history, so that no SDK
-    /// fetches the real one.
+    /// Builds a history with a gap in its event IDs, which makes an SDK drop the run from its cache. It begins like a
+    /// full history, so that no SDK fetches the real one.
     fn history_with_gap(&self, now: Time) -> History {
         let info = &self.state.info;
         let event = |event_id, kind: EventType, attributes| HistoryEvent {

@@ -24,7 +24,7 @@ use crate::{
 pub(crate) const LONG_POLL_MAX: Duration = Duration::from_secs(20);
 /// How long before the caller's deadline a long poll gets its reply.
 pub(crate) const LONG_POLL_MARGIN: Duration = Duration::from_millis(500);
-/// Most readers that wait on one run.
+/// Most history long polls that may wait on one run.
 const WAITERS_MAX: usize = 1_000;
 
 impl Run {

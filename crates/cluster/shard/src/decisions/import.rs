@@ -41,7 +41,7 @@ fn id_in_use(workflow_id: &str, open: &Current) -> Error {
     ))
 }
 
-/// Creates a run from its first events.
+/// Creates an imported run from the first events of its history.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` if the workflow ID has an open run, `INVALID_ARGUMENT` for events that this server cannot
@@ -241,8 +241,8 @@ impl Run {
         Ok(())
     }
 
-    /// Activates an imported run that is ready, because a related run has begun and sent it a message. Returns false if
-    /// the run cannot take messages.
+    /// Activates a completely imported run, because a related run is already active and has sent it a message. Returns
+    /// false if the run is not ready, and so cannot take messages.
     pub(crate) fn begin_for_message(
         &mut self,
         shard: &mut Shard,

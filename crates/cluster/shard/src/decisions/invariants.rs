@@ -9,8 +9,8 @@ use everspan_types::Result;
 use crate::{outcome::Outcome, rows::wake::is_wake, run::Run, shard::Shard, slots::Ownership};
 
 impl Run {
-    /// Checks the invariants of a change that is applied in memory, but not yet turned into rows. After an error, the
-    /// run is reset to its stored state, or else the leader ends its term.
+    /// Checks the invariants of a run's change that is applied in memory, but not yet turned into rows. After an error,
+    /// the run is reset to its stored state, or else the leader ends its term.
     pub(crate) fn check_change(
         &mut self,
         shard: &mut Shard,

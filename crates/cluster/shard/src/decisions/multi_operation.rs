@@ -19,7 +19,7 @@ use crate::{
     shard::Shard,
 };
 
-/// Starts a run and gives it the update.
+/// Handles an update-with-start by starting a new run and admitting the update to it.
 pub(crate) fn start_multi(
     shard: &mut Shard,
     StartParams { now, id, namespace, new_run, deadline }: StartParams,
@@ -47,7 +47,7 @@ pub(crate) fn start_multi(
 }
 
 impl Run {
-    /// True if the multi-operation uses this run instead of starting one.
+    /// True if the update-with-start request uses this run instead of starting a new one.
     pub(crate) fn is_for(&self, r: &ExecuteMultiOperationRequest) -> bool {
         let id = update_id(r);
         let completed = self.state.updates.get(id).is_some_and(|u| u.completed_event_id > 0);
@@ -60,7 +60,7 @@ impl Run {
                     })))
     }
 
-    /// Runs the multi-operation on this run, which is open or has completed its update.
+    /// Handles an update-with-start on this existing run, which is open or has completed the requested update.
     pub(crate) fn multi_operation(
         &mut self,
         cx: CallCx<'_>,

@@ -9,7 +9,7 @@ use everspan_types::{NamespaceId, Result, RunId, Time};
 
 use crate::{call::CallId, outcome::Outcome, run::Run, shard::Shard};
 
-/// Parameters of a start: the new run and the call.
+/// The parameters for starting a run: its namespace and ID, the time, and the call that requested it.
 #[derive(Clone, Copy, Debug)]
 pub struct StartParams {
     pub now: Time,

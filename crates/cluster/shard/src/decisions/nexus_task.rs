@@ -93,9 +93,8 @@ impl Run {
         }
     }
 
-    /// Starts a callback on one of the server's own workers. It has the form of a request to start
-    /// an operation. The address is the callback's, and the payload has the same content as a
-    /// message to an execution of the cluster.
+    /// Hands a completion callback to one of the server's own workers, as a Nexus request to start an operation. The
+    /// request has the callback's URL. Its payload is the completion, encoded as a message between executions.
     fn start_callback(
         &mut self,
         shard: &mut Shard,

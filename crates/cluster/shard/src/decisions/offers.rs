@@ -1,4 +1,4 @@
-//! Collects the task offers that one change adds and withdraws.
+//! Collects the task offers (notices to a broker that a task is ready for a worker) that one change adds and withdraws.
 
 use everspan_types::{Offer, QueueKey, TaskRef};
 use foldhash::{HashMap, HashSet};
@@ -8,15 +8,15 @@ use crate::outcome::{Effect, Outcome};
 /// The task offers of one change, before they are sent to brokers.
 #[derive(Debug, Default)]
 pub(crate) struct Offers {
-    /// In order; none for a withdrawn offer.
+    /// The offers in the order in which they were made. A withdrawn offer leaves `None`.
     made: Vec<Option<Offer>>,
     /// Maps each of the first `indexed` offers to its index in `made`. It is built lazily, since most changes withdraw
     /// no offer.
     positions: HashMap<(QueueKey, TaskRef), usize>,
     indexed: usize,
-    /// True if an earlier change of the same outcome made offers.
+    /// True if the outcome already contains task offers from an earlier change of the run.
     has_earlier: bool,
-    /// Withdrawn offers that an earlier change made.
+    /// The task offers that this change withdraws, but that an earlier change made.
     withdrawn: HashSet<(QueueKey, TaskRef)>,
 }
 
@@ -27,13 +27,13 @@ impl Offers {
         Self { has_earlier, ..Self::default() }
     }
 
-    /// Makes an offer.
+    /// Adds a task offer, to be sent to the task's broker.
     pub(crate) fn add(&mut self, offer: Offer) {
         self.made.push(Some(offer));
     }
 
-    /// Withdraws an offer that has not been sent yet. A broker that already has it finds out when it tries to start the
-    /// task.
+    /// Withdraws a task offer that has not been sent yet. If the broker already has the offer, it learns that the task
+    /// is gone when it tries to start it.
     pub(crate) fn withdraw(&mut self, offer: impl FnOnce() -> Offer) {
         if self.made.is_empty() && !self.has_earlier {
             return;

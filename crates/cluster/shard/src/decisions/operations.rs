@@ -164,8 +164,8 @@ impl Run {
         select(&self.state, which)?.into_iter().map(read).collect()
     }
 
-    /// A started activity as its worker gets it, from a poll or with a workflow task completion.
-    /// `event` scheduled the activity.
+    /// Builds the task that a worker gets for a started activity, from a poll or in the response to a workflow task
+    /// completion. `event` is the event that scheduled the activity.
     pub(crate) fn activity_task(
         &self,
         event: HistoryEvent,

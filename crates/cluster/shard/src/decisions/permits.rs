@@ -1,4 +1,5 @@
-//! Withholds tasks from workers until they have their permits, and handles the messages about a run's permits.
+//! Withholds tasks from workers until they have the permits that concurrency limits require, and handles the messages
+//! about a run's permits.
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use crate::{
     shard::Shard,
 };
 
-/// How long queries wait after their workflow has requested a permit. A permit that is free is granted sooner than
-/// this.
+/// How long queries wait, before they are refused, for their workflow to get the concurrency permit that it requested.
+/// A free permit is granted sooner than this.
 const QUERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Events read at a time in search of a workflow's first task.
 const EVENTS_AT_ONCE: usize = 32;
@@ -35,13 +36,14 @@ pub(crate) fn limits_unknown() -> Error {
 }
 
 impl Run {
-    /// True if a review of the run's permits would change something.
+    /// True if checking the run against the current concurrency limits would change which permits it holds or requests.
     pub(crate) fn lacks_permits(&self, shard: &Shard, now: Time) -> bool {
         self.state.lacks_permits(&shard.gates.limits(self.state.info.namespace), now)
     }
 
-    /// Refuses to start a task that lacks a permit, because the limit is newer than the task. The task then leaves the
-    /// backlog, and requests the permit. A task on standby requests the permits that it yielded again.
+    /// Keeps a task from starting if it lacks a permit of a concurrency limit that is newer than the task. The task
+    /// then leaves the backlog, and requests the permit. A task that gave up its permits while no worker took it
+    /// requests them again.
     pub(crate) fn require_permits(
         &mut self,
         taking: &mut TaskCx<'_>,
@@ -70,7 +72,8 @@ impl Run {
         }
     }
 
-    /// Answers one poll that waited for its task's permits, if they were granted or the wait has timed out.
+    /// Answers one worker's poll that waited for its task's concurrency permits, if they were granted or the wait has
+    /// timed out.
     pub fn continue_held_start(&mut self, shard: &mut Shard, now: Time) -> Option<Outcome> {
         let is_confirming = |task: &TaskRef| self.state.confirmation_deadline(task).is_some();
         let at = self.held_starts.iter().position(|s| s.until <= now || !is_confirming(&s.task))?;
@@ -86,8 +89,8 @@ impl Run {
         Some(self.start_task(shard, now, start.call, &start.task, &start.poller))
     }
 
-    /// Releases the permits of an activity attempt whose worker responds after the run has closed. A heartbeat extends
-    /// them instead. The call itself is refused afterwards.
+    /// Releases the concurrency permits of an activity attempt whose worker responds after the run has closed. A
+    /// heartbeat extends them instead. The call itself is refused afterwards.
     pub(crate) fn record_late_report(&mut self, cx: &mut CallCx<'_>, call: &Call) -> Result<()> {
         if self.state.permits.is_empty() || self.state.is_running() {
             return Ok(());
@@ -100,7 +103,7 @@ impl Run {
         })
     }
 
-    /// Handles a message about the run's permits. None for other messages.
+    /// Handles a message about the run's concurrency permits. None for other messages.
     pub(crate) fn receive_about_permits(
         &mut self,
         shard: &mut Shard,
@@ -271,14 +274,15 @@ impl Run {
         Ok(out)
     }
 
-    /// Makes a child workflow find its ancestors, which may lend it a permit.
+    /// Makes a child workflow ask who its ancestors are, since one of them may lend it a concurrency permit.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         for request in shard.gates.lineage_requests(&shard.store, &self.state) {
             shard.messages.post(&shard.store, &request, out);
         }
     }
 
-    /// Tells the children their ancestors before this run is deleted, also in a namespace without limits.
+    /// Tells the run's children who their ancestors are, before this run is deleted. This also happens in a namespace
+    /// without concurrency limits.
     pub(crate) fn hand_down_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         if shard.store.view.protocol() >= ANCESTRIES {
             for request in self.state.requests_for_children(&[]) {
@@ -287,7 +291,8 @@ impl Run {
         }
     }
 
-    /// Sends again what gates and relatives may have missed about the run's permits.
+    /// Repeats the run's messages about its concurrency permits and its request for its ancestors, since they may have
+    /// been lost.
     pub(crate) fn repeat_permits(&mut self, shard: &mut Shard, now: Time) -> Result<Outcome> {
         let mut out = self.change_permits(shard, now, |tx| tx.repeat_declarations())?;
         self.request_lineage(shard, &mut out);
@@ -316,7 +321,8 @@ impl Run {
         Ok(keys)
     }
 
-    /// See [`everspan_execution::State::claim_imported_permits`]. The caller writes the run's rows.
+    /// Claims the concurrency permits for work that an imported run already had in progress. The caller writes the
+    /// run's rows. See [`everspan_execution::State::claim_imported_permits`].
     pub(crate) fn claim_imported_permits(
         &mut self,
         shard: &mut Shard,
@@ -329,7 +335,8 @@ impl Run {
         }
     }
 
-    /// See [`everspan_execution::State::release_all_permits`]. The caller writes or deletes the run's rows.
+    /// Releases all concurrency permits of a run that is deleted, or imported but will not execute. The caller writes
+    /// or deletes the run's rows. See [`everspan_execution::State::release_all_permits`].
     pub(crate) fn release_all_permits(&mut self, shard: &mut Shard, out: &mut Outcome) {
         for message in self.state.release_all_permits() {
             shard.messages.post(&shard.store, &message, out);
@@ -350,7 +357,7 @@ impl Run {
         Ok(out)
     }
 
-    /// When the open queries will be refused, if the workflow is still waiting for a permit then.
+    /// When the open queries will be refused, if the workflow is still waiting for a concurrency permit then.
     pub(crate) fn queries_refused_at(&self) -> Option<Time> {
         if self.queries.open.is_empty() {
             return None;
@@ -358,7 +365,7 @@ impl Run {
         Some(self.state.awaited_permit(WORKFLOW)?.request.as_ref()?.time + QUERY_GRACE_PERIOD)
     }
 
-    /// Refuses the queries of a workflow that waits for a permit. No worker could answer them.
+    /// Refuses the queries of a workflow that waits for a concurrency permit. No worker could answer them.
     pub(crate) fn refuse_queries_of_waiter(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         let is_due = self.queries_refused_at().is_some_and(|at| at <= now);
         let Some(permit) = self.state.awaited_permit(WORKFLOW).filter(|_| is_due) else { return };

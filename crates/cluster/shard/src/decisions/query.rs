@@ -28,8 +28,8 @@ use crate::{
     shard::Shard,
 };
 
-/// From this attempt of a workflow task on, queries are refused. Otherwise they would wait for a
-/// workflow that keeps failing.
+/// Queries are refused once the workflow task has reached this attempt. Otherwise they would wait for a workflow that
+/// keeps failing.
 const QUERY_ATTEMPT_MAX: i32 = 3;
 
 impl Run {
@@ -105,8 +105,8 @@ impl Run {
         }
     }
 
-    /// Offers a query as a task of its own. It goes to the sticky queue if there is one and its worker's version
-    /// handles the run.
+    /// Offers a query to workers as a task of its own. It goes to the run's sticky queue if there is one, and the run
+    /// stays on that worker's version.
     pub(super) fn offer_query(
         &mut self,
         shard: &Shard,
@@ -168,8 +168,8 @@ impl Run {
         }));
     }
 
-    /// Repeats offers that have no row: queries, and tasks that only have updates. A broker's node
-    /// may have failed and lost them, or workers of another version may have come to the queue.
+    /// Offers again the run's tasks that exist only in memory: queries, and workflow tasks that only carry updates. A
+    /// broker's node may have failed and lost them, or workers of another version may have come to the queue.
     pub fn offer_soft(&mut self, shard: &mut Shard, now: Time) -> Outcome {
         let mut out = Outcome::default();
         if self.state.has_late_workers(&shard.store.routing) {

@@ -84,8 +84,8 @@ fn begin_child(
     Ok(run)
 }
 
-/// Handles a message whose target run does not exist or cannot take it. Posts a negative answer, or redirects it to the
-/// latest run.
+/// Handles a message whose target run does not exist or cannot take it. Sends a negative answer, or redirects the
+/// message to the latest run.
 pub fn receive_without_run(shard: &mut Shard, message: &Message) -> Outcome {
     let mut out = Outcome::default();
     if shard.gates.is_for_orphan(&shard.store, message) {
@@ -291,7 +291,8 @@ impl Run {
         Ok(out)
     }
 
-    /// The run's first event, if the current change may need it.
+    /// The run's first event. None unless `is_needed`, or a retry or cron run may follow this run, which needs that
+    /// event.
     pub(crate) fn started_event(
         &mut self,
         shard: &Shard,

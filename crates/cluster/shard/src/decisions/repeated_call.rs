@@ -1,4 +1,4 @@
-//! Deduplicates requests within a run. [`crate::store::requests`] has the rule.
+//! Recognizes requests that a run or an earlier run has already applied. [`crate::store::requests`] has the rule.
 
 use everspan_execution::{
     message::{Body, Message},
@@ -22,7 +22,7 @@ impl Run {
         shard.store.find_request(self.key(), self.state.info.first_run_id, key)
     }
 
-    /// True if a workflow repeats a signal or a cancel request that has taken effect.
+    /// True if `message` repeats another workflow's signal or cancel request that has already taken effect.
     pub(crate) fn received_earlier(&self, shard: &Shard, message: &Message) -> Result<bool> {
         let key = match &message.body {
             _ if message.run_id.is_some() => return Ok(false),

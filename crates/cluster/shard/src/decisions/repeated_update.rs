@@ -23,7 +23,8 @@ use crate::{
     store::ShardStore,
 };
 
-/// How long after continue-as-new a run's updates are recognized. SDKs give up their retries much sooner.
+/// How long after a continue-as-new the previous run's updates are still deduplicated. SDKs give up their retries much
+/// sooner.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(10 * 60);
 
 impl Run {
@@ -71,8 +72,8 @@ fn run_before(info: &Info, since: Time) -> Option<RunId> {
     Uuid::parse_str(&info.continued_run_id).ok().filter(|_| began >= since).map(RunId)
 }
 
-/// The run that completed the update of an update-with-start, if the chain has ended since. The repetition must not
-/// start the workflow again.
+/// Finds the run that already completed the update of a repeated update-with-start, if the workflow has closed since.
+/// The repeated call must not start the workflow again.
 pub(crate) fn find_closed_acceptor(
     shard: &Shard,
     now: Time,

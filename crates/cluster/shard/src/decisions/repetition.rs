@@ -29,7 +29,7 @@ use crate::{
 
 /// How far the clock of an earlier leader may have been behind this one's.
 const SKEW_MAX: Duration = Duration::from_secs(120);
-/// Most runs of a workflow ID that are searched.
+/// Most runs of a workflow ID that are searched for an earlier attempt of a retried call.
 const RUNS_MAX: usize = 64;
 
 /// Finds the run that handled an earlier attempt of a request. The first attempt was sent at `since`. None if no
@@ -93,8 +93,9 @@ fn recent_runs(store: &ShardStore, request: &Request, since: Time) -> Result<(Ve
     }
 }
 
-/// Checks that no run in the request's slot was deleted since its first attempt. The record of deletions stays on this
-/// shard when the slot moves, and a node retries a call here first.
+/// Checks that no run in the request's hash slot was deleted since the request's first attempt, since a deleted run may
+/// have handled it. The record of deletions stays on this shard when the slot moves, and a node retries a call here
+/// first.
 pub(crate) fn check_no_deletion(
     store: &ShardStore,
     now: Time,
@@ -116,7 +117,8 @@ pub(crate) fn check_no_deletion(
     if at < since - SKEW_MAX { Ok(()) } else { Err(Error::OutcomeUnknown) }
 }
 
-/// Records that a run is deleted before its retention has ended.
+/// Records the time at which a run is deleted before its retention has ended. A retried call then knows that the run
+/// which handled it may be gone.
 pub(crate) fn record_deletion(now: Time, info: &Info, batch: &mut Batch) {
     let key = keys::last_deletion(slot(info.namespace, &info.workflow_id));
     batch.put(key, keys::deletion_time(now));
@@ -131,8 +133,8 @@ fn update_id(call: &Call) -> Option<&str> {
 }
 
 impl Run {
-    /// True if an attempt of this request changed the run. Each call that nodes repeat needs a branch here, and a
-    /// case in `tests/repetitions.rs`.
+    /// True if an attempt of this request changed the run. Each call that nodes repeat needs a match arm in this
+    /// function, and a case in `tests/repetitions.rs`.
     pub(crate) fn has_handled(&self, request: &Request) -> bool {
         let (state, call) = (&self.state, &request.call);
         let id = call.request_id();

@@ -1,4 +1,4 @@
-//! Workers' reports on their tasks.
+//! Handles workers' completions, failures, cancellations and heartbeats of tasks.
 
 use everspan_execution::{ActivityRef, nexus};
 use everspan_proto::{command::command::Attributes, workflowservice as api};

@@ -41,7 +41,7 @@ const PAGE: usize = 128;
 const CHAIN_MAX: usize = 1_000;
 
 impl Run {
-    /// Resets the workflow. This run is the latest, or the base run if the latest was deleted.
+    /// Resets the workflow. `self` is its latest run or, if that was deleted, the run whose history the reset copies.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the workflow cannot be reset to this point; `FAILED_PRECONDITION` if the request
@@ -206,9 +206,9 @@ impl Run {
     }
 }
 
-/// True if event `id` starts a batch in the Temporal server, so that it is a valid reset point.
-/// Its batches equal ours, with one exception: a speculative workflow task, which is written to
-/// history only when it ends. There the event that ended it starts another batch.
+/// True if event `id` would start a batch of events in the Temporal server, which makes it a valid reset point.
+/// Temporal's batches equal ours, except for a speculative workflow task, which is written to history only when it
+/// ends. In Temporal, the event that ends such a task starts another batch.
 fn begins_batch(store: &ShardStore, run: RunId, id: i64) -> Result<bool> {
     if history::begins_row(&store.table, run, id)? {
         // Large batches have several rows.
@@ -251,8 +251,8 @@ fn history_after(
     Err(Error::FailedPrecondition(format!("more than {CHAIN_MAX} runs followed the run to reset")))
 }
 
-/// Derives the ID of the run that a reset starts. It also depends on the base's previous reset, because a run whose
-/// successor is deleted can be reset twice in one millisecond.
+/// Derives the ID of the run that a reset starts. It also depends on the previous reset of the run being reset
+/// (`base`), because a run whose successor is deleted can be reset twice in one millisecond.
 fn new_run_id(now: Time, latest: RunId, base: &Info) -> RunId {
     let previous = base.reset_to.as_ref().map_or(RunId::FIRST, |to| to.run_id);
     let ids = [base.run_id, previous].map(|id| id.0.into_bytes());

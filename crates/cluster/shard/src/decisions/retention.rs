@@ -10,8 +10,8 @@ use everspan_types::{Result, Time};
 
 use crate::{outcome::Outcome, run::Run, shard::Shard};
 
-/// How often a closed run that skipped time checks whether its retention became shorter. Its listed close time is by
-/// its own clock, so the shard's search for overdue runs would find it too late.
+/// How often a closed run that skipped time checks whether its retention became shorter. The close time in its
+/// visibility record includes the skipped time, so the shard's search for overdue runs would find it too late.
 const OWN_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 /// Shortest and longest delay before a run that waits to be archived wakes again. The archive writer's acknowledgement
 /// wakes it earlier.
@@ -48,7 +48,8 @@ impl Run {
         Some(expires.min(woken.or(self.state.retained_since())? + OWN_CLOCK_CHECK_INTERVAL))
     }
 
-    /// True if a closed run would wake after the end of its retention, or never.
+    /// True if a closed run's next wake-up is after the end of its retention or is not set, so that the run would be
+    /// deleted late.
     pub(crate) fn wakes_too_late(&self, shard: &Shard) -> bool {
         let is_late = |expires| self.state.info.wake_at.is_none_or(|at| at > expires);
         !self.is_deleted && self.expires_at(shard).is_some_and(is_late)

@@ -18,14 +18,14 @@ use crate::{
     run::Run,
 };
 
-/// True if an offer with this stamp is for the attempt that waits now. Workers may come with older
-/// offers.
+/// True if the activity is waiting for a worker, and a task with this `stamp` is for its current attempt. Workers may
+/// bring tasks of older attempts.
 fn is_about_to_start(activity: &Activity, stamp: u32) -> bool {
     activity.started.is_none() && activity.paused.is_none() && activity.stamp == stamp
 }
 
 impl Run {
-    /// Pauses an activity if a rule matches it. The worker gets no task then.
+    /// Pauses an activity that is about to start, if a workflow rule matches it. The worker gets no task then.
     pub(crate) fn pause_before(
         &mut self,
         taking: &mut TaskCx<'_>,
@@ -50,7 +50,8 @@ impl Run {
 }
 
 impl Run {
-    /// Pauses all waiting activities that match a rule, although none of them is starting.
+    /// Handles `TriggerWorkflowRule`: pauses all waiting activities that match the rule now, without waiting for a
+    /// worker to take them.
     pub(crate) fn trigger_workflow_rule(
         &mut self,
         cx: CallCx<'_>,

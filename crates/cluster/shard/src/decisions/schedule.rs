@@ -25,7 +25,8 @@ use crate::{
 
 /// Longest time that `DescribeSchedule` waits for the schedule's workflows to start.
 const DESCRIBE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Most `DescribeSchedule` calls that wait. Further calls get the current state at once.
+/// Most `DescribeSchedule` calls that may wait for one schedule's workflows to start. Further calls get the current
+/// state at once.
 const DESCRIBERS_MAX: usize = 1_000;
 
 pub(crate) fn schedule_not_found() -> Error {
@@ -219,7 +220,8 @@ impl Run {
         self.state.schedule.as_deref().map(Schedule::conflict_token)
     }
 
-    /// Advances a changed conflict token past any that was issued for changes which a rewind has lost.
+    /// If the schedule's conflict token differs from `before`, advances it past all tokens that were issued for changes
+    /// lost in a rewind (a rollback of the shard).
     fn skip_lost_tokens(&mut self, shard: &Shard, before: Option<i64>) {
         if let Some(rewind) = shard.wait_checks.rewinds.last
             && self.conflict_token() != before

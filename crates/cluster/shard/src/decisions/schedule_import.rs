@@ -17,7 +17,7 @@ use crate::{
     shard::Shard,
 };
 
-/// Creates an imported schedule. It takes no actions until its import begins it.
+/// Creates an imported schedule. It takes no actions until a later step of the import activates it.
 pub(crate) fn put_schedule(
     shard: &mut Shard,
     now: Time,
@@ -79,8 +79,8 @@ impl Run {
         ScheduleSnapshot::of(&self.state, now).filter(|_| !self.is_deleted).map(Box::new)
     }
 
-    /// Subscribes the schedule that sent `message` to this workflow's close. If it has closed already, reports that at
-    /// once.
+    /// Subscribes the schedule that sent `message` to this workflow's close. If the workflow has closed already,
+    /// reports that to the schedule at once.
     pub(crate) fn watch_for_schedule(
         &mut self,
         shard: &mut Shard,

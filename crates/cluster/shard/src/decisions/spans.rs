@@ -62,7 +62,7 @@ fn time_of(event: &HistoryEvent) -> Time {
     event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto)
 }
 
-/// Makes the spans of one change.
+/// Builds the tracing spans for one change of a run.
 struct SpanMaker<'a> {
     info: &'a Info,
     trace: RunTrace,
@@ -167,7 +167,8 @@ fn add_attempt(span: &mut RunSpan, attempt: i32, started: Time, worker: &str) {
 }
 
 impl Run {
-    /// Adds to `out` the spans of all that a transition ends. The transition's events must be in `out` already.
+    /// Adds to `out` a tracing span for each activity attempt, timer, child, Nexus operation and run that a transition
+    /// ends. The transition's events must be in `out` already.
     pub(crate) fn record_spans(
         &mut self,
         store: &ShardStore,

@@ -99,7 +99,7 @@ impl Run {
         already_started(kind, &self.state.info.start_request_id, self.id())
     }
 
-    /// Answers a start that finds this execution open, or that is a repeat of its own start.
+    /// Answers a start request that finds this standalone execution open, or that repeats the request which started it.
     pub(crate) fn answer_repeated_standalone_start(
         &mut self,
         cx: CallCx<'_>,

@@ -90,7 +90,7 @@ pub fn start_run(
 }
 
 impl Run {
-    /// Answers a start that finds this run open, or that is a repeat of its own start.
+    /// Answers a start request that finds this run open, or that repeats the request which started it.
     ///
     /// # Errors
     /// `ALREADY_EXISTS` with the run's details if the conflict policy is to fail.
@@ -132,8 +132,8 @@ impl Run {
         }
     }
 
-    /// Answers the start of this run. If the caller wants the first workflow task, the reply
-    /// contains it, and a repeated start gets it again while the worker still has it.
+    /// Builds the response to the request that started this run. For an eager start, it contains the first workflow
+    /// task. A repeated request gets that task again while it is still running.
     fn start_reply_with_eager_task(
         &mut self,
         shard: &Shard,
@@ -212,7 +212,8 @@ impl Run {
         }
     }
 
-    /// True if the workflow ID has a newer run, or had one that is deleted.
+    /// True if this run is closed and no longer the latest of its workflow ID: a newer run exists, or existed and was
+    /// deleted.
     #[must_use]
     pub fn is_replaced(&self, shard: &Shard) -> bool {
         let info = &self.state.info;

@@ -45,7 +45,8 @@ impl Run {
         shard.on_behalf_of(poller.principal.clone(), start)
     }
 
-    /// True if this is the run's stored workflow task, and its start needs neither permits nor an eviction first.
+    /// True if `task` is the run's current, non-speculative workflow task, and can start at once: it needs no
+    /// concurrency permit, and no worker must first drop the run from its cache.
     pub(crate) fn is_ready_to_start(&self, shard: &Shard, now: Time, task: &TaskRef) -> bool {
         let (state, info) = (&self.state, &self.state.info);
         let TaskRef::Workflow { stamp, .. } = task else { return false };

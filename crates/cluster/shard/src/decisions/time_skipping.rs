@@ -27,8 +27,8 @@ impl Run {
         self.watch(cx, Call::PollWorkflowExecutionTimeSkipping(Box::new(r)))
     }
 
-    /// The result of a fast-forward that was to end at `target` when the client began to wait; none
-    /// while it is in progress.
+    /// The reply to a client that waits for a fast-forward (a skip of the workflow's clock); none while that is in
+    /// progress. `target` is the time at which it was to end when the client began to wait.
     pub(crate) fn fast_forward_result(
         &self,
         r: &api::PollWorkflowExecutionTimeSkippingRequest,
@@ -66,7 +66,8 @@ impl Run {
         ))
     }
 
-    /// The request to route to the next run, if that run has taken over this one's pending fast-forward.
+    /// Builds the long poll to forward to the next run, if that run has taken over this run's pending fast-forward (a
+    /// skip of the workflow's clock).
     pub(crate) fn request_for_next_run(
         &self,
         watched_call: &Call,

@@ -30,8 +30,8 @@ use crate::{
     shard::Shard,
 };
 
-/// Longest wait for a stage. Then the reply contains the stage reached so far. As in the Temporal
-/// server.
+/// Longest time that a call waits for an update to reach the requested stage, as in the Temporal server. The reply then
+/// contains the stage reached so far.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Most callers that wait for updates of one run.
 const WAITERS_MAX: usize = 1_000;
@@ -94,8 +94,8 @@ impl Run {
         earlier.update_reply(&waiter, reached).map(Some)
     }
 
-    /// If accepted updates alone fill the limit of updates in flight, records them as blocking for stuck reports. Call
-    /// it after [`Self::accepted_polls`].
+    /// If accepted updates alone fill the run's limit of updates in flight, records that they block new ones, for the
+    /// reports of stuck executions. Call it after [`Self::accepted_polls`].
     fn record_blocking_updates(
         &mut self,
         shard: &mut Shard,
@@ -255,7 +255,7 @@ impl Run {
         }
     }
 
-    /// The reply to an update. The caller adds the link where the names are known.
+    /// Builds the response to an update. Its link is left empty, for code that knows the names in it to fill in.
     pub(crate) fn update_response(
         &self,
         update_id: &str,
@@ -280,7 +280,7 @@ impl Run {
         }
     }
 
-    /// Answers callers whose update has reached their stage.
+    /// Answers the callers whose update has reached the stage that they wait for.
     pub(crate) fn notify_updates(&mut self, shard: &Shard, t: &Transition, out: &mut Outcome) {
         if t.updates.is_empty() || self.update_waiters.is_empty() {
             return;
@@ -318,8 +318,9 @@ impl Run {
         }
     }
 
-    /// Rebuilds an update-with-start request for a retry, if it can start a new run for its update, as in the Temporal
-    /// server. If the run has a successor, the caller must detect that itself.
+    /// Rebuilds a waiting update-with-start request so that it can be retried on a new run, as in the Temporal server.
+    /// None for other calls, and if the request itself started this run. The caller must detect whether the run has a
+    /// successor.
     fn again(&self, waiter: &UpdateWaiter) -> Option<Request> {
         let UpdateCall::Multi(multi) = &waiter.update_call else { return None };
         let info = &self.state.info;
@@ -334,7 +335,7 @@ impl Run {
         })
     }
 
-    /// Answers callers whose wait is over with the stage reached so far.
+    /// Answers the callers whose wait for an update has timed out, with the stage that the update has reached so far.
     pub(crate) fn expire_update_waiters(
         &mut self,
         shard: &mut Shard,
@@ -365,7 +366,7 @@ impl Run {
     }
 }
 
-/// The stage that a call waits for.
+/// The update lifecycle stage that a call waits for, according to its wait policy.
 fn stage(policy: Option<&WaitPolicy>) -> i32 {
     policy.map_or(0, |p| p.lifecycle_stage)
 }

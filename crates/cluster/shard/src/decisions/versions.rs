@@ -9,7 +9,7 @@ use everspan_types::{Error, Offer, Result, StartedTask, TaskRef};
 use crate::{decisions::tasks::TaskCx, outcome::Effect, rows::keys, run::Run, shard::Shard};
 
 impl Run {
-    /// The offer of a task to its broker.
+    /// Builds the offer that tells a task queue's broker that this task is ready for a worker.
     pub(crate) fn offer(&self, shard: &Shard, task: &PendingTask) -> Offer {
         let info = &self.state.info;
         // Brokers of other versions read this task's row, too. They give the task back.

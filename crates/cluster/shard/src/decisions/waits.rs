@@ -20,12 +20,12 @@ use crate::{
     run_key::RunKey, shard::Shard, store::ShardStore, wait_checks::unchecked_runs::request_check,
 };
 
-/// Events, or records of runs, read at a time.
+/// The number of history events or visibility records that are read at a time.
 const PAGE: usize = 128;
 /// Most pages of a workflow ID's runs that are searched for the end of an earlier chain.
 const PAGES_MAX: usize = 64;
 
-/// The head row of the last stored run of the chain that began with `first`.
+/// The main record of the last stored run in the chain of runs that began with `first`.
 fn end_of_chain(store: &ShardStore, first: RunKey<'_>) -> Result<Option<Info>> {
     let (query, mut after) = (Query::runs_of(first.workflow_id), None);
     for _ in 0..PAGES_MAX {
@@ -42,8 +42,8 @@ fn end_of_chain(store: &ShardStore, first: RunKey<'_>) -> Result<Option<Info>> {
     last_successor(store, first)
 }
 
-/// Follows a run's successors, and returns the head of the last. This is needed because lists do not order runs that
-/// closed at the same instant.
+/// Follows a run's successors, and returns the main record of the last one. This is needed because lists do not order
+/// runs that closed at the same instant.
 fn last_successor(store: &ShardStore, run: RunKey<'_>) -> Result<Option<Info>> {
     let Some(mut head) = store.head(run)? else { return Ok(None) };
     for _ in 0..PAGE {
@@ -140,7 +140,8 @@ impl Run {
         Ok(out)
     }
 
-    /// Reads the events that the checks of these waits need.
+    /// Reads the history events that are needed to check the run's pending children, requests and Nexus operations.
+    /// `waits` has the IDs of the events that began them.
     fn events_of_waits(&self, shard: &Shard, waits: &[i64]) -> Result<Vec<HistoryEvent>> {
         let state = &self.state;
         let needs_event = |id: &i64| state.is_unanswered(*id) || state.nexus.contains(id);
@@ -204,7 +205,8 @@ impl Run {
         Ok(shard.store.head(self.key().with_run(run))?.map(|head| head.first_run_id))
     }
 
-    /// Sends a child chain's start and close reports again, to the sender of `message`. This run must be the latest.
+    /// Tells the sender of `message` again that its child workflow has started (if `reports_start`) and closed (if it
+    /// has). This run must be the latest of the child's workflow ID.
     pub(super) fn report_child(
         &mut self,
         shard: &mut Shard,
@@ -307,8 +309,8 @@ impl Run {
         Ok(out)
     }
 
-    /// Checks an operation whose handler has just replied. A handler that recognizes a repeated start reports an
-    /// execution that may have sent its completion long ago.
+    /// Asks for a check of a Nexus operation whose handler has just replied, if its start may be a repetition. A
+    /// handler that recognizes a repeated start reports an execution that may have sent its completion long ago.
     pub(super) fn check_repeated_operation(
         &self,
         shard: &mut Shard,

@@ -53,7 +53,7 @@ impl Run {
         out
     }
 
-    /// Answers the callers whose wait is over.
+    /// Answers the long polls and queries on this run whose wait has timed out.
     pub(crate) fn expire_callers(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) {
         self.answer_describers(now, out);
         self.answer_watchers(shard, now, out);

@@ -83,7 +83,8 @@ impl Run {
         seen.map_or(Ok(false), |seen| Ok(self.seen_run(shard, batch)? != seen))
     }
 
-    /// Answers clients whose event happened or whose wait is over. The latter poll again.
+    /// Answers the long polls on this execution whose condition now holds, or that have timed out. Clients that timed
+    /// out poll again.
     pub(crate) fn answer_watchers(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         for watcher in std::mem::take(&mut self.watchers) {
             if let Some(request) =

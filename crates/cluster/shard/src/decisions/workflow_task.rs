@@ -148,8 +148,8 @@ impl Run {
         Ok(PolledWorkflowTask { response, events })
     }
 
-    /// The encoded events from `from` on, if they fit into one page and a row begins there. A run that was just loaded
-    /// has only the newest events in memory, and reads the others once.
+    /// The run's encoded events from the ID `from` on. None unless they fit into one page, and a stored history row
+    /// begins at `from`. A run that was just loaded has only the newest events in memory, and reads the others once.
     fn encoded_page(&mut self, shard: &Shard, from: i64) -> Result<Option<Bytes>> {
         let info = &self.state.info;
         let count = usize::try_from(info.next_event_id - from).unwrap_or(usize::MAX);

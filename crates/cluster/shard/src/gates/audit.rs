@@ -1,4 +1,5 @@
-//! Asks runs to verify the permits that block a limit's queue, because the run itself may never get another event.
+//! Audits: ask runs to verify the permits that block a concurrency limit's queue, because the run itself may never get
+//! another event.
 //!
 //! Each new leader and each change of a ramp begin an audit. It finds the holders of the previous protocol, which never
 //! yield, and the permits that have yielded, whose cohorts may be outdated. After a loss of messages it checks all
@@ -26,16 +27,17 @@ use crate::{
     store::ShardStore,
 };
 
-/// Keys read in one step. Calls wait meanwhile.
+/// Database keys that an audit of concurrency permits reads in one step. Calls wait meanwhile.
 const KEYS_AT_ONCE: usize = 64;
 
-/// An audit in progress. It reads the holders first, and then the requests that yielded and lost their permit.
+/// The progress of an audit, which asks runs to verify their concurrency permits. It reads the holders first, and then
+/// the requests that yielded (let others use) their permit and lost it.
 #[derive(Clone, Debug)]
 pub(super) struct GateAudit {
     kind: GateRow,
     next: Vec<u8>,
     is_after_loss: bool,
-    /// True if another audit must follow. Starting over might never reach the last gates.
+    /// True if another audit must follow this one. Restarting this one instead might never reach the last keys.
     repeats: bool,
 }
 
@@ -44,8 +46,8 @@ impl GateAudit {
         Self { kind: GateRow::Holder, next: GateRow::Holder.all(), is_after_loss, repeats: false }
     }
 
-    /// Examines the next row, and adds a message to `due` if its run must check the permit. Returns false after the
-    /// last row of the current kind.
+    /// Examines the next holder or permit request, and adds a message to `due` if its run must verify the permit.
+    /// Returns false after the last row of the current kind.
     fn advance(&mut self, gates: &Gates, table: &Table, due: &mut Vec<Message>) -> Result<bool> {
         let Some(key) = table.next_key(&self.next, &keys::past(&self.kind.all()))? else {
             return Ok(false);
@@ -93,7 +95,8 @@ impl GateAudit {
 }
 
 impl Gates {
-    /// Schedules an audit of all gates. If one is in progress, another follows it.
+    /// Schedules an audit, which asks runs to verify the concurrency permits that may block a queue. If one is in
+    /// progress, another follows it.
     pub fn request_audit(&mut self) {
         match &mut self.audit {
             Some(audit) => audit.repeats = audit.next != GateRow::Holder.all(),
@@ -101,23 +104,25 @@ impl Gates {
         }
     }
 
-    /// Schedules an audit of every holder, since a grant or a release may have been lost.
+    /// Schedules a check of every holder of a concurrency permit, since a message that grants or releases one may have
+    /// been lost.
     pub fn request_audit_after_loss(&mut self) {
         self.audit = Some(GateAudit::new(true));
     }
 
-    /// Starts the reviews in progress again, since a message of theirs may be lost.
+    /// Restarts the passes that count open runs under new concurrency limits, since one of their messages may be lost.
     pub(crate) fn restart_reviews(&mut self) {
         self.reviews.clear();
     }
 
-    /// True if an audit is due. A shard without gates keeps its audit for later, since it may still get permits of the
-    /// previous protocol.
+    /// True if the shard must ask runs to verify their concurrency permits. A shard without any permits keeps this
+    /// audit for later, since it may still get permits of the previous protocol.
     pub(crate) fn needs_audit(&self) -> bool {
         self.audit.as_ref().is_some_and(|audit| audit.is_after_loss || !self.totals.is_empty())
     }
 
-    /// Does the next step of the audit. Returns none if nothing is left.
+    /// Does the next step of the audit, which asks runs to verify their concurrency permits. Returns none if nothing is
+    /// left.
     ///
     /// # Errors
     /// If the disk fails. You can try again.

@@ -1,4 +1,5 @@
-//! One change to a gate: updates its holders and waiters, and picks the next waiter.
+//! One change to a gate (the state of one concurrency limit for one key): updates its holders and waiters, and picks
+//! the next waiter.
 //!
 //! Where fairness keys take turns, each waiter gets a turn: that of its key's previous waiter or of the last grant,
 //! whichever is later, plus the inverse of its weight (self-clocked fair queuing). So a key earns nothing while it
@@ -32,10 +33,11 @@ use crate::rows::{
     permit_index::{EntryState, LoanLinks},
 };
 
-/// The virtual time between two grants to a fairness key with the lowest weight.
+/// In the fair queuing of waiters, the virtual time between two grants to a fairness key with the lowest weight.
 const TURN_MAX: u64 = 1 << 32;
 
-/// A gate's change in progress. Reads see its own writes, and the shard stays unchanged until the result is recorded.
+/// A change in progress to a gate (the state of one concurrency limit for one key). Reads see the change's own writes,
+/// and the shard stays unchanged until the result is recorded.
 pub(super) struct GateChange<'a> {
     table: &'a Table,
     pub(super) keys: GateKeys,
@@ -43,7 +45,7 @@ pub(super) struct GateChange<'a> {
     pub(super) rates: StartRates,
     /// How long a start stays recorded for rate limiting: zero without a rate, and none while the limit is unknown.
     pub(super) period: Option<Duration>,
-    /// True if the change stopped at its maximum number of grants.
+    /// True if the change stopped granting permits because it reached its maximum, although more could be granted.
     pub(super) has_more_grants: bool,
     pub(super) now: Time,
     old: GateHead,
@@ -51,23 +53,25 @@ pub(super) struct GateChange<'a> {
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(super) granted: Vec<GateMember>,
     pub(super) replacements: Vec<Message>,
-    /// A holder that declared its permit again. It may have a new route, since a version ramp changed while it waited.
+    /// A holder that confirmed its permit again in this change. Its tasks may now go to another worker version, since a
+    /// version ramp changed while it waited.
     pub(super) redeclared: Option<PermitOwner>,
     relay: Option<Box<ReleaseRelay>>,
 }
 
-/// A finished change.
+/// The result of a change to a gate (one key of a concurrency limit): the rows to write, and the runs to notify.
 pub(super) struct GateResult {
     pub(super) keys: GateKeys,
     pub(super) old: GateHead,
     pub(super) new: GateHead,
-    /// True if the new holders must report their starts.
+    /// True if the limit has a start rate, so the new holders of permits must report when they start.
     pub(super) has_rate: bool,
     pub(super) batch: Batch,
     pub(super) hurried: Vec<PermitOwner>,
-    /// The messages to the runs that newer ones replace.
+    /// The messages that tell runs that a newer run replaces them, under a limit that keeps only the newest.
     pub(super) replacements: Vec<Message>,
-    /// A release to pass on to the next gate, after the grants are sent.
+    /// A message that releases a run's permits under several limits in turn. It goes on to the next limit after this
+    /// change's grants are sent.
     pub(super) relay: Option<Box<ReleaseRelay>>,
     /// The waiters that this change granted permits, with their data from the queue.
     pub(super) granted: Vec<GateMember>,
@@ -129,7 +133,7 @@ impl<'a> GateChange<'a> {
         self.enqueue_waiter(request).map(drop)
     }
 
-    /// Queues a waiter behind the others with its fairness key.
+    /// Adds a permit request to the limit's queue, behind the other waiters with the same fairness key.
     pub(super) fn enqueue_waiter(&mut self, request: &PermitRequest) -> Result<QueuePosition> {
         let (PermitRequest { priority, takes_turns, .. }, member) = (request, member_of(request));
         let at = self.head.queues.binary_search_by_key(&priority.key, |queue| queue.front.priority);
@@ -170,7 +174,8 @@ impl<'a> GateChange<'a> {
         position
     }
 
-    /// Moves a waiter to the queue position with this turn and time.
+    /// Moves a waiter within the limit's queue, to the position given by `turn` (its virtual time in fair queuing) and
+    /// `time`.
     pub(super) fn move_waiter(
         &mut self,
         from: QueuePosition,
@@ -270,8 +275,9 @@ impl<'a> GateChange<'a> {
         Ok(false)
     }
 
-    /// The next waiter to grant, with its lender if it borrows a permit. Borrowers come first, except under a rate,
-    /// where they keep their queue position.
+    /// The queue position of the next waiter to get a permit, and the holder that lends it one, if any. Waiters that
+    /// can borrow from an ancestor workflow come first, unless the limit has a start rate: then they keep their queue
+    /// position.
     fn next_grant(&mut self) -> Result<Option<(QueuePosition, Option<PermitId>)>> {
         let loan = self.next_loan()?.map(|(position, lender)| (position, Some(lender)));
         if loan.is_some() && !self.has_rate() {
@@ -280,7 +286,7 @@ impl<'a> GateChange<'a> {
         Ok(self.next_waiter()?.map(|position| (position, None)).or(loan))
     }
 
-    /// The position of the next waiter to grant, if the gate has a free permit.
+    /// The queue position of the next waiter to get a permit. None if no permit is free, or nobody can take one.
     fn next_waiter(&mut self) -> Result<Option<QueuePosition>> {
         let queue = self.head.queues.first().filter(|_| self.head.has_room(self.permits));
         let Some(front) = queue.map(|queue| queue.front) else { return Ok(None) };
@@ -296,7 +302,8 @@ impl<'a> GateChange<'a> {
         Ok(Some(self.head.queues[0].front))
     }
 
-    /// Removes at most `most` permits of a limit that is gone and has no waiters. Returns true if more are left.
+    /// Releases at most `most` of this key's permits, after the limit was removed and has no waiters. Returns true if
+    /// more are left.
     pub(super) fn forget_holders(&mut self, most: usize) -> Result<bool> {
         self.forget_candidates()?;
         let mut start = self.keys.prefix(GateRow::Holder);
@@ -355,7 +362,8 @@ impl<'a> GateChange<'a> {
         }
     }
 
-    /// Counts one more permit as in use. If none is free, takes it from an idle holder.
+    /// Counts one more permit as in use. If none is free, takes one from an idle holder (one whose work is waiting for
+    /// something else).
     pub(super) fn take_permit(&mut self) -> Result<()> {
         if !self.permits.admits(self.head.holders) && self.head.permit_index.idle > 0 {
             return self.evict_idle_holder();
@@ -432,7 +440,7 @@ impl<'a> GateChange<'a> {
         self.written.insert(key, Some(gate::encode(record).into()));
     }
 
-    /// The first row in `start..end`.
+    /// The first row with a key in `start..end`, taking this change's own writes and deletions into account.
     pub(super) fn first(&self, mut start: Vec<u8>, end: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>> {
         let mut own = self.written.range(start.clone()..end.to_vec());
         let own = own.find_map(|(key, value)| Some((key.clone(), value.clone()?)));
@@ -451,7 +459,8 @@ pub(super) fn member_of(request: &PermitRequest) -> GateMember {
     GateMember { owner: request.owner.clone(), since: request.time, priority: request.priority.key }
 }
 
-/// The head of a gate. A gate without rows has an empty one.
+/// Reads the main row, with the counts, of a gate (one key of a concurrency limit). A gate without rows has an empty
+/// one.
 pub(super) fn gate_head(table: &Table, keys: &GateKeys) -> Result<GateHead> {
     let raw = table.row(&keys.prefix(GateRow::Head))?;
     Ok(raw.map(|raw| GateHead::from_bytes(&raw)).transpose()?.unwrap_or_default())

@@ -1,5 +1,5 @@
-//! Keeps a gate's cohorts, indexes and counts consistent with its permit entries. [`GateChange::set_entry`] writes them
-//! all. A *cohort* is a group of permit requests that the same causes hold up.
+//! Keeps the cohorts, indexes and counts of a gate (one key of a concurrency limit) consistent with its permit entries.
+//! [`GateChange::set_entry`] writes them all. A *cohort* is a group of permit requests that the same causes hold up.
 //!
 //! A permit that has yielded still counts against the permits for its own cohort, whose other waiters would only yield
 //! too. Such a cohort is blocked, and the gate passes over its waiters without reading them.
@@ -24,13 +24,14 @@ use crate::rows::{
     permit_index::{Cohort, EntryState, PermitEntry, PermitIndexKey, PermitIndexRow},
 };
 
-/// Once this many requests are queued again after yielding, no further poll waits for one. Waiting polls would keep
-/// tasks that have permits from starting, since those are further back in the backlog.
+/// Once this many requests that gave up their permit are queued for it again, no further worker's poll waits for such a
+/// request. Waiting polls would keep tasks that have permits from starting, since those are further back in the
+/// backlog.
 const RESUMING_CROWD: usize = 4;
 
 impl GateChange<'_> {
-    /// True if a request is queued again after yielding, and should not keep a poll waiting: [`RESUMING_CROWD`] such
-    /// requests are next, or the rate is used up.
+    /// True if a request that gave up its permit is queued for it again, and a worker's poll should not wait for it:
+    /// [`RESUMING_CROWD`] such requests are at the front of the queue, or the start rate is used up.
     pub(super) fn resumes_in_crowd(&self, permit: PermitId) -> Result<bool> {
         let state = |permit| self.entry(permit).map(|entry| entry.map(|e| e.state));
         let Some(EntryState::Resuming(own)) = state(permit)? else { return Ok(false) };
@@ -57,7 +58,7 @@ impl GateChange<'_> {
         self.read(&PermitIndexRow::Entry.of(0, permit).to_bytes(&self.keys))
     }
 
-    /// Changes the state in a permit's entry. Does nothing if the permit has no entry.
+    /// Changes the stored state of a permit, such as waiting or holding. Does nothing if the permit has no index entry.
     pub(super) fn set_state(&mut self, permit: PermitId, state: EntryState) -> Result<()> {
         let Some(entry) = self.entry(permit)? else { return Ok(()) };
         self.set_entry(permit, Some(PermitEntry { state, ..entry }))
@@ -93,7 +94,8 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// Replaces an old entry of a cohort with a new one, and decides whether the cohort is blocked.
+    /// Updates a cohort (a group of permit requests that the same causes hold up) after one request changed from
+    /// `both[0]` to `both[1]`, and decides whether the cohort's waiters must be passed over.
     fn update_cohort(&mut self, id: u64, both: [Option<&PermitEntry>; 2]) -> Result<()> {
         let old = self.cohort(id)?;
         let (mut new, states) = (old.clone(), both.map(|entry| entry.map(|e| e.state)));
@@ -152,7 +154,8 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// Unblocks at most `most` cohorts that a raised limit now admits. Returns true if there may be more.
+    /// Unblocks at most `most` cohorts (groups of permit requests that the same causes hold up) for which a raised
+    /// limit now has permits. Returns true if there may be more.
     pub(super) fn unblock_cohorts(&mut self, most: usize) -> Result<bool> {
         let start = PermitIndexRow::Blocked.prefix(&self.keys);
         let end = PermitIndexRow::Blocked
@@ -168,8 +171,9 @@ impl GateChange<'_> {
         Ok(true)
     }
 
-    /// Returns the waiter that gets the grant due at `position`: the earliest of the same cohort. The two swap their
-    /// turns, so that a cohort is served in order of time although its requests arrive in any order.
+    /// Returns the waiter that gets the permit due at `position`: the earliest one of the same cohort (requests that
+    /// the same causes hold up). The two swap their places in the queue, so that a cohort is served in order of time
+    /// although its requests arrive in any order.
     pub(super) fn pass_turn_to_earliest(
         &mut self,
         position: QueuePosition,
@@ -193,8 +197,8 @@ impl GateChange<'_> {
         self.first_in(PermitIndexRow::Away, 0)
     }
 
-    /// Takes the permit from an idle holder. Its run needs no message, since it requests the permit again before it
-    /// starts.
+    /// Takes the permit from an idle holder, whose work is waiting for something else. Its run needs no message, since
+    /// it requests the permit again before the work starts.
     pub(super) fn evict_idle_holder(&mut self) -> Result<()> {
         let permit = self.first_in(PermitIndexRow::Idle, 0)?.ok_or_else(lost_waiter)?;
         self.erase_holder(permit)?;
@@ -224,7 +228,7 @@ impl GateChange<'_> {
         Ok(entry.map(|entry| entry.cohort))
     }
 
-    /// The next waiter in the same group of an index.
+    /// The queue position of the waiter that follows `key` within the same group of the permit index.
     fn waiter_after(&self, key: PermitIndexKey) -> Result<Option<QueuePosition>> {
         let start = [&key.to_bytes(&self.keys)[..], &[0]].concat();
         let end = keys::past(&key.kind.group(&self.keys, key.group));
@@ -232,10 +236,11 @@ impl GateChange<'_> {
     }
 }
 
-/// Predicts the order of grants for a report, by simulating [`GateChange::pass_turn_to_earliest`].
+/// Predicts the order in which waiters will get permits, for a report. It simulates
+/// [`GateChange::pass_turn_to_earliest`].
 pub(super) struct ServiceOrder<'a> {
     gate: GateChange<'a>,
-    /// The position of the last waiter returned for each cohort.
+    /// The queue position of the last waiter returned for each cohort (requests that the same causes hold up).
     served: HashMap<u64, QueuePosition>,
 }
 
@@ -245,8 +250,8 @@ impl<'a> ServiceOrder<'a> {
         Ok(Self { gate, served: HashMap::new() })
     }
 
-    /// The waiter that gets the grant due at this waiter's position. Call it for each waiter, in the order of their
-    /// positions.
+    /// Predicts which waiter gets the permit that is due at this waiter's queue position. Call it for each waiter, in
+    /// queue order.
     pub(super) fn served_at(&mut self, waiter: GateWaiter) -> Result<GateMember> {
         let cohort = match self.gate.keys.gate.key.as_str() {
             "" => self.gate.waiting_cohort(waiter.member.owner.permit)?,

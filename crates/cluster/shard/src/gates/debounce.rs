@@ -1,4 +1,5 @@
-//! A gate's side of a limit that keeps only the newest run of each key.
+//! Implements, for one key, a concurrency limit that keeps only the newest run of each key. The runs that no worker has
+//! started yet are its *candidates*.
 //!
 //! One record lists the gate's candidates, oldest first. All gates use the same total order, so two runs never replace
 //! each other, in whatever order their messages arrive.
@@ -20,7 +21,8 @@ use crate::rows::{
 };
 
 impl GateChange<'_> {
-    /// Updates the candidates after the gate has applied a call to its permits.
+    /// Updates the list of unstarted runs, of which the limit keeps only the newest, after `call` was applied to the
+    /// key's permits.
     pub(super) fn debounce(&mut self, call: &GateCall) -> Result<()> {
         use PermitIntent::{KeepStart, Requeue, Standby, Yield};
         match call {
@@ -43,7 +45,7 @@ impl GateChange<'_> {
         }
     }
 
-    /// Removes the candidates of a limit that is gone.
+    /// Clears this key's list of unstarted runs, after the limit that kept only the newest of them was removed.
     pub(super) fn forget_candidates(&mut self) -> Result<()> {
         self.change_candidates(Vec::clear)
     }
@@ -69,7 +71,7 @@ impl GateChange<'_> {
         recount(&mut self.head.permit_index.entries, [!old.is_empty(), !new.is_empty()])
     }
 
-    /// Finds the newest candidate that cannot have started yet, and replaces all older candidates with it.
+    /// Finds the newest run among `candidates` that cannot have started yet, and makes it replace all older ones.
     fn replace_outdated(&mut self, candidates: &mut Vec<DebounceCandidate>) -> Result<()> {
         for at in (1..candidates.len()).rev() {
             let DebounceCandidate { start_time, run_id, .. } = candidates[at];
@@ -90,7 +92,7 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// True if the run holds a permit that it has not yielded.
+    /// True if a worker may have started the run: it holds a permit, and has not yielded it to other waiters.
     fn may_have_begun(&self, run_id: RunId) -> Result<bool> {
         let mut prefix = self.keys.prefix(GateRow::Holder);
         prefix.extend(run_id.0.as_bytes());

@@ -1,4 +1,5 @@
-//! Moves a permit to the state that its run declares, such as waiting, holding or yielded.
+//! Moves a concurrency permit to the state that its run declares, such as waiting, holding or yielded (left to others
+//! while the work waits for something else).
 
 use everspan_execution::gate::{Declaration, PermitId, PermitIntent};
 use everspan_types::Result;
@@ -70,7 +71,7 @@ impl GateChange<'_> {
         self.permits.admits(0) && self.head.has_room(self.permits)
     }
 
-    /// Handles the first request of a permit.
+    /// Handles a run's first request for a permit: grants it at once if possible, or else queues the request.
     fn admit(&mut self, declared: &Declaration) -> Result<()> {
         let (request, permit) = (&declared.request, declared.request.owner.permit);
         let holder = entry_of(declared, EntryState::Holding(LoanLinks::default()));
@@ -98,7 +99,8 @@ impl GateChange<'_> {
         self.set_entry(permit, Some(PermitEntry { state, ..holder }))
     }
 
-    /// The state of a permit at this gate, including a permit of the previous protocol, which has no index entry.
+    /// The state of a permit under this limit and key, such as holding or waiting. Also covers permits of the previous
+    /// protocol, which have no index entry.
     fn state_of(&self, permit: PermitId) -> Result<Option<EntryState>> {
         Ok(match self.entry(permit)? {
             Some(entry) => Some(entry.state),

@@ -1,4 +1,5 @@
-//! The invariants of a gate. A change that would violate one is rejected before the leader's in-memory state changes.
+//! The invariants of a gate (the state of one concurrency limit for one key). A change that would violate one is
+//! rejected before the leader's in-memory state changes.
 
 use everspan_types::{Error, Result};
 
@@ -8,13 +9,13 @@ use crate::{
     rows::gate::{GateHead, LimitId},
 };
 
-/// The error for rows and counts that contradict each other.
+/// The error for a concurrency limit whose stored rows and counts contradict each other.
 pub(super) fn invariant_error(what: &str) -> Error {
     Error::internal(what)
 }
 
-/// Raises the invariant alarm if a gate's change failed on inconsistent rows. Other errors, such as disk errors, pass
-/// unchanged.
+/// Raises the invariant alarm if a change of a concurrency limit's state failed on inconsistent rows. Other errors,
+/// such as disk errors, pass unchanged.
 pub(crate) fn refuse(alarm: &mut InvariantAlarm, subject: &str, error: Error) -> Error {
     match error {
         Error::Internal(what) => alarm.raise(subject, &what),
@@ -66,7 +67,8 @@ pub(super) fn check_head(head: &GateHead) -> Result<()> {
 }
 
 impl Gates {
-    /// Checks that these heads can be subtracted from the totals of their limit.
+    /// Checks that the counts of these keys, given by their `heads`, can be subtracted from the totals of their
+    /// concurrency limit.
     pub(super) fn check_totals<'a>(
         &self,
         limit: LimitId,

@@ -1,5 +1,5 @@
-//! A workflow lends its permit to one descendant at a time, which may lend it on. The holders of one permit form a
-//! list, and the permit is free when the last of them has left, in whatever order they do.
+//! A workflow lends its concurrency permit to one descendant at a time, which may lend it on. The holders of one permit
+//! form a list, and the permit is free when the last of them has released it, in whatever order they do.
 
 use everspan_execution::gate::{PermitId, PermitOwner};
 use everspan_types::Result;
@@ -14,7 +14,7 @@ use crate::rows::{
 };
 
 impl GateChange<'_> {
-    /// The next waiter that can borrow a permit, and the ancestor that lends it.
+    /// The next waiter that can borrow a concurrency permit from an ancestor workflow, and that ancestor's permit.
     pub(super) fn next_loan(&self) -> Result<Option<(QueuePosition, PermitId)>> {
         if self.head.permit_index.due_loans == 0 {
             return Ok(None);
@@ -43,7 +43,8 @@ impl GateChange<'_> {
         Ok(self.first_in(PermitIndexRow::Borrower, chain)?.map(|borrower| (lender, borrower)))
     }
 
-    /// Links two holders in a list of loans, as lender and borrower. None stands for an end of the list.
+    /// Links two holders that share one permit, as lender and borrower. Such holders form a list, and `None` stands for
+    /// an end of it.
     pub(super) fn link(
         &mut self,
         lender: Option<PermitId>,
@@ -60,16 +61,16 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// Removes a holder from its list of loans. Returns true if others still hold the permit. The caller changes the
-    /// holder's own entry.
+    /// Removes a holder from the list of workflows that share its permit by lending it. Returns true if others still
+    /// hold the permit. The caller changes the holder's own entry.
     pub(super) fn leave_loans(&mut self, permit: PermitId) -> Result<bool> {
         let links = self.links(permit)?.unwrap_or_default();
         self.link(links.lender, links.borrower)?;
         Ok(links != LoanLinks::default())
     }
 
-    /// Passes a declared holder's permit and its loans to the next run of the workflow. Returns false if `from` is not
-    /// a declared holder.
+    /// Passes a holder's permit to the next run of the workflow, together with its links to a lender and a borrower.
+    /// Returns false if the permit index does not list `from` as a holder.
     pub(super) fn hand_over(&mut self, from: PermitId, to: &PermitOwner) -> Result<bool> {
         let Some(links) = self.links(from)? else { return Ok(false) };
         self.set_entry(to.permit, self.entry(from)?)?;
@@ -82,8 +83,9 @@ impl GateChange<'_> {
         Ok(true)
     }
 
-    /// Lets a holder share one permit with an ancestor, and with a descendant. Relatives claim their permits in any
-    /// order, and a child may get a free permit before it learns of its ancestors.
+    /// Lets a workflow that holds a permit share it with an ancestor and with a descendant that hold their own. This is
+    /// needed because relatives claim their permits in any order, and a child may get a free permit before it learns of
+    /// its ancestors.
     pub(super) fn join_relatives(&mut self, permit: PermitId, entry: &PermitEntry) -> Result<()> {
         for ancestor in &entry.ancestors {
             if let Some(lender) = self.first_in(PermitIndexRow::Lender, *ancestor)? {
@@ -99,13 +101,13 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// Finds a descendant of `entry` that holds a permit of its own, not a borrowed one.
+    /// Finds a descendant workflow of `entry` that holds a permit of its own, not a borrowed one.
     pub(super) fn heir_of(&self, entry: &PermitEntry) -> Result<Option<PermitId>> {
         entry.chain.map_or(Ok(None), |chain| self.first_in(PermitIndexRow::Heir, chain))
     }
 
-    /// Merges two lists of loans into one, which frees a permit. Does so only if `lender` ends one list and its
-    /// descendant `borrower` is in another.
+    /// Merges two lists of workflows that each share one permit by lending it, which frees a permit. Does so only if
+    /// `lender` ends one list and its descendant `borrower` is in another.
     fn merge_permits(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
         // After a reset to another chain, two holders can be each other's ancestors.
         if self.links(lender)?.is_none_or(|links| links.borrower.is_some())
@@ -137,7 +139,8 @@ impl GateChange<'_> {
         count_down(&mut self.head.holders)
     }
 
-    /// Returns `holder`, followed by the other holders of its list of loans in the direction of `next`.
+    /// Returns `holder`, followed by the other holders that share its permit, in the direction of `next`: towards its
+    /// lenders or its borrowers.
     fn follow(
         &self,
         mut holder: PermitId,

@@ -1,6 +1,6 @@
-//! Keeps a shard from going back to older concurrency limits. Its next leader may be on a node whose copy of the
-//! metadata Raft group's state lags. That leader would start tasks beyond a limit for which the shard has already
-//! counted its runs.
+//! Keeps a shard from going back to older concurrency limits, by storing the newest revision that it has seen. Its next
+//! leader may be on a node whose copy of the metadata Raft group's state lags. That leader would start tasks beyond a
+//! limit for which the shard has already counted its runs.
 
 use everspan_storage::Batch;
 use everspan_types::{
@@ -48,7 +48,8 @@ impl Gates {
         if revision < self.marks_of(namespace).revision { KnownLimits::Unknown } else { known }
     }
 
-    /// Stores the revision of each namespace's limits that the node has, and removes the records of purged namespaces.
+    /// Stores the revision of each namespace's concurrency limits that the node has, and removes the records of purged
+    /// namespaces.
     pub(super) fn update_marks(&mut self, batch: &mut Batch) {
         for limits in self.concurrency.all() {
             let old = self.marks_of(limits.namespace);

@@ -1,5 +1,5 @@
-//! Moves gates with their slots. Totals stay on their shards, and are adjusted for the gate head records that leave or
-//! arrive.
+//! Moves gates (one per concurrency limit and key) to another shard, together with their hash slots. Each limit's
+//! totals stay on their shard, and are adjusted for the gates that leave or arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ use crate::rows::{
 
 /// Rows read at a time.
 const PAGE: usize = 64;
-/// The order in which the kinds of rows are transferred. Heads go last: a limit's other rows are found through its
-/// totals, which are deleted with its last head.
+/// The order in which the kinds of a concurrency limit's rows move to another shard. The main row (head) of each key
+/// goes last: the other rows are found through the limit's totals, which are deleted with its last head.
 const ORDER: [GateRow; 8] = [
     GateRow::Holder,
     GateRow::Waiter,
@@ -28,13 +28,13 @@ const ORDER: [GateRow; 8] = [
     GateRow::Head,
 ];
 
-/// The gate data among the rows of one slot transfer message.
+/// The state of concurrency limits that is among the rows of one message which moves hash slots to another shard.
 #[derive(Debug, Default)]
 pub(crate) struct MovingGates {
     heads: BTreeMap<LimitId, Vec<GateHead>>,
-    /// The keys of the gates' timers, which the sender deletes.
+    /// The row keys of the moving rate-limit timers, which the sending shard deletes.
     timers: Vec<Vec<u8>>,
-    /// The sender's [`LimitMarks`], by namespace.
+    /// How far the sending shard has applied each namespace's concurrency limits: its [`LimitMarks`].
     marks: BTreeMap<NamespaceId, LimitMarks>,
 }
 
@@ -57,7 +57,8 @@ impl MovingGates {
 }
 
 impl Gates {
-    /// Adds rows of the gates in `slots` to `rows`, until `size` reaches `size_max`. Returns true if all of them fit.
+    /// Adds to `rows` the concurrency limits' rows that belong to the hash slots `slots`, until `size` reaches
+    /// `size_max`. Returns true if all of them fit.
     pub(crate) fn take_rows(
         &self,
         table: &Table,
@@ -88,12 +89,14 @@ impl Gates {
         Ok(true)
     }
 
-    /// Checks that [`Self::record_given`] can subtract these gates from the totals.
+    /// Checks that [`Self::record_given`] can subtract the counts of the keys that move to another shard from their
+    /// concurrency limits' totals.
     pub(crate) fn check_given(&self, moving: &MovingGates) -> Result<()> {
         moving.heads.iter().try_for_each(|(limit, heads)| self.check_totals(*limit, heads))
     }
 
-    /// Subtracts the departing gates from the totals, and adds the shard's [`LimitMarks`] to the rows to send.
+    /// Subtracts the counts of the keys that move to another shard from their concurrency limits' totals. Adds to the
+    /// rows to send how far this shard has applied the limits: its [`LimitMarks`].
     pub(crate) fn record_given(
         &mut self,
         moving: &MovingGates,
@@ -109,8 +112,8 @@ impl Gates {
         }
     }
 
-    /// Adds the arriving gates to the totals. Replaces the sender's [`LimitMarks`] in `rows` with values that hold for
-    /// the runs of both shards.
+    /// Adds the counts of the keys that arrive from another shard to their concurrency limits' totals. Replaces the
+    /// sender's [`LimitMarks`] in `rows` with values that hold for the runs of both shards.
     pub(crate) fn record_taken(&mut self, moving: &MovingGates, rows: &mut Batch) {
         rows.ops.retain(|(key, _)| !key.starts_with(gate::MARKS));
         if rows.ops.iter().any(|(key, _)| key.starts_with(gate::ORPHANS)) {
@@ -131,8 +134,8 @@ impl Gates {
         self.reviews.retain(|namespace, review| review.number <= theirs(namespace).counted);
     }
 
-    /// Schedules a sweep of all gates after slots have arrived. Their previous shard may not have seen a change of a
-    /// limit.
+    /// Schedules a pass over all keys of all concurrency limits, after hash slots have arrived from another shard. That
+    /// shard may not have seen a change of a limit.
     pub(crate) fn sweep_arrived(&mut self, batch: &mut Batch) {
         self.request_audit();
         for limit in self.totals.keys().copied().collect::<Vec<_>>() {

@@ -1,5 +1,5 @@
-//! Frees the permits of a deleted run's attempts when their workers reply, or when they time out. The rows stay in the
-//! run's slot, where those replies arrive.
+//! Frees the concurrency permits of a deleted run's activity attempts when their workers reply, or when they time out.
+//! The attempts' rows stay in the run's hash slot, where those replies arrive.
 
 use bytes::Bytes;
 use everspan_execution::{
@@ -43,15 +43,15 @@ impl Gates {
         self.next_orphan.get_or_insert(Bytes::from_static(ORPHANS));
     }
 
-    /// Stores an orphan: a running attempt of a deleted run. It keeps its permits until its worker responds or it times
-    /// out.
+    /// Stores an orphan: a running activity attempt of a deleted run. It keeps its concurrency permits until its worker
+    /// responds or it times out.
     pub fn put_orphan(&mut self, orphan: &OrphanedAttempt, batch: &mut Batch) {
         batch.put(key_of(orphan), gate::encode(orphan));
         self.expect_orphans();
     }
 
-    /// True if a gate's message is about a permit that a deleted run's attempt still holds. It must not get a release
-    /// in reply.
+    /// True if `message` grants or checks a concurrency permit that an activity attempt of a deleted run still holds.
+    /// The shard must not answer such a message by releasing the permit.
     pub(crate) fn is_for_orphan(&self, store: &ShardStore, message: &Message) -> bool {
         let (
             Body::Grant { gate, number }
@@ -68,8 +68,8 @@ impl Gates {
         permits.any(|permit| permit.number == *number && permit.gate == *gate)
     }
 
-    /// Handles a worker's response or heartbeat for an attempt of a deleted run. None for other calls. If rows cannot
-    /// be read, the attempt's timeout frees its permits.
+    /// Handles a worker's response or heartbeat for an activity attempt of a deleted run, which still holds concurrency
+    /// permits. None for other calls. If rows cannot be read, the attempt's timeout frees its permits.
     pub(crate) fn take_orphan_report(
         &mut self,
         store: &ShardStore,
@@ -109,8 +109,8 @@ impl Gates {
         Some(out)
     }
 
-    /// Reads the next attempts of deleted runs, and releases the permits of those that have timed out or whose limits
-    /// are gone. Returns none if there are no such attempts.
+    /// Reads the next page of deleted runs' activity attempts, and releases the concurrency permits of those that have
+    /// timed out or whose limits were removed. Returns none if no such attempts are stored.
     ///
     /// # Errors
     /// If rows cannot be read.

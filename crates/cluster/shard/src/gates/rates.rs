@@ -1,4 +1,5 @@
-//! Enforces the rates of a gate with sliding windows. They share one list of starts, which covers the longest period.
+//! Enforces the start rates of a gate (one key of a concurrency limit) with sliding windows. The rates share one list
+//! of starts, which covers the longest period.
 //!
 //! A grant reserves one of the rate's starts. When the run reports the start, the gate stores its own current time, and
 //! counts the start for one period from then. The real start lies between the grant and the report, so no period has
@@ -25,20 +26,21 @@ use crate::{
     store::ShardStore,
 };
 
-/// A request about the rate of one gate.
+/// A request for the state of the start rate of one key of a concurrency limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateQuery {
     pub gate: GateName,
-    /// The position in the queue, from 1, whose start time is wanted.
+    /// The position in the limit's queue, from 1, of the waiter whose start time should be estimated.
     pub position: Option<u64>,
 }
 
-/// The state of a gate's rate limit. The times are set only while a permit is available and the rate is used up.
+/// The state of the start rate of one key of a concurrency limit. The times are set only while a permit is available
+/// and the rate is used up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateReport {
-    /// The number of starts within the period of the shortest rate.
+    /// The number of starts within the last period of the rate that has the shortest period.
     pub recent_starts: u64,
-    /// True if a waiter could get or borrow a permit.
+    /// True if a waiter could get a free permit, or borrow one from an ancestor workflow.
     pub has_free_permit: bool,
     /// When the rate allows the next start.
     pub next_start: Option<Time>,
@@ -48,8 +50,8 @@ pub struct RateReport {
 }
 
 impl<'a> GateChange<'a> {
-    /// Begins a change of a gate under its limit, and deletes a bounded number of expired starts. The timer deletes the
-    /// rest.
+    /// Begins a change of a gate (one key of a concurrency limit) with the permits and rates of `limit`. Deletes a
+    /// bounded number of the starts that the rates no longer count. The gate's timer deletes the rest.
     pub(super) fn under(
         table: &'a Table,
         keys: GateKeys,
@@ -83,7 +85,7 @@ impl<'a> GateChange<'a> {
         !self.rates.is_empty()
     }
 
-    /// True if all rates allow another grant.
+    /// True if all start rates of the limit allow granting another permit.
     pub(super) fn rate_admits(&self) -> Result<bool> {
         let RateWindow { reserved, starts, .. } = self.head.window;
         let Some((longest, shorter)) = self.rates.split_last() else { return Ok(true) };
@@ -99,7 +101,8 @@ impl<'a> GateChange<'a> {
         Ok(true)
     }
 
-    /// When enough recorded starts have expired to allow another grant. Reserved starts may still prevent it.
+    /// When enough recorded starts have left the rates' windows to allow another grant. Starts that were granted but
+    /// not yet reported may still prevent it.
     fn next_expiry(&self) -> Result<Option<Time>> {
         let RateWindow { reserved, starts, .. } = self.head.window;
         let mut latest = None;
@@ -130,7 +133,8 @@ impl<'a> GateChange<'a> {
         }
     }
 
-    /// Cancels a permit's reservation of a start. Returns false if it has none.
+    /// Cancels the start that a granted permit has reserved under the rate limit. Returns false if it has reserved
+    /// none.
     pub(super) fn end_reservation(&mut self, permit: PermitId) -> Result<bool> {
         if !self.has_reservation(permit)? {
             return Ok(false);
@@ -152,8 +156,8 @@ impl<'a> GateChange<'a> {
         Ok(())
     }
 
-    /// Sets the gate's timer for the next grant, or else for deleting the expired starts. A gate whose limit is unknown
-    /// is swept later.
+    /// Sets this key's timer to when the rate allows the next grant, or else to when its recorded starts can be
+    /// deleted. If the limit is unknown, a later pass over its keys sets the timer.
     pub(super) fn set_timer(&mut self) -> Result<()> {
         let (old, period) = (self.head.window, self.period.unwrap_or_default());
         if self.period.is_none() && old.starts > 0 {
@@ -186,7 +190,7 @@ impl<'a> GateChange<'a> {
         Ok(())
     }
 
-    /// The time of a stored start. The oldest has index 0.
+    /// The time of a start that is recorded for rate limiting. The oldest has index 0.
     fn start_time(&self, index: u64) -> Result<Time> {
         let time = self.read(&self.keys.start(self.head.window.first + index))?;
         time.ok_or_else(|| invariant_error("each start that a gate counts has its row"))
@@ -230,7 +234,8 @@ impl<'a> GateChange<'a> {
 }
 
 impl Gates {
-    /// The use of a gate's rate. None if the shard does not own the gate's slot.
+    /// Reports how much of its start rate one key of a concurrency limit has used. None if the shard does not own that
+    /// key's hash slot.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -256,7 +261,8 @@ impl Gates {
         Ok(Some(report))
     }
 
-    /// Each rate of a gate, with the starts in its last period. None if the shard does not own the gate's slot.
+    /// Each start rate of one key of a concurrency limit, with the number of starts in its last period. None if the
+    /// shard does not own that key's hash slot.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -274,8 +280,8 @@ impl Gates {
             .map(Some)
     }
 
-    /// Opens a gate for a report. None if the shard does not own the gate's slot. If its limit is not active, the gate
-    /// has no permits and no rates.
+    /// Opens the state of one key of a concurrency limit, to read it for a report. None if the shard does not own that
+    /// key's hash slot. If the limit is not active, the result has no permits and no rates.
     fn open_to_read<'a>(
         &self,
         store: &'a ShardStore,

@@ -1,4 +1,5 @@
-//! What a shard reports about its gates. Each report reads a bounded number of rows.
+//! What a shard reports about its gates (one per concurrency limit and key). Each report reads a bounded number of
+//! rows.
 
 use std::cmp::Reverse;
 
@@ -14,20 +15,20 @@ use crate::rows::{
     keys,
 };
 
-/// Most holders, waiters or gates in a report.
+/// Most permit holders, waiters or keys in a report on a concurrency limit.
 const ROWS_MAX: u32 = 1_000;
 /// Highest queue position that a report searches for.
 const POSITION_MAX: u64 = 10_000;
-/// Most gates of a limit that one shard compares to find the busiest.
+/// Most keys of a concurrency limit that one shard compares to find the busiest.
 const COMPARED_MAX: usize = 4_096;
 /// Waiters read at a time.
 const PAGE: usize = 256;
 
-/// A request about one gate.
+/// A request for the permit holders and waiters of one key of a concurrency limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateQuery {
     pub gate: GateName,
-    /// Most holders, and most waiters, in the report. Values above 1,000 are treated as 1,000.
+    /// Most permit holders, and most waiters, that the report lists. Values above 1,000 are treated as 1,000.
     pub rows: u32,
     /// The waiter whose queue position to report: its run ID, and its activity ID unless the workflow itself waits.
     pub position_of: Option<(RunId, Option<String>)>,
@@ -40,30 +41,31 @@ impl GateQuery {
     }
 }
 
-/// The holders and waiters of a gate.
+/// The permit holders and waiters of one key of a concurrency limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateReport {
     pub holder_count: u64,
     pub waiter_count: u64,
-    /// In the order of their run IDs. Includes those that have borrowed a permit, which `holder_count` leaves out.
+    /// The permit holders, in the order of their run IDs. Includes those that have borrowed an ancestor's permit, which
+    /// `holder_count` leaves out.
     pub holders: Vec<GateMember>,
-    /// In the order of service.
+    /// The waiters, in the order in which they will get permits.
     pub waiters: Vec<GateMember>,
     /// The queue position of the requested waiter, from 1. None if it is not among the first 10,000.
     pub position: Option<u64>,
 }
 
-/// A request for the busiest gates of a limit.
+/// A request for the keys of a concurrency limit that have the most waiters and holders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BusiestQuery {
     pub namespace: NamespaceId,
-    /// The limit's number.
+    /// The number that identifies the concurrency limit within its namespace.
     pub limit: u64,
-    /// Most gates in the report. Values above 1,000 are treated as 1,000. With 0, no gate is read.
+    /// Most keys in the report. Values above 1,000 are treated as 1,000. With 0, only the limit's totals are read.
     pub rows: u32,
 }
 
-/// The counts of one gate.
+/// The numbers of permit holders and waiters for one key of a concurrency limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateLoad {
     pub key: String,
@@ -71,21 +73,21 @@ pub struct GateLoad {
     pub waiter_count: u64,
 }
 
-/// The exact totals of a limit, and its busiest gates.
+/// A concurrency limit's exact numbers of holders, waiters and keys, and its busiest keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BusiestGates {
     pub holder_count: u64,
     pub waiter_count: u64,
-    /// The number of gates that have a holder or a waiter.
+    /// The number of the limit's keys that have a permit holder or a waiter.
     pub gate_count: u64,
-    /// Those with the most waiters first, then those with the most holders.
+    /// The busiest keys, sorted by their number of waiters and then of holders, highest first.
     pub gates: Vec<GateLoad>,
-    /// True if a shard had too many gates to compare them all. Busier ones may be missing then.
+    /// True if a shard had too many keys of this limit to compare them all. Busier keys may be missing then.
     pub is_cut_off: bool,
 }
 
 impl BusiestGates {
-    /// Merges the reports of shards.
+    /// Merges the reports of several shards on one concurrency limit, and keeps the `rows` busiest keys.
     pub(crate) fn merge(parts: impl IntoIterator<Item = Self>, rows: u32) -> Self {
         let mut all = Self::default();
         for part in parts {
@@ -103,7 +105,8 @@ impl BusiestGates {
 }
 
 impl GateReport {
-    /// Reads the report of a gate. None if the gate is not in `slots`.
+    /// Reads the permit holders and waiters of one key of a concurrency limit. None if that key's hash slot is not in
+    /// `slots`.
     pub(crate) fn read(table: &Table, slots: Slots, query: &GateQuery) -> Result<Option<Self>> {
         let keys = query.keys();
         if !slots.has(keys.slot) {
@@ -136,7 +139,8 @@ impl GateReport {
     }
 }
 
-/// Passes a gate's waiters to `visit` in the order of service, until it returns false.
+/// Passes the waiters of one key of a concurrency limit to `visit`, in the order in which they will get permits, until
+/// it returns false.
 fn visit_waiters(
     table: &Table,
     keys: &GateKeys,
@@ -161,7 +165,7 @@ fn visit_waiters(
 }
 
 impl Gates {
-    /// The totals and the busiest gates of a limit on this shard.
+    /// A concurrency limit's numbers of holders, waiters and keys on this shard, and its busiest keys there.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -185,7 +189,8 @@ impl Gates {
         Ok(BusiestGates::merge([own], query.rows))
     }
 
-    /// The highest limit number of a namespace for which all of this shard's runs are counted at their gates.
+    /// The number of the namespace's newest concurrency limit under which this shard has counted all of its running
+    /// work.
     #[must_use]
     pub fn counted_limits(&self, namespace: NamespaceId) -> u64 {
         self.marks_of(namespace).counted

@@ -1,6 +1,6 @@
-//! Counts the work that was running before a new limit, by making the namespace's open runs claim or request permits.
-//! The shard records the limit as counted once the gates have their messages. A new leader starts an unfinished review
-//! again.
+//! Reviews: count the work that was running before a new concurrency limit, by making the namespace's open runs claim
+//! or request permits. The shard records the limit as counted once those requests are delivered. A new leader starts an
+//! unfinished review again.
 
 use std::sync::Arc;
 
@@ -26,10 +26,10 @@ use crate::{
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = super::BURST;
 
-/// A review in progress: a pass over a namespace's open runs that counts them for new limits.
+/// A review in progress: a pass over a namespace's open runs that counts them under new concurrency limits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunReview {
-    /// The highest limit number that this review covers.
+    /// The number of the newest concurrency limit under which this pass counts the open runs.
     pub(super) number: u64,
     stage: ReviewStage,
 }
@@ -38,14 +38,14 @@ pub(super) struct RunReview {
 enum ReviewStage {
     /// Reading the open runs, from this cursor on.
     Reading(Option<Cursor>),
-    /// Waiting until the messages up to this sequence have reached the runs.
+    /// Waiting until the messages that ask runs to check their permits, up to this sequence number, are delivered.
     ReachingRuns(u64),
-    /// Waiting until the runs' messages, up to this sequence, have reached the gates.
+    /// Waiting until the runs' claims and requests for permits, up to this sequence number, are delivered.
     ReachingGates(u64),
 }
 
-/// True if a review may change a run's permits. `stored` does not include speculative tasks, so a delayed workflow
-/// counts too: an update may be starting it early.
+/// True if a run may have to claim or request permits under the current concurrency limits. `stored` does not include
+/// speculative tasks, so a delayed workflow counts too: an update may be starting it early.
 fn needs_review(stored: &State, limits: &KnownLimits, now: Time) -> bool {
     let may_be_beginning =
         stored.info.first_task_at.is_some() && stored.info.previous_started_event_id == 0;
@@ -53,7 +53,8 @@ fn needs_review(stored: &State, limits: &KnownLimits, now: Time) -> bool {
 }
 
 impl Gates {
-    /// The limits of the namespaces whose runs need a review. Forgets the reviews of others.
+    /// The concurrency limits of the namespaces whose open runs must be counted under a new limit. Drops the counting
+    /// passes in progress for all other namespaces.
     pub(super) fn due_reviews(&mut self) -> Vec<Arc<ConcurrencyLimits>> {
         let mut due = self.concurrency.all();
         due.retain(|limits| {
@@ -65,7 +66,8 @@ impl Gates {
         due
     }
 
-    /// Schedules another review of all runs of a namespace, for when the node knows its limits.
+    /// Schedules another pass that counts all open runs of a namespace under its concurrency limits. It runs once the
+    /// node knows those limits.
     pub(crate) fn review_again(&mut self, namespace: NamespaceId, batch: &mut Batch) {
         let marks = LimitMarks { counted: 0, ..self.marks_of(namespace) };
         self.set_marks(namespace, marks, batch);
@@ -73,8 +75,9 @@ impl Gates {
         self.has_work = true;
     }
 
-    /// See [`State::lineage_requests`]. In a namespace that never had a limit, only a run without an ancestry
-    /// asks, since its ancestors may be gone when a limit comes.
+    /// Builds the messages by which a child workflow asks for its ancestors, which may lend it a permit: see
+    /// [`State::lineage_requests`]. In a namespace that never had a concurrency limit, only a run without stored
+    /// ancestors asks, since they may be gone when a limit comes.
     pub(crate) fn lineage_requests(&self, store: &ShardStore, state: &State) -> Vec<Message> {
         let may_borrow = store.view.protocol() >= PERMIT_AUDITS
             && (state.lacks_ancestry() || self.limits(state.info.namespace) != KnownLimits::None);
@@ -82,7 +85,7 @@ impl Gates {
     }
 }
 
-/// Does the next step of a namespace's review.
+/// Does the next step of counting a namespace's open runs under its new concurrency limits.
 pub(super) fn step(
     gates: &mut Gates,
     store: &ShardStore,
@@ -115,8 +118,8 @@ pub(super) fn step(
     Ok(ScanStep::write(outcome))
 }
 
-/// Posts a message to those of the next open runs that lack a permit. A message reaches a run exactly once, even if
-/// the run is loaded or its slot moves.
+/// Reads the next page of open runs, and tells those that lack a concurrency permit to claim or request it. A message
+/// reaches a run exactly once, even if the run is loaded or moves to another shard.
 fn review_runs(
     gates: &Gates,
     store: &ShardStore,

@@ -1,6 +1,7 @@
-//! A task on standby shows that its route lacks workers, or that a rate limit holds its cohort back. The gate then
-//! tells the next holders of that route or cohort to yield their permits sooner, so that each does not block other work
-//! while it finds out the same.
+//! A task is on *standby* if it has yielded its concurrency permit because no worker took it. That shows that its route
+//! (task queue and side of a version ramp) lacks workers, or that a rate limit holds back its cohort (the requests that
+//! the same causes hold up). The gate then tells the next holders of that route or cohort to yield their permits
+//! sooner, so that each does not block other work while it finds out the same.
 //!
 //! The gate does so only if other waiters would fare better. Otherwise they would only move from the limit's queue to
 //! the backlog.
@@ -27,7 +28,8 @@ impl GateChange<'_> {
         Ok(())
     }
 
-    /// The holders granted or declared again in this change that should be told to yield their permits soon.
+    /// The holders that got or confirmed a permit in this change, and should be told to give it up soon, because no
+    /// worker has taken similar tasks while other work waits.
     pub(super) fn holders_to_hurry(&self) -> Result<Vec<PermitOwner>> {
         let (head, mut hurried) = (&self.head, Vec::new());
         let may_have_yielded = head.permit_index.idle > 0
@@ -46,8 +48,8 @@ impl GateChange<'_> {
         Ok(hurried)
     }
 
-    /// True if a cohort whose ID equals `cohort` in the bits of `mask` has a task on standby, while a cohort that
-    /// differs in them has a waiter.
+    /// True if a task that no worker took is in a cohort (a group of permit requests) whose ID equals `cohort` in the
+    /// bits of `mask`, while a cohort that differs in those bits has a waiter.
     fn holds_up_others(&self, cohort: u64, mask: u64) -> Result<bool> {
         let start = |kind: PermitIndexRow| kind.group(&self.keys, cohort & mask);
         let end = |kind: PermitIndexRow| keys::past(&kind.group(&self.keys, cohort | !mask));

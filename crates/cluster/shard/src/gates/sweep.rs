@@ -1,5 +1,6 @@
-//! Iterates over the gates of a limit that has changed, and grants the permits that are free now. The gates of a
-//! removed limit grant all requests and lose their rows. A new leader starts an unfinished sweep again.
+//! Sweeps: iterate over the gates (one per key) of a concurrency limit that has changed, and grant the permits that are
+//! free now. The gates of a removed limit grant all requests and lose their rows. A new leader starts an unfinished
+//! sweep again.
 //!
 //! A sweep also sets the timers of gates whose rate has changed, or that have arrived from another shard.
 
@@ -17,28 +18,29 @@ use crate::rows::{
     keys,
 };
 
-/// Heads read in one step. Calls wait meanwhile.
+/// The number of a concurrency limit's keys whose main row is read in one step. Calls wait meanwhile.
 const HEADS_AT_ONCE: usize = 256;
 
-/// The progress of a sweep over one limit's gates.
+/// The progress of a sweep: a pass over the keys of a changed concurrency limit that grants their free permits.
 #[derive(Clone, Debug)]
 pub(super) struct GateSweep {
     /// The limit's revision when the pass began. None if another pass must follow in any case.
     pub(super) revision: Option<u64>,
-    /// Key of the next head.
+    /// The row key at which the pass over the limit's keys continues.
     next: Vec<u8>,
 }
 
-/// The planned changes of one step of a sweep.
+/// The changes that one step of a pass over a concurrency limit's keys will make.
 pub(super) struct SweepPlan {
     pub(super) results: Vec<GateResult>,
     revision: Option<u64>,
-    /// The key of the gate at which the sweep continues. None if it ends with this step.
+    /// The row key at which the pass over the limit's keys continues. None if the pass ends with this step.
     pub(super) next: Option<Bytes>,
 }
 
 impl Gates {
-    /// The limits whose gates need a sweep. Drops the sweeps in progress of all other limits.
+    /// The concurrency limits that changed or were removed, and so need a pass over their keys. Drops the passes in
+    /// progress of all other limits.
     pub(super) fn due_sweeps(&mut self) -> Vec<LimitId> {
         let due = self.totals.iter().filter(|(id, totals)| match self.gate_limit(**id) {
             GateLimit::Exists(limit) => totals.swept != Some(limit.revision),
@@ -50,7 +52,8 @@ impl Gates {
         due
     }
 
-    /// Decides the changes of a limit's next gates in `slots`. Record them, then call [`Self::advance_sweep`].
+    /// Plans the grants for the next keys of a changed concurrency limit, within the hash slots `slots`. Record the
+    /// results, then call [`Self::advance_sweep`].
     pub(super) fn plan_sweep(
         &self,
         table: &Table,
@@ -104,7 +107,7 @@ impl Gates {
         Ok(SweepPlan { results, revision: sweep.revision, next })
     }
 
-    /// Moves a sweep past the gates of a plan.
+    /// Advances the pass over a concurrency limit's keys beyond those in `plan`, or records that the pass is complete.
     pub(super) fn advance_sweep(&mut self, id: LimitId, plan: SweepPlan, batch: &mut Batch) {
         if let Some(next) = plan.next {
             self.sweeps.insert(id, GateSweep { revision: plan.revision, next: next.to_vec() });

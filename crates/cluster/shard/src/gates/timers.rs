@@ -1,5 +1,6 @@
-//! Wakes gates when their recorded starts expire. Each limit has its own index of timers, and due limits are served in
-//! rotation. The leader keeps two times in memory for a limit that has timers, and nothing for a key.
+//! Wakes the gates (one per key) of concurrency limits with start rates, when their recorded starts expire. Each limit
+//! has its own index of timers, and due limits are served in rotation. The leader keeps two times in memory for a limit
+//! that has timers, and nothing for a key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +29,7 @@ use crate::{
     store::ShardStore,
 };
 
-/// Delay for the timers of a limit that is unknown, or whose rows cannot be read.
+/// How long to postpone the timers of a concurrency limit that is unknown, or whose rows cannot be read.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +40,7 @@ struct TimerCursor {
     turn: Time,
 }
 
-/// The limits that may have timers.
+/// The concurrency limits that may have timers for their start rates, and when to read each one's timers next.
 #[derive(Debug, Default)]
 pub(super) struct GateTimers {
     cursors: BTreeMap<LimitId, TimerCursor>,
@@ -70,24 +71,25 @@ impl GateTimers {
     }
 }
 
-/// The changes for some due timers of one limit.
+/// The changes to make for a batch of one concurrency limit's due timers.
 #[derive(Default)]
 struct TimerPlan {
     results: Vec<GateResult>,
-    /// Deletes the timer rows that belong to no gate of this shard.
+    /// Deletes the timer rows that no key of the limit on this shard uses any more.
     stale: Batch,
     /// A lower bound for the time of the remaining timers. None if none remains.
     next: Option<Time>,
 }
 
 impl Gates {
-    /// When to call [`Self::fire_timers`]. [`Time::MAX`] if no gate has a timer.
+    /// When to call [`Self::fire_timers`]. [`Time::MAX`] if no concurrency limit has a timer.
     #[must_use]
     pub fn next_wake(&self) -> Time {
         self.timers.turns.first().map_or(Time::MAX, |(turn, _)| *turn)
     }
 
-    /// Expires starts and grants permits at the next due gates of one limit. Returns none if no timer is due.
+    /// Fires the next due timers of one concurrency limit: drops the starts that its rates no longer count, and grants
+    /// permits. Returns none if no timer is due.
     ///
     /// # Errors
     /// If rows cannot be read. The other limits are then served before this one is retried.

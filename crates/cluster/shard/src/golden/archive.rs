@@ -14,7 +14,7 @@ fn name() -> RunName {
 }
 
 #[test]
-fn golden_archive_rows() {
+fn golden_archive_row_encoding_is_unchanged() {
     let rows: Rows = vec![
         (archive::pending_key(NAMESPACE, AT, RUN), archive::waiting_since(AT)),
         (archive::receipt(RUN), archive::generation(3)),

@@ -58,7 +58,7 @@ fn legacy_requests_round_trip_through_the_current_encoding() {
 }
 
 #[test]
-fn golden_shard_requests() {
+fn golden_shard_request_encoding_is_unchanged() {
     let signal = ReceivedRequest::Shard(ShardId(1), ShardRequest::Call(guarded_signal()));
     let requests: Vec<_> = released_requests().map(|raw| decode(&raw)).chain([signal]).collect();
     let sent = requests.iter().map(|request| match request {

@@ -1,4 +1,5 @@
-//! Samples of the rows about rewinds, and about the checks and requests that are repeated after them.
+//! Golden tests of the rows about rewinds (rollbacks of a shard), and about the checks and requests that are repeated
+//! after them.
 
 use everspan_broker::CacheId;
 use everspan_execution::{
@@ -17,7 +18,7 @@ use crate::rows::{
 };
 
 #[test]
-fn golden_rewind_rows() {
+fn golden_rewind_row_encoding_is_unchanged() {
     let rewind = Rewind { until: Time::from_millis(9), recorded_at: Time::from_millis(7) };
     let poller = Poller { identity: "worker".into(), queue: "q".into(), ..Poller::default() };
     let mut clean = CleanCaches::default();
@@ -36,7 +37,7 @@ fn golden_rewind_rows() {
 }
 
 #[test]
-fn golden_wait_rows() {
+fn golden_wait_check_row_encoding_is_unchanged() {
     let check = check_message(State::default().at_event(5), true);
     let messages = [
         check.body.clone(),
@@ -66,7 +67,7 @@ fn golden_wait_rows() {
 }
 
 #[test]
-fn golden_request_index() {
+fn golden_request_index_encoding_is_unchanged() {
     let run = crate::run_key::RunKey { namespace: NAMESPACE, workflow_id: "order", run_id: RUN };
     let kinds = [RequestKey::Start, RequestKey::Reset, RequestKey::Change, RequestKey::Update];
     let rows: Rows = kinds.iter().map(|key| (key("id".into()).row(run), Vec::new())).collect();

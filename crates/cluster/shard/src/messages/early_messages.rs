@@ -9,7 +9,8 @@ use crate::{
     rows::{ReadRows, is_lasting, keys},
 };
 
-/// Most messages that a shard records as applied out of order. Further messages wait for their sequence.
+/// Most messages that a shard records as applied out of order. Further messages wait until their sender's earlier ones
+/// are applied.
 const MARKS_MAX: usize = 50_000;
 
 impl MessageState {

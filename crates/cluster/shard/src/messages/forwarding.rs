@@ -1,4 +1,4 @@
-//! Forwards messages for slots that the shard has given away, and keeps later ones from overtaking them.
+//! Forwards messages for hash slots that the shard has given away, and keeps later ones from overtaking them.
 
 use everspan_execution::message::Message;
 use everspan_types::{Result, ShardId, slot};
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl MessageState {
-    /// Forwards a message from shard `from` to the shard that now owns its slot.
+    /// Forwards a message from shard `from` to shard `to`, which now owns the hash slot of its workflow ID.
     pub(crate) fn forward(&mut self, from: ShardId, to: ShardId, message: &Message) -> Outcome {
         let mut out = Outcome::default();
         let forwarded = ShardMessage::Forwarded(from, message.clone());
@@ -20,7 +20,7 @@ impl MessageState {
         out
     }
 
-    /// Records a forwarded message.
+    /// Remembers that a message was forwarded, so that later ones from the same sender do not overtake it.
     pub(crate) fn record_forwarded(
         &mut self,
         from: ShardId,
@@ -37,7 +37,7 @@ impl MessageState {
         }
     }
 
-    /// True if an earlier forwarded message from the same shard for the same slot is still in flight. The slot has
+    /// True if an earlier forwarded message from the same shard for the same hash slot is still in flight. The slot has
     /// returned to this shard since, so `message` would overtake it.
     pub(crate) fn is_behind(
         &mut self,
@@ -56,9 +56,9 @@ impl MessageState {
         Ok(is_there)
     }
 
-    /// True if a forwarded message of shard `from` is still in flight. The sender gets the receipt
-    /// only after the message arrives. Otherwise it might send the next one directly, and that
-    /// could overtake.
+    /// True if a message from shard `from` that this shard forwarded is still in flight. Shard `from` gets its
+    /// acknowledgement only after that message arrives. Otherwise it might send the next one directly, which could
+    /// overtake the first.
     ///
     /// # Errors
     /// If rows cannot be read.

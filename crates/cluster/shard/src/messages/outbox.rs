@@ -23,7 +23,8 @@ use crate::{
     store::{ShardStore, shard_messages::DELIVERY_MAX},
 };
 
-/// Bytes after which a delivery takes no more messages. Each pair of shards can have one in memory.
+/// Size in bytes at which a batch of messages to another shard is full. Each pair of shards can have one such batch in
+/// memory.
 const DELIVERY_BYTES: usize = 1 << 20;
 /// Messages read at a time. Each may have some megabytes.
 const PAGE: usize = 16;
@@ -33,18 +34,20 @@ const PAGE: usize = 16;
 pub struct Delivery {
     /// The sending shard.
     pub from: ShardId,
-    /// The messages with their sequences, in order. [`ShardMessage::Early`] copies follow the others.
+    /// The messages with their sequence numbers, in order. They are followed by [`ShardMessage::Early`] copies: later
+    /// messages that may overtake the backlog.
     pub messages: Vec<(u64, ShardMessage)>,
-    /// The last cut of the sending shard; see [`crate::MessageState::cut_at`].
+    /// The number of the sending shard's last backup cut (a marker of one consistent point in all shards); see
+    /// [`crate::MessageState::cut_at`].
     pub cut: u64,
 }
 
 /// The receiver's answer to a [`Delivery`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// All messages up to this sequence took effect.
+    /// The receiver has applied all of the sender's messages up to this sequence number.
     pub last: u64,
-    /// The last cut of the receiving shard.
+    /// The number of the receiving shard's last backup cut (a marker of one consistent point in all shards).
     pub cut: u64,
 }
 
@@ -58,7 +61,7 @@ struct OutboxQueue {
     overtaking: Overtaking,
 }
 
-/// Outgoing messages by receiving shard. The messages themselves are rows.
+/// Tracks the delivery of a shard's outgoing messages, by receiving shard. The messages themselves are stored as rows.
 #[derive(Debug, Default)]
 pub struct Outbox {
     queues: BTreeMap<ShardId, OutboxQueue>,
@@ -147,8 +150,8 @@ impl Outbox {
         Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
     }
 
-    /// Use this after [`Outbox::next`] failed on a permanently unreadable row. The delivery has one message, or a
-    /// notice of its loss.
+    /// Builds the next delivery after [`Outbox::next`] failed on a permanently unreadable row. The delivery has one
+    /// message, or a notice that this message is lost.
     pub(crate) fn next_past_damage(
         &mut self,
         store: &ShardStore,
@@ -227,8 +230,9 @@ impl Outbox {
         last.map_or_else(|| keys::outbox(to), |last| keys::past(last))
     }
 
-    /// Keeps the deletions from [`Outbox::end_delivery`] until [`Outbox::take_deletions`]. Returns how many are
-    /// pending. If a leader change loses them, the receiver ignores the repeated messages.
+    /// Postpones the deletions of delivered messages from [`Outbox::end_delivery`] until [`Outbox::take_deletions`].
+    /// Returns how many are pending. If a leader change loses them, the messages are sent again, and the receiver
+    /// ignores them.
     pub(crate) fn postpone(&mut self, to: ShardId, deletions: Batch) -> usize {
         if !deletions.is_empty() {
             self.postponed.entry(to).or_default().extend(deletions.ops.into_iter().map(|op| op.0));
@@ -236,7 +240,7 @@ impl Outbox {
         self.postponed.values().map(Vec::len).sum()
     }
 
-    /// Adds the postponed deletions to a change.
+    /// Adds the postponed deletions of delivered messages to `batch`.
     pub(crate) fn take_deletions(&mut self, batch: &mut Batch) {
         while let Some((_, keys)) = self.postponed.pop_first() {
             batch.ops.extend(keys.into_iter().map(|key| (key, None)));

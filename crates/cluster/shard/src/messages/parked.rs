@@ -1,4 +1,5 @@
-//! Sets aside the messages to an unreadable or closing run, so that later messages of the same shard reach other runs.
+//! Parks (sets aside) the messages to an unreadable or closing run, so that later messages of the same shard reach
+//! other runs.
 //!
 //! Further messages to that workflow ID wait behind them. The shard keeps delivering them to itself, in order.
 
@@ -15,16 +16,17 @@ use crate::{
     store::ShardStore,
 };
 
-/// The pseudo sender of parked messages. It is the number of the metadata Raft group, which sends no messages.
+/// The shard ID that stands for the sender of parked messages (those set aside for a retry). It is the number of the
+/// metadata Raft group, which sends no messages.
 pub(crate) const PARKING: ShardId = ShardId(0);
-/// Most parked messages of a shard. Further ones stay with their senders.
+/// Most messages that a shard parks (sets aside for a retry). Further ones stay with their senders.
 const PARKED_MAX: usize = 100_000;
 
-/// The sequences of parked messages, by namespace and workflow ID of the receiver. The first ones may have been applied
-/// since.
+/// The sequence numbers of parked messages (those set aside for a retry), by namespace and workflow ID of the receiver.
+/// The oldest ones may have been applied already.
 pub(crate) type ParkedMessages = BTreeMap<(NamespaceId, String), VecDeque<u64>>;
 
-/// Placeholder for the receiver of a parked message that cannot be read.
+/// Placeholder for the receiver of a message that was set aside for a retry, but cannot be read.
 const UNKNOWN_RECEIVER: (NamespaceId, String) = (NamespaceId(Uuid::nil()), String::new());
 
 fn receiver(message: &Message) -> (NamespaceId, String) {
@@ -36,7 +38,7 @@ fn sequence_in(key: &[u8]) -> u64 {
 }
 
 impl MessageState {
-    /// Loads the receivers of parked messages.
+    /// Loads which workflow IDs have parked messages (those set aside for a retry).
     pub(crate) fn load_parked(&mut self, store: &ShardStore, is_alone: bool) -> Result<()> {
         self.parked.clear();
         let (mut start, end) = (keys::PARKED.to_vec(), keys::past(keys::PARKED));
@@ -58,17 +60,19 @@ impl MessageState {
         }
     }
 
-    /// True if a message to one of these slots is parked. They cannot move then, or later messages would overtake it.
+    /// True if a message for one of these hash slots is parked (set aside for a retry). The slots cannot move to
+    /// another shard then, or later messages would overtake it.
     pub(crate) fn has_parked(&self, slots: Slots) -> bool {
         self.parked.keys().any(|(namespace, id)| slots.has(slot(*namespace, id)))
     }
 
-    /// True if a message must wait behind a parked one.
+    /// True if `message` must wait, because an earlier message to the same workflow ID is set aside for a retry.
     pub(crate) fn is_behind_parked(&self, message: &Message) -> bool {
         !self.parked.is_empty() && self.parked.contains_key(&receiver(message))
     }
 
-    /// Parks a message, to be retried later. None if it cannot be parked, and must stay with its sender.
+    /// Parks a message: stores it on this shard, to be retried later. None if it cannot be parked, and must stay with
+    /// its sender.
     pub(crate) fn park(&mut self, store: &ShardStore, message: &Message) -> Option<Outcome> {
         let count: usize = self.parked.values().map(VecDeque::len).sum();
         let is_leaving = store.slots.quiet.has(slot(message.namespace, &message.workflow_id));

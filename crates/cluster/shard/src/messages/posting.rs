@@ -1,4 +1,4 @@
-//! Routes messages to other shards so that they stay in order while slots move.
+//! Routes messages to other shards so that they stay in order while hash slots move between shards.
 
 use everspan_storage::Table;
 use everspan_types::{NamespaceId, ShardId, Slots, slot};
@@ -51,10 +51,10 @@ impl MessageState {
         receiver
     }
 
-    /// Stops routing messages through `to` for slots that `to` gave away. This must happen before slots are given to
-    /// `to`, or the two could deadlock: `to` acknowledges forwarded messages only once they arrive, and they may wait
-    /// behind messages for the leaving slots, which wait for that acknowledgement. Returns none if no messages are
-    /// routed through `to`.
+    /// Stops routing messages through shard `to` for hash slots that it gave away. This must happen before this shard
+    /// gives slots to `to`, or the two could deadlock: `to` acknowledges forwarded messages only once they arrive, and
+    /// they may wait behind messages for the leaving slots, which wait for that acknowledgement. Returns none if no
+    /// messages are routed through `to`.
     pub(crate) fn stop_routing_through(
         &mut self,
         table: &Table,

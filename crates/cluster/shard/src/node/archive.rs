@@ -22,27 +22,29 @@ const QUERIED_AT_ONCE: usize = 32;
 const DELETED_AT_ONCE: usize = 16;
 /// Runs that are listed at a time.
 const LISTED_AT_ONCE: usize = 1_000;
-/// Most redirects that an erasure follows while its slot moves between shards.
+/// Most redirects that a request to erase an archived run follows, while the run's hash slot moves between shards.
 const REDIRECTIONS_MAX: usize = 8;
 
 /// The runs and erasures that are pending for archives in the whole cluster.
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveReport {
-    /// The pending work by shard and namespace. Empty backlogs are left out.
+    /// The numbers of runs to archive and to erase, by shard and namespace. Entries without pending work are left out.
     pub backlogs: Vec<(ShardId, NamespaceId, ArchiveBacklog)>,
     /// The shards that did not answer.
     pub silent: Vec<ShardId>,
 }
 
 impl Shards {
-    /// All shards of the cluster, and the version of the slot map. The version is none while slots move.
+    /// All shards of the cluster, and the version of the map from hash slots to shards. The version is none while slots
+    /// move.
     #[must_use]
     pub fn layout(&self) -> (Vec<ShardId>, Option<u64>) {
         let version = self.moves().is_empty().then(|| self.map().latest().version);
         (self.routes().shards().collect(), version)
     }
 
-    /// Sends a request to one shard. All nodes must speak `wire::ARCHIVES`, as they do once an archive exists.
+    /// Sends a request about archiving to one shard. All nodes must support `wire::ARCHIVES`, as they do once an
+    /// archive exists.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the shard has no leader, or cannot write. `INTERNAL` if it cannot read its rows.
@@ -126,7 +128,8 @@ impl Shards {
         stream::iter(runs).map(delete).buffer_unordered(DELETED_AT_ONCE).try_collect().await
     }
 
-    /// Deletes the erased runs that a restore has brought back to a namespace, open ones too.
+    /// Deletes again the runs of a namespace that were erased (permanently deleted), but that restoring a backup has
+    /// brought back. This includes open runs.
     ///
     /// # Errors
     /// Those of [`Shards::delete_runs`].

@@ -48,7 +48,7 @@ impl Shards {
         self.request_on(node, shard, &requests::rows(index, from), RESPONSE_TIMEOUT).await
     }
 
-    /// Writes a backup cut into a shard's log.
+    /// Writes a backup cut (a marker of one consistent point in all shards) into a shard's log.
     ///
     /// # Errors
     /// If it has no leader.
@@ -64,7 +64,8 @@ impl Shards {
         self.repeat_step(shard, requests::fill(step)).await
     }
 
-    /// Freezes or thaws a shard, and waits until that and all of its earlier decisions are committed.
+    /// Freezes a shard (makes it read-only) or thaws it, and waits until that change and all earlier ones of the shard
+    /// are committed.
     ///
     /// # Errors
     /// `UNAVAILABLE` if it has no leader; `FAILED_PRECONDITION` for the thaw of a shard that lacks rows.

@@ -40,7 +40,7 @@ use crate::{
     usage::load::LoadMeter,
 };
 
-/// How long other nodes may take to see a change that this one already saw.
+/// How long other nodes may take to see a change of the cluster's members that this node has already seen.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(300);
 
 /// The shards of the cluster: replicas on this node, and routes to the others. Cloning is cheap;
@@ -61,9 +61,9 @@ struct ShardsInner {
     /// Planned moves of slots between shards.
     moves: RwLock<Vec<SlotMove>>,
     is_frozen: AtomicBool,
-    /// The members last passed to the log, for each replica on this node.
+    /// For each replica on this node, the members that were last passed to its Raft log.
     sent_members: Mutex<BTreeMap<ShardId, Vec<u64>>>,
-    /// Tasks started through brokers on other nodes.
+    /// The tasks that this node's shards recently started for polls through brokers on other nodes.
     taken: Mutex<StartedTasks>,
     /// The load of each replica on this node, while it leads.
     meters: Mutex<BTreeMap<ShardId, Arc<LoadMeter>>>,
@@ -155,7 +155,7 @@ impl Shards {
         &self.inner.checkpoints
     }
 
-    /// Which shard owns which slots.
+    /// The map of which shard owns which hash slots.
     pub(crate) fn map(&self) -> &ShardMap {
         &self.inner.map
     }
@@ -166,7 +166,7 @@ impl Shards {
         self.inner.map.of(namespace, workflow_id)
     }
 
-    /// Applies the slot map and the planned moves from the metadata Raft group.
+    /// Applies the map from hash slots to shards, and the planned moves of slots, from the metadata Raft group.
     pub fn set_slots(&self, map: &SlotMap, moves: Vec<SlotMove>) {
         match self.is_frozen() {
             // A standby goes back if the timeline's next writer has skipped manifests.
@@ -176,7 +176,7 @@ impl Shards {
         *self.inner.moves.write() = moves;
     }
 
-    /// Opens a replica unless this node has it. Returns true if it did.
+    /// Opens this node's replica of a shard, unless it is open already. Returns true if this call opened it.
     pub(super) async fn ensure_replica(&self, id: ShardId) -> Result<bool> {
         let _alone = self.lock_opening().await;
         if self.addr(id).is_some() {
@@ -185,18 +185,19 @@ impl Shards {
         self.open_replica(id).await.map(|_| true)
     }
 
-    /// Returns to the initial slot map. A standby needs this if the primary's timeline continues from before the first
-    /// split.
+    /// Returns to the cluster's initial map from hash slots to shards. A standby needs this if the primary continues
+    /// from a point before the first shard split.
     pub fn set_initial_slots(&self) {
         self.set_slots(&self.inner.map.founded, Vec::new());
     }
 
-    /// Records whether the cluster's role requires frozen shards.
+    /// Records whether the cluster's role, such as standby, requires frozen (read-only) shards.
     pub fn set_frozen(&self, is_frozen: bool) {
         self.inner.is_frozen.store(is_frozen, Ordering::Release);
     }
 
-    /// True if the cluster's role requires frozen shards. Slot transfers in progress then do not finish.
+    /// True if the cluster's role, such as standby, requires frozen (read-only) shards. Transfers of hash slots that
+    /// are in progress then do not finish.
     pub(crate) fn is_frozen(&self) -> bool {
         self.inner.is_frozen.load(Ordering::Acquire)
     }
@@ -242,8 +243,8 @@ impl Shards {
         self.check_structure_from(None, rest_factor, |_| {}).await
     }
 
-    /// Like [`Shards::check_structure`], but resumable. It passes its progress to `record`, which may block, and
-    /// continues at such a `position`.
+    /// Checks all pages of the node's database like [`Shards::check_structure`], but can be resumed. It passes its
+    /// position to `record`, which may block, after each step. Pass such a value as `position` to continue there.
     pub async fn check_structure_from(
         &self,
         mut position: Option<usize>,
@@ -292,7 +293,7 @@ impl Shards {
         &self.inner.leaving
     }
 
-    /// Tasks started through brokers on other nodes.
+    /// The tasks that this node's shards recently started for polls through brokers on other nodes.
     pub(crate) fn taken_tasks(&self) -> &Mutex<StartedTasks> {
         &self.inner.taken
     }
@@ -360,8 +361,8 @@ impl Shards {
         answer.ok_or_else(|| no_replica(shard))?
     }
 
-    /// Sends a call to the shard that owns its workflow. Follows the workflow when its slot moves,
-    /// and the shard when its leader changes.
+    /// Sends a call to the shard that owns its workflow. Follows the workflow when it moves to another shard, and the
+    /// shard when its leader changes.
     ///
     /// # Errors
     /// The shard's error, or `UNAVAILABLE` if it has no leader.
@@ -444,8 +445,8 @@ impl Shards {
         }
     }
 
-    /// Call this when task queues change their worker versions. Brokers read the tasks again, and
-    /// runs repeat offers that have no row.
+    /// Makes brokers read the tasks of `queues` again, and runs offer their in-memory tasks again. Call it when these
+    /// task queues change their worker versions.
     pub fn reroute(&self, queues: &[QueueKey]) {
         for (id, addr) in self.addrs() {
             // The shard's leader does the same on its own node, since it may learn of the change

@@ -19,9 +19,9 @@ const MARK_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Shards {
-    /// Checksums some rows, beginning at `from`, on all replicas of a shard. Returns the most common
-    /// checksum, or the leader's on a tie, the checksum of each node that sent one, and the nodes with
-    /// damaged rows. Pass the other nodes as `skipped` for the next rows, or each call waits for them.
+    /// Checksums a range of a shard's rows, beginning at `from`, on all replicas. Returns three things: the most common
+    /// checksum (the leader's on a tie), the checksum of each node that sent one, and the nodes with damaged rows. When
+    /// checking the next range, pass the nodes that did not answer as `skipped`, or each call waits for them.
     ///
     /// # Errors
     /// If the shard has no leader, or its leader cannot read the rows.

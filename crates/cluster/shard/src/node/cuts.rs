@@ -1,5 +1,5 @@
-//! Collects the log status of all shards, and takes a backup cut by briefly pausing their commits. Each step is one
-//! request to each node.
+//! Collects the log status of all shards, and takes a backup cut (one consistent point in all shards) by briefly
+//! pausing their commits. Each step is one request to each node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,23 +24,23 @@ use crate::{
 /// How long a node may take to report its logs, or to confirm the end of a commit pause. No shard is paused meanwhile.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The position of a backup cut in one shard's log.
+/// The position in one shard's log of a backup cut (one consistent point in all shards).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutPosition {
     pub shard: ShardId,
-    /// The node that led the shard at the cut.
+    /// The node that led the shard when the restore point was created.
     pub leader: u64,
-    /// Index of the last entry of the cut.
+    /// Index of the last log entry that the restore point includes.
     pub index: u64,
-    /// Fingerprint of that entry; 0 if unknown.
+    /// Fingerprint of the log entry at `index`; 0 if unknown.
     pub fingerprint: u64,
 }
 
-/// A shard's response to a step of a commit pause. After the last step, the number is the fingerprint of the cut's
-/// entry.
+/// A shard's response to a step of pausing its commits for a restore point. After the last step, the number is the
+/// fingerprint of the last log entry that the restore point includes.
 pub(crate) type HoldResponse = Result<(HeldAt, u64)>;
 
-/// The shards' responses to a step of a commit pause, and the first failure, if any.
+/// The shards' responses to a step of pausing their commits for a restore point, and the first failure, if any.
 #[derive(Default)]
 struct HoldResponses {
     held: BTreeMap<ShardId, (HeldAt, u64)>,
@@ -48,15 +48,15 @@ struct HoldResponses {
 }
 
 impl Shards {
-    /// True if all nodes support commit pauses for backup cuts.
+    /// True if all nodes support the brief pause of commits that creates a restore point.
     #[must_use]
     pub fn can_hold(&self) -> bool {
         let peers = self.routes().peers();
         peers.is_alone() || peers.protocol() >= CONTINUOUS_BACKUPS
     }
 
-    /// Collects the log status of all shards, without waking any. Each replica of a shard in `kept` keeps the entry
-    /// with that index and the later ones, and frees the others.
+    /// Collects the log status of all shards, without waking idle ones. `kept` has a log index for some shards: their
+    /// replicas keep the entries from that index on for the backup, and free the earlier ones.
     ///
     /// # Errors
     /// If a shard has no leader, or the cluster has nodes of an earlier release.
@@ -101,8 +101,8 @@ impl Shards {
         NodeLogs::new(self.routes().peers().me(), self.log().extents(kept).await)
     }
 
-    /// Takes a backup cut of the shards in the report. The cut has every change that was visible before this call, and
-    /// the causes of all its changes.
+    /// Takes a backup cut (one consistent point) of the shards in the report, by briefly pausing their commits. The cut
+    /// has every change that was visible before this call, and the causes of all its changes.
     ///
     /// # Errors
     /// If a shard's commits could not be paused. The next call then pauses none until all shards have answered a trial
@@ -136,7 +136,7 @@ impl Shards {
         positions.collect()
     }
 
-    /// Sends a step to the leader of each shard, and waits for all answers.
+    /// Sends one step of pausing commits for a restore point to the leader of each shard, and waits for all answers.
     async fn step_all(
         &self,
         log_report: &LogReport,

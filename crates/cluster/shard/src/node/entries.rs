@@ -7,7 +7,7 @@ use crate::{
     node::{client::Shards, sending::RESPONSE_TIMEOUT, wire::node_requests},
 };
 
-/// Most bytes of entries whose rows go to another node in one reply. The last entry may exceed it.
+/// Most bytes of log entries that are merged into one reply to another node. The last entry may exceed this.
 const SENT_BYTES_MAX: usize = 1 << 20;
 
 impl Shards {

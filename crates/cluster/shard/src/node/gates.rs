@@ -1,4 +1,4 @@
-//! Sends requests about the gates of concurrency limits to the shards that have them.
+//! Sends requests about gates (the state of one concurrency limit for one key) to the shards that own them.
 
 use std::collections::HashSet;
 
@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl Shards {
-    /// The holders and waiters of a gate.
+    /// The permit holders and waiters of one key of a concurrency limit.
     ///
     /// # Errors
     /// `UNAVAILABLE` if its shard has no leader, or its slot is between two shards for long.
@@ -30,7 +30,7 @@ impl Shards {
         self.ask_gate(&query.gate.clone(), requests::gate(query)).await
     }
 
-    /// The state of a gate's rate limit.
+    /// The state of the start rate of one key of a concurrency limit.
     ///
     /// # Errors
     /// Those of [`Self::gate`].
@@ -38,7 +38,7 @@ impl Shards {
         self.ask_gate(&query.gate.clone(), requests::gate_rate(query)).await
     }
 
-    /// Each rate of a gate, with the number of starts in its last period.
+    /// Each start rate of one key of a concurrency limit, with the number of starts in its last period.
     ///
     /// # Errors
     /// Those of [`Self::gate`].
@@ -46,7 +46,8 @@ impl Shards {
         self.ask_gate(&gate.clone(), requests::recent_starts(gate)).await
     }
 
-    /// Sends a request to the shard that owns a gate. While its slot moves, asks all shards until one has it.
+    /// Sends a request to the shard that owns one key of a concurrency limit. While that key's hash slot moves, asks
+    /// all shards until one has it.
     async fn ask_gate<T>(&self, gate: &GateName, request: TypedRequest<Option<T>>) -> Result<T> {
         let send = |shard| self.request_leader(shard, &request, RESPONSE_TIMEOUT);
         let address = GateId { limit: gate.limit, key: gate.key.clone() }.address();
@@ -67,7 +68,8 @@ impl Shards {
         }
     }
 
-    /// The totals of the limit with this number, and at most `rows` of its gates.
+    /// The numbers of holders, waiters and keys of the concurrency limit with this number, and at most `rows` of its
+    /// busiest keys.
     ///
     /// # Errors
     /// If any shard cannot answer.
@@ -82,8 +84,8 @@ impl Shards {
         Ok(BusiestGates::merge(self.request_from_all_slots(send).await?.1, rows))
     }
 
-    /// How many runs a limit would terminate if it began to keep only the newest run of each key. Stops at `until`, and
-    /// then returns false with the number so far.
+    /// How many runs a concurrency limit would terminate if it began to keep only the newest run of each key. Stops at
+    /// `until`, and then returns false with the number so far.
     ///
     /// # Errors
     /// If any shard cannot answer.
@@ -113,7 +115,7 @@ impl Shards {
         Ok((count, true))
     }
 
-    /// The highest limit number of a namespace for which all shards have counted their runs at the gates.
+    /// The number of the namespace's newest concurrency limit under which all shards have counted their running work.
     ///
     /// # Errors
     /// If any shard cannot answer.
@@ -123,15 +125,16 @@ impl Shards {
         Ok(self.request_from_all_slots(send).await?.1.into_iter().min().unwrap_or(0))
     }
 
-    /// Call this when the node's copy of the concurrency limits has changed.
+    /// Tells all replicas on this node to apply changed concurrency limits. Call it when the node's copy of the limits
+    /// has changed.
     pub fn on_concurrency_changed(&self) {
         for (_, addr) in self.addrs() {
             addr.do_send(Input::ConcurrencyChanged);
         }
     }
 
-    /// Starts an audit of the gates on all local shards. Call it when a version ramp may have changed in a namespace
-    /// with concurrency limits.
+    /// Makes all shards on this node ask runs to verify their concurrency permits. Call it when a version ramp may have
+    /// changed in a namespace with concurrency limits.
     pub fn audit_gates(&self) {
         for (_, addr) in self.addrs() {
             addr.do_send(Input::AuditGates);

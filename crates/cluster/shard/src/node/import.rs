@@ -16,7 +16,7 @@ use crate::{
     routes::slot_search::SlotSearch,
 };
 
-/// Time limit of a step.
+/// Timeout for one step of an import, or another request to the shard that owns a workflow ID.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Shards {

@@ -28,7 +28,7 @@ use crate::{
 
 /// Timeout of a count on another node, which may read millions of records. A caller that gives up ends it sooner.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Long searches of a namespace that may run concurrently through one node.
+/// Most long-running list searches of one namespace that may run concurrently through one node.
 const SEARCHES_MAX: usize = 2;
 
 pub(crate) type SearchPermits = PerNamespace<Semaphore>;
@@ -39,7 +39,7 @@ pub(crate) fn search_permits() -> SearchPermits {
     PerNamespace::new(|| Semaphore::new(SEARCHES_MAX))
 }
 
-/// Where a part of a page comes from.
+/// A shard or node from which a list query gets some of the records for its page.
 enum ListSource {
     /// The leader of a shard, wherever it is.
     Shard(ShardId),
@@ -54,7 +54,7 @@ enum ListFailure {
     Shard(Error),
     /// A node did not answer for all of its shards.
     Node,
-    /// The first replies cover some slots twice, or not at all, because slots are moving.
+    /// The shards' first replies cover some hash slots twice, or not at all, because slots are moving between shards.
     SlotsMove,
     /// Runs moved between shards since the first replies.
     SlotsMoved,
@@ -70,7 +70,8 @@ struct PageSearch<'a> {
     namespace: NamespaceId,
     query: Arc<Query>,
     sources: Vec<ListSource>,
-    /// The slots of each source's shards, in its first reply.
+    /// The hash slots that each source's shards reported in their first reply, to detect slots that move during the
+    /// search.
     slots: Vec<Vec<Slots>>,
     merge: ListMerge,
 }
@@ -87,7 +88,7 @@ impl<'a> PageSearch<'a> {
         Self { shards, namespace, query, sources, slots: Vec::new(), merge }
     }
 
-    /// Searches all slots until the page has a record or the end of the list. Moves `after` over records that do not
+    /// Searches all shards until the page has a record, or the list ends. Advances `after` past records that do not
     /// match, so that another search need not read them again.
     async fn run(&mut self, after: &mut Option<Cursor>) -> Result<(), ListFailure> {
         self.begin(*after).await?;
@@ -161,9 +162,8 @@ impl<'a> PageSearch<'a> {
 }
 
 impl Shards {
-    /// A page of a list over all shards. It is empty only if nothing after `after` matches, and has
-    /// no next position then. That may take as long as reading all records: drop the future to end
-    /// the search.
+    /// A page of a list over all shards. It is empty only if nothing after `after` matches, and then has no cursor for
+    /// a next page. That may take as long as reading all records: drop the future to end the search.
     ///
     /// # Errors
     /// If any shard cannot answer.
@@ -220,7 +220,8 @@ impl Shards {
         }
     }
 
-    /// All shards. If `merges_on_nodes`, those of each other node are one source.
+    /// The sources that a list query must ask to cover all shards. With `merges_on_nodes`, the shards that another node
+    /// leads form one source.
     fn list_sources(&self, merges_on_nodes: bool) -> Vec<ListSource> {
         let routes = self.routes();
         if !merges_on_nodes || routes.peers().is_alone() {
@@ -242,8 +243,8 @@ impl Shards {
         sources
     }
 
-    /// One page of shards that this node leads, for another node, and the slots of each. The page may be empty
-    /// before the end of the list.
+    /// Builds one merged list page from shards that this node leads, for another node, and returns it with the hash
+    /// slots of each shard. The page may be empty before the end of the list.
     ///
     /// # Errors
     /// If any of them cannot answer here, or its slots change meanwhile.
@@ -279,8 +280,8 @@ impl Shards {
         Ok(visibility::merge_counts(self.request_from_all_slots(send).await?.1))
     }
 
-    /// Sends a request to all shards, and returns each one's slots and reply. Retries if slots moved
-    /// meanwhile, since two shards or none may have reported them.
+    /// Sends a request to all shards, and returns each one's hash slots and reply. Retries if slots moved meanwhile,
+    /// since two shards or none may have reported them.
     pub(super) async fn request_from_all_slots<T, F: Future<Output = Result<(Slots, T)>>>(
         &self,
         send: impl Fn(ShardId) -> F,
@@ -312,9 +313,9 @@ impl Shards {
         }
     }
 
-    /// Splits the shards into those that are receiving slots, and all others. The receivers must be asked first. While
-    /// slots are in transit, both shards have some of their runs, and neither reports the slots. If the giver replied
-    /// first, the other reply could hide that gap, and those runs would count twice.
+    /// Splits the shards into those that are receiving hash slots, and all others. The receivers must be asked first.
+    /// While slots are in transit, both shards have some of their runs, and neither reports the slots. If the giving
+    /// shard replied first, the receiver's later reply could hide that gap, and those runs would count twice.
     fn receivers_first(&self) -> [Vec<ShardId>; 2] {
         let moves = self.moves();
         let is_receiver = |shard: &ShardId| moves.iter().any(|planned| planned.to == *shard);

@@ -56,7 +56,8 @@ impl Shards {
 
     /// The approximate stored size of each local replica, in bytes. It reads the sizes of the database's files.
     ///
-    /// Hashing spreads workflows evenly over the slots. Only a leader knows if a few large histories outweigh that.
+    /// Workflows spread evenly over the hash slots, so each replica gets its slots' share of that size. Only a leader
+    /// knows if a few large histories make its shard bigger.
     #[must_use]
     pub fn estimated_copy_bytes(&self) -> BTreeMap<ShardId, u64> {
         let (database_bytes, map) = (self.store().size_on_disk(), self.map().latest());

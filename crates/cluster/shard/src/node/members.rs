@@ -23,13 +23,13 @@ use crate::{
     replica::message::{Input, ShardRequest, requests},
 };
 
-/// How long a replica stays silent before it is removed. No message travels that long, since a
-/// connection that is silent for two seconds ends.
+/// How long a replica sends no Raft messages before it is removed. No message travels that long, since a connection
+/// that is silent for two seconds ends.
 const SILENT_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout for another node to report the state of its replicas.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for a shard to report its slots.
+/// Timeout for a shard to report which hash slots it owns.
 const SLOTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a starting node checks whether its shards have leaders.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,7 +43,8 @@ pub struct ReplicaStatus {
     pub term: u64,
     /// Index of the last entry known to be committed.
     pub committed: u64,
-    /// Nodes that vote. An earlier incarnation counts as `incarnation::former` of its node.
+    /// The nodes that vote. A voter from before its node lost its log (an earlier incarnation) appears as
+    /// `incarnation::former` of that node.
     pub voters: BTreeSet<u64>,
     /// Nodes without a vote: they are joining or leaving.
     pub learners: BTreeSet<u64>,
@@ -55,9 +56,10 @@ pub struct ReplicaStatus {
     pub can_write: bool,
     /// True if the replica has damaged rows.
     pub is_damaged: bool,
-    /// The shard's slots. Set only by a leader, and only if a move of slots involves the shard.
+    /// The hash slots that the shard owns. Set only by a leader, and only if a move of slots involves the shard.
     pub slots: Option<Slots>,
-    /// Further details. Empty for other nodes' replicas while the cluster has nodes of 0.6.0 or earlier.
+    /// Progress of copying and catching up. Empty for other nodes' replicas while the cluster has nodes of 0.6.0 or
+    /// earlier.
     #[serde(skip)]
     pub details: ReplicaDetails,
 }
@@ -68,10 +70,10 @@ pub struct ReplicaDetails {
     /// True if the replica is copying its shard from another node, or is queued to do so.
     #[prost(bool, tag = "1")]
     pub is_copying: bool,
-    /// Bytes that the copy has received.
+    /// Bytes that the replica has received while copying its shard from another node.
     #[prost(uint64, tag = "2")]
     pub copied_bytes: u64,
-    /// The copy's average speed.
+    /// The average speed at which the replica copies its shard from another node.
     #[prost(uint64, tag = "3")]
     pub copied_bytes_per_second: u64,
     /// The shard's share of the node's database, estimated from its hash slots; 0 unless the node leads a shard with a
@@ -118,7 +120,7 @@ impl ReplicaStatus {
     }
 }
 
-/// Replicas about to be removed, and when each went silent.
+/// The replicas that are about to be removed from this node, and when each stopped sending Raft messages.
 #[derive(Debug, Default)]
 pub(crate) struct LeavingReplicas(Mutex<BTreeMap<ShardId, Instant>>);
 
@@ -321,8 +323,8 @@ impl Shards {
         false
     }
 
-    /// Orders the shards that this node leads to begin their planned slot transfers. The receiver must respond first,
-    /// since nobody serves slots in transit.
+    /// Orders the shards that this node leads to begin their planned transfers of hash slots. The receiving shard must
+    /// respond first, since nobody serves slots in transit.
     async fn give_slots(&self) {
         // An order that is not repeated expires within seconds.
         if self.checkpoints().must_transfers_pause() {
@@ -345,7 +347,7 @@ impl Shards {
         }
     }
 
-    /// Silences a replica, and removes it once it has been silent for [`SILENT_PERIOD`].
+    /// Stops a replica's Raft messages, and removes the replica once it has been silent for [`SILENT_PERIOD`].
     async fn leave(&self, id: ShardId, committed: u64) {
         let group = u64::from(id.0);
         let since = *self.leaving_replicas().0.lock().entry(id).or_insert_with(Instant::now);

@@ -30,9 +30,9 @@ use crate::{
 const IDLE_TICKS: u64 = 10;
 /// Size in bytes of a page of rows for another replica.
 const PAGE_BYTES: usize = 512 << 10;
-/// Records that a list reads before other calls run.
+/// Records that a list query reads before it lets the shard's other calls run.
 const RECORDS_AT_ONCE: usize = 500;
-/// Rows that a count reads before other calls run.
+/// Rows that a count query reads before it lets the shard's other calls run.
 const ROWS_AT_ONCE: usize = 4_000;
 
 /// Settings of the shards on a node.
@@ -61,9 +61,10 @@ pub struct ShardOptions {
     pub tally: Tally,
     /// Receives the commands that tell workers to cancel an attempt.
     pub worker_commands: tokio::sync::mpsc::Sender<everspan_types::CancelCommand>,
-    /// See [`Shard::with_list_epochs`].
+    /// The epochs of the rows that are derived from visibility records. A shard rebuilds rows of another epoch: see
+    /// [`Shard::with_list_epochs`].
     pub list_epochs: ListEpochs,
-    /// See [`Shard::with_recovery`].
+    /// When `everspan recover` last changed each replica on this node. See [`Shard::with_recovery`].
     pub recovered_at: std::collections::BTreeMap<ShardId, everspan_types::Time>,
 }
 
@@ -81,7 +82,7 @@ pub struct ReplicaServices {
 }
 
 impl ReplicaServices {
-    /// See [`ShardOptions::calls_without_turn`].
+    /// Creates the node's fair scheduler for the calls of namespaces, sized by [`ShardOptions::calls_without_turn`].
     pub(super) fn turns(&self) -> Turns {
         let by_threads = || Turns::for_threads(self.arbiters.len());
         self.options.calls_without_turn.map_or_else(by_threads, Turns::new)
@@ -136,8 +137,8 @@ impl Shards {
         Ok(shards)
     }
 
-    /// Opens this node's replica of a shard. The receiver gets one message, when the replica first
-    /// leads or fails to.
+    /// Opens this node's replica of a shard. The returned channel gets one message, when the replica first leads or
+    /// fails to.
     pub(crate) async fn open_replica(&self, id: ShardId) -> Result<oneshot::Receiver<Result<()>>> {
         let ReplicaServices { store, log, options, .. } = self.services();
         let routes = self.routes();

@@ -20,11 +20,13 @@ use crate::{
     replica::message::{Input, ShardRequest, ShardResponse},
 };
 
-/// Longest wait for the log's thread, whose disk may hang. The requesting node waits a little longer.
+/// Longest wait for the Raft log's thread to look up a started task, since its disk may hang. The requesting node waits
+/// a little longer.
 const NOTE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Shards {
-    /// Finds the task that a shard with a replica here started for a poll on another node, and how long ago it did.
+    /// Finds the task that was started for the poll with this request ID, which came through another node, and how long
+    /// ago that was. Searches only the shards that have a replica on this node.
     pub(crate) async fn locally_started_task(&self, poll: &str) -> Option<(Duration, Offer)> {
         let note = self.log().find_note(Bytes::copy_from_slice(poll.as_bytes()));
         let note = tokio::time::timeout(NOTE_LOOKUP_TIMEOUT, note).await.ok().flatten();

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn single_node_request_fails_without_leader_search() {
+    async fn single_node_returns_request_error_without_searching_for_a_leader() {
         let routes = Routes::alone(4);
         let shard = ShardId(2);
         let refused = || async { Err::<(), _>(routes.elsewhere(shard)) };

@@ -7,9 +7,10 @@ use std::{collections::VecDeque, time::Duration};
 use everspan_types::{Offer, Time};
 use foldhash::HashMap;
 
-/// How long a start is remembered. Nodes detect a failed node sooner than that.
+/// How long a node remembers a task that it started for another node's poll. Nodes detect a failed node sooner than
+/// that.
 const RETENTION: Duration = Duration::from_secs(15);
-/// Most starts remembered, over all shards that the node leads.
+/// Most task starts that a node remembers for other nodes' polls, over all shards that it leads.
 const TAKEN_MAX: usize = 50_000;
 
 /// Recent task starts by the request IDs of their polls.
@@ -40,8 +41,8 @@ impl StartedTasks {
         self.by_poll.remove(poll);
     }
 
-    /// The last task that a poll took, and how long ago. Its start may have failed. The poll has
-    /// then taken another task, perhaps from a shard of another node.
+    /// The last task that the poll with this request ID took, and how long ago. Starting that task may have failed. The
+    /// poll has then taken another task, perhaps from a shard of another node.
     pub(crate) fn get(&self, now: Time, poll: &str) -> Option<(Duration, Offer)> {
         self.by_poll.get(poll).map(|(at, offer)| (now.since(*at), offer.clone()))
     }

@@ -53,7 +53,7 @@ impl Shards {
         self.request_leader(shard, &requests::run_report(query), LEADER_SEARCH_TIMEOUT).await
     }
 
-    /// See [`RunDependency::of`].
+    /// The only thing that a workflow waits for. None if anything else may let it continue: see [`RunDependency::of`].
     ///
     /// # Errors
     /// As for [`Self::blockers`].

@@ -20,7 +20,7 @@ use crate::{
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for another node to take over one shard. It is shorter than the caller's timeout.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How often a node with unwritable rows checks for successors.
+/// How often a node that is slow or cannot write its rows looks for other nodes to take over its shards.
 const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shards {
@@ -138,7 +138,8 @@ impl Shards {
         }
     }
 
-    /// Hands over those of `shards` that this node leads, where others can lead.
+    /// Transfers the leadership of the shards that this node leads and that `shards` selects, wherever another replica
+    /// can lead.
     pub(crate) async fn lead_elsewhere(&self, shards: impl Fn(ShardId) -> bool) {
         self.hand_over_among(shards, View::has).await;
     }

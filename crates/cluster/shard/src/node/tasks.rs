@@ -22,10 +22,10 @@ use crate::{
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},
 };
 
-/// Delay between the loss of a broker's node and the search on the other nodes for the task that it had started. The
-/// start may still be on its way to their disks.
+/// How long to wait after a broker's node is lost, before searching the other nodes for the task that the broker had
+/// started. The record of that start may still be on its way to their disks.
 const TASK_SEARCH_DELAY: Duration = Duration::from_millis(100);
-/// Timeout of the search for such a task on one node.
+/// Timeout for asking one node about the task that a lost broker had started.
 const TASK_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The brokers' access to the shards. It is created before the shards and filled in later, since each needs the other.

@@ -1,4 +1,4 @@
-//! Pauses splits and merges for a read that spans all shards. See [`crate::replica::transfer_pause`].
+//! Pauses shard splits and merges for a read that spans all shards. See [`crate::replica::transfer_pause`].
 
 use std::{convert::Infallible, time::Duration};
 
@@ -14,12 +14,12 @@ use crate::{
     },
 };
 
-/// A read that succeeds within this time pauses nothing.
+/// A read of all shards pauses shard splits and merges only after it has taken this long.
 const PAUSE_AFTER: Duration = Duration::from_millis(50);
 
 impl Shards {
-    /// Awaits a read of all shards, which retries while slots are in transit. If it takes long, pauses slot transfers
-    /// meanwhile.
+    /// Awaits a read of all shards, which retries while hash slots move between shards. If the read takes long, pauses
+    /// those moves meanwhile.
     pub(super) async fn with_transfers_paused<T>(&self, read: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;

@@ -14,7 +14,7 @@ use crate::{
     usage::tally::Tally,
 };
 
-/// How often a node polls the others for their totals.
+/// How often a node polls the other nodes for their namespace usage.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a request for another node's usage.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ impl Shards {
         &self.services().options.tally
     }
 
-    /// Polls the other nodes for their totals. Returns when the node stops.
+    /// Keeps polling the other nodes for their namespace usage. Returns when the node stops.
     pub async fn follow_usage(self) {
         let peers = self.routes().peers();
         let mut views = peers.watch();
@@ -47,7 +47,7 @@ impl Shards {
         }
     }
 
-    /// Handles another node's report that its totals have changed.
+    /// Fetches another node's namespace usage, after that node has reported that it changed.
     pub(super) async fn on_usage_changed(&self, node: u64) {
         self.tally().totals.lock().exchange.resume_polling(node);
         if self.routes().peers().view().has(node) {
@@ -55,7 +55,7 @@ impl Shards {
         }
     }
 
-    /// Reports a change of this node's totals to a node that may have stopped polling.
+    /// Reports a change of this node's namespace usage to a node that may have stopped polling for it.
     async fn report_usage_to(&self, node: u64) {
         let peers = self.routes().peers();
         if peers.protocol() < RESTING_PEERS {

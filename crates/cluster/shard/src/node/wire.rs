@@ -21,7 +21,7 @@ use crate::{
     replica::message::{ShardRequest, ShardResponse},
 };
 
-/// The envelope's version, which distinguishes these requests from those of [`legacy`].
+/// The version byte that begins a request in the current encoding, and distinguishes it from those of [`legacy`].
 const VERSION: u8 = 3;
 
 #[derive(Debug, Serialize, Deserialize)]

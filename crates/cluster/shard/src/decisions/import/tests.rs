@@ -143,7 +143,7 @@ fn imported_run_does_not_begin_while_concurrency_limits_are_unknown() {
 }
 
 #[test]
-fn imported_run_has_no_tasks_and_rejects_changes_until_begin_step() {
+fn imported_run_has_no_tasks_and_rejects_changes_until_activated() {
     let mut importing = Importing::new();
     let events = events(false);
     let arrived = importing.begin(7, part(1, &events[..1], false)).unwrap();

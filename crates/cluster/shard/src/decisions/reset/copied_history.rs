@@ -15,13 +15,14 @@ use crate::{
     store::ShardStore,
 };
 
-/// Most stored bytes that a reset copies, unless the configuration allows larger histories. They are one log entry.
+/// Most stored bytes that a reset copies, unless the configuration allows larger histories. The copied history is
+/// written as one log entry.
 pub const RESET_BYTES_MAX: usize = 128 << 20;
 
 /// The first events of a run, as a reset copies them.
 #[derive(Default)]
 pub(super) struct CopiedHistory {
-    /// The rows as the run's changes wrote them, with their first event IDs.
+    /// The copied history rows as they were originally written, each with the ID of its first event.
     pub(super) rows: Vec<(i64, Bytes)>,
     /// The events, possibly without the payload data of activities and markers.
     pub(super) events: Vec<HistoryEvent>,
@@ -30,7 +31,7 @@ pub(super) struct CopiedHistory {
 }
 
 impl CopiedHistory {
-    /// Reads the events before `end`, unless they take more than `stored_max` bytes.
+    /// Reads a run's events before the ID `end`. Fails if they take more than `stored_max` bytes in storage.
     pub(super) fn read(
         store: &ShardStore,
         run: RunId,

@@ -1,4 +1,5 @@
-//! The signals and updates that a chain received after the base run of a reset had closed.
+//! Finds the signals and updates that a reset must reapply from later runs: those that the workflow received after the
+//! base run (the run being reset) had closed.
 //!
 //! Each message arrived in exactly one run, so the new run gets the messages that each later run received itself. An
 //! earlier reset has also made copies of messages. A copy is used only if its original was deleted.
@@ -20,9 +21,10 @@ use everspan_visibility::{Query, Record};
 use super::{PAGE, copied_history::CopiedHistory};
 use crate::{run_key::RunKey, store::ShardStore};
 
-/// Most pages of a workflow ID's runs that are searched for those of one chain.
+/// Most list pages of a workflow ID's runs that a reset searches for the later runs of the same chain.
 const PAGES_MAX: usize = 64;
-/// Most bytes of later histories that a reset reads. The shard does nothing else meanwhile.
+/// Most bytes of history that a reset reads from the runs after the one being reset. The shard does nothing else
+/// meanwhile.
 const HISTORY_BYTES_MAX: i64 = 64 << 20;
 
 /// A signal's request ID, name and input.
@@ -111,7 +113,8 @@ fn runs_since(store: &ShardStore, base: &Info, latest: &Info) -> Result<Vec<Info
     Ok(runs)
 }
 
-/// The runs of a chain with a later start time than `base`, oldest first, and whether these are all.
+/// The runs with the same first run ID as `base` that started after it, oldest first, and whether that list is
+/// complete.
 fn started_since(store: &ShardStore, base: &Info) -> Result<(Vec<RunId>, bool)> {
     let (query, mut after, mut found) = (Query::runs_of(&base.workflow_id), None, BTreeSet::new());
     let is_later =

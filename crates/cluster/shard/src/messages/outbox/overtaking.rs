@@ -15,23 +15,27 @@ use crate::{
     store::shard_messages::DELIVERY_MAX,
 };
 
-/// A namespace gets early copies until it has so many messages in a delivery.
+/// A namespace's later messages are sent ahead of the backlog only until the namespace has this many messages in a
+/// delivery.
 const SHARE: usize = DELIVERY_MAX / 2;
-/// Bytes after which a delivery takes no more copies.
+/// Most bytes of messages that one delivery sends ahead of the backlog. The last message may exceed this.
 const EARLY_BYTES: usize = 1 << 20;
-/// Pages of the backlog that are indexed for each delivery. Each has as many messages as a delivery at most.
+/// Pages of undelivered messages that are indexed by namespace for each delivery. A page has at most as many messages
+/// as a delivery.
 const INDEX_PAGES: usize = 8;
-/// Size in messages, at 8 bytes each, at which the index stops growing until deliveries shrink it.
+/// Number of undelivered messages, at 8 bytes each, at which their index by namespace stops growing until deliveries
+/// shrink it.
 const INDEX_MAX: usize = 250_000;
-/// Number of deliveries without early copies after a failed one. A copy that the receiver cannot apply must not block
-/// the other messages.
+/// After a failed delivery, this many deliveries send no messages ahead of the backlog. Such a message must not block
+/// the others if the receiver cannot apply it.
 const PAUSE_DELIVERIES: usize = 4;
 
-/// The messages of one namespace in the backlog.
+/// The undelivered messages of one namespace to one shard.
 #[derive(Debug, Default)]
 struct WaitingMessages {
     sequences: VecDeque<u64>,
-    /// How many of the messages were sent early. `confirmed` counts those of them that have a receipt.
+    /// How many of the namespace's messages were sent ahead of the backlog. `confirmed` counts those of them that the
+    /// receiver has acknowledged.
     sent: usize,
     confirmed: usize,
 }
@@ -40,17 +44,17 @@ struct WaitingMessages {
 #[derive(Debug, Default)]
 pub(super) struct Overtaking {
     waiting: BTreeMap<NamespaceId, WaitingMessages>,
-    /// The index has the sequences after `passed`, up to `indexed`.
+    /// The index covers the messages with sequence numbers after `passed`, up to `indexed`.
     passed: u64,
     indexed: u64,
-    /// The namespace that got the last early copy.
+    /// The namespace whose message was last sent ahead of the backlog. The rotation continues after it.
     last: Option<NamespaceId>,
     pause: usize,
 }
 
 impl Overtaking {
-    /// Adds early copies of messages up to sequence `committed` to a delivery's messages. It stops at an unreadable
-    /// row, which its own delivery reports.
+    /// Appends copies of later messages, up to the sequence number `committed`, to a delivery, so that they overtake
+    /// the backlog of other namespaces. Stops at an unreadable message, which fails later in its regular delivery.
     pub(super) fn add_copies(
         &mut self,
         table: &Table,
@@ -130,14 +134,14 @@ impl Overtaking {
         }
     }
 
-    /// Records that the receiver has applied a delivery, including its early copies.
+    /// Records that the receiver has applied a delivery, including the messages that were sent ahead of the backlog.
     pub(super) fn confirm(&mut self) {
         self.pause = self.pause.saturating_sub(1);
         self.waiting.values_mut().for_each(|waiting| waiting.confirmed = waiting.sent);
     }
 
-    /// Forgets the unconfirmed early copies after a failed delivery, and pauses further ones. The receiver may lack any
-    /// copy, or be unable to apply one.
+    /// After a failed delivery, forgets the unacknowledged messages that were sent ahead of the backlog, and stops
+    /// sending such messages for a while. The receiver may lack any of them, or be unable to apply one.
     pub(super) fn start_over(&mut self) {
         for waiting in self.waiting.values_mut().filter(|waiting| waiting.sent > waiting.confirmed)
         {

@@ -57,22 +57,24 @@ node_requests! {
     Statuses {} -> Vec<ReplicaStatus>;
     /// Transfers the leadership of a shard, and waits for the new leader.
     HandOver { shard: ShardId, to: u64 } -> ();
-    /// The usage of namespaces on the shards that the node leads, as changed since a position.
+    /// Asks for the namespace usage on the shards that the node leads, as far as it changed since the sender's last
+    /// poll, which `position` identifies.
     Usage { position: TotalsPosition } -> TotalsPage;
-    /// The sender's usage has changed since it last responded that nothing had.
+    /// Reports that the sender's namespace usage has changed since it last responded that nothing had.
     UsageChanged { node: u64 } -> ();
     /// The load of the shards that the node leads.
     Loads {} -> Vec<ShardLoad>;
     /// The node's cores, and the sizes of the shards that it leads.
     Sizes {} -> NodeSizes;
-    /// One page of several shards that the node leads, with the slots of each.
+    /// Lists one merged page of runs from several shards that the node leads, with the hash slots of each shard.
     MergedList { shards: Vec<ShardId>, list: ListCall } -> (Vec<Slots>, ListPage);
-    /// Frees the entries before these indices, and reports the node's logs.
+    /// Frees each shard's log entries before its index in `kept`, and asks for the status of the node's logs.
     ReportLogs { kept: Vec<(ShardId, u64)> } -> NodeLogs;
-    /// One step of the commit pause for a backup cut, in each of these shards.
+    /// Does one step of pausing commits for a restore point, in each of these shards.
     Hold { steps: Vec<(ShardId, HoldStep)> } -> Vec<HoldResponse>;
     /// The merged rows of the first log entries of `after + 1..=last`.
     LogRows { shard: ShardId, after: u64, last: u64 } -> Result<MergedRows, RangeError>;
-    /// Like `Statuses`, with the details.
+    /// Asks for the state of the node's replicas like `Statuses`, and also for their progress in copying and catching
+    /// up.
     DetailedStatuses {} -> Vec<(ReplicaStatus, Tagged<ReplicaDetails>)>;
 }

@@ -1,5 +1,5 @@
-//! The legacy requests, as earlier releases send them. Each response is a `Result`, whose value the request's comment
-//! names.
+//! The requests between nodes in the form that earlier releases send. Each response is a `Result`, and each request's
+//! comment names the type of its value.
 
 use bytes::Bytes;
 use everspan_broker::BacklogRequest;
@@ -36,13 +36,13 @@ use crate::{
 pub(crate) enum LegacyRequest {
     /// A client's or worker's call. The response has the bytes of a `Reply`.
     Call(SentCall),
-    /// Starts a task for a poll: a `StartedTask`, or a `StartError` as the value.
+    /// Starts a task for a worker's poll. Responds with a `StartedTask` or a `StartError`, both inside `Ok`.
     Start {
         offer: Offer,
         #[serde(with = "PlainPoller")]
         poller: Poller,
     },
-    /// The task that a poll took through another node's broker: an `Option<Offer>`.
+    /// Asks which task a poll took through another node's broker. Responds with an `Option<Offer>`.
     Taken {
         poll: String,
     },
@@ -78,39 +78,43 @@ pub(crate) enum LegacyRequest {
         after: Option<visibility::Cursor>,
         limit: u64,
     },
-    /// The state of the node's replicas: `ReplicaStatus`s.
+    /// Asks for the state of the node's replicas. Responds with a `ReplicaStatus` for each.
     Standings,
-    /// Writes a mark into the log and checksums rows from `from` on: a `RowChecksum`.
+    /// Starts a comparison of replicas: writes a marker into the log, and checksums the rows from `from` on. Responds
+    /// with a `RowChecksum`.
     Mark {
         shard: ShardId,
         from: Bytes,
     },
-    /// This replica's checksum at a mark: a `RowChecksum`.
+    /// Asks for this replica's checksum of its rows at the comparison marker with this log index. Responds with a
+    /// `RowChecksum`.
     Sum {
         shard: ShardId,
         index: u64,
     },
-    /// The shard's slots.
+    /// Asks which hash slots the shard owns.
     Slots {
         shard: ShardId,
     },
-    /// Hands the leadership of a shard to another node. No value.
+    /// Hands the leadership of a shard to another node. The response is empty.
     HandOver {
         shard: ShardId,
         to: u64,
     },
-    /// Entries committed since an index, for a copy of the rows: `Changes`.
+    /// Asks for the log entries committed after an index, for a client that copies the shard's rows. Responds with
+    /// `Changes`.
     Changes {
         shard: ShardId,
         copy: Uuid,
         after: Option<u64>,
     },
-    /// Writes a backup cut into the shard's log. No value.
+    /// Writes a backup cut (a marker of one consistent point in all shards) into the shard's log. The response is
+    /// empty.
     Cut {
         shard: ShardId,
         number: u64,
     },
-    /// Does a step of restoring the shard from a backup. No value.
+    /// Does a step of restoring the shard from a backup. The response is empty.
     Fill {
         shard: ShardId,
         step: Fill,
@@ -121,12 +125,12 @@ pub(crate) enum LegacyRequest {
         namespace: NamespaceId,
         query: visibility::Query,
     },
-    /// Usage of namespaces on the shards that the node leads, as changed since a position: a
-    /// `TotalsPage`. Since protocol 7: see `NAMESPACE_LIMITS`.
+    /// Asks for the namespace usage on the shards that the node leads, as far as it changed since the sender's last
+    /// poll, which `position` identifies. Responds with a `TotalsPage`. Since protocol 7: see `NAMESPACE_LIMITS`.
     Usage {
         position: TotalsPosition,
     },
-    /// Like `Start`, with the worker's SDK. Since `WORKER_SDKS`.
+    /// Starts a task for a poll like `Start`, and also names the worker's SDK. Since `WORKER_SDKS`.
     StartBy {
         offer: Offer,
         #[serde(with = "PlainPoller")]
@@ -151,14 +155,16 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         namespace: NamespaceId,
     },
-    /// Whether another run has this run's ID: a `bool` with the shard's slots. Since `UNIQUE_RUN_IDS`.
+    /// Asks whether another run has this imported run's ID. Responds with a `bool` and the shard's hash slots. Since
+    /// `UNIQUE_RUN_IDS`.
     IsRunIdTaken {
         shard: ShardId,
         run: ImportedRun,
     },
     /// Like `Call`, for a call that the node repeats if the answer is lost. Since `ATTEMPTS`.
     Attempt(SentCall, CallAttempt),
-    /// Like `Stuck`, with the namespaces whose figures are truncated: a `TruncatedStuckReport`. Since `QUEUE_REPORTS`.
+    /// Asks for the stuck runs like `Stuck`. Responds with a `TruncatedStuckReport`, which also names the namespaces
+    /// whose figures are incomplete. Since `QUEUE_REPORTS`.
     ReportStuck {
         shard: ShardId,
         namespace: Option<NamespaceId>,
@@ -174,7 +180,8 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         call: ScheduleImportCall,
     },
-    /// Like `ReportStuck`, with long attempts and schedules: `StuckFacts`. Since `VERDICTS`.
+    /// Asks for the stuck runs like `ReportStuck`. Responds with `StuckFacts`, which also has long activity attempts
+    /// and schedules that skip actions. Since `VERDICTS`.
     StuckFacts {
         shard: ShardId,
         namespace: Option<NamespaceId>,
@@ -186,18 +193,19 @@ pub(crate) enum LegacyRequest {
     },
     /// The node's cores, and the sizes of the shards that it leads: `NodeSizes`. Since `SHARD_SIZES`.
     Sizes,
-    /// Like `StuckFacts`, with their overlaps: a `(StuckFacts, Option<RunOverlaps>)`. Since `STUCK_OVERLAPS`.
+    /// Asks for the stuck runs like `StuckFacts`, and for which of its entries count the same runs. Responds with a
+    /// `(StuckFacts, Option<RunOverlaps>)`. Since `STUCK_OVERLAPS`.
     StuckOverlaps {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
-    /// The usage on this node has changed since it last replied that nothing had. No value. Since
-    /// `RESTING_PEERS`.
+    /// Reports that the namespace usage on `node` has changed since it last replied that nothing had. The response is
+    /// empty. Since `RESTING_PEERS`.
     UsageChanged {
         node: u64,
     },
-    /// One page of several shards that the node leads: the `Slots` of each, and a `ListPage`. Since
-    /// `MERGED_LISTS`.
+    /// Lists one merged page of runs from several shards that the node leads. Responds with the hash slots of each
+    /// shard, and a `ListPage`. Since `MERGED_LISTS`.
     MergedList {
         shards: Vec<ShardId>,
         namespace: NamespaceId,
@@ -205,29 +213,30 @@ pub(crate) enum LegacyRequest {
         after: Option<visibility::Cursor>,
         limit: u64,
     },
-    /// Frees the entries before these indices, and reports the node's logs: `NodeLogs`. Since
-    /// `CONTINUOUS_BACKUPS`.
+    /// Frees each shard's log entries before its index in `kept`, and asks for the status of the node's logs. Responds
+    /// with `NodeLogs`. Since `CONTINUOUS_BACKUPS`.
     ReportLogs {
         kept: Vec<(ShardId, u64)>,
     },
-    /// Does a step of a cut in shards that the node leads: a `HoldResponse` for each. Since
-    /// `CONTINUOUS_BACKUPS`.
+    /// Does a step of pausing commits for a restore point, in shards that the node leads. Responds with a
+    /// `HoldResponse` for each. Since `CONTINUOUS_BACKUPS`.
     Hold {
         steps: Vec<(ShardId, HoldStep)>,
     },
-    /// The first entries of `after + 1..=last`: `MergedRows`, or a `RangeError` as the value. Since
-    /// `CONTINUOUS_BACKUPS`.
+    /// Asks for the merged changes of the first log entries in `after + 1..=last`. Responds with `MergedRows` or a
+    /// `RangeError`, both inside `Ok`. Since `CONTINUOUS_BACKUPS`.
     LogRows {
         shard: ShardId,
         after: u64,
         last: u64,
     },
-    /// Freezes or thaws the shard. No value. Since `CLUSTER_ROLES`.
+    /// Freezes the shard (makes it read-only) or thaws it. The response is empty. Since `CLUSTER_ROLES`.
     Freeze {
         shard: ShardId,
         order: FreezeOrder,
     },
-    /// Does a step of following another cluster: a `ShardProgress`. Since `CLUSTER_ROLES`.
+    /// Does a step of applying the primary cluster's backup to a standby's shard. Responds with a `ShardProgress`.
+    /// Since `CLUSTER_ROLES`.
     Follow {
         shard: ShardId,
         follower: u64,
@@ -238,17 +247,19 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         call: ArchiveCall,
     },
-    /// The holders and waiters of a gate: an `Option<GateReport>`. Since `CONCURRENCY_LIMITS`, like the next two.
+    /// Asks for the permit holders and waiters of one key of a concurrency limit. Responds with an
+    /// `Option<GateReport>`. Since `CONCURRENCY_LIMITS`, like the next two.
     Gate {
         shard: ShardId,
         query: GateQuery,
     },
-    /// The busiest gates of a limit: `BusiestGates`, with the shard's slots.
+    /// Asks for the busiest keys of a concurrency limit. Responds with `BusiestGates` and the shard's hash slots.
     BusiestGates {
         shard: ShardId,
         query: BusiestQuery,
     },
-    /// The number of the last limit for which the shard has counted its runs, with its slots.
+    /// Asks for the number of the newest concurrency limit under which the shard has counted its running work. The
+    /// response also has the shard's hash slots.
     CountedLimits {
         shard: ShardId,
         namespace: NamespaceId,
@@ -263,7 +274,8 @@ pub(crate) enum LegacyRequest {
         sdk: Sdk,
         principal: Box<Principal>,
     },
-    /// Like `StartAs`, for a worker that takes commands. Since `WORKER_COMMANDS`.
+    /// Starts a task for a poll like `StartAs`, for a worker that accepts commands from the server. Since
+    /// `WORKER_COMMANDS`.
     StartControlled {
         offer: Offer,
         poller: Box<ControlledPoller>,
@@ -273,7 +285,8 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         call: BlockersCall,
     },
-    /// Like `StuckOverlaps`, with the runs grouped by error as a third value. Since `FAILURE_RECORDS`.
+    /// Asks for the stuck runs like `StuckOverlaps`. The response has the runs grouped by error as a third value. Since
+    /// `FAILURE_RECORDS`.
     StuckErrors {
         shard: ShardId,
         namespace: Option<NamespaceId>,
@@ -298,7 +311,8 @@ pub(crate) enum LegacyRequest {
         shards: Vec<ShardId>,
         list: SentList,
     },
-    /// The state of a gate's rate limit: an `Option<RateReport>`. Since `RATE_LIMITS`.
+    /// Asks for the state of the start rate of one key of a concurrency limit. Responds with an `Option<RateReport>`.
+    /// Since `RATE_LIMITS`.
     GateRate {
         shard: ShardId,
         query: RateQuery,

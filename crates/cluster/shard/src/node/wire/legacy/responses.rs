@@ -1,4 +1,4 @@
-//! The released responses that differ from the current ones.
+//! The responses of earlier releases whose encoding differs from the current one.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Releases send [`Error::OutcomeUnknown`] as [`Error::Unavailable`] with this text.
+/// Earlier releases send [`Error::OutcomeUnknown`] as [`Error::Unavailable`] with this text.
 const OUTCOME_UNKNOWN: &str = "the shard's response was lost, and the call may have taken effect";
 
 /// A report of stuck runs, with the namespaces for which it is incomplete.
