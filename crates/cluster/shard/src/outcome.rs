@@ -12,18 +12,18 @@ use crate::{
     run::Run,
 };
 
-/// A side effect that runs once the rows of its [`Outcome`] are committed.
+/// A side effect that runs once the database changes of its [`Outcome`] are committed.
 #[derive(Debug)]
 pub enum Effect {
     /// Answer a call.
     Reply(CallId, Result<Reply>),
-    /// Hand a task to the broker that requested it, or reply that the offer is stale.
+    /// Hand a started task to the broker that requested it, or reply that the task no longer waits.
     Task(CallId, Result<StartedTask>),
-    /// Answer a step of an import.
+    /// Answer a step of importing a run from another server.
     Imported(CallId, Result<ImportProgress>),
     /// Answer a step of a schedule's import.
     ScheduleImported(CallId, Result<Option<Box<ScheduleSnapshot>>>),
-    /// Offer a task to its queue's broker. Most offers leave before the commit.
+    /// Offer a task to the broker that matches its queue's tasks to workers. Most offers leave before the commit.
     Offer(Offer),
     /// Tell a worker to cancel an attempt.
     CancelAttempt(CancelCommand),
@@ -33,43 +33,43 @@ pub enum Effect {
     TimedOut(String, everspan_types::TaskKind, everspan_proto::enums::TimeoutType),
     /// Export the tracing span of a run, or of one of its activities, timers, children or Nexus operations.
     Span(Box<crate::run_spans::RunSpan>),
-    /// Deliver the messages to this shard, up to this sequence.
+    /// Deliver the queued outgoing messages for the given shard, up to the given sequence number.
     Deliver(ShardId, u64),
-    /// Runs arrived with their slots: offer their tasks, and wake them.
+    /// Runs arrived from another shard with their hash slots: offer their tasks, and wake them.
     Adopt,
-    /// The shard is completely restored, or is thawed, and starts its work.
+    /// The shard is completely restored from a backup, or is no longer frozen (read-only), and starts its work.
     Filled,
     /// Route a call again, since the run that it waited on closed.
     Route(CallId, Box<Request>),
 }
 
-/// Rows to commit, and the effects that wait for them.
+/// The result of a shard's decision: the database changes to commit, and the side effects that wait for that commit.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// One atomic change; may be empty.
+    /// The database writes and deletions, applied atomically; may be empty.
     pub batch: Batch,
-    /// In order.
+    /// The side effects to run after the commit, in order.
     pub effects: Vec<Effect>,
     /// Runs that this change started. They stay in memory, without being read from storage.
     pub runs: Vec<Run>,
     /// The reason, if the decision terminated its run for its size. Its caller must not get a success then.
     pub exceeded_limit: Option<String>,
-    /// A note that is replicated to the followers together with the rows.
+    /// A note that tells the followers which task a remote poll took. It is replicated together with the batch.
     pub note: Option<EntryNote>,
-    /// For an outcome without rows: the only proposal that its effects wait for. By default, they wait for all earlier
-    /// ones.
+    /// For an outcome that writes nothing: the only Raft proposal whose commit its effects wait for. By default, they
+    /// wait for all earlier proposals.
     pub awaited: Option<u64>,
 }
 
 impl Outcome {
-    /// A reply without a change.
+    /// An outcome that replies to a call and writes nothing.
     #[must_use]
     pub fn reply(call: CallId, reply: Result<Reply>) -> Self {
         Self { effects: vec![Effect::Reply(call, reply)], ..Self::default() }
     }
 
-    /// Appends the rows and effects of a decision that was made before this one. If both posted messages, keeps this
-    /// one's last sequence and routing map, which are newer.
+    /// Appends the writes and effects of an earlier decision to this outcome. If both sent messages to other shards,
+    /// keeps this outcome's last message sequence number and routing map, which are newer.
     pub(crate) fn append_earlier(&mut self, mut earlier: Outcome) {
         for key in [keys::SENT, keys::POSTING] {
             if self.batch.ops.iter().any(|(own, _)| own.as_ref() == key) {

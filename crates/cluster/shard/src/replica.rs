@@ -93,24 +93,24 @@ pub struct ReplicaOptions {
     pub is_alone: bool,
     /// Longest time between two checkpoints while the replica leads.
     pub checkpoint_every: Duration,
-    /// Bytes of rows in memory that trigger an early checkpoint.
+    /// Bytes of changed rows in memory that trigger an early checkpoint (a write of those rows to the database).
     pub checkpoint_bytes: usize,
-    /// Bytes of rows in memory above which the shard refuses calls.
+    /// Bytes of changed rows in memory, not yet written to the database, above which the shard refuses calls.
     pub table_bytes_max: usize,
     /// Ticks without input after which an open run leaves memory. A closed one leaves sooner.
     pub idle_ticks: u64,
-    /// Size in bytes of a page of rows for another replica.
+    /// Size in bytes of each page of database rows that is sent to a replica that copies the shard.
     pub page_bytes: usize,
-    /// Records that a list reads in one step. Each record is read whole.
+    /// Number of visibility records that a list request reads in one step. Each record is read whole.
     pub records_at_once: usize,
-    /// Rows that a count reads in one step.
+    /// Number of visibility index rows that a count request reads in one step.
     pub rows_at_once: usize,
 }
 
 /// One shard's replica on one node.
 #[derive(Debug)]
 pub struct Replica<D: Driver> {
-    /// The rows, and the decisions on them.
+    /// The shard's stored data, and the logic that decides how requests change it.
     pub shard: Shard,
     options: ReplicaOptions,
     leadership: Leadership<D::Caller>,
@@ -128,7 +128,7 @@ pub struct Replica<D: Driver> {
     repair: RowRepair<D::Caller>,
     tick: u64,
     is_ticking: bool,
-    /// Time of the first wake-up, as last sent to the driver.
+    /// When the shard's earliest timer is due, as last sent to the driver.
     armed: Time,
     budget: throttle::ByteBudget,
     wake_budget: Option<wakes::WakeBudgetStart>,
@@ -140,7 +140,7 @@ pub struct Replica<D: Driver> {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Creates a follower. `counted` is the boot-time clock.
+    /// Creates a replica in the follower role. `counted` is the current time of the boot-time clock.
     #[must_use]
     pub fn new(mut shard: Shard, options: ReplicaOptions, counted: Duration) -> Self {
         shard.is_alone = options.is_alone;
@@ -378,7 +378,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Applies an entry of another leader, or of this node before a restart.
+    /// Applies a committed log entry that another leader proposed, or this node before a restart.
     fn replay(&mut self, index: u64, data: &bytes::Bytes) -> std::result::Result<(), String> {
         if data.is_empty() {
             self.shard.store.table.skip(index);
@@ -407,7 +407,7 @@ impl<D: Driver> Replica<D> {
         self.act(Action::Log(action));
     }
 
-    /// True if no tick is needed.
+    /// True if the replica has no loaded runs, unwritten changes or other pending work, so its periodic tick can stop.
     fn is_idle(&self, at: &ReplicaContext<'_, D>) -> bool {
         let is_stalled = self.term().is_some() && at.stalled.is_some();
         !is_stalled
@@ -457,13 +457,13 @@ impl<D: Driver> Replica<D> {
         self.repair.is_damaged
     }
 
-    /// True while the replica copies rows from another one.
+    /// True while the replica copies the shard's data from another replica.
     #[must_use]
     pub fn is_copying(&self) -> bool {
         self.repair.copy.is_some()
     }
 
-    /// Bytes that the running copy has received.
+    /// Bytes received so far while copying the shard's data from another replica. None if no copy is running.
     pub(crate) fn copied_bytes(&self) -> Option<u64> {
         self.repair.copy.as_ref().map(everspan_storage::RowCopy::bytes)
     }

@@ -202,9 +202,9 @@ impl<N: Nodes> Routes<N> {
         slot.store(leader, Ordering::SeqCst);
     }
 
-    /// Records the leader that a reply of node `from` names; 0 for none. This node counts as the leader only if its
-    /// replica agrees. Task queues and deliveries go to a local leader without a search, so they would never correct
-    /// the route.
+    /// Records the leader that a reply of node `from` names; 0 for none. This node counts as the leader only if its own
+    /// replica agrees, because task queues and message deliveries use a local leader without a search, and would never
+    /// correct a wrong route.
     fn learn_from_reply(&self, shard: ShardId, leader: u64, from: Option<u64>) {
         let Some(slot) = self.slot(shard) else { return };
         if leader != self.inner.nodes.me() {
@@ -237,7 +237,7 @@ impl<N: Nodes> Routes<N> {
         self.inner.nodes.is_alone() || self.leader(shard) == self.inner.nodes.me()
     }
 
-    /// The node for the next attempt: the known leader if it is reachable, otherwise each replica in turn.
+    /// The node to send a shard's next request to: the known leader if it is reachable, otherwise each replica in turn.
     /// None if no replica can be reached.
     pub(crate) fn target(&self, shard: ShardId) -> Option<u64> {
         let nodes = &self.inner.nodes;
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn target_is_reachable_leader_or_else_replicas_in_rotation() {
+    fn request_goes_to_reachable_leader_or_else_to_replicas_in_rotation() {
         let shard = ShardId(1);
         let routes = |reached: &[u64]| {
             let routes = Routes::new(FixedNodes(reached.to_vec()), vec![1, 2, 3], 1);

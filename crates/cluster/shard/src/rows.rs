@@ -25,9 +25,10 @@ use everspan_types::{Error, NamespaceId, Result};
 pub(crate) trait ReadRows {
     fn row(&self, key: &[u8]) -> Result<Option<Bytes>>;
     fn rows(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
-    /// See [`Table::scan_part`].
+    /// Reads up to `limit` rows of a key range, fewer if they are large, and the key at which the scan continues. See
+    /// [`Table::scan_part`].
     fn rows_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart>;
-    /// See [`Table::first_key`].
+    /// The first key in `start..end`, even if stored values are damaged. See [`Table::first_key`].
     fn next_key(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>>;
 
     fn rows_under(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {

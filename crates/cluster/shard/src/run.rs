@@ -35,10 +35,10 @@ use crate::{
 const RUN_BYTES: usize = 8 << 10;
 const ENTRY_BYTES: usize = 512;
 
-/// An estimate of the bytes that a wake-up or a termination of a run writes again.
+/// An estimate of the bytes that a run writes again when its timer fires or it is terminated. Used for throttling.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopiedBytes {
-    /// The size of the memo, and of a schedule's action.
+    /// The bytes that are always written again: the size of the memo, and of a schedule's action.
     pub(crate) always: usize,
     /// The time of a run timeout that copies the input into a next run, and an upper bound of the input's size.
     input: Option<(Time, usize)>,
@@ -55,27 +55,29 @@ impl CopiedBytes {
 pub struct Run {
     pub(crate) state: State,
     pub(crate) details: StoredDetails,
-    /// The list record as last written.
+    /// The run's visibility record as it was last written.
     pub(crate) record: Option<visibility::Record>,
     pub(crate) queries: Queries,
     pub(crate) waiters: Vec<HistoryWaiter>,
     pub(crate) recent_events: RecentEvents,
-    /// The first event, once loaded.
+    /// The run's first history event, once it has been read.
     pub(crate) started: Option<Arc<HistoryEvent>>,
     pub(crate) update_waiters: Vec<UpdateWaiter>,
-    /// For each open update whose accepted event was read, by that event's ID: whether it polls a stream.
+    /// For each open update whose accepted event was read: true if the update is a poll of a workflow stream. Keyed by
+    /// that event's ID.
     pub(crate) stream_polls: BTreeMap<i64, bool>,
     pub(crate) describers: Vec<Describer>,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) held_starts: Vec<HeldStart>,
     /// Pages of a workflow task completion that arrives in several parts.
     pub(crate) pages: Option<Pages>,
-    /// The state of evictions from worker caches. Only set for a run from before a rewind.
+    /// Tracks the eviction of the run from workers' caches. Only set for a run that began before a rollback of the
+    /// shard.
     pub(crate) evictions: Option<Box<Evictions>>,
     /// The trace of the run's spans, once a change has needed it. `Some(None)` if the run is not traced.
     pub(crate) trace: Option<Option<crate::run_spans::RunTrace>>,
     pub(crate) is_deleted: bool,
-    /// The usage that the run's namespace is charged for it.
+    /// The open execution and the history bytes that this run has added to its namespace's usage totals.
     pub(crate) counted: Usage,
     /// Size of the largest batch of events that the run added or read in one step. The run's state may share that
     /// memory.
@@ -186,7 +188,7 @@ impl Run {
             && execution::speculative_deadline(&self.state).is_none()
     }
 
-    /// When to call [`Run::wake`] for work that is only in memory.
+    /// When to call [`Run::wake`] for deadlines that exist only in memory, such as those of long polls and queries.
     #[must_use]
     pub fn soft_deadline(&self) -> Option<Time> {
         let waiters = self.waiters.iter().map(|w| w.deadline);

@@ -16,7 +16,7 @@ pub struct RunKey<'a> {
 }
 
 impl<'a> RunKey<'a> {
-    /// The key of the run with this head row.
+    /// The key of the run that `info` describes.
     #[must_use]
     pub fn of(info: &'a Info) -> Self {
         Self { namespace: info.namespace, workflow_id: &info.workflow_id, run_id: info.run_id }

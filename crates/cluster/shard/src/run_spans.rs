@@ -10,7 +10,7 @@ use everspan_proto::common::Payload;
 use everspan_types::{RunId, Time};
 use uuid::Uuid;
 
-/// Which runs are traced, unless their start has a trace context.
+/// Selects the runs that are traced among those whose start request has no trace context.
 #[derive(Clone, Copy, Debug)]
 pub struct SpanSampling {
     /// One in this many top-level runs is traced, together with its children. 0 traces none.
@@ -22,7 +22,7 @@ pub struct SpanSampling {
 pub struct RunSpan {
     pub trace_id: u128,
     pub span_id: u64,
-    /// 0 for the root of a trace.
+    /// The ID of the parent span; 0 for the root of a trace.
     pub parent_id: u64,
     pub name: String,
     pub start: Time,

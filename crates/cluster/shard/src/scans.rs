@@ -21,19 +21,20 @@ use crate::outcome::Outcome;
 /// The scans that a leader runs on a timer of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackgroundScan {
-    /// See [`crate::Shard::continue_counting`].
+    /// Counts namespace usage, then builds the counts and indexes derived from visibility records. See
+    /// [`crate::Shard::continue_counting`].
     Counting,
-    /// See [`crate::Gates::step`].
+    /// Applies changed concurrency limits to running and queued work. See [`crate::Gates::step`].
     Gates,
-    /// See [`crate::Gates::fire_timers`].
+    /// Fires the due timers of rate limits, and grants permits. See [`crate::Gates::fire_timers`].
     Rates,
     /// Makes the open runs check that what they wait for is still pending.
     Waits,
-    /// Retries the parked messages.
+    /// Retries the incoming messages that were set aside because their target could not apply them.
     Parked,
-    /// Frees the permits of timed-out attempts of deleted runs.
+    /// Frees the concurrency permits that activity attempts of deleted runs hold, once those attempts time out.
     Orphans,
-    /// See [`crate::Wakes::continue_overdue`].
+    /// Finds and wakes closed runs that have outlived their retention. See [`crate::Wakes::continue_overdue`].
     Overdue,
     /// Offers the tasks of sticky queues again.
     Sticky,
@@ -51,22 +52,27 @@ pub(crate) struct ScanPace {
 }
 
 impl ScanPace {
-    /// The pace of counting usage and building indexes. This scan waits until all nodes support its rows.
+    /// The delays of the scan that counts usage and builds indexes. This scan waits until all nodes support the rows
+    /// that it writes.
     pub(crate) const COUNTING: Self = Self::from_millis(20, 10_000, 10_000);
-    /// The pace of sweeps and reviews of gates, which wait for messages and slots.
+    /// The delays of the scan that applies changed concurrency limits. This scan waits for messages and for moving hash
+    /// slots.
     pub(crate) const GATES: Self = Self::from_millis(1, 5, 1_000);
-    /// The pace of firing gate timers. This scan never waits, and itself delays a limit whose rows are unreadable.
+    /// The delays of the scan that fires the timers of rate limits. This scan never waits, and itself postpones a limit
+    /// whose rows are unreadable.
     pub(crate) const RATES: Self = Self::from_millis(1, 1, 1);
-    /// The pace of checking what runs wait for. This scan waits for slot transfers.
+    /// The delays of the scan that makes runs check what they wait for. This scan waits while hash slots move.
     pub(crate) const WAITS: Self = Self::from_millis(20, 200, 10_000);
-    /// The pace of offering sticky tasks again. This scan never waits, and ends at an unreadable row.
+    /// The delays of the scan that offers sticky tasks again. This scan never waits, and ends at an unreadable row.
     pub(crate) const STICKY: Self = Self::from_millis(1, 1, 1);
-    /// The pace of expiring the attempts of deleted runs. This scan waits for their timeouts.
+    /// The delays of the scan that frees the permits held by attempts of deleted runs. This scan waits for their
+    /// timeouts.
     pub(crate) const ORPHANS: Self = Self::from_millis(20, 500, 1_000);
-    /// The pace of retrying parked messages. A closing run soon accepts messages again, but damage rarely goes away.
+    /// The delays of the scan that retries postponed messages. A closing run soon accepts messages again, but damage
+    /// rarely goes away.
     pub(crate) const PARKED: Self = Self::from_millis(100, 10_000, 10_000);
-    /// The pace of the search for overdue runs. It waits between rounds, and before the first, since a node that has
-    /// just started may not know the retentions yet. The shard wakes this often anyway.
+    /// The delays of the search for runs past their retention. It waits between rounds, and before the first, since a
+    /// node that has just started may not know the retentions yet. The shard wakes this often anyway.
     pub(crate) const OVERDUE: Self = Self::from_millis(20, 30_000, 30_000);
 
     const fn from_millis(next: u64, wait: u64, retry: u64) -> Self {

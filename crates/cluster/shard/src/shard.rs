@@ -47,9 +47,9 @@ pub struct Shard {
     pub(crate) wait_checks: WaitChecks,
     pub alarm: InvariantAlarm,
     pub(crate) endpoints: Endpoints,
-    /// The caller of the current decision: see [`Shard::on_behalf_of`].
+    /// The authenticated caller on whose behalf the current decision is made: see [`Shard::on_behalf_of`].
     pub(crate) principal: Option<Arc<Principal>>,
-    /// True if the shard has no other replica, which could repair damaged rows.
+    /// True if the shard has only this replica, so that no other can repair damaged rows.
     pub(crate) is_alone: bool,
     /// Memory used by pages of workflow task completions.
     pub(crate) completion_bytes: Budget,
@@ -152,9 +152,9 @@ impl Shard {
         value
     }
 
-    /// Sets the epochs of the rows derived from list records. The shard rebuilds rows of another epoch. A node without
-    /// a cluster begins a new epoch after an earlier release has used its data, since that release changes records but
-    /// not these rows.
+    /// Sets the epochs of the counts and indexes derived from visibility records. The shard rebuilds those that were
+    /// stored with another epoch. A node without a cluster begins a new epoch after an earlier release has used its
+    /// data, since that release changes records but not these rows.
     #[must_use]
     pub fn with_list_epochs(mut self, list_epochs: ListEpochs) -> Self {
         self.store.list_epochs = list_epochs;

@@ -1,4 +1,4 @@
-//! Which shard owns which slots: maps of all shards, and the record of one.
+//! Which shard owns which hash slots: the maps for the whole cluster, and each shard's own record.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 const VERSION: u8 = 1;
 /// Most shards that a cluster can have. Each owns at least one slot, unless it gave its slots away.
 pub const SHARDS_MAX: u32 = SLOTS;
-/// Most hints about slot owners that are kept until the metadata Raft group's map has them.
+/// Most reports of new owners of hash slots that a node keeps until the metadata Raft group's map includes them.
 const HINTS_MAX: usize = 64;
 
-/// This node's view of which shard owns which slots. Cloning is cheap.
+/// This node's view of which shard owns which hash slots. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct ShardMap {
     pub(crate) founded: Arc<SlotMap>,
@@ -23,9 +23,9 @@ pub struct ShardMap {
 
 #[derive(Debug)]
 struct HintedMap {
-    /// The latest map from the metadata Raft group.
+    /// The latest map of hash slots to shards from the metadata Raft group.
     map: Arc<SlotMap>,
-    /// Newer slot owners that shards have reported, latest last.
+    /// Owners of hash slots that shards have reported since `map` was received, latest last.
     hints: Vec<(Slots, ShardId)>,
 }
 
@@ -38,7 +38,7 @@ impl ShardMap {
         Self { founded, known: Arc::new(RwLock::new(known)) }
     }
 
-    /// The slots that a shard owned when the cluster was created.
+    /// The hash slots that a shard owned when the cluster was created.
     #[must_use]
     pub fn initial_slots(&self, shard: ShardId) -> Slots {
         self.founded.slots(shard)
@@ -53,13 +53,13 @@ impl ShardMap {
         hint.map_or_else(|| known.map.of(slot), |(_, shard)| *shard)
     }
 
-    /// The latest map from the metadata Raft group.
+    /// The latest map of hash slots to shards from the metadata Raft group.
     #[must_use]
     pub fn latest(&self) -> Arc<SlotMap> {
         self.known.read().map.clone()
     }
 
-    /// Sets the map from the metadata Raft group. An older map is ignored.
+    /// Sets the map of hash slots to shards from the metadata Raft group. An older map is ignored.
     pub fn set(&self, map: &SlotMap) {
         let mut known = self.known.write();
         if map.version > known.map.version {
@@ -67,7 +67,7 @@ impl ShardMap {
         }
     }
 
-    /// Sets the map from the metadata Raft group, even if it is older than the current one.
+    /// Sets the map of hash slots to shards from the metadata Raft group, even if it is older than the current one.
     pub(crate) fn replace(&self, map: &SlotMap) {
         let mut known = self.known.write();
         if *map != *known.map {
@@ -86,25 +86,25 @@ impl ShardMap {
     }
 }
 
-/// The slots of a shard, as stored in its row. This row decides ownership; maps only help to find
-/// the shard.
+/// The stored record of the hash slots that a shard owns. This record decides ownership; maps only help to find the
+/// shard.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SlotRecord {
-    /// Slots that the shard owns.
+    /// The range of hash slots that the shard owns.
     pub slots: Slots,
-    /// The transfer of slots in progress, if any. The shard no longer owns those slots.
+    /// The transfer of hash slots to another shard that is in progress, if any. The shard no longer owns those slots.
     pub giving: Option<SlotTransfer>,
-    /// Slots that the shard has transferred, with their receivers, latest last.
+    /// Hash slots that the shard has transferred, each range with the shard that received it, latest last.
     pub(crate) given: Vec<(Slots, ShardId)>,
 }
 
-/// A transfer of slots to another shard.
+/// A transfer of hash slots to another shard.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SlotTransfer {
     pub slots: Slots,
     /// The receiving shard.
     pub to: ShardId,
-    /// Runs of these slots that still have rows here.
+    /// The runs of the moving hash slots that still have rows on this shard.
     pub(crate) runs: Vec<RunId>,
     /// Sequence of the message that completes the transfer, once sent.
     pub(crate) last: Option<u64>,
@@ -118,7 +118,7 @@ impl SlotRecord {
         decode(VERSION, raw)
     }
 
-    /// Records that slots were given to a shard.
+    /// Records that hash slots were given to a shard.
     pub(crate) fn record_given(&mut self, slots: Slots, to: ShardId) {
         self.given.retain(|(old, _)| !slots.has_all(*old));
         self.given.push((slots, to));
@@ -138,19 +138,19 @@ impl SlotRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ownership {
     Owned,
-    /// Its slot is on its way to another shard. Callers wait.
+    /// The workflow ID's hash slot is moving to another shard. Callers wait.
     Leaving,
-    /// Another shard owns its slot.
+    /// Another shard owns the workflow ID's hash slot.
     Elsewhere(Slots, ShardId),
 }
 
-/// The slot map by which a shard routes its outgoing messages. All leaders of the shard use the same one. So messages
-/// between two executions take one path at a time, and none overtakes another.
+/// The map of hash slots to shards by which a shard routes its outgoing messages. All leaders of the shard use the same
+/// one. So messages between two executions take one path at a time, and none overtakes another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PostingMap {
     pub(crate) map: SlotMap,
-    /// Slots whose messages still go to an old shard: the slots, that shard, and the last sequence
-    /// sent before the map changed.
+    /// Hash slots whose messages still go to an old shard: the slots, that shard, and the last sequence sent before the
+    /// map changed.
     pub(crate) draining: Vec<(Slots, ShardId, u64)>,
 }
 
@@ -171,13 +171,13 @@ impl PostingMap {
         draining.map_or_else(|| self.map.of(slot), |(_, receiver, _)| *receiver)
     }
 
-    /// True if some messages are still routed through `receiver`, which no longer owns their slots.
+    /// True if some messages are still routed through `receiver`, which no longer owns the hash slots of their targets.
     pub(crate) fn routes_through(&self, receiver: ShardId) -> bool {
         self.draining.iter().any(|(_, old, _)| *old == receiver)
     }
 
-    /// Switches to a newer map. Slots whose path changes keep the old one until all messages up to
-    /// `sent` have arrived.
+    /// Switches to a newer map of hash slots. Messages for slots whose owner changes keep going to the old shard until
+    /// all messages up to sequence number `sent` have arrived.
     pub(crate) fn follow(&mut self, map: &SlotMap, sent: u64) {
         let mut draining: Vec<(Slots, ShardId, u64)> = Vec::new();
         for slot in Slots::ALL.start..Slots::ALL.end {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn slot_owner_hint_applies_until_a_newer_map_arrives() {
+    fn reported_slot_owner_overrides_the_map_until_a_newer_map_arrives() {
         let map = ShardMap::initial(1);
         let namespace = NamespaceId(uuid::Uuid::nil());
         assert_eq!(map.of(namespace, "a"), ShardId(1));

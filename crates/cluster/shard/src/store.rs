@@ -50,9 +50,9 @@ pub struct ShardStore {
     pub(crate) id: ShardId,
     /// The shard's rows, including proposed ones.
     pub table: Table,
-    /// Which shard owns which slots.
+    /// Which shard owns which hash slots.
     pub map: ShardMap,
-    /// The shard's slots, and those that it is giving away.
+    /// The hash slots that the shard owns, and those that it is moving to another shard.
     pub(crate) slots: OwnSlots,
     pub(crate) view: Arc<dyn ClusterView>,
     /// Which worker versions get which tasks.
@@ -96,7 +96,8 @@ impl ShardStore {
         self.table.rows(start, end, limit)
     }
 
-    /// See [`Table::scan_part`].
+    /// Reads up to `limit` rows of a key range, fewer if they are large, and the key at which the scan continues. See
+    /// [`Table::scan_part`].
     pub(crate) fn scan_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart> {
         self.table.rows_part(start, end, limit)
     }
@@ -116,11 +117,12 @@ impl ShardStore {
         self.view.protocol() >= WAIT_CHECKS
     }
 
-    /// True if all nodes support the rows that record rewinds.
+    /// True if all nodes support the rows that record rollbacks of a shard.
     pub(crate) fn stores_rewinds(&self) -> bool {
         self.view.protocol() >= CACHE_EVICTIONS
     }
 
+    /// True if the shard may lead despite damaged rows, in order to delete them all and reload them from the primary.
     /// See [`ClusterView::is_refillable`].
     pub(crate) fn is_refillable(&self) -> bool {
         self.view.is_refillable(self.id)

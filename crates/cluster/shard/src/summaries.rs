@@ -33,14 +33,14 @@ impl Summaries {
         }
     }
 
-    /// Adds the changed totals to a batch.
+    /// Adds the changed number of open runs and namespace usage to a batch.
     pub(crate) fn write(&mut self, table: &Table, batch: &mut Batch) {
         self.count_open_runs(batch);
         self.usage.write_changes(table, batch);
     }
 
-    /// Subtracts the `rows` and `runs` that move to another shard from the totals. Returns how many of the runs are
-    /// open.
+    /// Subtracts the `rows` and `runs` that move to another shard from this shard's counts of usage, open runs and
+    /// waiting tasks. Returns how many of the runs are open.
     pub(crate) fn rows_left(&mut self, rows: &Batch, runs: &[Info]) -> i64 {
         let mut open_runs = 0;
         for info in runs {
@@ -54,7 +54,7 @@ impl Summaries {
         open_runs
     }
 
-    /// Adds the rows that arrive from another shard to the totals.
+    /// Adds the rows that arrive from another shard to this shard's counts of usage, open runs and waiting tasks.
     pub(crate) fn rows_arrived(&mut self, rows: &Batch, open_runs: i64) -> Result<()> {
         self.usage.record_rows(rows)?;
         self.open_runs.delta += open_runs;
@@ -84,8 +84,8 @@ impl Summaries {
         Ok(())
     }
 
-    /// Adds the new number of open runs to a decision's rows, if it changed. Call it with the rows
-    /// of every decision, in order; a refusal has no rows.
+    /// Adds the new number of open runs to a decision's batch, if it changed. Call it for every decision, in order; a
+    /// refusal has an empty batch.
     fn count_open_runs(&mut self, batch: &mut Batch) {
         let delta = std::mem::take(&mut self.open_runs.delta);
         if delta != 0 && !batch.is_empty() {
@@ -122,7 +122,7 @@ impl Summaries {
 /// The number of open runs, for metrics.
 #[derive(Debug, Default)]
 pub(crate) struct OpenRuns {
-    /// Includes proposed changes.
+    /// The number of open runs, including changes that are not committed yet.
     count: i64,
     /// Runs opened minus runs closed by the current decision.
     pub(crate) delta: i64,

@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use self::calls::{CallDelay, CallTurns, TurnOffer};
 use crate::metrics;
 
-/// Bytes of a request that cost as much as a call.
+/// In fair scheduling, a request costs as much as one more small call for every this many bytes.
 const BYTES_PER_COST: usize = 16 << 10;
 
 /// The fair scheduler of calls to a node's shards. A call holds a *turn* while it is in progress. Cloning is cheap.
@@ -85,7 +85,7 @@ impl Turns {
         CallTurn { turns: Some(self.clone()), namespace, cost, delay: None }
     }
 
-    /// Ends a call's turn, and admits the waiting calls that may go now.
+    /// Records that a call is no longer in progress, and admits the waiting calls that may go now.
     fn end(&self, namespace: NamespaceId, cost: usize, delay: Option<CallDelay>) {
         let now = monotonic_time();
         let mut ended = Some((namespace, cost, delay));
@@ -107,7 +107,7 @@ impl Turns {
     }
 }
 
-/// A call's admission by the scheduler. Dropping it lets the next call go.
+/// A call's permission from the fair scheduler to go to its shard. Dropping it lets the next call go.
 pub(crate) struct CallTurn {
     turns: Option<Turns>,
     namespace: NamespaceId,
@@ -116,7 +116,8 @@ pub(crate) struct CallTurn {
 }
 
 impl CallTurn {
-    /// Ends the turn of a call that went to its shard at `sent`, and reports how long it waited for threads.
+    /// Tells the fair scheduler that a call, sent to its shard at `sent`, has ended, and how long it waited for
+    /// threads.
     pub(crate) fn end(mut self, sent: Duration, times: &CallTimes) {
         let now = monotonic_time();
         let read = |time: &AtomicU64| match time.load(Ordering::Relaxed) {
@@ -144,11 +145,12 @@ pub(crate) struct CallTimes {
     answered: AtomicU64,
 }
 
-/// What an admitted call carries to its shard, to time its turn or to end it.
+/// What a call carries to its shard for the fair scheduler: a record for its timing, or its admission to release.
 pub(crate) enum TurnTicket {
-    /// The caller holds the turn, and the shard records here when it received and answered the call.
+    /// The caller keeps its admission until the reply, and the shard records here when it received and answered the
+    /// call.
     Timed(Arc<CallTimes>),
-    /// The call may wait for another call, so its turn ends as soon as the shard has it.
+    /// The call may wait for another call, so it releases its admission as soon as the shard has received it.
     UntilReceived(Option<Box<CallTurn>>),
 }
 

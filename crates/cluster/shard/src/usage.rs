@@ -20,7 +20,7 @@ pub(crate) fn of_run(info: &Info) -> Usage {
     of(info.status, info.history_bytes)
 }
 
-/// Like [`of_run`], from the head row alone.
+/// A run's part of its namespace's usage, like [`of_run`], but from the run's main state row alone.
 pub(crate) fn of_head(head: &RunHead) -> Usage {
     of(head.status, head.history_bytes)
 }
@@ -33,7 +33,7 @@ fn of(status: i32, bytes: i64) -> Usage {
 /// The runs that a shard's usage totals include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CountedRuns {
-    /// Runs up to this one, in row order.
+    /// The totals include the runs up to this one, in the order of their keys.
     UpTo(RunId),
     All,
 }

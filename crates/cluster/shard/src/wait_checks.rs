@@ -29,7 +29,7 @@ const RUNS_AT_ONCE: usize = 64;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitSweep {
     cause: SweepCause,
-    /// True once the gates have begun their audit.
+    /// True once this pass has requested an audit of the concurrency limits' permits.
     has_audit: bool,
     /// The last namespace whose runs are all checked.
     done: Option<NamespaceId>,
@@ -43,7 +43,8 @@ impl WaitSweep {
     }
 }
 
-/// The shard's rewinds, and the check of waiting runs that follows a rewind or a loss of messages.
+/// Tracks the shard's rollbacks, and the check of what open runs wait for that follows a rollback or a loss of
+/// messages.
 #[derive(Debug, Default)]
 pub struct WaitChecks {
     pub(crate) sweep: Option<WaitSweep>,
@@ -61,7 +62,7 @@ impl WaitChecks {
         Ok(())
     }
 
-    /// Starts a sweep, or starts it again.
+    /// Starts a pass that makes all open runs check what they wait for. A pass in progress starts over.
     pub(crate) fn begin(&mut self, gates: &mut Gates, cause: SweepCause, batch: &mut Batch) {
         let cause = self.sweep.map_or(cause, |due| due.cause.max(cause));
         self.sweep = Some(WaitSweep::new(cause));
@@ -69,7 +70,8 @@ impl WaitChecks {
         batch.put(keys::WAIT_SWEEP, cause.to_bytes());
     }
 
-    /// Handles [`ShardMessage::CheckWaits`] and [`ShardMessage::Unreadable`].
+    /// Handles another shard's report of lost data ([`ShardMessage::CheckWaits`] or [`ShardMessage::Unreadable`]):
+    /// makes all open runs check what they wait for, and replies to that shard.
     pub(crate) fn take_report_of_loss(
         &mut self,
         messages: &mut MessageState,
@@ -91,7 +93,8 @@ impl WaitChecks {
         out
     }
 
-    /// Tells the receiver of slots to check its runs too, if this shard's sweep after a loss is unfinished.
+    /// Tells the shard that receives hash slots to make its runs check what they wait for, if this shard's own check
+    /// after a data loss is unfinished.
     pub(crate) fn pass_on_sweep(
         &mut self,
         messages: &mut MessageState,
@@ -103,7 +106,8 @@ impl WaitChecks {
         }
     }
 
-    /// Does the next step of the audit of gates, or else of the sweep. Returns none if nothing is left.
+    /// Does the next step of auditing concurrency permits, or else of making open runs check what they wait for.
+    /// Returns none if nothing is left.
     pub(crate) fn step(
         &mut self,
         store: &ShardStore,
@@ -151,8 +155,8 @@ impl WaitChecks {
     }
 }
 
-/// Reads the next open runs, and posts a check to each that waits for something. Returns the position after them, if
-/// there are more.
+/// Reads the next page of open runs, and sends each one that waits for something a message to check that. Returns the
+/// cursor of the next page, if there is one.
 fn sweep_page(
     store: &ShardStore,
     messages: &mut MessageState,

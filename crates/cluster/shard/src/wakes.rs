@@ -30,22 +30,23 @@ use crate::{
     store::ShardStore,
 };
 
-/// Wake-ups further ahead than this are not loaded into memory.
+/// Timers of runs that are further ahead than this are not loaded into memory.
 const HORIZON: Duration = Duration::from_secs(60);
 /// Delay before unreadable rows are read again.
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Delay before a lane that has used up its budget checks for a new one.
+/// Delay before a queue of timers that has fired as many as it may checks whether it may continue.
 const BUDGET_CHECK_DELAY: Duration = Duration::from_millis(20);
 
-/// Where a leader finds the shard's wake-ups.
+/// Where a leader finds the timers of its shard's runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum WakeRows {
     #[default]
     Unread,
     ByNamespace,
-    /// Some wake-ups may be in [`WakeRange::Mixed`].
+    /// Some timers may be in [`WakeRange::Mixed`], the key range that all namespaces shared before protocol 14.
     Mixed,
-    /// The wake-up rows are damaged. Until the horizon, the wake-ups come from the head rows of runs.
+    /// The stored index of timers is damaged. The timers up to `Wakes::horizon` are read from the runs' own state
+    /// instead.
     Damaged,
 }
 
@@ -54,15 +55,15 @@ enum WakeRows {
 pub struct Wakes {
     rows: WakeRows,
     lanes: BTreeMap<WakeSource, WakeLane>,
-    /// The lane that was served last.
+    /// The queue of timers that was served last. The queues take turns.
     last: Option<WakeSource>,
-    /// No lane is due before this time.
+    /// No loaded timer is due before this time.
     earliest: Option<Time>,
-    /// Most wake-ups of each lane until [`Self::renew_budgets`].
+    /// Most timers that each queue may fire until the next [`Self::renew_budgets`]. None for no limit.
     budget: Option<usize>,
     salvage: Option<WakeSalvage>,
     horizon: Time,
-    /// After a read error: when to look for the lanes again.
+    /// After a read error: when to try again to load the stored timers.
     refill_from: Time,
     overdue: OverdueSearch,
     /// The suspended namespaces whose wake-ups or tasks were skipped, each with the time of its next check.
@@ -70,7 +71,7 @@ pub struct Wakes {
 }
 
 impl Wakes {
-    /// Moves a run's wake-up, and its row.
+    /// Reschedules a run's earliest timer to `new`, or removes it, in memory and in `batch`.
     pub(crate) fn move_wake(
         &mut self,
         store: &ShardStore,
@@ -180,7 +181,8 @@ impl Wakes {
         is_done.map(drop)
     }
 
-    /// Takes up to `limit` runs that are due at `now`, rotating among the lanes.
+    /// Takes up to `limit` runs that are due at `now`, rotating among the queues of timers (about one for each
+    /// namespace).
     ///
     /// # Errors
     /// If wake-ups cannot be read, and none in memory is due.
@@ -217,7 +219,8 @@ impl Wakes {
         if due.is_empty() { read.map(|()| due) } else { Ok(due) }
     }
 
-    /// The lanes that may have due runs, in the order in which to serve them. Drops the lanes of suspended namespaces.
+    /// The queues of timers that may have due runs, in the order in which to serve them. Drops the queues of suspended
+    /// namespaces.
     fn due_lanes(&mut self, store: &ShardStore, now: Time) -> VecDeque<WakeSource> {
         let due = self.lanes.iter().filter(|(_, lane)| lane.due_at().is_some_and(|at| at <= now));
         let mut turns: VecDeque<_> = due.map(|(source, _)| *source).collect();
@@ -232,7 +235,8 @@ impl Wakes {
         turns
     }
 
-    /// Sets how many wake-ups each lane may fire between calls of [`Self::renew_budgets`]. None for no limit.
+    /// Sets how many timers each queue (about one for each namespace) may fire between calls of
+    /// [`Self::renew_budgets`]. None for no limit.
     pub(crate) fn set_budget(&mut self, budget: Option<usize>) {
         self.budget = budget;
     }
@@ -241,7 +245,8 @@ impl Wakes {
         self.lanes.values_mut().for_each(|lane| lane.budget_used = 0);
     }
 
-    /// Wakes a run again after it could not be read. Its row is still there, so nothing is written.
+    /// Schedules another attempt to wake a run that could not be read. Its timer is still stored, so nothing is
+    /// written.
     pub fn wake_later(&mut self, run: RunId, now: Time) {
         self.remember((now + READ_RETRY_DELAY, run));
     }
@@ -263,7 +268,8 @@ impl Wakes {
         &mut self.overdue
     }
 
-    /// Reads the wake-ups again, for runs that arrived or were skipped.
+    /// Drops the loaded timers so that they are read from storage again, including those of runs that arrived from
+    /// another shard or were skipped.
     pub(crate) fn read_again(&mut self) {
         let skipped = std::mem::take(&mut self.skipped);
         self.clear();
@@ -318,7 +324,8 @@ impl Wakes {
         self.overdue().is_due(now)
     }
 
-    /// Does the next step of the search for overdue runs, and adds them to `runs`. Returns none between rounds.
+    /// Does the next step of the search for runs past their retention, and adds them to `runs`. Returns none between
+    /// rounds.
     ///
     /// # Errors
     /// If rows cannot be read. The runs that it found must still wake.

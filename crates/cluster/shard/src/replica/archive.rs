@@ -1,4 +1,5 @@
-//! Handles the requests of the archive's writer. The decisions are in [`crate::store::archive`].
+//! Handles requests from the task that writes closed runs to the archive. The decisions are in
+//! [`crate::store::archive`].
 
 use crate::{
     outcome::Outcome,

@@ -17,7 +17,7 @@ use crate::{
     store::route::CallRoute,
 };
 
-/// Most repeated calls that a replica remembers.
+/// Most retried calls whose latest attempt a replica remembers.
 const CALLS_MAX: usize = 4_096;
 
 /// The latest attempts of repeated calls. An earlier attempt may still be on its way. It must not take effect after
@@ -30,7 +30,7 @@ pub(super) struct LatestAttempts {
 }
 
 impl LatestAttempts {
-    /// Records an attempt. Returns false if a later one of the same call came before it.
+    /// Records an attempt of a call. Returns false if a later attempt of the same call has already arrived.
     fn admit(&mut self, attempt: CallAttempt) -> bool {
         if let Some(latest) = self.lost.get_mut(&attempt.call) {
             *latest = attempt.lost.max(*latest);
@@ -61,7 +61,8 @@ pub(crate) fn refusal_of_attempt(request: &Request, refusal: Error) -> Error {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Finds the run for a call whose slot is here. A repeated call goes to the run that handled it.
+    /// Finds the run for a call whose workflow ID this shard owns. A retried call goes to the run that already handled
+    /// it.
     pub(super) fn route_attempt(
         &mut self,
         at: &ReplicaContext<'_, D>,

@@ -1,4 +1,5 @@
-//! Handles a shard's backup requests: cuts, copies of rows, and restores. The decisions are in `backup`.
+//! Handles a shard's backup requests: marking a restore point (a *cut*), copying data, and restoring. The decisions are
+//! in `backup`.
 
 use everspan_types::{Error, Result};
 use tracing::info;
@@ -16,8 +17,8 @@ use crate::{
 };
 
 impl<D: Driver> Replica<D> {
-    /// The log entries committed after index `after`, for a client that copies the rows. Without an index, a new copy
-    /// starts.
+    /// The log entries committed after index `after`, for a backup client that copies the shard's data. If `after` is
+    /// none, a new copy starts.
     pub(super) fn changes(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -37,7 +38,7 @@ impl<D: Driver> Replica<D> {
         Ok(Changes { applied: self.shard.store.table.applied(), entries: entries? })
     }
 
-    /// Writes a backup cut if another shard's cut `number` is newer than this shard's.
+    /// Writes the marker of backup restore point `number`, which another shard has reached, unless this shard has too.
     pub(super) fn catch_up_with_cut(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
         if !at.driver.has(ReplicaBug::IgnoreCuts) {
             self.cut_at(at, number);
@@ -50,7 +51,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Writes a backup cut, and answers once it is committed.
+    /// Writes the marker of backup restore point `number` into the log, and answers once it is committed.
     pub(super) fn cut(&mut self, at: &ReplicaContext<'_, D>, number: u64, caller: D::Caller) {
         let refusal = self.refusal_of_changes(at).or_else(|| {
             let error = Error::FailedPrecondition("a backup is being restored".into());
@@ -63,7 +64,7 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
-    /// Handles a step of a restore, and answers once it is committed.
+    /// Handles a step of restoring the shard from a backup, and answers once the step is committed.
     pub(super) fn fill(&mut self, at: &ReplicaContext<'_, D>, step: &Fill, caller: D::Caller) {
         let outcome = match self.refusal_of_changes(at).or_else(|| self.refusal_of_rows(at)) {
             Some(error) => Err(error),
@@ -77,7 +78,8 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
-    /// Stores a rewind that is only in memory, and continues the sweep of waiting runs that follows it.
+    /// Stores the record of a rollback (by a restore, promotion or recovery) if it is only in memory. Then continues
+    /// the scan that makes open runs recheck what they wait for.
     pub(super) fn write_rewind(&mut self, at: &ReplicaContext<'_, D>) {
         if self.is_active_leader() && !self.shard.mode.is_halted() {
             let mut outcome = Outcome::default();
@@ -93,7 +95,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Starts the shard's work once it is restored or thawed, in the term that committed the last step.
+    /// Starts the shard's normal work after a restore or a freeze has ended, if this replica still leads in `term`,
+    /// which committed the last step.
     pub(super) fn end_filling(&mut self, at: &ReplicaContext<'_, D>, term: u64) {
         if self.term() != Some(term) || !self.shard.mode.is_halted() {
             return;

@@ -39,7 +39,7 @@ pub(super) fn start_params<D: Driver>(
     }
 }
 
-/// The calls in progress.
+/// The calls in progress on a replica, with the callers that wait for their answers.
 #[derive(Debug)]
 pub(super) struct Callers<C> {
     pub(super) waiting: Map<CallId, C>,
@@ -162,7 +162,7 @@ impl<D: Driver> Replica<D> {
         Ok(())
     }
 
-    /// Loads a run into its own mailbox, unless it is loaded.
+    /// Reads a run from storage and gives it its own mailbox, unless it is already in memory.
     ///
     /// # Errors
     /// `NOT_FOUND` if no run has this key.
@@ -207,8 +207,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// The note by which followers remember which task a remote poll took. Without it, nobody would know that if this
-    /// node, which has the broker, failed.
+    /// Builds the note, replicated with a task's start, that tells followers which task a poll from another node took.
+    /// Without it, that would be unknown if this node, which has the task queue's broker, failed.
     pub(super) fn start_note(&self, offer: &Offer, poller: &Poller) -> Option<EntryNote> {
         if !poller.is_remote || self.shard.store.view.protocol() < wire::START_NOTES {
             return None;
@@ -216,7 +216,7 @@ impl<D: Driver> Replica<D> {
         EntryNote::new(poller.request_id.as_bytes(), &wire::to_bytes(offer))
     }
 
-    /// Loads the run of a task, unless it is loaded.
+    /// Returns the run that an offered task belongs to, and loads it if it is not in memory.
     fn task_of(
         &mut self,
         at: &ReplicaContext<'_, D>,

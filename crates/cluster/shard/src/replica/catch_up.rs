@@ -21,13 +21,14 @@ use crate::replica::{
 
 /// Most bytes per second that one shard copies, so that the source can keep up with its work.
 const BYTES_PER_SECOND: f64 = 64e6;
-/// Delay before a page is requested again, after a failure or while there is no room for it.
+/// Delay before a page of another replica's data is requested again, after a failure or while memory is short.
 const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Delay before a page is requested again if it could not be stored, because the disk is full or damaged.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl<D: Driver> Replica<D> {
-    /// Returns a page of rows for another replica.
+    /// Returns a page of this replica's rows from key `from` on, for a replica that copies the shard. Fails unless log
+    /// entry `index` is applied here.
     pub(super) fn rows(&self, index: u64, from: &Bytes) -> Result<Page> {
         let shard = self.shard.id;
         if self.repair.copy.is_some() || self.shard.store.table.applied() < index {
@@ -51,8 +52,8 @@ impl<D: Driver> Replica<D> {
         self.fetch(at);
     }
 
-    /// Reports to the replica that offered the copy that it is still running. A copy that repairs damage sends no such
-    /// reports, since they would keep the leader from repeating a lost offer.
+    /// Tells the source replica that the copy of its data is still running. A copy that repairs damage sends no such
+    /// reports, since they would keep the leader from repeating a lost offer of a copy.
     pub(super) fn report_copy_progress(&mut self) {
         if let Some(copy) = self.repair.copy.as_ref().filter(|copy| copy.index() > 0) {
             let from = copy.from();
@@ -60,7 +61,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Requests the next page.
+    /// Requests the next page of data from the replica that is being copied, or retries later if memory is short.
     pub(super) fn fetch(&mut self, at: &ReplicaContext<'_, D>) {
         if self.repair.copy.is_none() {
             return;
@@ -106,7 +107,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Ends the copy once all of its rows are on disk. The log continues from there.
+    /// Ends the copy from another replica once all copied rows are on disk. Log replication continues from the copy's
+    /// index.
     pub(super) fn end_copy(&mut self) {
         let (id, table) = (self.shard.id, &self.shard.store.table);
         let Some(copy) = self.repair.copy.take_if(|copy| copy.is_whole(table)) else { return };

@@ -1,5 +1,5 @@
-//! The path of a change. Its rows are staged and proposed. Its effects run once the rows are
-//! committed and this replica is certain to lead.
+//! Takes a change from decision to commit. Its rows are staged in memory and proposed to Raft. Its effects run once the
+//! rows are committed and this replica is certain to lead.
 
 use std::collections::BTreeSet;
 
@@ -28,8 +28,8 @@ pub(crate) struct PendingRead<C> {
     pub(super) answer: ShardResponse,
 }
 
-/// Effects and reads that depend on no uncommitted row, but must not come from a leader that was
-/// deposed without knowing it. They wait for the lease.
+/// Side effects or a read that wait for the leader lease. They depend on no uncommitted change, but must not come from
+/// a leader that was deposed without knowing it.
 #[derive(Debug)]
 pub(crate) enum LeaseWaiter<C> {
     Effects(Vec<Effect>),
@@ -37,8 +37,8 @@ pub(crate) enum LeaseWaiter<C> {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Proposes an outcome's rows. Its effects follow their commit. Without the leadership, the outcome is
-    /// dropped: its callers were already notified.
+    /// Proposes an outcome's writes to Raft, and runs its effects after their commit. A replica that no longer leads
+    /// drops the outcome: its callers were already notified.
     pub(crate) fn submit(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
         if self.shard.mode.is_frozen() {
             self.keep_frozen(at, &mut outcome);
@@ -47,7 +47,7 @@ impl<D: Driver> Replica<D> {
         self.propose(at, outcome);
     }
 
-    /// Like [`Replica::submit`], but also changes a frozen shard.
+    /// Proposes an outcome like [`Replica::submit`], but lets it change even a frozen (read-only) shard.
     pub(super) fn propose(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
         let _fatal = FatalSection::enter_for_change();
         let Some(term) = self.term() else { return };
@@ -174,8 +174,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// True if this replica is certain to lead. Requests a new confirmation when it is time for
-    /// one.
+    /// True if this replica holds a valid leader lease. Also asks the other replicas to renew the lease when that is
+    /// due.
     fn is_certain(&mut self, at: &ReplicaContext<'_, D>) -> bool {
         if let Some(term) = self.term()
             && let Some(token) = self.lease.renew(at.counted)
@@ -185,7 +185,8 @@ impl<D: Driver> Replica<D> {
         self.lease.is_valid(at.counted) || at.driver.has(ReplicaBug::StaleReads)
     }
 
-    /// A majority confirmed that this replica led when it sent the request with `token`.
+    /// Extends the leader lease, since a majority confirmed the leadership check `token`, and releases what waited for
+    /// it.
     pub(super) fn on_confirmed(&mut self, at: &ReplicaContext<'_, D>, token: u64) {
         for held in self.lease.confirm(token) {
             match held {
@@ -304,14 +305,14 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Takes over runs that arrived with their slots, or whose transfer was abandoned: offers their tasks and wakes
+    /// Takes over runs that arrived from another shard, or whose move away was abandoned: offers their tasks and wakes
     /// them.
     pub(super) fn adopt(&mut self) {
         self.refresh_queues(true);
         self.act(Action::SendToSelf(SelfMessage::Rearm));
     }
 
-    /// True if the caller went away.
+    /// True if the caller of call `id` has disconnected or no longer waits.
     pub(super) fn is_gone(&self, at: &ReplicaContext<'_, D>, id: CallId) -> bool {
         self.callers.waiting.get(&id).is_none_or(|caller| at.driver.is_gone(caller))
     }

@@ -21,21 +21,23 @@ use crate::{
 /// Fewest bytes of rows that are worth an early checkpoint when the node is short of memory.
 pub(super) const EARLY_BYTES_MIN: usize = 128 << 10;
 
-/// How many times larger a checkpoint may be while slots move. It must not exceed 2, since copying from another replica
-/// pauses at twice the usual size.
+/// How many times larger a checkpoint may be while hash slots move between shards. It must not exceed 2, since copying
+/// from another replica pauses at twice the usual size.
 const TRANSFER_FACTOR: usize = 2;
 
-/// The checkpoints of a replica, and the callers that wait for the last one.
+/// The state of a replica's checkpoints (writes of committed changes to the database), and the callers that wait for
+/// the final one at shutdown.
 #[derive(Debug)]
 pub(super) struct Checkpoints<C> {
     pub(super) last_at: Duration,
     pub(super) timer: CheckpointTimer,
     pub(super) is_writing: bool,
-    /// See [`everspan_replication::LogEvent::DiskLag`].
+    /// The last log index on this node's disk, while that lags behind the committed entries. See
+    /// [`everspan_replication::LogEvent::DiskLag`].
     log_synced: Option<u64>,
     /// A checkpoint that waits until the log has synced the entry with this index.
     deferred: Option<(u64, Checkpoint)>,
-    /// True if the last checkpoint was not written.
+    /// True if the last checkpoint failed.
     pub(super) has_failed: bool,
     pub(super) stopping: Option<C>,
     pub(super) closing: Option<C>,
@@ -93,7 +95,7 @@ impl<D: Driver> Replica<D> {
         self.set_log_synced(self.checkpoints.log_synced);
     }
 
-    /// Starts the deferred checkpoint if this node's log has all its entries on disk.
+    /// Records how far this node's log is synced to disk, and starts a checkpoint that waited for those entries.
     pub(super) fn set_log_synced(&mut self, synced: Option<u64>) {
         self.checkpoints.log_synced = synced;
         let is_synced = |(index, _): &mut (u64, _)| synced.is_none_or(|synced| *index <= synced);
@@ -102,7 +104,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Fails the deferred checkpoint if the log cannot be written, so that a shutdown does not wait for it.
+    /// Fails a checkpoint that waits for a log sync if the log cannot be written, so that a shutdown does not wait for
+    /// it.
     pub(super) fn fail_deferred_checkpoint(&mut self, at: &ReplicaContext<'_, D>) {
         if let Some(reason) = &at.stalled
             && self.checkpoints.deferred.take().is_some()
@@ -111,8 +114,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Starts a checkpoint if the table is large, without waiting for the next tick: large payloads can fill it sooner.
-    /// After a failure, only ticks retry.
+    /// Starts a checkpoint if many changes are in memory, without waiting for the next tick: large payloads can fill
+    /// the memory sooner. After a failed checkpoint, only ticks retry.
     pub(super) fn checkpoint_if_large(&mut self, at: &ReplicaContext<'_, D>) {
         if self.is_table_large(at) && !self.checkpoints.has_failed {
             self.checkpoint_if_due(at);

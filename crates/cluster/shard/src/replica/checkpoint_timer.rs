@@ -10,10 +10,10 @@ const WORTHWHILE_BYTES: usize = 4 << 20;
 /// The shortest checkpoint interval is the longest one divided by this, but not below [`SHORTEST_MIN`].
 const SHORTEST_DIVISOR: u32 = 15;
 const SHORTEST_MIN: Duration = Duration::from_secs(2);
-/// A shard counts as idle after the longest interval, divided by this, has passed without a change.
+/// A shard counts as idle once it has had no change for the longest checkpoint interval divided by this number.
 const QUIET_DIVISOR: u32 = 6;
-/// How many times longer a follower may go without a checkpoint. Its rows on disk are not urgent,
-/// and rows deleted meanwhile are never written. The cost is a longer replay after a restart, which
+/// How many times longer than the leader a follower may go without a checkpoint. Its rows on disk are not urgent, and
+/// rows deleted meanwhile are never written. The cost is a longer replay after a restart, which
 /// [`crate::replica::ReplicaOptions::checkpoint_bytes`] limits.
 const FOLLOWER_FACTOR: u32 = 4;
 
@@ -39,8 +39,8 @@ impl CheckpointTimer {
         }
     }
 
-    /// Records that slots move to or from the shard. A slot's rows lie all over the table, so each checkpoint would
-    /// rewrite most of its pages.
+    /// Records that hash slots are moving to or from the shard, which postpones checkpoints. A slot's rows lie all over
+    /// the database, so each checkpoint would rewrite most of its pages.
     pub(super) fn record_transfer(&mut self) {
         self.is_transferring = true;
     }

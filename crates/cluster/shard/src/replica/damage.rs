@@ -25,10 +25,11 @@ use crate::{
 /// Finds damaged rows, and replaces them with those of another replica.
 #[derive(Debug)]
 pub(super) struct RowRepair<C> {
-    /// The copy of another replica's rows, while it runs.
+    /// The copy of another replica's data that is in progress, if any.
     pub(super) copy: Option<RowCopy>,
     pub(super) last_fetch: u64,
-    /// The rows contain all entries up to this index. The log may still deliver them again.
+    /// The data copied from another replica includes all log entries up to this index. They are skipped if the log
+    /// delivers them again.
     pub(super) restored_at: u64,
     pub(super) is_damaged: bool,
     pub(super) checksums: RowChecksums<C>,
@@ -71,8 +72,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Clears the damaged state of a wiped shard. Fails until the deletions are on disk, since reads would find the
-    /// damage again.
+    /// Clears the damaged flag of a standby's shard whose rows were all deleted for a refill. Fails until the deletions
+    /// are on disk, since reads would find the damage again.
     pub(super) fn end_repair_by_wipe(&mut self, at: &ReplicaContext<'_, D>) -> Result<()> {
         if !self.repair.is_damaged || !self.shard.is_wiped() {
             return Ok(());

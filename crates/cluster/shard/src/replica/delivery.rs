@@ -38,23 +38,27 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How many queued messages are searched for further ones to the same workflow.
 const LOOKAHEAD: usize = 16;
 
-/// Incoming deliveries in order. The first message of the first one is being handled.
+/// The queue of incoming deliveries (batches of messages from one shard), in order. Messages are handled one at a time.
 #[derive(Debug)]
 pub(crate) struct Inbox<C> {
     waiting: VecDeque<Incoming<C>>,
     is_busy: bool,
-    /// Bytes of rows that the current message has written.
+    /// Bytes of database rows written by the incoming message that is being handled.
     written_bytes: usize,
-    /// Deliveries that wait for the byte budget, each with a [`ThrottledWork::Delivery`]. Other deliveries may overtake
-    /// them, even from the same sender, since each delivery begins with its sender's oldest message.
+    /// Deliveries that are paused by the limit on written bytes, each with a [`ThrottledWork::Delivery`]. Other
+    /// deliveries may overtake them, even from the same sender, since each delivery begins with its sender's oldest
+    /// message.
     paused: VecDeque<Incoming<C>>,
-    /// Deliveries that are applied, but whose receipts wait for forwarded messages that are still in flight.
+    /// Deliveries that are applied, but are not acknowledged until the messages that this shard forwarded for their
+    /// sender have arrived.
     forwarded: Vec<(ShardId, u64, C)>,
-    /// During a round of retries: the receiver of the parked message that is being tried.
+    /// The workflow whose parked (postponed) message is being retried. None between rounds of retries.
     retried: Option<(NamespaceId, String)>,
-    /// True if a receiver was unreadable since the last round began. The next round then comes later.
+    /// True if a message's target run was unreadable since the last round of retries began. The next round then comes
+    /// later.
     has_unreadable_receiver: bool,
-    /// While the tables are full: for each sender with a backlog, the checkpoint during which it last delivered.
+    /// While memory for changes is full: for each sending shard with a backlog, the time of the checkpoint during which
+    /// it last delivered.
     throttled: BTreeMap<ShardId, Duration>,
 }
 
@@ -63,7 +67,7 @@ struct Incoming<C> {
     from: ShardId,
     messages: VecDeque<(u64, ShardMessage)>,
     last: u64,
-    /// The sender, which waits for the receipt. None for a parked message.
+    /// The sending shard's request, which waits for an acknowledgement. None when a postponed message is retried.
     caller: Option<C>,
 }
 
@@ -83,19 +87,19 @@ impl<C> Default for Inbox<C> {
 }
 
 impl<C> Inbox<C> {
-    /// True if the current message is a [`ShardMessage::Early`] copy.
+    /// True if the message being handled is a [`ShardMessage::Early`]: one that overtakes messages of other namespaces.
     fn is_early(&self) -> bool {
         let current = self.waiting.front().and_then(|first| first.messages.front());
         current.is_some_and(|(_, shard_message)| shard_message.is_early())
     }
 
-    /// Records how many bytes the outcome of the current message writes.
+    /// Records how many bytes the incoming message that is being handled writes, for throttling.
     pub(super) fn count_written(&mut self, outcome: &Outcome) {
         let values = outcome.batch.ops.iter().filter_map(|(_, value)| value.as_ref());
         self.written_bytes = values.map(Bytes::len).sum();
     }
 
-    /// True if one of the messages right after the current one is for this workflow ID.
+    /// True if one of the next few queued incoming messages is for this workflow ID.
     pub(super) fn has_more_for(&self, workflow_id: &str) -> bool {
         let messages = self.waiting.iter().flat_map(|incoming| &incoming.messages);
         let mut next = messages
@@ -107,7 +111,7 @@ impl<C> Inbox<C> {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Sends the waiting messages for a shard, unless a delivery is in flight.
+    /// Sends the queued outgoing messages for shard `to`, unless a delivery to it is in flight.
     pub(super) fn send_messages(&mut self, to: ShardId) {
         let Some(term) = self.term().filter(|_| !self.shard.mode.is_halted()) else { return };
         let next = match self.outbox.next(&self.shard.store, &self.shard.messages, to) {
@@ -136,7 +140,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Begins a round of retries, in which each receiver of parked messages applies as many as it can.
+    /// Begins a round of retries of the parked messages: those that were set aside because their target could not apply
+    /// them. Each target applies as many as it can.
     pub(super) fn retry_parked(&mut self, at: &ReplicaContext<'_, D>) -> Result<Option<ScanStep>> {
         let Some(first) = self.shard.messages.parked.keys().next().cloned() else {
             return Ok(None);
@@ -150,7 +155,7 @@ impl<D: Driver> Replica<D> {
         Ok(Some(ScanStep { outcome: None, has_advanced }))
     }
 
-    /// Queues the next parked message of the round, or ends the round.
+    /// Queues the next parked (postponed) message for a retry, or ends the round of retries if none is left.
     fn queue_parked(&mut self, at: &ReplicaContext<'_, D>) {
         let (mut lost, is_alone) = (Outcome::default(), self.options.is_alone);
         if let Some(start) = self.inbox.retried.take()
@@ -168,7 +173,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Parks the current message for a later retry. Returns false if it cannot be parked.
+    /// Sets the incoming message that is being handled aside for a later retry. Returns false if that is not possible.
     fn park(&mut self, at: &ReplicaContext<'_, D>, from: ShardId) -> bool {
         let first =
             self.inbox.waiting.front().filter(|first| first.from == from && from != PARKING);
@@ -188,7 +193,8 @@ impl<D: Driver> Replica<D> {
         true
     }
 
-    /// Handles a message that its receiver could not apply: parks it if possible, or else makes its sender retry.
+    /// Handles a message that its target could not apply: sets it aside for a later retry if possible, or else makes
+    /// its sender retry.
     fn park_or_refuse(&mut self, at: &ReplicaContext<'_, D>, from: ShardId, error: Error) {
         self.inbox.has_unreadable_receiver |=
             matches!(error, Error::Internal(_) | Error::Damaged(_));
@@ -204,7 +210,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Queues an incoming delivery.
+    /// Queues a batch of messages that another shard has sent, skipping those that were already applied.
     pub(super) fn deliver(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -227,8 +233,8 @@ impl<D: Driver> Replica<D> {
         self.next_message(at);
     }
 
-    /// While the tables are full, limits a sender with a backlog to one delivery for each checkpoint. Returns the error
-    /// for a further one.
+    /// While memory for changes is full, limits a sending shard with a backlog to one batch of messages per checkpoint.
+    /// Returns the error for any further batch.
     fn throttle_delivery(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -240,7 +246,7 @@ impl<D: Driver> Replica<D> {
         (previous == Some(self.checkpoints.last_at)).then_some(refusal)
     }
 
-    /// Handles the next message, unless one is being handled.
+    /// Handles the next message from another shard, unless one is being handled.
     fn next_message(&mut self, at: &ReplicaContext<'_, D>) {
         while !self.inbox.is_busy {
             let Some(first) = self.inbox.waiting.front() else { return };
@@ -257,7 +263,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Sends receipts to senders whose forwarded messages have arrived.
+    /// Acknowledges applied batches of messages to their senders, once all that this shard forwarded for them has
+    /// arrived.
     fn end_deliveries(&mut self, at: &ReplicaContext<'_, D>) {
         for (from, last, caller) in std::mem::take(&mut self.inbox.forwarded) {
             if !matches!(
@@ -386,7 +393,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Ends the current message. It took effect in `outcome`, or in one that was submitted before.
+    /// Completes the incoming message that is being handled. It took effect in `outcome`, or in an outcome that was
+    /// submitted before.
     fn finish_message(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -424,13 +432,13 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Continues the delivery that has paused longest.
+    /// Continues the batch of incoming messages that has waited longest for the limit on written bytes.
     pub(super) fn resume_delivery(&mut self, at: &ReplicaContext<'_, D>) {
         self.inbox.waiting.extend(self.inbox.paused.pop_front());
         self.next_message(at);
     }
 
-    /// Refuses the current message. Its sender must retry from this message on.
+    /// Refuses the incoming message that is being handled. Its sender must retry from this message on.
     fn refuse_message(&mut self, from: ShardId, error: Error) {
         self.inbox.is_busy = false;
         let is_first = self.inbox.waiting.front().is_some_and(|first| first.from == from);
@@ -454,7 +462,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Handles the result of a delivery to `to`.
+    /// Handles the acknowledgement or the error for a batch of messages that was sent to shard `to`.
     pub(super) fn on_delivered(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -509,7 +517,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Handles a run's result for the current message.
+    /// Handles a run's result for the incoming message that was passed to it, and continues with the next message.
     pub(super) fn on_received(&mut self, at: &ReplicaContext<'_, D>, received: ReceiveOutcome) {
         match received {
             ReceiveOutcome::Taken { from, sequence } => {
@@ -521,7 +529,7 @@ impl<D: Driver> Replica<D> {
         self.next_message(at);
     }
 
-    /// Refuses all waiting deliveries. Their senders try again.
+    /// Refuses all queued batches of incoming messages. The shards that sent them try again.
     pub(super) fn refuse_deliveries(&mut self, reason: &str) {
         self.inbox.is_busy = false;
         self.inbox.waiting.append(&mut self.inbox.paused);

@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl<D: Driver> Replica<D> {
-    /// Removes the offers from an outcome that need not wait for its commit.
+    /// Removes and returns an outcome's task offers that may go to their brokers before the outcome is committed.
     pub(super) fn take_early_offers(&self, outcome: &mut Outcome) -> Vec<Offer> {
         if outcome.batch.is_empty() || self.shard.store.view.protocol() < wire::EARLY_OFFERS {
             return Vec::new();
@@ -38,8 +38,8 @@ impl<D: Driver> Replica<D> {
             .collect()
     }
 
-    /// Rejects a start whose queue, event or stamp is not that of the waiting task. It offers that task again, since
-    /// the wrong offer may have replaced the right one in its broker.
+    /// Rejects a task start whose queue, scheduled event or stamp differs from that of the task that really waits.
+    /// Offers the waiting task again, since the wrong offer may have replaced the right one in its broker.
     pub(super) fn correct_offer(
         &self,
         at: &ReplicaContext<'_, D>,

@@ -33,7 +33,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 const RESIZE_MIN: usize = 4 << 10;
 
 impl Execution {
-    /// The run in memory.
+    /// The loaded run that this execution wraps.
     #[must_use]
     pub fn run(&self) -> &Run {
         &self.run
@@ -45,7 +45,7 @@ impl Execution {
         self.number
     }
 
-    /// Shifts deadlines by skipped time, so that callers wait as long as they asked to.
+    /// Shifts deadlines by the time that a test server has skipped, so that callers wait as long as they asked to.
     pub(crate) fn skip(&mut self, time: Duration) {
         self.run.extend_deadlines(time);
         self.timer = self.timer.map(|at| at + time);
@@ -68,7 +68,8 @@ impl Execution {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Gives a run its own mailbox. None without the leadership, since the run would get no inputs.
+    /// Gives a run its own mailbox and returns its handle. None if this replica does not lead, since the run would get
+    /// no inputs.
     pub(super) fn load_run(&mut self, run: Run) -> Option<RunHandle> {
         let term = self.term()?;
         self.last_execution += 1;
@@ -92,7 +93,8 @@ impl<D: Driver> Replica<D> {
         self.act(Action::SendToRun { run: run.run_id(), number, input });
     }
 
-    /// Makes loaded runs repeat offers that have no row. This does not keep a run in memory.
+    /// Makes loaded runs offer again those tasks that exist only in memory, such as queries. This does not keep a run
+    /// in memory.
     pub(super) fn offer_soft(&mut self) {
         for (run, loaded) in self.runs.iter_mut() {
             loaded.pending += 1;
@@ -437,8 +439,8 @@ impl<D: Driver> Replica<D> {
         true
     }
 
-    /// Unloads the run because its slot is about to move, and makes its callers retry. Returns false if inputs are
-    /// still pending.
+    /// Unloads the run because its hash slot is about to move to another shard, and makes its callers retry. Returns
+    /// false if inputs are still pending.
     fn evict(&mut self, at: &ReplicaContext<'_, D>, execution: &mut Execution) -> bool {
         if self.loaded_run(execution).is_none_or(|loaded| loaded.pending > 0) {
             return false;

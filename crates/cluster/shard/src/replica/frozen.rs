@@ -1,5 +1,5 @@
-//! The leader's side of a frozen shard: ends the work in flight, reloads runs whose rows the primary's backup changes,
-//! and resumes after a thaw. The decisions on rows are in `shard::follow`.
+//! The leader's side of a frozen (read-only) shard: ends the work in flight, reloads runs whose rows the primary's
+//! backup changes, and resumes after a thaw. The decisions on rows are in `shard::follow`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -25,10 +25,11 @@ use crate::{
 /// Time that runs get to end their long polls when the shard freezes. The remaining callers are refused after it.
 const REFUSAL_DELAY: Duration = Duration::from_millis(50);
 
-/// The reads that a frozen shard has sent to its runs. They start over when their run leaves memory.
+/// The reads that a frozen (read-only) shard has sent to its runs. They are routed again if their run leaves memory.
 pub(super) type FrozenReads = Map<CallId, (RunId, Request)>;
 
-/// True if a frozen shard answers this call. It answers all reads except queries, which need a worker's task.
+/// True if a frozen (read-only) shard answers this call. It answers all reads except queries, which need a worker's
+/// task.
 pub(super) fn is_answered_frozen(call: &Call) -> bool {
     call.rpc().effect == RpcEffect::Reads && !matches!(call, Call::QueryWorkflow(_))
 }
@@ -43,13 +44,14 @@ pub(super) fn stops_work(call: &Call) -> bool {
 }
 
 impl<D: Driver> Replica<D> {
-    /// True if the shard is frozen, but may still apply this call, which pauses a schedule or deletes a run. The
-    /// gateway rejects clients' own deletions meanwhile.
+    /// True if the shard is frozen (read-only), but may still apply this call, which pauses a schedule or deletes a
+    /// run. The gateway rejects clients' own deletions meanwhile.
     pub(super) fn is_frozen_stop(&self, call: &Call) -> bool {
         self.shard.mode.is_frozen() && stops_work(call) && self.shard.store.view.permits_pauses()
     }
 
-    /// Freezes or thaws the shard. Answers once that and all earlier decisions are committed.
+    /// Makes the shard read-only (frozen), or writable again. Answers once that change and all earlier ones are
+    /// committed.
     pub(super) fn freeze(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -78,8 +80,8 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
-    /// Ends the long polls of a run that the freeze has dropped, as their timeouts would. SDKs poll again then, but
-    /// they do not retry a call that fails after a long wait.
+    /// Ends the long polls of a run that was unloaded when the shard became read-only, as their timeouts would. SDKs
+    /// poll again then, but they do not retry a call that fails after a long wait.
     pub(super) fn end_waits(&mut self, at: &ReplicaContext<'_, D>, run: &mut Run) {
         let is_earlier = |id: CallId| id.0 <= self.callers.frozen_after_call;
         if self.shard.mode.is_frozen() && run.waiting_calls().into_iter().any(is_earlier) {
@@ -88,7 +90,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Refuses the callers from before the freeze. The replies of earlier decisions come first.
+    /// Refuses the calls that have waited since before the shard became read-only. Replies of earlier decisions are
+    /// sent first.
     pub(super) fn refuse_frozen(&mut self, at: &ReplicaContext<'_, D>) {
         let error = Error::unavailable(format!("shard {} is frozen", self.shard.id));
         let earlier =
@@ -97,7 +100,7 @@ impl<D: Driver> Replica<D> {
         self.submit(at, Outcome { effects, ..Outcome::default() });
     }
 
-    /// Freezes a new leader's shard if the cluster's role accepts no changes.
+    /// Makes a new leader's shard read-only if the cluster's role, such as standby, accepts no changes.
     pub(super) fn freeze_by_role(&mut self, at: &ReplicaContext<'_, D>) {
         let order = self.shard.store.view.freeze_order();
         if order.is_frozen && self.runs.is_empty() {
@@ -159,7 +162,8 @@ impl<D: Driver> Replica<D> {
         self.shard.summaries.forget_waiting();
     }
 
-    /// Drops loaded runs with the inputs in their mailboxes, and routes the reads of a frozen shard again.
+    /// Unloads the runs that `is_meant` selects, dropping the inputs in their mailboxes. Reads that a frozen
+    /// (read-only) shard had sent to them are routed again.
     pub(super) fn unload(&mut self, at: &ReplicaContext<'_, D>, is_meant: impl Fn(RunId) -> bool) {
         let runs = self.runs.iter().filter(|(run, _)| is_meant(*run));
         for (run, number) in runs.map(|(run, loaded)| (run, loaded.number)).collect::<Vec<_>>() {
@@ -178,7 +182,7 @@ impl<D: Driver> Replica<D> {
         self.callers.frozen_reads.retain(|id, _| self.callers.waiting.contains_key(id));
     }
 
-    /// The error for a call that a frozen shard cannot serve now. None if it can.
+    /// The error for a call that a frozen (read-only) shard cannot serve now. None if it can.
     pub(super) fn refusal_of_frozen_call(&self, call: &Call) -> Option<Error> {
         match is_answered_frozen(call) || self.is_frozen_stop(call) {
             true => self.shard.mode.refusal_while_torn(self.shard.id),
@@ -186,8 +190,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Turns a decision that would change a frozen shard into a refusal, and raises the alarm. Only a bug causes such a
-    /// decision.
+    /// Turns a decision that would change a frozen (read-only) shard into a refusal, and reports a broken invariant.
+    /// Only a bug causes such a decision.
     pub(super) fn keep_frozen(&mut self, at: &ReplicaContext<'_, D>, outcome: &mut Outcome) {
         let is_allowed =
             |key: &[u8]| is_local_row(key) || keys::is_usage(key) || key == keys::WAIT_SWEEP;

@@ -1,5 +1,5 @@
-//! Passes messages, requests and changes of concurrency limits to a shard's gates. The decisions are in
-//! [`crate::gates`].
+//! Passes messages, requests and configuration changes to a shard's gates (the queues of concurrency limits, one for
+//! each key). The decisions are in [`crate::gates`].
 
 use everspan_execution::{
     gate::{Declaration, GateCall, GateId, PermitIntent},
@@ -18,7 +18,8 @@ use crate::{
     scans::BackgroundScan,
 };
 
-/// See [`ReplicaBug::ForgetGates`].
+/// Removes the rows of concurrency limits from a message that moves data to another shard. Only for the simulator's
+/// deliberate bug [`ReplicaBug::ForgetGates`].
 pub(super) fn without_gates(message: ShardMessage) -> ShardMessage {
     let ShardMessage::Rows { rows, open_runs } = &message else { return message };
     let Ok(mut batch) = Batch::decode(rows) else { return message };

@@ -1,5 +1,6 @@
-//! Pauses a shard's commits (a *hold*) for a backup cut. Its leader defers the commits that the log reports, as if the
-//! log were slow. So no later change becomes visible: no reply, task, read or message depends on one.
+//! Pauses a shard's commits (a *hold*) to create a backup restore point (a *cut*). Its leader defers the commits that
+//! the log reports, as if the log were slow. So no later change becomes visible: no reply, task, read or message
+//! depends on one.
 //!
 //! While all shards are held, their indices are a cut. It has everything that was visible, so it has the cause of each
 //! of its changes, even one that passed through a client. Each leader proves at the end that it has applied nothing
@@ -18,10 +19,10 @@ use crate::replica::{
     request_types::{HeldAt, HoldStep},
 };
 
-/// Longest commit pause for a backup cut.
+/// Longest time that a shard pauses its commits while a backup restore point is created.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
 
-/// A commit pause in progress, with the log events that it has deferred.
+/// A pause of commits for a backup restore point, with the log events that it has deferred.
 #[derive(Debug)]
 pub(crate) struct Hold {
     token: Uuid,

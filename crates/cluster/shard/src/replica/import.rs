@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl<D: Driver> Replica<D> {
-    /// Handles a step of a run's import.
+    /// Handles a step of importing a run from another server.
     pub(super) fn import(
         &mut self,
         at: &ReplicaContext<'_, D>,

@@ -32,9 +32,9 @@ const SETTLE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) enum Role<C> {
     /// Another replica leads, or none does.
     Following,
-    /// This replica handed the leadership over and does not know the new leader yet.
+    /// This replica has handed over the leadership, and does not know the new leader yet.
     HandedOver,
-    /// The log elected this replica, but it cannot read its rows yet.
+    /// Raft elected this replica, but it cannot read the shard's data yet.
     NotReady {
         term: u64,
     },
@@ -44,7 +44,7 @@ pub(crate) enum Role<C> {
     /// This replica still leads, but takes no new work.
     HandingOver {
         term: u64,
-        /// The next leader.
+        /// The node that is to become the leader.
         to: u64,
         /// Callers to answer once this replica no longer leads.
         callers: Vec<C>,
@@ -62,7 +62,7 @@ pub(super) struct Leadership<C> {
     pub(super) followed: u64,
     /// Ticks since the log became unwritable while another replica could lead.
     pub(super) stalled_ticks: u32,
-    /// The key at which [`BackgroundScan::Sticky`] continues.
+    /// The key at which the scan that offers sticky tasks again ([`BackgroundScan::Sticky`]) continues.
     pub(super) sticky_scan: Option<Vec<u8>>,
 }
 
@@ -79,7 +79,7 @@ impl<C> Leadership<C> {
 }
 
 impl<D: Driver> Replica<D> {
-    /// The term in which this replica makes decisions, if it does.
+    /// The Raft term in which this replica leads. None if it does not lead, or is not ready to.
     #[must_use]
     pub fn term(&self) -> Option<u64> {
         match self.leadership.role {
@@ -93,7 +93,7 @@ impl<D: Driver> Replica<D> {
         matches!(self.leadership.role, Role::Leading { .. })
     }
 
-    /// True if the log elected this replica.
+    /// True if Raft elected this replica, even if it is not ready to lead yet.
     pub(super) fn is_elected(&self) -> bool {
         self.term().is_some() || matches!(self.leadership.role, Role::NotReady { .. })
     }
@@ -169,7 +169,7 @@ impl<D: Driver> Replica<D> {
         })
     }
 
-    /// Tries again to lead in a term, if the log still has this replica as its leader.
+    /// Tries again to start leading after a failure, if this replica is still the elected leader of `term`.
     pub(super) fn lead_again(&mut self, at: &ReplicaContext<'_, D>, term: u64) {
         let is_now = match self.leadership.role {
             Role::NotReady { term: now } | Role::Leading { term: now } => now == term,

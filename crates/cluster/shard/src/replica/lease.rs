@@ -8,12 +8,12 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-/// How long a confirmation is valid, counted from its request. Followers wait ten ticks of at least 100 ms before they
-/// vote for another leader, and the first tick may be short.
+/// How long the leader lease lasts, counted from the request that a majority confirmed. Followers wait ten ticks of at
+/// least 100 ms before they vote for another leader, and the first tick may be short.
 const LEASE_DURATION: Duration = Duration::from_millis(700);
 /// A lease with less time left than this is renewed on use.
 const RENEWAL_MARGIN: Duration = Duration::from_millis(350);
-/// Delay before an unanswered request for confirmation is repeated.
+/// Delay before an unanswered request to confirm the leadership is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The leader lease of one shard. `H` is an item that waits for it, such as a read.
@@ -22,7 +22,7 @@ pub(crate) struct Lease<H> {
     /// True if there is no other replica, so none can take over.
     is_alone: bool,
     until: Option<Duration>,
-    /// The tokens of unanswered requests for confirmation, in order, and when each was sent.
+    /// The tokens of unanswered requests to confirm the leadership, in order, and when each was sent.
     pending: VecDeque<(u64, Duration)>,
     next_token: u64,
     held: VecDeque<(Duration, H)>,
@@ -41,13 +41,13 @@ impl<H> Lease<H> {
         }
     }
 
-    /// True if a read from time `now` may be answered.
+    /// True if the lease covers time `now`, so that the leader may answer a read without asking the other replicas.
     #[must_use]
     pub(crate) fn is_valid(&self, now: Duration) -> bool {
         self.is_alone || self.until.is_some_and(|until| now <= until)
     }
 
-    /// Returns the token for a new request for confirmation, if one should be sent now.
+    /// Returns the token for a new request to confirm the leadership, if the lease should be renewed now.
     pub(crate) fn renew(&mut self, now: Duration) -> Option<u64> {
         let is_fresh = self.until.is_some_and(|until| now + RENEWAL_MARGIN <= until);
         let is_pending = self.pending.back().is_some_and(|(_, at)| now < *at + RETRY_DELAY);
@@ -59,18 +59,19 @@ impl<H> Lease<H> {
         Some(self.next_token)
     }
 
-    /// Holds a read from time `now` until it may be answered.
+    /// Holds back a read or effect from time `now` until the lease covers that time.
     pub(crate) fn hold(&mut self, now: Duration, held: H) {
         self.held.push_back((now, held));
     }
 
-    /// True if something waits for the lease.
+    /// True if any read or effect waits for the lease to be renewed.
     #[must_use]
     pub(crate) fn holds(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Handles a majority's confirmation of request `token`. Returns what may be answered now.
+    /// Extends the lease after a majority has confirmed request `token`. Returns the waiting items that the lease now
+    /// covers.
     pub(crate) fn confirm(&mut self, token: u64) -> Vec<H> {
         while let Some((oldest, at)) = self.pending.front().copied() {
             if oldest > token {
@@ -86,7 +87,7 @@ impl<H> Lease<H> {
         released
     }
 
-    /// Removes and returns the waiting items that match.
+    /// Removes and returns those items waiting for the lease that `is_meant` selects.
     pub(crate) fn take(&mut self, is_meant: impl Fn(&H) -> bool) -> Vec<H> {
         let all = std::mem::take(&mut self.held).into_iter();
         let (taken, kept) = all.partition::<Vec<_>, _>(|(_, held)| is_meant(held));
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn read_waits_for_a_lease_that_covers_its_time() {
+    fn read_is_held_until_leader_lease_covers_its_arrival_time() {
         let ms = Duration::from_millis;
         let t0 = ms(5_000);
         let mut lease = Lease::new(false);

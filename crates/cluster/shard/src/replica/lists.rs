@@ -18,7 +18,8 @@ use crate::replica::{
 /// Longest search for a page of a list. The page may then be short, or empty: see
 /// [`crate::Shards::list`].
 const SEARCH_MAX: Duration = Duration::from_millis(500);
-/// How many times shorter a step is while several namespaces share the node. It then takes about 0.1 ms.
+/// How many times shorter a step of a list or count is while several namespaces share the node. A step then takes about
+/// 0.1 ms.
 const SHARED_STEP_DIVISOR: usize = 16;
 
 /// How many items one step of a list or count reads. `most` applies if only one namespace is active.
@@ -180,7 +181,7 @@ mod tests {
         Replica::new(shard, options, Duration::ZERO)
     }
 
-    /// Lists a page while each step takes this long.
+    /// Lists one page of runs, and advances the clock by `step` after each step of the search.
     fn list(
         replica: &mut Replica<WaitingCallers>,
         after: Option<Cursor>,

@@ -12,7 +12,7 @@ pub struct Execution {
     /// The shard's term when the run was loaded. In any other term, the run's state may include changes that were never
     /// committed.
     pub(super) term: Option<u64>,
-    /// The proposal that the run's latest effects wait for. A run's effects keep their order.
+    /// The number of the Raft proposal that the run's latest side effects wait for. Later ones must not overtake them.
     pub(super) awaited: u64,
     /// When the run's timer for in-memory work fires.
     pub(super) timer: Option<Time>,

@@ -22,21 +22,21 @@ impl RunHandle {
     }
 }
 
-/// The replica's state of a loaded run.
+/// What the replica tracks about a run that is in memory: its pending inputs, last use and size.
 #[derive(Debug)]
 pub(super) struct LoadedRun {
     pub(super) namespace: NamespaceId,
     workflow_id: Box<str>,
-    /// Number of the run's current [`super::loaded_run::Execution`].
+    /// Identifies the current load of the run: the number of its [`super::loaded_run::Execution`].
     pub(super) number: u64,
-    /// Inputs sent but not handled yet.
+    /// The number of inputs that were sent to the run but are not handled yet.
     pub(super) pending: usize,
-    /// The tick of the last input.
+    /// The replica's tick count when the run last got an input.
     pub(super) last_used: u64,
     pub(super) is_closed: bool,
     /// True if waiting calls have kept the run in memory since its last input.
     pub(super) is_waited_on: bool,
-    /// Approximate memory, in bytes.
+    /// Approximate memory of the run, in bytes.
     bytes: usize,
     pub(super) copied: CopiedBytes,
 }
@@ -102,12 +102,12 @@ impl LoadedRuns {
         self.runs.get_mut(&run.0)
     }
 
-    /// The state of a run, if its current execution has this number.
+    /// The replica's record of a loaded run. None unless `number` identifies the run's current load into memory.
     pub(super) fn of_execution(&mut self, run: RunId, number: u64) -> Option<&mut LoadedRun> {
         self.runs.get_mut(&run).filter(|loaded| loaded.number == number)
     }
 
-    /// Number of a run's current execution, if it is loaded.
+    /// The number that identifies a run's current load into memory. None if the run is not loaded.
     pub(super) fn number(&self, run: RunId) -> Option<u64> {
         self.runs.get(&run).map(|loaded| loaded.number)
     }
@@ -116,7 +116,7 @@ impl LoadedRuns {
         self.bytes -= self.runs.remove(&run).map_or(0, |old| old.bytes);
     }
 
-    /// Records the memory of a run, if its current execution has this number.
+    /// Records the memory that a run uses, unless `number` is of an earlier load of that run.
     pub(super) fn resize(&mut self, run: &Run, number: u64, bytes: usize) {
         let Some(loaded) = self.of_execution(run.id(), number) else { return };
         loaded.copied = run.copied_bytes();
@@ -138,7 +138,8 @@ impl LoadedRuns {
         self.growth = 0;
     }
 
-    /// The least recently used runs that together take half of the memory, with the numbers of their executions.
+    /// The least recently used runs that together take half of the loaded runs' memory, each with the number of its
+    /// current load.
     pub(super) fn older_half(&self) -> Vec<(RunId, u64)> {
         let mut runs: Vec<_> =
             self.iter().filter(|(_, loaded)| loaded.pending == 0 && !loaded.is_waited_on).collect();

@@ -25,7 +25,7 @@ const LARGE_HISTORY: u64 = 64 << 10;
 /// progress.
 const REFUSING_TABLE_BYTES: usize = 1 << 20;
 
-/// A backup that lags by fewer bytes of changes slows no call of the shard.
+/// A backup that has fewer bytes of log entries left to fetch than this never makes the shard refuse calls.
 const REFUSING_FEED_BYTES: usize = 1 << 20;
 
 /// The error of a call for which a node has no memory.
@@ -54,7 +54,7 @@ impl<D: Driver> Replica<D> {
         self.runs.bytes()
     }
 
-    /// Bytes of the entries that the replica keeps for backups in progress.
+    /// Bytes of the log entries that the replica keeps for backups in progress.
     #[must_use]
     pub fn feeds_bytes(&self) -> usize {
         self.feeds.bytes()
@@ -68,15 +68,15 @@ impl<D: Driver> Replica<D> {
             || (bytes >= EARLY_BYTES_MIN && at.driver.fill(Pool::Tables) >= Fill::Half)
     }
 
-    /// True if large changes must wait until a backup has fetched the entries kept for it. Dropping those could fail
-    /// the backup.
+    /// True if large changes must wait until a backup has fetched the log entries kept for it. Dropping those could
+    /// fail the backup.
     fn awaits_backup(&self, at: &ReplicaContext<'_, D>) -> bool {
         self.feeds.bytes() >= REFUSING_FEED_BYTES
             && at.driver.fill(Pool::Backup) >= Fill::Double
             && at.driver.pressure() >= Pressure::Refuse
     }
 
-    /// Drops the entries kept for a backup if memory runs out. A follower must do so, since it cannot slow down
+    /// Drops the log entries kept for a backup if memory runs out. A follower must do so, since it cannot slow down
     /// changes. The backup then copies the shard from the next replica, and from the leader last.
     pub(super) fn drop_feeds_if_short(&mut self, at: &ReplicaContext<'_, D>) {
         if self.awaits_backup(at) {
@@ -84,8 +84,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// The error for a call that the node has no memory for, if so. Large rows alone do not stop the calls that add
-    /// small ones.
+    /// The error for a call that the node has no memory for; none if the call may proceed. Memory that only large rows
+    /// take does not stop calls that add small rows.
     pub(super) fn refusal_for_memory(
         &self,
         at: &ReplicaContext<'_, D>,
@@ -114,15 +114,16 @@ impl<D: Driver> Replica<D> {
         (!adds_little || small_bytes >= EARLY_BYTES_MIN).then(short_of_memory)
     }
 
-    /// The error if the shard has no memory for rows of a restore, a standby or an import now. Its next checkpoint
-    /// frees the memory.
+    /// The error if the shard has no memory now for data from a restore, a standby's primary or an import. Its next
+    /// checkpoint frees the memory.
     pub(super) fn refusal_of_rows(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         let has_rows = self.shard.store.table.memory_bytes() >= REFUSING_TABLE_BYTES;
         (has_rows && at.driver.fill(Pool::Tables) >= Fill::Full).then(short_of_memory)
     }
 
-    /// Like [`Self::refusal_of_rows`], for a standby's step. Large batches also wait for the checkpoints of other
-    /// shards, since the primary's memory budget has determined their size.
+    /// The error if a standby's shard has no memory for a step of applying the primary's backup, like
+    /// [`Self::refusal_of_rows`]. Large batches also wait for the checkpoints of other shards, since the primary's
+    /// memory budget has determined their size.
     pub(super) fn refusal_of_step(
         &self,
         at: &ReplicaContext<'_, D>,
@@ -146,7 +147,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Counts the memory of an outcome's tasks while they wait for their commit.
+    /// Charges the tasks that an outcome hands to workers to the node's memory budget, while they wait for the commit.
     pub(super) fn count_tasks(&mut self, at: &ReplicaContext<'_, D>, outcome: &Outcome) {
         for effect in &outcome.effects {
             if let Effect::Task(id, Ok(task)) = effect

@@ -34,35 +34,36 @@ pub use self::{
 pub enum Input<C> {
     /// A request. Its caller waits for an [`Action::Answer`].
     Request(ShardRequest, C),
-    /// Events from the log.
+    /// Events from the Raft log, such as commits and changes of leadership.
     LogEvents(Vec<LogEvent>),
-    /// Transfer these slots to another shard. Slots that this shard does not own are ignored.
+    /// Transfer these hash slots to another shard. Slots that this shard does not own are ignored.
     Give { slots: Slots, to: ShardId },
     /// Task-queue brokers came or went with their nodes, or task queues changed their worker
     /// versions.
     NodesChanged,
     /// The node's copy of the concurrency limits has changed.
     ConcurrencyChanged,
-    /// Audit the gates, since a version ramp may have changed in a namespace with concurrency limits.
+    /// Audit the queues of concurrency limits, since a worker version's ramp may have changed in a namespace with such
+    /// limits.
     AuditGates,
-    /// An [`Action::Deliver`] ended.
+    /// A delivery of messages to another shard ([`Action::Deliver`]) has ended.
     Delivered {
         /// The receiving shard.
         to: ShardId,
-        /// The term from the action.
+        /// The Raft term in which the messages were sent.
         term: u64,
-        /// The receiver's receipt.
+        /// The receiving shard's acknowledgement, or the error of the delivery.
         taken: Result<Receipt>,
     },
-    /// An [`Action::Fetch`] ended.
+    /// A request for a page of another replica's data ([`Action::Fetch`]) has ended.
     Fetched {
-        /// The number from the action.
+        /// The number of the fetch request that this answers.
         number: u64,
         page: Result<Page>,
         /// All other nodes that may have a replica.
         others: Vec<u64>,
     },
-    /// An [`Action::Checkpoint`] ended.
+    /// A write of committed changes to the database ([`Action::Checkpoint`]) has ended.
     CheckpointDone {
         /// Why the write failed, if it did.
         outcome: std::result::Result<(), String>,
@@ -81,9 +82,9 @@ pub enum Input<C> {
 pub enum SelfMessage<C> {
     /// Route a call again, since its run closed before the call arrived.
     Route(CallId, Request),
-    /// Continue a list.
+    /// Do the next step of a request that lists executions.
     List(ListCall, C),
-    /// Continue a count.
+    /// Do the next step of a request that counts executions.
     Count(CountCall, C),
     /// Continue to find stuck runs, for a request made at this time.
     Stuck(Option<NamespaceId>, Time, C),
@@ -91,46 +92,46 @@ pub enum SelfMessage<C> {
     Backlogs(Option<NamespaceId>, Time, C),
     /// Send messages to these shards.
     Send(Vec<ShardId>),
-    /// The run's result for the current incoming message.
+    /// A run's result for the incoming message that was passed to it.
     Received(ReceiveOutcome),
-    /// Set the timer again, since the time of the first wake-up changed.
+    /// Set the replica's timer again, since the earliest deadline of its runs or rate limits has changed.
     Rearm,
-    /// The first wake-up is due.
+    /// The earliest deadline of the shard's runs or rate limits has come.
     Wake,
     /// Housekeeping is due.
     Tick,
     /// Try again to lead in this term.
     Lead(u64),
-    /// The shard's restore or thaw was committed in this term.
+    /// The end of the shard's restore, or of its read-only (frozen) state, was committed in this Raft term.
     Filled(u64),
     /// Check whether all work in flight is done, so that the leadership can move.
     Settle,
-    /// Check whether another node took the leadership.
+    /// A leadership transfer has timed out: check whether another node took over.
     EndHandOver,
     /// End the commit pause with this token, since it has lasted too long.
     EndHold(Uuid),
     /// Refuse the callers that have waited since before the shard froze.
     RefuseFrozen,
-    /// Renew the byte budget, and continue the work that waits for it.
+    /// Renew the budget that limits written bytes, and continue the work that waits for it.
     RenewBudget,
-    /// Do the next step of a slot transfer.
+    /// Do the next step of moving hash slots to another shard.
     Give,
     /// Fetch the next page of another replica's rows.
     Fetch,
-    /// Write a checkpoint, since all rows are copied.
+    /// Write a checkpoint, since all data of another replica has been copied.
     Checkpoint,
-    /// Do the next step of a scan.
+    /// Do the next step of a background scan.
     StepScan(BackgroundScan),
 }
 
 impl<C> SelfMessage<C> {
-    /// True for the next step of a read that may take seconds in all.
+    /// True if this message continues a list, count or report, which may take seconds in all.
     #[must_use]
     pub fn continues_read(&self) -> bool {
         matches!(self, Self::List(..) | Self::Count(..) | Self::Stuck(..) | Self::Backlogs(..))
     }
 
-    /// The namespace of the read that this continues, if it has one.
+    /// The namespace of the list, count or report that this message continues, if it has one.
     pub(crate) fn read_namespace(&self) -> Option<NamespaceId> {
         match self {
             Self::List(list, _) => Some(list.namespace),
@@ -162,14 +163,14 @@ pub enum RunInput {
     Call(CallId, Request),
     /// Record a task as started.
     Start {
-        /// The call that waits for it.
+        /// The call that waits for the started task.
         id: CallId,
-        /// The name of the queue that had the offer.
+        /// The name of the task queue from which the worker polled the task.
         queue: String,
         task: TaskRef,
         /// The worker that gets the task.
         poller: Poller,
-        /// Lets the poll's node find the task if this node dies.
+        /// A note for the followers, which lets the node that has the poll find the task if this node dies.
         note: Option<everspan_replication::EntryNote>,
     },
     /// A step of the run's import.
@@ -178,13 +179,13 @@ pub enum RunInput {
     ImportSchedule(CallId, ScheduleStep),
     /// No worker takes the task from its sticky queue.
     StickyUnavailable(TaskRef),
-    /// One of its timers may be due.
+    /// One of the run's timers may be due.
     Wake,
     /// The timer for in-memory work fired: see [`RunOutput::timer`].
     Timer,
-    /// Brokers came or went: offer again the tasks without a row.
+    /// Task-queue brokers came or went: offer again the tasks that exist only in memory.
     OfferSoft,
-    /// A reset of a later run changed this run's row.
+    /// Read this run's stored state again, since the reset of a later run has changed it.
     Refresh,
     /// A message from another execution, with its sequence within the sending shard.
     Receive {
@@ -195,18 +196,18 @@ pub enum RunInput {
         is_early: bool,
         message: Box<Message>,
     },
-    /// Leave memory if idle.
+    /// Unload the run from memory if nothing waits on it.
     Passivate,
-    /// Leave memory even if callers wait, since the run's slot is about to leave the shard.
+    /// Unload the run even if callers wait, since its hash slot is about to move to another shard.
     Evict,
-    /// Leave memory at once, since the run's state may be wrong.
+    /// Unload the run at once, since its state in memory may be wrong.
     Abandon,
 }
 
 /// The result of a run's input.
 #[derive(Debug)]
 pub struct RunOutput<C> {
-    /// Actions in order.
+    /// The actions for the driver to perform, in order.
     pub actions: Vec<Action<C>>,
     /// How to change the timer that sends [`RunInput::Timer`].
     pub timer: RunTimer,
@@ -237,14 +238,14 @@ pub enum Action<C> {
     CancelAttempt(CancelCommand),
     /// Make the brokers read this shard's tasks again: it became leader, or took over runs.
     Refresh {
-        /// True if runs arrived with their slots.
+        /// True if the reason is that runs arrived from another shard.
         is_adopted: bool,
     },
     /// Deliver messages to another shard; ends with [`Input::Delivered`].
     Deliver {
         to: ShardId,
         delivery: Delivery,
-        /// The term in which they are sent.
+        /// The Raft term in which the messages are sent.
         term: u64,
     },
     /// Fetch rows of the replica on another node; ends with [`Input::Fetched`].
@@ -257,12 +258,12 @@ pub enum Action<C> {
     SetLeader(u64),
     /// Change the usage of a namespace by this amount.
     Usage(NamespaceId, Usage),
-    /// Give a run its own mailbox.
+    /// Create a mailbox for a run that was loaded into memory.
     Load(Box<Execution>),
     /// Send an input to a run.
     SendToRun {
         run: RunId,
-        /// The number of its [`Execution`].
+        /// The number of the run's [`Execution`], which distinguishes this load of the run from others.
         number: u64,
         input: RunInput,
     },

@@ -1,4 +1,5 @@
-//! Answers the sender of notifications. The decisions are in [`crate::store::notifications`].
+//! Answers requests from the task that sends notifications to subscribers. The decisions are in
+//! [`crate::store::notifications`].
 
 use everspan_types::notification::NotificationCall;
 

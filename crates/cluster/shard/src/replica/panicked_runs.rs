@@ -10,9 +10,9 @@ use everspan_types::{Backoff, NamespaceId, RunId, Time};
 use crate::run_key::RunKey;
 
 const RETRIES: Backoff = Backoff::from_millis(1_000, 60_000);
-/// How long a record is kept past its retry time if no retry happens, as when the run has another leader.
+/// How long the record of a panic is kept past its retry time if no retry happens, as when the run has another leader.
 const EXPIRY: Duration = Duration::from_secs(60);
-/// Most entries. Further runs are retried at the longest interval.
+/// Most records of panics that are kept. Further runs are retried at the longest interval.
 const ENTRIES_MAX: usize = 1_000;
 
 /// The kinds of decisions that back off separately.
@@ -21,7 +21,7 @@ pub(super) enum DecisionKind {
     Timer,
     Task,
     Message,
-    /// Never delayed, so that the run can be terminated or deleted.
+    /// A client's call. It is never delayed after a panic, so that the run can be terminated or deleted.
     Call,
 }
 
@@ -72,7 +72,7 @@ impl PanickedRuns {
         self.0.retain(|_, record| now < record.retry_at + EXPIRY);
     }
 
-    /// The stuck reason of each run that has panicked.
+    /// For each run whose decision has panicked, the reason to show in a report of stuck executions.
     pub(super) fn reasons(&self) -> BTreeMap<RunId, (NamespaceId, StuckReason)> {
         let reasons = self.0.iter().rev().map(|((run, kind), record)| {
             let detail = match kind {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn panicked_runs_beyond_the_record_limit_get_maximum_backoff() {
+    fn panicked_runs_get_maximum_backoff_once_too_many_are_tracked() {
         let mut runs = PanickedRuns::default();
         let times = (0..=ENTRIES_MAX).map(|n| runs.record(Time::ZERO, key(n), DecisionKind::Timer));
         assert_eq!(times.max(), Some(Time::ZERO + RETRIES.max));

@@ -35,21 +35,21 @@ pub(crate) enum Submitted {
     Waits,
     /// Propose `data` to the log under the number `seq`.
     Propose {
-        /// Passed back to [`Pipeline::release`]. Ascending.
+        /// The proposal's number, which ascends. Pass it to [`Pipeline::release`] after the commit.
         seq: u64,
         data: Bytes,
     },
 }
 
-/// What a commit releases, in order. Only `effects` are safe at once. The others were decided later, when another
-/// replica may have led, so the leadership must be confirmed first.
+/// The side effects and reads that a commit releases, in order. Only `effects` are safe at once. The others were
+/// decided later, when another replica may have led, so the leadership must be confirmed first.
 #[derive(Debug)]
 pub(crate) struct Released<R> {
     /// Effects of the committed proposal.
     pub(crate) effects: Vec<Effect>,
-    /// Effects of later outcomes without rows.
+    /// Side effects of later decisions that wrote nothing, but waited for this proposal.
     pub(crate) later: Vec<Effect>,
-    /// Reads to answer.
+    /// The reads that waited for this proposal, and can be answered now.
     pub(crate) reads: Vec<R>,
 }
 
@@ -105,8 +105,8 @@ impl<R> Pipeline<R> {
         }
     }
 
-    /// Releases what waits for the commit of the oldest proposal, if that is not after `seq`. Call it until it returns
-    /// none.
+    /// Releases the effects and reads that wait for the oldest pending proposal, if its number is at most `seq`. Call
+    /// it until it returns none.
     pub(crate) fn release(&mut self, seq: u64) -> Option<Released<R>> {
         if self.commits.front()?.seq > seq {
             return None;
@@ -131,8 +131,8 @@ impl<R> Pipeline<R> {
         self.commits.is_empty()
     }
 
-    /// Drops everything that waits, since its result is unknown. Returns the reads, so that their callers can
-    /// be notified.
+    /// Drops all pending proposals and their effects, since it is unknown whether they commit. Returns the waiting
+    /// reads, so that their callers can be notified.
     #[must_use]
     pub(crate) fn clear(&mut self) -> Vec<R> {
         self.commits.drain(..).flat_map(|commit| commit.reads).collect()
@@ -149,8 +149,7 @@ mod tests {
     use super::*;
     use crate::call::CallId;
 
-    /// A sender whose messages were taken by a lost change must get an answer. It would wait
-    /// forever otherwise.
+    /// A shard whose messages were applied by a change that never commits must get an answer, or it would wait forever.
     #[test]
     fn clearing_the_pipeline_returns_reads_that_wait_for_a_commit() {
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
@@ -164,7 +163,8 @@ mod tests {
         assert!(pipeline.is_idle());
     }
 
-    /// A paused leader may see a commit from before another replica led.
+    /// A leader that was paused may learn of a commit only after another replica has led. So later effects must be kept
+    /// apart, to wait for a leadership check.
     #[test]
     fn commit_releases_its_own_effects_separately_from_later_ones() {
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();

@@ -9,7 +9,7 @@ use crate::replica::{
     message::{Driver, ReplicaContext},
 };
 
-/// Most calls in a shard at a time. More are refused.
+/// Most calls in progress in a shard at a time. More are refused.
 const CALLS_MAX: usize = 100_000;
 
 impl ReplicaOptions {
@@ -30,7 +30,7 @@ pub(super) fn overloaded_error(message: String) -> Error {
 
 impl<D: Driver> Replica<D> {
     /// The error if the shard cannot accept a request of this size now. Large requests are refused first. Otherwise one
-    /// client could fill the table, and stop all other workflows of the shard.
+    /// client could fill the shard's memory, and stop all other workflows of the shard.
     pub(super) fn refusal_of_request(
         &self,
         at: &ReplicaContext<'_, D>,
@@ -52,12 +52,14 @@ impl<D: Driver> Replica<D> {
         self.refusal_of_own_rows(at).or_else(|| self.shard.mode.refusal_while_frozen(self.shard.id))
     }
 
-    /// The error if the shard cannot even write its own bookkeeping rows now. A frozen shard can write those.
+    /// The error if the shard cannot even write its own bookkeeping rows now. A frozen (read-only) shard can write
+    /// those.
     pub(super) fn refusal_of_own_rows(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         self.refusal_of_changes(at).or_else(|| self.shard.mode.refusal_while_filling())
     }
 
-    /// The error if the shard cannot freeze or thaw now. Overload alone does not prevent that.
+    /// The error if the shard cannot switch to or from read-only (frozen) now. Overload alone does not prevent the
+    /// switch.
     pub(super) fn refusal_of_orders(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         self.refusal_of_changes(at)
             .filter(|error| !matches!(error, Error::ResourceExhausted { .. }))

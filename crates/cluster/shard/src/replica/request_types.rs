@@ -17,12 +17,12 @@ pub struct ListCall {
     pub after: Option<visibility::Cursor>,
     /// Most records in the page.
     pub limit: usize,
-    /// Results of the earlier steps.
+    /// What the earlier steps of this search have found. None at the first step.
     pub part: Option<ListPart>,
 }
 
-/// Results of the earlier steps of a list, the position to continue from, and the shard's slots at
-/// that time.
+/// The progress of a list request that takes several steps: the records found so far, where to continue, and the hash
+/// slots that the shard owned then.
 #[derive(Clone, Debug)]
 pub struct ListPart {
     pub(super) found: Vec<visibility::Record>,
@@ -30,7 +30,7 @@ pub struct ListPart {
     /// When the search began, by the boot-time clock.
     pub(super) began: Duration,
     pub(super) slots: Slots,
-    /// The term of these steps. Proposals of another term may never have been committed.
+    /// The Raft term in which the earlier steps ran. In another term, what they read may never have been committed.
     pub(super) term: Option<u64>,
 }
 
@@ -39,12 +39,12 @@ pub struct ListPart {
 pub struct CountCall {
     pub namespace: NamespaceId,
     pub query: Arc<visibility::Query>,
-    /// Results of the earlier steps.
+    /// What the earlier steps of this request have counted. None at the first step.
     pub part: Option<CountPart>,
 }
 
-/// Results of the earlier steps of a count, the position to continue from, and the shard's slots at
-/// that time.
+/// The progress of a count request that takes several steps: the counts so far, where to continue, and the hash slots
+/// that the shard owned then.
 #[derive(Clone, Debug)]
 pub struct CountPart {
     pub(super) counts: visibility::Counts,
@@ -53,20 +53,20 @@ pub struct CountPart {
     pub(super) term: Option<u64>,
 }
 
-/// A step of the commit pause for a backup cut, in one shard. Each step begins only after all shards have answered the
-/// one before.
+/// A step of pausing one shard's commits to create a backup restore point. Each step begins only after all shards have
+/// answered the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldStep {
-    /// Defer commits until `End`, for `max` at most. If the shard is already paused for another cut, that pause
-    /// continues.
+    /// Defer commits until `End`, for `max` at most. If the shard is already paused for another restore point, that
+    /// pause continues.
     Begin { token: Uuid, max: Duration },
-    /// Propose the row of a cut. Only release 0.4.0 sends this, for a full backup.
+    /// Propose the marker of restore point `number`. Only release 0.4.0 sends this, for a full backup.
     WriteCut { number: u64 },
     /// Resume commits. Succeeds only if the shard is still at `index` and its leader is confirmed.
     End {
         token: Uuid,
         index: u64,
-        /// True if the answer must wait for the commit of the cut's row.
+        /// True if the answer must wait until the marker of the restore point is committed.
         is_written: bool,
     },
 }
@@ -74,9 +74,9 @@ pub enum HoldStep {
 /// The log position of a shard whose commits are paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldAt {
-    /// Index of the last entry that is visible.
+    /// Index of the last log entry that the shard has applied.
     pub index: u64,
-    /// Number of the last cut row, including a proposed one.
+    /// Number of the shard's last backup restore point, including one that is only proposed.
     pub cut: u64,
 }
 
@@ -89,6 +89,6 @@ pub struct RowChecksum {
     pub rows: u64,
     /// CRC-32 of all keys and of all values, each with its length.
     pub sum: (u32, u32),
-    /// The first row after the range; none at the end.
+    /// The key of the first row after the range; none if the range ends with the shard's last row.
     pub next: Option<Bytes>,
 }

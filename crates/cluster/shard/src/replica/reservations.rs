@@ -24,7 +24,8 @@ use crate::{
 const CHANGE_BYTES_MAX: usize = 64 << 10;
 
 impl<D: Driver> Replica<D> {
-    /// Starts the first task of the run that an outcome begins, if a poll waits.
+    /// Starts the first workflow task of a run that `outcome` creates, in the same commit, if a worker's poll is
+    /// waiting.
     pub(super) fn start_first_task(&mut self, at: &ReplicaContext<'_, D>, outcome: &mut Outcome) {
         // A reset copies events, which its run can read only once they are staged.
         if let Some(mut run) = outcome.runs.pop_if(|run| run.recent_events.first() == Some(1)) {
@@ -33,7 +34,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Starts the run's workflow task that an outcome would offer, if a poll waits.
+    /// Starts the workflow task that `outcome` would offer for this run, in the same commit, if a worker's poll is
+    /// waiting.
     pub(super) fn start_scheduled_task(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -73,7 +75,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// True if the shard would accept a broker's request to start the task, and no message is about to join that task.
+    /// True if the shard would accept a broker's request to start the task, and no queued message is about to add
+    /// events to that task.
     fn may_start_now(&self, at: &ReplicaContext<'_, D>, run: &Run, task: &TaskRef) -> bool {
         let (namespace, workflow_id) = (run.state.info.namespace, run.workflow_id());
         let is_deferred = has_large_tasks(run) && at.driver.defers_large_tasks();

@@ -12,7 +12,7 @@ use crate::{
     rows::keys,
 };
 
-/// True if the reply to an input shows nothing but its own run.
+/// True if the input is a read whose reply depends only on the run that receives it.
 pub(super) fn reads_own_run(input: &RunInput) -> bool {
     match input {
         RunInput::Call(_, request) => matches!(
@@ -29,8 +29,8 @@ pub(super) fn reads_own_run(input: &RunInput) -> bool {
 }
 
 impl<D: Driver> Replica<D> {
-    /// The newest proposal that a read of a run must wait for. It is found from the run's rows, since resets, slot
-    /// moves and earlier runs of the workflow ID change those too.
+    /// The number of the newest Raft proposal whose commit a read of a run must wait for. It is found from the run's
+    /// rows, since resets, moves between shards and earlier runs of the workflow ID change those too.
     pub(super) fn proposal_before_read(
         &self,
         at: &ReplicaContext<'_, D>,

@@ -19,13 +19,14 @@ use crate::{
     shard::Shard,
 };
 
-/// Delay while a scan's rows must wait for a checkpoint or for the log. A full table would refuse calls.
+/// Delay of a background scan while its writes must wait for a checkpoint or for the log. Full memory would make the
+/// shard refuse calls.
 const BUSY_DELAY: Duration = Duration::from_millis(20);
-/// Least delay between two steps while the node's tables wait for checkpoints.
+/// Least delay between two steps of a background scan while the node waits for checkpoints to free memory.
 const SHORT_OF_MEMORY_DELAY: Duration = Duration::from_millis(100);
 
 impl<D: Driver> Replica<D> {
-    /// Schedules the next step, unless one is scheduled or nothing is left to do.
+    /// Schedules the next step of a background scan, unless one is scheduled or the scan has nothing left to do.
     pub(super) fn resume_scan(&mut self, scan: BackgroundScan) {
         match scan {
             Counting if self.shard.has_counted_all() => {}
@@ -55,7 +56,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Does the next step, and schedules the one after it.
+    /// Does the next step of a background scan, and schedules the one after it.
     pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
         self.scheduled_scans.retain(|other| *other != scan);
         let sends_messages =

@@ -8,7 +8,7 @@ use crate::{
     rows::wake::WakeRange,
 };
 
-/// Wake-ups read at a time.
+/// Number of pending timers that are read at a time.
 const PAGE: usize = 100;
 
 impl<D: Driver> Replica<D> {
@@ -21,12 +21,12 @@ impl<D: Driver> Replica<D> {
             && self.runs.iter().all(|(_, loaded)| loaded.pending == 0)
     }
 
-    /// True if a call and its caller still wait.
+    /// True if this call is still unanswered, and its caller is still connected.
     pub(crate) fn is_waiting(&self, driver: &D, call: CallId) -> bool {
         self.callers.waiting.get(&call).is_some_and(|caller| !driver.is_gone(caller))
     }
 
-    /// When the next run or gate is due, ignoring the runs for which `is_left_out` is true.
+    /// When the next timer of a run or a rate limit is due, ignoring the runs for which `is_left_out` is true.
     pub(crate) fn next_due(&self, is_left_out: impl Fn(&RunId) -> bool) -> Result<Option<Time>> {
         let mut due = self.shard.gates.next_wake();
         for (range, first) in WakeRange::all(&self.shard.store.table)? {

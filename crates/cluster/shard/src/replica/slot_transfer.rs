@@ -1,5 +1,5 @@
-//! Controls the transfer of slots to another shard: holds back calls and schedules the steps. The
-//! steps themselves are in [`crate::shard::transfer`].
+//! Controls the transfer of hash slots to another shard: holds back calls and schedules the steps. The steps themselves
+//! are in [`crate::shard::transfer`].
 
 use std::time::Duration;
 
@@ -16,30 +16,32 @@ use crate::{
     store::transfer::TransferStep,
 };
 
-/// Delay before the next step, so that other inputs can run.
+/// Delay before the next step of moving hash slots to another shard, so that other inputs can run.
 const STEP_DELAY: Duration = Duration::from_millis(1);
-/// Delay before the next step while messages are in flight.
+/// Delay before the next step of moving hash slots, while messages between shards are in flight.
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Delay before the eviction of runs is retried.
+/// Delay before another attempt to unload the runs whose hash slots are about to move.
 const EVICT_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a paused transfer checks whether it may continue.
+/// How often a paused move of hash slots checks whether it may continue.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Longest time that calls are held back while a transfer waits for the slots' runs and messages to settle.
+/// Longest time that calls are held back while a move of hash slots waits for their runs to unload and their messages
+/// to arrive.
 const QUIET_MAX: Duration = Duration::from_millis(200);
-/// How long an order to transfer slots is valid unless it is repeated. The receiver may have failed since.
+/// How long an order to transfer hash slots is valid unless it is repeated. The receiver may have failed since.
 const ORDER_TTL: Duration = Duration::from_secs(3);
-/// Delay before the next try after a failure.
+/// Delay before a failed move of hash slots is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often to log that undelivered messages block a slot transfer.
 const BLOCKED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The current transfer and the calls that wait for it. All times are from the boot-time clock.
+/// The state of moving hash slots to another shard, and the calls that wait for that. All times are from the boot-time
+/// clock.
 #[derive(Debug, Default)]
 pub(crate) struct SlotGiver {
     order: Option<TransferOrder>,
     is_running: bool,
     quiet: Option<QuietSlots>,
-    /// Since when messages that go through the receiver block the transfer, or when that was last
+    /// Since when messages that are routed through the receiving shard have blocked the transfer, or when that was last
     /// logged.
     held_up: Option<Duration>,
     /// The number of runs in the current transfer, and since when their calls wait.
@@ -48,7 +50,7 @@ pub(crate) struct SlotGiver {
     pub(super) pause: TransferPause,
 }
 
-/// An order to transfer slots to shard `to`. `at` is when the receiver last responded.
+/// An order to transfer hash slots to shard `to`. `at` is when the receiver last responded.
 #[derive(Clone, Copy, Debug)]
 struct TransferOrder {
     slots: Slots,
@@ -56,20 +58,20 @@ struct TransferOrder {
     at: Duration,
 }
 
-/// The period before a transfer in which the slots' calls are held back, their runs are unloaded, and their messages
-/// drain.
+/// The period before hash slots move to another shard, in which their calls are held back, their runs are unloaded, and
+/// their messages drain.
 #[derive(Debug)]
 struct QuietSlots {
     since: Duration,
-    /// The sequence of the last message sent while a run of these slots was loaded.
+    /// The sequence number of the last message that was sent while a run of the moving hash slots was loaded.
     sent: u64,
-    /// Time of the last attempt to unload the runs of these slots.
+    /// Time of the last attempt to unload the runs of the moving hash slots.
     evicted_at: Option<Duration>,
 }
 
 impl SlotGiver {
-    /// Drops the order and the held-back calls, when the leadership is lost or the shard freezes. The next active
-    /// leader continues the transfer.
+    /// Drops the order to move hash slots and the held-back calls, when the leadership is lost or the shard freezes.
+    /// The next active leader continues the transfer.
     pub(super) fn end(&mut self) {
         self.quiet = None;
         self.held_up = None;
@@ -78,12 +80,12 @@ impl SlotGiver {
         self.waiting.clear();
     }
 
-    /// True if no transfer is running and no call is held back.
+    /// True if no hash slots are being moved and no call is held back.
     pub(super) fn is_idle(&self) -> bool {
         !self.is_running && self.waiting.is_empty()
     }
 
-    /// Holds back a call for slots that are leaving.
+    /// Holds back a call whose hash slot is moving to another shard.
     pub(super) fn wait(&mut self, id: CallId, request: Request) {
         self.waiting.push((id, request));
     }
@@ -96,7 +98,7 @@ impl<D: Driver> Replica<D> {
         self.continue_giving(at);
     }
 
-    /// Continues the transfer, unless it is running.
+    /// Starts or resumes moving hash slots to another shard, unless a step of that is already scheduled.
     pub(super) fn continue_giving(&mut self, at: &ReplicaContext<'_, D>) {
         if !std::mem::replace(&mut self.giver.is_running, true) {
             self.delete_delivered(at);
@@ -104,7 +106,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Does the next step and schedules the one after it.
+    /// Does the next step of moving hash slots to another shard, and schedules the one after it.
     pub(super) fn give(&mut self, at: &ReplicaContext<'_, D>) {
         match self.next_step(at) {
             Some(wait) => self.act(Action::After(wait, SelfMessage::Give)),
@@ -112,7 +114,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Does one step. Returns the delay before the next one, if any.
+    /// Does one step of moving hash slots to another shard. Returns the delay before the next step, if any.
     fn next_step(&mut self, at: &ReplicaContext<'_, D>) -> Option<Duration> {
         if !self.is_active_leader() || self.shard.mode.is_halted() {
             return None;
@@ -170,7 +172,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Unloads the runs of quiet slots and waits until their messages arrive. Then gives the slots.
+    /// Unloads the runs of the hash slots that are about to move, and waits until their messages have arrived. Then
+    /// begins the move. Returns the delay before the next step.
     fn continue_quiet_period(&mut self, at: &ReplicaContext<'_, D>) -> Duration {
         let begin = QuietSlots {
             since: at.counted,
@@ -204,8 +207,8 @@ impl<D: Driver> Replica<D> {
         self.end_quiet(at)
     }
 
-    /// True if no run of the quiet slots is in memory and none of their messages is in flight. Evicts the
-    /// loaded runs.
+    /// True if no run of the hash slots that are about to move is in memory, and none of their messages is in flight.
+    /// Unloads the runs that are still loaded.
     fn is_quiet(&mut self, at: &ReplicaContext<'_, D>, quiet: &mut QuietSlots) -> bool {
         let runs = self.shard.store.quiet_runs().into_iter();
         let loaded = runs.filter_map(|run| Some((run, self.runs.number(run)?)));
@@ -233,8 +236,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Ends the quiet period without giving the slots. Held-back calls continue here. Returns the
-    /// delay before the next try.
+    /// Abandons the attempt to move hash slots, so that the calls held back for them continue on this shard. Returns
+    /// the delay before the next attempt.
     fn end_quiet(&mut self, at: &ReplicaContext<'_, D>) -> Duration {
         self.giver.quiet = None;
         self.shard.end_quiet();
@@ -243,7 +246,7 @@ impl<D: Driver> Replica<D> {
         RETRY_DELAY
     }
 
-    /// Routes the held-back calls again.
+    /// Routes again the calls that were held back for moving hash slots.
     fn end_waiting(&mut self, at: &ReplicaContext<'_, D>) {
         for (id, request) in std::mem::take(&mut self.giver.waiting) {
             if self.is_gone(at, id) {
@@ -254,8 +257,8 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Drops held-back calls whose callers went away. Slots may take long to move if the receiver
-    /// has failed.
+    /// Drops the calls held back for moving hash slots whose callers have disconnected. A move may take long if the
+    /// receiving shard has failed.
     pub(super) fn forget_gone(&mut self, at: &ReplicaContext<'_, D>) {
         let waiting = std::mem::take(&mut self.giver.waiting);
         let (gone, waiting) = waiting.into_iter().partition(|(id, _)| self.is_gone(at, *id));

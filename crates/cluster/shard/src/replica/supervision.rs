@@ -63,8 +63,8 @@ impl InputOrigin {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Runs a decision and catches its panic. After a panic, the caller must not use the run that it changed, and must
-    /// submit an outcome.
+    /// Runs a decision and catches its panic. After a panic, the caller must not use the run that the decision changed,
+    /// and must submit an outcome.
     pub(super) fn supervise<T>(
         &mut self,
         decide: impl FnOnce(&mut Self) -> T,
@@ -98,7 +98,7 @@ impl<D: Driver> Replica<D> {
         })
     }
 
-    /// Continues the next task start that waited for its permits, and reloads the run if that panics.
+    /// Continues the next task start that waited for its concurrency permits, and reloads the run if that panics.
     pub(super) fn continue_held_start(
         &mut self,
         at: &ReplicaContext<'_, D>,
@@ -200,7 +200,7 @@ impl<D: Driver> Replica<D> {
         outcome
     }
 
-    /// The runs that panic, for the stuck report of a namespace, or of all.
+    /// The entries for runs whose decisions panic, in the stuck-execution report of one namespace or of all.
     pub(super) fn panicked_facts(&self, of: Option<NamespaceId>) -> StuckFacts {
         let mut facts = StuckFacts::default();
         for (namespace, reason) in self.panicked.reasons().into_values() {

@@ -26,18 +26,18 @@ use crate::{
     store::route::CallRoute,
 };
 
-/// Work of fewer bytes is not counted against the budget, and never waits.
+/// Work that writes fewer bytes than this is never throttled, and does not count against the byte budget.
 const LARGE_WORK_BYTES: usize = 16 << 10;
-/// Bytes of work in one budget. Its last piece of work may exceed them.
+/// Bytes that throttled work may write between two renewals of the budget. The last piece of work may exceed them.
 const BUDGET_BYTES: usize = 512 << 10;
-/// Shortest time between two renewals of the budget.
+/// Shortest time between two renewals of the budget of written bytes.
 const BUDGET_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) enum ThrottledWork {
     Wake(NamespaceId, RunId),
     Call(RunId, CallId, Box<Request>),
-    /// The delivery that has paused longest.
+    /// Continue the batch of incoming messages that has been paused longest.
     Delivery,
 }
 
@@ -53,11 +53,11 @@ enum BudgetLane {
 pub(super) struct ByteBudget {
     /// Bytes spent of the current budget. While this is not zero, a [`SelfMessage::RenewBudget`] is scheduled.
     spent_bytes: usize,
-    /// The time of the last checkpoint when the current budget began.
+    /// When the replica's last checkpoint began, as of the start of the current budget period.
     last_checkpoint: Duration,
     /// The throttled work of each lane, with its size in bytes. No queue is empty.
     waiting: BTreeMap<BudgetLane, VecDeque<(usize, ThrottledWork)>>,
-    /// The lane that was served last.
+    /// The queue of throttled work that was served last.
     last: Option<BudgetLane>,
 }
 
@@ -76,7 +76,7 @@ impl ByteBudget {
         self.waiting.entry(lane).or_default().push_back((bytes, work));
     }
 
-    /// Removes the oldest work of the next lane, if the budget is not used up.
+    /// Removes and returns the oldest throttled work of the next queue in rotation. None if the byte budget is used up.
     fn take_turn(&mut self) -> Option<(usize, ThrottledWork)> {
         if self.spent_bytes >= BUDGET_BYTES {
             return None;
@@ -94,7 +94,8 @@ impl ByteBudget {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Counts work against the budget. Returns false if the work must wait.
+    /// Charges work that writes `bytes` to the shard's byte budget. Returns false if the budget is used up, so that the
+    /// work must wait.
     pub(super) fn spend_budget(&mut self, bytes: usize) -> bool {
         if bytes < LARGE_WORK_BYTES {
             return true;
@@ -110,8 +111,8 @@ impl<D: Driver> Replica<D> {
         true
     }
 
-    /// The run that a call terminates or resets, and the bytes to charge to the budget for that. None on errors, which
-    /// routing the call reports.
+    /// The run that a call terminates or resets, and the bytes to charge to the shard's budget of written bytes for
+    /// that. None on errors, which routing the call reports.
     pub(super) fn copied_run(&self, request: &Request) -> Option<(RunId, usize)> {
         let ends_run = match &request.call {
             Call::TerminateWorkflowExecution(_) | Call::ResetWorkflowExecution(_) => true,
@@ -142,8 +143,8 @@ impl<D: Driver> Replica<D> {
         Some((run_id, bytes))
     }
 
-    /// Renews the budget once the log and the table have room. Each checkpoint allows one renewal in any case, so that
-    /// clients who keep them full cannot starve timers.
+    /// Renews the budget of written bytes and resumes throttled work, once few changes wait for the log or for a
+    /// checkpoint. Each checkpoint allows one renewal in any case, so that busy clients cannot starve timers.
     pub(super) fn renew_budget(&mut self, at: &ReplicaContext<'_, D>) {
         let is_full = self.pipeline.bytes() >= BUDGET_BYTES || self.awaits_checkpoint(at);
         if is_full && self.budget.last_checkpoint == self.checkpoints.last_at {

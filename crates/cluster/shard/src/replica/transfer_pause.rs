@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
-/// How long one request pauses the transfer.
+/// How long one request pauses the move of hash slots to another shard.
 pub(crate) const PAUSE_LEASE: Duration = Duration::from_millis(300);
-/// Longest pause, however often it is requested.
+/// Longest pause of a move of hash slots, however often readers request it.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// After a pause, the transfer runs uninterrupted for the pause's length divided by this.
+/// After a pause, a move of hash slots runs uninterrupted for the pause's length divided by this number.
 const TURN_DIVISOR: u32 = 4;
 
-/// The latest pause of a shard's slot transfer. Times are from the boot-time clock.
+/// The latest pause of a shard's move of hash slots, requested by a read that spans all shards. Times are from the
+/// boot-time clock.
 #[derive(Debug, Default)]
 pub(super) struct TransferPause {
     since: Duration,

@@ -27,7 +27,7 @@ const ROWS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
 /// Rows read at a time.
 const PAGE: usize = 50;
-/// Checksums that a replica keeps.
+/// Number of recent checksums that a replica keeps for comparison with other replicas.
 const CHECKSUMS_MAX: usize = 64;
 
 /// The row that asks each replica to checksum its rows from the key `from` on.
@@ -40,9 +40,9 @@ pub(crate) struct Mark {
 /// Checksums that this replica computed.
 #[derive(Debug)]
 pub(crate) struct RowChecksums<C> {
-    /// The checksums, each with the log index of its mark, latest last.
+    /// The recent checksums, each with the index of the log entry that requested it, latest last.
     made: VecDeque<(u64, std::result::Result<RowChecksum, String>)>,
-    /// Marks written by this leader, with the callers that wait for their checksums.
+    /// The checksum requests that this leader has written to the log, with the callers that wait for the results.
     waiting: Vec<(Uuid, C)>,
 }
 
@@ -53,7 +53,8 @@ impl<C> Default for RowChecksums<C> {
 }
 
 impl<C> RowChecksums<C> {
-    /// The checksum computed at a log index. A damaged replica may copy rows instead of applying the mark.
+    /// The checksum that this replica computed at log entry `index`. A damaged replica may have none, since it copies
+    /// rows instead of applying the entry.
     pub(super) fn at(&self, index: u64, is_damaged: bool) -> Result<RowChecksum> {
         match self.made.iter().find(|(at, _)| *at == index) {
             Some((_, sum)) => sum.clone().map_err(Error::Damaged),
@@ -65,7 +66,7 @@ impl<C> RowChecksums<C> {
     }
 }
 
-/// The encoded [`Mark`] that a batch writes, if any.
+/// The encoded checksum request ([`Mark`]) that a batch writes, if any.
 pub(crate) fn mark_of(batch: &Batch) -> Option<Bytes> {
     let mark = batch.ops.iter().find(|(key, _)| key.as_ref() == keys::MARK);
     mark.and_then(|(_, raw)| raw.clone())
@@ -98,8 +99,8 @@ fn sum(table: &Table, index: u64, from: &[u8]) -> std::result::Result<RowChecksu
 }
 
 impl<D: Driver> Replica<D> {
-    /// Writes a mark for the rows from `from` on. The caller gets the leader's checksum once the
-    /// mark is committed.
+    /// Writes a log entry that makes each replica checksum its rows from key `from` on. The caller gets the leader's
+    /// checksum once the entry is committed.
     pub(super) fn mark(&mut self, at: &ReplicaContext<'_, D>, from: Bytes, caller: D::Caller) {
         if let Some(error) = self.refusal_of_own_rows(at) {
             return self.act(Action::Answer(caller, Err(error)));
@@ -111,7 +112,7 @@ impl<D: Driver> Replica<D> {
         self.submit(at, outcome);
     }
 
-    /// Handles the commit of this leader's own proposal at `index`, after its rows are applied.
+    /// Computes the leader's checksum if its own entry at `index`, which was just applied, requests one.
     pub(super) fn compute_own_checksum(&mut self, index: u64, data: &Bytes) {
         // Decode the entry only if a caller waits for a checksum.
         if !self.repair.checksums.waiting.is_empty()
@@ -122,7 +123,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Computes the checksum for a mark applied at `index`.
+    /// Computes the checksum that the log entry at `index` requests, and answers the callers that wait for it.
     pub(super) fn compute_checksum(&mut self, index: u64, raw: &[u8]) {
         let Ok(mark) = decode::<Mark>(VERSION, raw) else { return };
         let made = sum(&self.shard.store.table, index, &mark.from);
@@ -136,7 +137,8 @@ impl<D: Driver> Replica<D> {
         self.repair.checksums.made.push_back((index, made));
     }
 
-    /// Refuses callers when the leadership is lost, since their marks may never be committed.
+    /// Refuses the callers that wait for checksums when the leadership is lost, since their log entries may never be
+    /// committed.
     pub(super) fn forget_marks(&mut self) {
         for (_, caller) in std::mem::take(&mut self.repair.checksums.waiting) {
             let error = Error::unavailable("leadership of the shard was lost");

@@ -1,4 +1,4 @@
-//! Wakes runs, schedules and gates at their deadlines.
+//! Wakes runs, schedules and the queues of rate limits at their deadlines.
 
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ use crate::{
 const WAKES_AT_ONCE: usize = 64;
 /// Runs woken in one step while several namespaces share the node.
 const WAKES_AT_ONCE_SHARED: usize = 32;
-/// Runs of a namespace that may wake for each checkpoint, while the tables wait for checkpoints. Each call raises this
-/// budget by one, so that clients who keep the tables full cannot starve timers.
+/// Number of runs per namespace that may wake between two checkpoints while memory for changes is short. Each call
+/// raises this budget by one, so that clients who keep the memory full cannot starve timers.
 const WAKES_PER_CHECKPOINT: usize = 64;
 
-/// The state of the replica when the current budget of wake-ups began.
+/// The state of the replica when the current limit on woken runs began. The limit applies while the shard is congested.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WakeBudgetStart {
     last_checkpoint: Duration,
@@ -81,14 +81,16 @@ impl<D: Driver> Replica<D> {
         step
     }
 
-    /// Returns true if the search for overdue runs may do a step. Each budget of wake-ups allows one.
+    /// Returns true if the search for runs past their retention may do a step. A congested shard allows one step per
+    /// checkpoint.
     pub(super) fn spend_overdue_budget(&mut self, at: &ReplicaContext<'_, D>) -> bool {
         self.throttle_wakes(at);
         let budget = self.wake_budget.as_mut();
         budget.is_none_or(|budget| !std::mem::replace(&mut budget.has_searched_overdue, true))
     }
 
-    /// Limits wake-ups while the tables or the log are congested. Full tables would refuse calls.
+    /// Limits how many runs wake while memory for changes is short or the log is congested. Full memory would make the
+    /// shard refuse calls.
     fn throttle_wakes(&mut self, at: &ReplicaContext<'_, D>) {
         let (last_checkpoint, last_call) = (self.checkpoints.last_at, self.callers.last_call);
         if !self.awaits_checkpoint(at) && !at.is_congested {
@@ -105,7 +107,7 @@ impl<D: Driver> Replica<D> {
         self.shard.wakes.set_budget(Some(WAKES_PER_CHECKPOINT + calls as usize));
     }
 
-    /// Wakes a run now, or queues it if it is large and the byte budget is used up.
+    /// Wakes a run now, or queues it if it is large and the shard's budget of written bytes is used up.
     pub(super) fn wake_run(&mut self, at: &ReplicaContext<'_, D>, run: RunId) {
         let loaded = self.runs.find_any(run);
         let (namespace, copied, stored) = match loaded.and_then(|run| self.runs.get(run)) {
@@ -123,7 +125,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Wakes a run that has waited for the byte budget.
+    /// Wakes a run whose due timer was delayed by the shard's budget of written bytes.
     pub(super) fn wake_deferred(&mut self, at: &ReplicaContext<'_, D>, run: RunId) {
         if !self.wakes_runs() {
             // A hand-over may fail, and the run's lane has passed its row.
@@ -137,7 +139,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Reads a run whose wake-up is due, if it can be woken now.
+    /// Reads a run whose timer is due from storage. None if the run cannot be woken now.
     fn read_due(&mut self, at: &ReplicaContext<'_, D>, run: RunId) -> Option<Run> {
         let loaded = match self.shard.store.load_any(run) {
             Ok(loaded) => loaded?,
@@ -158,8 +160,8 @@ impl<D: Driver> Replica<D> {
         Some(loaded)
     }
 
-    /// The time of the first wake-up of a run or a gate. Gates are ignored while their timers are being scanned, since
-    /// that scan sets the timer when it ends.
+    /// When the earliest timer of a run or a rate limit is due. Timers of rate limits are ignored while they are being
+    /// scanned, since that scan sets the replica's timer when it ends.
     pub(super) fn next_wake(&self) -> Time {
         let of_runs = self.shard.wakes.next_wake();
         if self.scheduled_scans.contains(&Rates) {
@@ -169,7 +171,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Sets the timer for the first wake-up.
+    /// Sets the replica's timer to the earliest deadline of its runs and rate limits.
     pub(super) fn rearm(&mut self, at: &ReplicaContext<'_, D>) {
         self.armed = self.next_wake();
         // Only a leader wakes runs. It sets the timer when it starts leading.

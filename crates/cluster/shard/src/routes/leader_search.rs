@@ -20,7 +20,7 @@ const PAUSES: Backoff = Backoff::from_millis(5, 100);
 /// What a leader search does after a response.
 #[derive(Debug, PartialEq)]
 pub enum SearchStep<A> {
-    /// Return this answer to the caller.
+    /// The search is over: return this answer to the caller.
     Done(Result<A>),
     /// Retry after this delay.
     Retry(Duration),
@@ -34,7 +34,7 @@ pub struct LeaderSearch<T> {
     repeats: bool,
     pause: Duration,
     target: Option<u64>,
-    /// The known leader when the attempt began.
+    /// The shard's leader as this node knew it when the current attempt began; 0 if unknown.
     known: u64,
 }
 
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn response_determines_known_leader_and_whether_to_retry() {
+    fn redirects_and_damage_are_retried_but_unknown_outcomes_only_if_idempotent() {
         assert_eq!(read(&moved_error(3), Some(2), 2, ME, false), (Some(3), false));
         assert_eq!(
             read(&moved_error(0), Some(2), 2, ME, false),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn redirect_to_own_node_counts_only_if_local_replica_leads() {
+    fn redirect_to_own_node_is_trusted_only_if_local_replica_leads() {
         for (reported, known, expected) in
             [(2, 2, 2), (2, 3, 0), (0, 0, 0), (ME, 0, ME), (ME, 3, ME)]
         {

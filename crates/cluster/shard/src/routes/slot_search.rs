@@ -1,4 +1,4 @@
-//! Follows a workflow when its slot moves to another shard. Pure.
+//! Follows a workflow when its hash slot moves to another shard. Pure.
 
 use std::{ops::Add, time::Duration};
 
@@ -6,7 +6,7 @@ use everspan_types::{Error, Result, ShardId, Slots};
 
 use crate::slots::ShardMap;
 
-/// Delay before a retry while slots are in transit.
+/// Delay before a call is retried while its hash slot is moving between shards.
 pub(crate) const SLOT_MOVE_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Finds the shard that has a call's workflow. `T` is the time of any clock.
@@ -23,8 +23,8 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SlotSearch<T> {
         Self { until, was_moved: false }
     }
 
-    /// Handles [`Error::Elsewhere`]: the shard `target` reports that another one has the slots. Returns the
-    /// delay before the retry there.
+    /// Handles [`Error::Elsewhere`]: the shard `target` reports that another one has the hash slots. Returns the delay
+    /// before the retry there.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the caller stops waiting before that.

@@ -14,7 +14,7 @@ pub(crate) fn pending_key(namespace: NamespaceId, closed: Time, run: RunId) -> V
     [PENDING, namespace.0.as_bytes(), &closed.as_nanos().to_be_bytes(), run.0.as_bytes()].concat()
 }
 
-/// The close time and the run in the key of a pending run.
+/// Parses the close time and the run ID from the key of a run that waits to be archived.
 pub(crate) fn parse_pending(key: &[u8]) -> Option<(Time, RunId)> {
     let (closed, run) = key.get(17..)?.split_first_chunk()?;
     Some((Time::from_nanos(u64::from_be_bytes(*closed)), RunId(Uuid::from_slice(run).ok()?)))
@@ -24,7 +24,7 @@ pub(crate) fn receipt(run: RunId) -> Vec<u8> {
     [RECEIPTS, run.0.as_bytes()].concat()
 }
 
-/// The value of a receipt: the generation of the archive that took the run.
+/// Encodes the value of the row that marks a run as archived: the generation of the archive that stored the run.
 pub(crate) fn generation(generation: u32) -> Vec<u8> {
     generation.to_be_bytes().to_vec()
 }
@@ -33,24 +33,25 @@ pub(crate) fn parse_generation(raw: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(raw.try_into().ok()?))
 }
 
-/// The first key of a namespace's erasures in a slot.
+/// The first possible key of a namespace's pending deletions from the archive, within one hash slot.
 pub(crate) fn erasures_from(namespace: NamespaceId, slot: u16) -> Vec<u8> {
     [ERASURES, namespace.0.as_bytes(), &slot.to_be_bytes()].concat()
 }
 
-/// The key of an erasure. A caller may name any run ID, so the key has the workflow ID too.
+/// The key of a run's pending deletion from the archive. A caller may name any run ID, so the key has the workflow ID
+/// too.
 pub(crate) fn erasure(namespace: NamespaceId, workflow_id: &str, run: RunId) -> Vec<u8> {
     let slot = erasures_from(namespace, slot(namespace, workflow_id));
     [&slot[..], run.0.as_bytes(), workflow_id.as_bytes()].concat()
 }
 
-/// The workflow ID and the run in the key of an erasure.
+/// Parses the workflow ID and the run ID from the key of a pending deletion from the archive.
 pub(crate) fn parse_erasure(key: &[u8]) -> Option<(String, RunId)> {
     let (run, workflow_id) = key.get(19..)?.split_first_chunk()?;
     Some((String::from_utf8(workflow_id.to_vec()).ok()?, RunId(Uuid::from_bytes(*run))))
 }
 
-/// Encodes the value of a pending run or an erasure: the time since which it waits.
+/// Encodes the time since which a run has waited to be archived, or to be deleted from the archive.
 pub(crate) fn waiting_since(at: Time) -> Vec<u8> {
     at.as_nanos().to_be_bytes().to_vec()
 }

@@ -9,9 +9,10 @@ use everspan_types::{PRIORITY_LAST, QueueKey, Result, RunId, Time};
 
 use crate::rows::{ReadRows, keys};
 
-/// Most lanes visited by one read. The next read continues after them.
+/// Most lanes (a task queue's sub-queues by priority and fairness key) that one read visits. The next read continues
+/// after them.
 pub(crate) const LANES_MAX: usize = 256;
-/// Rows counted in one step. Calls wait meanwhile.
+/// Number of waiting tasks that are counted in one step. Calls wait meanwhile.
 pub(crate) const COUNT_STEP: usize = 10_000;
 
 pub(crate) fn first_position(
@@ -24,8 +25,8 @@ pub(crate) fn first_position(
     Ok(rows.first().and_then(|(key, _)| keys::parse_backlog(prefix, key)))
 }
 
-/// The creation time of the oldest task of each priority. It is among the first tasks of the
-/// priority's lanes.
+/// The creation time of a queue's oldest waiting task of each priority. Reads only the first task of each lane
+/// (sub-queue by priority and fairness key).
 pub(crate) fn oldest(
     table: &Table,
     prefix: &[u8],
@@ -56,7 +57,8 @@ pub(crate) fn runs_in(
     Ok((positions.map(|position| position.run).collect(), rows.len()))
 }
 
-/// The first position of the lane after `lane`. None after the last possible lane.
+/// The first backlog position in the lane (sub-queue by priority and fairness key) after `lane`. None after the last
+/// possible lane.
 pub(crate) fn past_lane(lane: Lane) -> Option<BacklogPosition> {
     let next = match lane.lane.checked_add(1) {
         Some(next) => Lane { lane: next, ..lane },

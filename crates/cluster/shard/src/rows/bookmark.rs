@@ -8,15 +8,16 @@ use bytes::Bytes;
 use everspan_types::{Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
-/// The token's version with a bookmark. Version 1 has only the position.
+/// The format version of page tokens that include the run's state. Version 1 has only the reader's position.
 const VERSION: u8 = 2;
 
-/// A reader's position, and the state of the run when it got there.
+/// A client's page token: its position in a run's history or changes, and the state of the run when it got there.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Bookmark {
-    /// The position, encoded as a token of version 1.
+    /// The client's position in the run's history or changes, encoded as a token of version 1.
     pub(crate) position: Bytes,
-    /// None in tokens from before [`everspan_types::wire::BOOKMARKS`], and for the pages of a workflow task.
+    /// The run's state when the token was issued. None in tokens from before [`everspan_types::wire::BOOKMARKS`], and
+    /// for the pages of a workflow task.
     pub(crate) seen: Option<SeenRun>,
 }
 

@@ -1,4 +1,4 @@
-//! The row that records which list records a shard's totals, or one of its derived indexes, cover so far.
+//! The row that records which visibility records a shard's stored counts, or one of its derived indexes, cover so far.
 
 use everspan_types::{EnvelopeError, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -6,17 +6,18 @@ use uuid::Uuid;
 
 const VERSION: u8 = 1;
 
-/// The list records that a kind of derived rows covers.
+/// Which visibility records a shard's stored counts, or one of its derived indexes, cover so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum IncludedRecords {
-    /// The records up to the one with this key.
+    /// Covers the visibility records up to the one with this key.
     UpTo(Vec<u8>),
     All,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExtentRow {
-    /// The epoch of the derived rows: see [`crate::Shard::with_list_epochs`]. In a cluster, it is always nil.
+    /// Identifies one build of the derived counts or index, which is rebuilt if the epoch changes: see
+    /// [`crate::Shard::with_list_epochs`]. In a cluster, it is always nil.
     pub(crate) epoch: Uuid,
     pub(crate) records: IncludedRecords,
 }

@@ -1,4 +1,5 @@
-//! The rows of gates. Their keys begin with `g` and one of these kinds:
+//! The rows of gates. A gate is the state of one concurrency limit for one key. Their keys begin with `g` and one of
+//! these kinds:
 //!
 //! | kind | rest of the key | value |
 //! |---|---|---|
@@ -26,18 +27,18 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
-/// Version of a head with [`PermitIndexCounts`].
+/// Format version of a [`GateHead`] row that also stores [`PermitIndexCounts`].
 const HEAD_WITH_PERMIT_INDEX: u8 = 2;
-/// Version of a head with a [`RateWindow`].
+/// Format version of a [`GateHead`] row that also stores a [`RateWindow`].
 const HEAD_WITH_RATE: u8 = 3;
 
-/// First byte of the keys of gates.
+/// First byte of the keys of the rows that store the state of concurrency limits.
 const GATES: u8 = b'g';
-/// Prefix of the totals of limits.
+/// Key prefix of the rows with each concurrency limit's [`LimitTotals`].
 pub(crate) const TOTALS: &[u8] = &[GATES, 0];
-/// Key prefix of the attempts of deleted runs that still hold permits.
+/// Key prefix of the attempts of deleted runs that still hold concurrency permits.
 pub(crate) const ORPHANS: &[u8] = &[GATES, 8];
-/// Prefix of the [`LimitMarks`] of namespaces.
+/// Key prefix of the [`LimitMarks`] rows, which record how far each namespace's concurrency limits are applied.
 pub(crate) const MARKS: &[u8] = b"G";
 /// Length of the start of a key that holds the row kind, the namespace and the limit number.
 const LIMIT_END: usize = 26;
@@ -45,7 +46,7 @@ const LIMIT_END: usize = 26;
 /// A concurrency limit's namespace and number.
 pub(crate) type LimitId = (NamespaceId, u64);
 
-/// A kind of row of one gate.
+/// The kinds of rows that store a gate (the state of one concurrency limit for one key).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GateRow {
     Head = 1,
@@ -65,12 +66,12 @@ impl GateRow {
         vec![GATES, self as u8]
     }
 
-    /// Key prefix of a limit's rows of this kind.
+    /// Key prefix of a concurrency limit's rows of this kind.
     pub(crate) fn of_limit(self, limit: LimitId) -> Vec<u8> {
         limit_key(self as u8, limit)
     }
 
-    /// The first possible key of a limit's rows of this kind in a slot.
+    /// The first possible key of a concurrency limit's rows of this kind in a hash slot.
     pub(crate) fn of_slot(self, limit: LimitId, slot: u16) -> Vec<u8> {
         [&self.of_limit(limit)[..], &slot.to_be_bytes()].concat()
     }
@@ -84,12 +85,12 @@ pub(crate) fn totals_key(limit: LimitId) -> Vec<u8> {
     limit_key(0, limit)
 }
 
-/// The first possible key of a limit's timers at this time.
+/// The first possible key of a rate limit's timers that fire at time `at`.
 pub(crate) fn timers_from(limit: LimitId, at: Time) -> Vec<u8> {
     [&GateRow::Timer.of_limit(limit)[..], &at.as_nanos().to_be_bytes()].concat()
 }
 
-/// The time in the key of a timer.
+/// Parses the firing time from the key of a rate limit's timer.
 pub(crate) fn parse_timer(key: &[u8]) -> Result<Time> {
     let nanos = key.get(LIMIT_END..).and_then(|rest| rest.first_chunk()).ok_or_else(damaged_key)?;
     Ok(Time::from_nanos(u64::from_be_bytes(*nanos)))
@@ -107,7 +108,7 @@ pub(crate) fn orphan_key(slot: u16, run: RunId, scheduled_event_id: i64) -> Vec<
     [&orphans_of(slot)[..], run.0.as_bytes(), &scheduled_event_id.to_be_bytes()].concat()
 }
 
-/// True for the rows of gates and their totals.
+/// True if the key is of a row that stores the state or the totals of a concurrency limit.
 pub(crate) fn is_of_gate(key: &[u8]) -> bool {
     key.first() == Some(&GATES)
 }
@@ -120,7 +121,7 @@ fn damaged_key() -> Error {
     Error::internal("the key of a concurrency limit's record is damaged")
 }
 
-/// The limit in the key of a totals row or of a gate's row.
+/// Parses the namespace and the limit number from the key of any row of a concurrency limit.
 pub(crate) fn parse_limit(key: &[u8]) -> Result<LimitId> {
     let parse = || {
         let namespace = NamespaceId(Uuid::from_slice(key.get(2..18)?).ok()?);
@@ -129,7 +130,7 @@ pub(crate) fn parse_limit(key: &[u8]) -> Result<LimitId> {
     parse().ok_or_else(damaged_key)
 }
 
-/// The keys of one gate's rows.
+/// Builds the database keys of one gate (the state of one concurrency limit for one key).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GateKeys {
     pub(crate) namespace: NamespaceId,
@@ -142,14 +143,14 @@ impl GateKeys {
         Self { namespace, slot: slot(namespace, &gate.address()), gate }
     }
 
-    /// The gate in the key of a head.
+    /// Parses the concurrency limit and its key from the database key of a [`GateHead`] row.
     pub(crate) fn of_head(key: &[u8]) -> Result<Self> {
         let (namespace, limit) = parse_limit(key)?;
         let name = key.get(LIMIT_END + 6..).and_then(|name| std::str::from_utf8(name).ok());
         Ok(Self::new(namespace, GateId { limit, key: name.ok_or_else(damaged_key)?.to_owned() }))
     }
 
-    /// The gate in the key of any of its rows.
+    /// Parses the concurrency limit and its key from the database key of any row of their queue.
     pub(crate) fn of_row(key: &[u8]) -> Result<Self> {
         let length =
             key.get(LIMIT_END + 2..).and_then(|rest| rest.first_chunk()).ok_or_else(damaged_key)?;
@@ -163,21 +164,21 @@ impl GateKeys {
         (self.namespace, self.gate.limit)
     }
 
-    /// Prefix of the gate's rows of a kind. For the head, it is the whole key.
+    /// Key prefix of this concurrency-limit key's rows of one kind. For `GateRow::Head`, it is the whole key.
     pub(crate) fn prefix(&self, kind: GateRow) -> Vec<u8> {
         let name = self.gate.key.as_bytes();
         let length = u32::try_from(name.len()).unwrap_or(u32::MAX).to_be_bytes();
         [&kind.of_slot(self.limit(), self.slot)[..], &length, name].concat()
     }
 
-    /// The key of a holder, or of a waiter's position.
+    /// The key of a row that is stored per permit, such as that of running work, or the queue position of waiting work.
     pub(crate) fn of_permit(&self, kind: GateRow, permit: PermitId) -> Vec<u8> {
         let mut key = self.prefix(kind);
         add_permit(&mut key, permit);
         key
     }
 
-    /// Prefix of the waiters of a priority.
+    /// Key prefix of the work that is queued for this concurrency-limit key with one priority.
     pub(crate) fn queue(&self, priority: u8) -> Vec<u8> {
         let mut key = self.prefix(GateRow::Waiter);
         key.push(priority);
@@ -228,26 +229,27 @@ pub(crate) struct LimitMarks {
     /// The newest revision of the limits that a leader has seen. A leader whose node has an older one treats the limits
     /// as unknown.
     pub(crate) revision: u64,
-    /// The highest limit number for which all of the shard's runs are counted at their gates.
+    /// The highest number of a concurrency limit against which all of the shard's existing runs are counted.
     pub(crate) counted: u64,
 }
 
-/// The totals of a limit's gates on one shard.
+/// One concurrency limit's totals on one shard: the numbers of its active keys (`gates`), and of their running and
+/// queued work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LimitTotals {
     pub(crate) gates: u64,
     pub(crate) holders: u64,
     pub(crate) waiters: u64,
-    /// The revision of the limit that has been applied to all of these gates, if any.
+    /// The revision of the concurrency limit that has been applied to all of its keys on this shard, if any.
     pub(crate) swept: Option<u64>,
 }
 
-/// The main row of a gate, with its counts.
+/// The main row of a gate (the state of one concurrency limit for one key), with its counts of running and queued work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GateHead {
-    /// The number of permits in use. A lender and its borrower count once.
+    /// The number of permits in use. A permit that a workflow has lent to a descendant counts once.
     pub(crate) holders: u64,
-    /// One queue for each priority with waiters, in the order of service.
+    /// One queue for each priority that has waiting work, in the order of service.
     pub(crate) queues: Vec<WaiterQueue>,
     #[serde(skip)]
     pub(crate) permit_index: PermitIndexCounts,
@@ -255,26 +257,26 @@ pub(crate) struct GateHead {
     pub(crate) window: RateWindow,
 }
 
-/// The recent and the reserved starts that count against a gate's rate.
+/// The recent and the reserved starts that count against the rate limit of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RateWindow {
     /// The number of granted permits whose start has not been reported yet.
     pub(crate) reserved: u64,
-    /// The sequence of the oldest stored start.
+    /// The sequence number of the oldest stored start that counts against the rate limit.
     pub(crate) first: u64,
-    /// The number of stored starts.
+    /// The number of stored recent starts that count against the rate limit.
     pub(crate) starts: u64,
-    /// The time of the gate's timer.
+    /// When the rate limit's timer for this key fires, if it is set.
     pub(crate) wake_at: Option<Time>,
 }
 
-/// The counts of a gate's [permit index](super::permit_index).
+/// The numbers of entries of each kind in the [permit index](super::permit_index) of one concurrency-limit key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PermitIndexCounts {
-    /// The declared permits, plus one if the gate has debounce candidates.
+    /// The number of permits with an entry in the index, plus one if the key has runs that debounce may replace.
     pub(crate) entries: u64,
     pub(crate) waiters: u64,
-    /// The number of holders that have yielded.
+    /// The number of permit holders that have yielded: other work may take their permits.
     pub(crate) idle: u64,
     pub(crate) blocked_cohorts: u64,
     pub(crate) due_loans: u64,
@@ -307,12 +309,13 @@ impl GateHead {
         Ok(Self { permit_index, ..head })
     }
 
-    /// This gate's contribution to the numbers of gates, holders and waiters in [`LimitTotals`].
+    /// What this concurrency-limit key adds to the numbers of active keys, running work and queued work in
+    /// [`LimitTotals`].
     pub(crate) fn counts(&self) -> [u64; 3] {
         [u64::from(!self.is_empty()), self.holders, self.waiters()]
     }
 
-    /// True if a permit is free, or can be taken from a holder that has yielded.
+    /// True if a concurrency permit is free, or can be taken from a holder that has yielded it.
     pub(crate) fn has_room(&self, permits: PermitCount) -> bool {
         permits
             .count()
@@ -331,31 +334,32 @@ impl GateHead {
     }
 }
 
-/// A gate's queue of waiters with one priority.
+/// The work of one priority that waits for a permit of one concurrency-limit key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaiterQueue {
     pub(crate) waiters: u64,
-    /// No waiter is before this position. A search from here skips the deleted rows that are still in memory.
+    /// No queued work is before this position. A search of the queue starts here, to skip deleted rows that are still
+    /// in memory.
     pub(crate) front: QueuePosition,
-    /// The fair-queuing turn of the last grant.
+    /// The fair-queuing round of the work that was last granted a permit.
     pub(crate) turn: u64,
 }
 
-/// A waiter's position in a gate's queue. Waiters get their permits in ascending order.
+/// The position of waiting work in the queue of a concurrency-limit key. Permits are granted in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct QueuePosition {
     pub(crate) priority: u8,
-    /// The waiter's turn in fair queuing; 0 if the limit does not rotate among fairness keys.
+    /// The work's round in fair queuing; 0 if the concurrency limit does not rotate among fairness keys.
     pub(crate) turn: u64,
     pub(crate) time: Time,
     pub(crate) permit: PermitId,
 }
 
-/// Work that holds a permit of a gate, or waits for one.
+/// Work that holds a permit of a concurrency limit, or waits for one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateMember {
     pub owner: PermitOwner,
-    /// When a holder got its permit, or a waiter requested one.
+    /// When running work got its permit, or queued work requested one.
     pub since: Time,
     /// The priority, from 1 (first) to 5 (last). 0 for a holder that claimed its permit without waiting.
     pub priority: u8,
@@ -365,7 +369,7 @@ pub struct GateMember {
 pub(crate) struct GateWaiter {
     pub(crate) member: GateMember,
     pub(crate) turn: u64,
-    /// The fairness key, if the limit rotates among fairness keys.
+    /// The fairness key, if the concurrency limit rotates among fairness keys.
     pub(crate) fairness_key: Option<String>,
 }
 
@@ -376,20 +380,20 @@ impl GateWaiter {
     }
 }
 
-/// The waiters of one fairness key within a priority.
+/// The fair-queuing state of one fairness key within one priority of a concurrency limit's queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyTurns {
     pub(crate) waiters: u64,
-    /// The turn of the key's latest waiter.
+    /// The fair-queuing round of the work that was last queued with this fairness key.
     pub(crate) last: u64,
 }
 
-/// Encodes any record of this module.
+/// Encodes a stored record of a concurrency limit, with its format version.
 pub(crate) fn encode(record: &impl Serialize) -> Vec<u8> {
     everspan_types::encode(VERSION, record)
 }
 
-/// Decodes any record of this module.
+/// Decodes a stored record of a concurrency limit.
 pub(crate) fn decode<T: DeserializeOwned>(raw: &[u8]) -> Result<T> {
     everspan_types::decode(VERSION, raw)
         .map_err(|e| Error::internal(format!("a concurrency limit's record: {e}")))

@@ -25,14 +25,14 @@ pub(crate) use self::{
 };
 use crate::rows::{bookmark::Bookmark, keys, unreadable};
 
-/// A row with more bytes than this is split before the next event that schedules a task. That event can then be read
-/// without thousands of others.
+/// A history row with more bytes than this is split before the next event that schedules a task. That event can then be
+/// read without thousands of others.
 const ROW_BYTES: usize = 16 << 10;
 /// The first byte of each event in an encoded `History`: its field number and wire type.
 const EVENT_TAG: u8 = 0x0a;
 /// Batches read from the store at a time.
 const BATCHES: usize = 128;
-/// A page ends with the event that reaches this size, so that it fits into a message.
+/// A page of history ends with the event that reaches this size in bytes, so that the page fits into a message.
 pub(crate) const PAGE_BYTES: usize = 3 << 20;
 
 /// A reader's position in a history.
@@ -41,20 +41,20 @@ pub struct Token {
     pub run_id: RunId,
     /// The next event to read.
     pub from: i64,
-    /// End of the history when reading began. Later events are new.
+    /// The event ID at which the history ended when the client began to read. Later events are new.
     pub to: i64,
-    /// True if the run was open then.
+    /// True if the run was open when the client began to read its history.
     pub is_running: bool,
 }
 
 impl Token {
-    /// The position as a page token.
+    /// Encodes this position in a history as a page token.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         encode(1, self).into()
     }
 
-    /// Reads a position, alone or in a bookmark.
+    /// Decodes a history page token, with or without the run's state that newer tokens include.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the bytes are not a valid token.
@@ -84,7 +84,7 @@ pub(crate) fn plain_len(row: &[u8]) -> Result<usize> {
     ChainedRow::of(row)?.map_or_else(|| sealed::plain_len(row), |chained| chained.plain_len())
 }
 
-/// The time of the last event in a row of any form.
+/// The time of the last event in a history row, whether it is compressed or not.
 pub(crate) fn last_event_time(row: &Bytes) -> Result<Option<Time>> {
     if let Some(chained) = ChainedRow::of(row)? {
         return Ok(chained.last_event_time);
@@ -93,7 +93,7 @@ pub(crate) fn last_event_time(row: &Bytes) -> Result<Option<Time>> {
     Ok(last.and_then(|event| event.event_time).as_ref().map(Time::from_proto))
 }
 
-/// The rows of a run that `batch` adds, with their first event IDs.
+/// The history rows of a run that `batch` adds, each with its first event ID.
 pub(crate) fn added_rows(
     batch: &Batch,
     run: RunId,
@@ -103,7 +103,7 @@ pub(crate) fn added_rows(
     own.filter_map(|(key, row)| Some((keys::first_event(key)?, row.as_ref()?)))
 }
 
-/// Events with IDs in `ids`, in order: at most `limit`, and about [`PAGE_BYTES`].
+/// Reads a run's history events with IDs in `ids`, in order: at most `limit` events, and about [`PAGE_BYTES`].
 ///
 /// # Errors
 /// If rows cannot be read or decoded.
@@ -175,8 +175,8 @@ pub(crate) fn whole_rows(
     Ok((next == ids.end).then_some(rows))
 }
 
-/// Splits the events of one change into rows: the first event ID and a part of `encoded`, which
-/// contains all events.
+/// Splits the events of one change into history rows. Returns each row's first event ID and its part of `encoded`,
+/// which contains all events.
 pub(crate) fn rows(events: &[HistoryEvent], encoded: &Bytes) -> Vec<(i64, Bytes)> {
     let Some(first) = events.first() else { return Vec::new() };
     let (mut rows, mut first, mut begin, mut end) = (Vec::new(), first.event_id, 0, 0);
@@ -265,7 +265,8 @@ fn decode_error(what: &str) -> Error {
     Error::internal(format!("cannot decode the history: {what}"))
 }
 
-/// The key of the batch that contains event `id`, if that event exists. Otherwise it may be any key before it.
+/// The key of the history row that contains event `id`, if that event exists. Otherwise it may be the key of any
+/// earlier row.
 fn key_of_batch(table: &Table, run: RunId, id: i64) -> Result<Option<Bytes>> {
     if id == 1 {
         return Ok(Some(keys::history(run, 1).into()));
@@ -273,7 +274,7 @@ fn key_of_batch(table: &Table, run: RunId, id: i64) -> Result<Option<Bytes>> {
     Ok(batch_of(table, run, id)?.map(|(key, _)| key))
 }
 
-/// The batch that contains event `id`, with its key, if the event exists.
+/// The history row that contains event `id`, with its key, if the event exists.
 fn batch_of(table: &Table, run: RunId, id: i64) -> Result<Option<(Bytes, Bytes)>> {
     let rows = table
         .scan(&keys::history(run, 0), &keys::history(run, id + 1), 1, true)
@@ -281,8 +282,8 @@ fn batch_of(table: &Table, run: RunId, id: i64) -> Result<Option<(Bytes, Bytes)>
     Ok(rows.into_iter().next())
 }
 
-/// Compresses consecutive history rows, given with their keys, into one sealed row. None if that saves too little, or
-/// if [`unseal_rows`] would not return the same keys and events.
+/// Compresses consecutive history rows, given with their keys, into a single (*sealed*) row. None if that saves too
+/// little, or if [`unseal_rows`] would not return the same keys and events.
 pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes> {
     let (mut batches, mut stored_bytes, mut next) = (Vec::new(), 0, None);
     for (key, row) in rows {
@@ -297,7 +298,8 @@ pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes>
     sealed::seal(&batches, stored_bytes)
 }
 
-/// Restores the original uncompressed rows, with their keys, from a history row that is not chained.
+/// Restores the original uncompressed rows, with their keys, from a history row that may combine several of them. It
+/// must not be compressed against an earlier row (*chained*).
 ///
 /// # Errors
 /// If the row is damaged.
@@ -312,7 +314,8 @@ pub fn unseal_rows(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
     Ok(rows)
 }
 
-/// Like [`unseal_rows`], but also for a chained row. `earlier` returns a row of the same run by its key.
+/// Decompresses a history row like [`unseal_rows`], even if it was compressed against an earlier row. `earlier` returns
+/// a row of the same run by its key.
 ///
 /// # Errors
 /// If the row is damaged, or a row that it needs is missing.
@@ -335,7 +338,7 @@ fn end_of(first: i64, batch: &Bytes) -> Result<i64> {
     Ok(last + 1)
 }
 
-/// True if a change wrote a row that begins with event `id`.
+/// True if event `id` was the first event of a history row when it was written, before any rows were combined.
 pub(crate) fn begins_row(table: &Table, run: RunId, id: i64) -> Result<bool> {
     let Some((key, row)) = batch_of(table, run, id)? else { return Ok(false) };
     if !sealed::is_sealed(&row) {
@@ -345,7 +348,8 @@ pub(crate) fn begins_row(table: &Table, run: RunId, id: i64) -> Result<bool> {
 }
 
 /// Decompresses a row of a shard, for a cluster without compression. Rows other than compressed history are returned
-/// unchanged. That includes sealed rows, since one plain row would lose their reset points.
+/// unchanged. That includes sealed rows (several rows compressed together), since one plain row would lose their reset
+/// points.
 ///
 /// # Errors
 /// If it is a compressed row of a history, and damaged.

@@ -58,7 +58,7 @@ const VERSION: u8 = 1;
 /// rows that deduplicate them, notifications, and the shard's own records, which all its runs need.
 pub const SPARE_KINDS: &[u8] = b"oOpiIN\0bdDfFGLmMnsuUwWXY";
 
-/// First byte of the keys of latest runs.
+/// First byte of the keys of the rows that name the latest run of each workflow ID.
 pub(crate) const CURRENT: u8 = b'c';
 
 /// Key of the number of open runs.
@@ -70,25 +70,25 @@ pub(crate) const USAGE: &[u8] = b"u";
 /// Key of the row that records which runs the usage totals include; see [`usage_extent`].
 pub(crate) const COUNTED: &[u8] = b"U";
 
-/// Key of the last mark at which replicas compared their rows.
+/// Key of the last request that made the replicas compare checksums of their rows.
 pub(crate) const MARK: &[u8] = b"m";
 
-/// Key of the number of the last backup cut.
+/// Key of the number of the shard's last backup restore point.
 pub(crate) const CUT: &[u8] = b"b";
 
 /// Key of the progress of restoring the shard from a backup.
 pub(crate) const FILLING: &[u8] = b"f";
 
-/// Key of the record of whether the shard is frozen, and how far it has followed the primary.
+/// Key of the record of whether the shard is frozen (read-only), and how far it has applied the primary's backup.
 pub(crate) const FREEZING: &[u8] = b"F";
 
-/// Key of the last rewind.
+/// Key of the record of the shard's last rollback, by a restore, a promotion or a recovery.
 pub(crate) const REWIND: &[u8] = b"w";
 
 /// Key of the row that says why the shard's runs must check what they wait for.
 pub(crate) const WAIT_SWEEP: &[u8] = b"W";
 
-/// Key prefix of the parked messages, which wait for a retry.
+/// Key prefix of the incoming messages that could not be applied, and are set aside for a retry.
 pub(crate) const PARKED: &[u8] = b"p";
 
 pub(crate) fn parked_message(sequence: u64) -> Vec<u8> {
@@ -100,34 +100,34 @@ pub(crate) fn is_of_cluster(key: &[u8]) -> bool {
     [MARK, CUT, FREEZING].contains(&key)
 }
 
-/// Key of the shard's slots.
+/// Key of the record of the hash slots that the shard owns.
 pub(crate) const SLOT_RECORD: &[u8] = b"s";
 
-/// Key of the slot map by which outgoing messages are routed.
+/// Key of the map from hash slots to shards by which outgoing messages are routed.
 pub(crate) const POSTING: &[u8] = b"M";
 
-/// Prefix of the backlog.
+/// Key prefix of the tasks that wait in task queues.
 pub(crate) const BACKLOG: &[u8] = b"q";
 
-/// Prefix of the list index.
+/// Key prefix of the visibility index, which serves lists of executions.
 pub(crate) const VISIBILITY: &[u8] = b"v";
 
-/// Key prefix of the counts of listed runs.
+/// Key prefix of the stored counts of runs by workflow type and status.
 pub(crate) const LIST_TOTALS: &[u8] = b"l";
 
-/// Key of the row that records which list records those counts include.
+/// Key of the row that records which visibility records the stored counts of runs include.
 pub(crate) const TOTALS_EXTENT: &[u8] = b"L";
 
-/// Key prefix of the list index of parents, roots and start times.
+/// Key prefix of the visibility index of parents, roots and start times.
 pub(crate) const EXTRA_INDEX: &[u8] = b"x";
 
-/// Key of the row that records which list records [`EXTRA_INDEX`] includes.
+/// Key of the row that records which visibility records [`EXTRA_INDEX`] includes.
 pub(crate) const INDEXED: &[u8] = b"X";
 
-/// Key prefix of the list index of task queues, numbers and times.
+/// Key prefix of the visibility index of task queues, numbers and times.
 pub(crate) const VALUE_INDEX: &[u8] = b"y";
 
-/// Key of the row that records which list records [`VALUE_INDEX`] includes.
+/// Key of the row that records which visibility records [`VALUE_INDEX`] includes.
 pub(crate) const VALUES_INDEXED: &[u8] = b"Y";
 
 /// True for the rows of [`EXTRA_INDEX`] and [`VALUE_INDEX`], and their progress rows. Backups leave them out: an
@@ -223,7 +223,7 @@ impl Current {
     }
 }
 
-/// The backlog row of a waiting task. Its position is in the key.
+/// The stored row of a task that waits in a task queue. The task's position in the queue is in the row's key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Backlog {
     pub(crate) workflow_id: String,
@@ -233,7 +233,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Encodes the row of a task.
+    /// Encodes the value of a waiting task's backlog row.
     pub(crate) fn encode(workflow_id: &str, task: &PendingTask) -> Vec<u8> {
         // The same fields, without copies of them.
         encode(VERSION, &(workflow_id, &task.priority, task.sticky, &task.task))
@@ -263,7 +263,8 @@ pub(crate) fn last_deletion(slot: u16) -> Vec<u8> {
     [&b"d"[..], &slot.to_be_bytes()].concat()
 }
 
-/// The value under [`last_deletion`].
+/// Encodes the value of a [`last_deletion`] row: when a run of the hash slot was last deleted before its retention
+/// ended.
 pub(crate) fn deletion_time(at: Time) -> Vec<u8> {
     at.as_nanos().to_be_bytes().to_vec()
 }
@@ -339,7 +340,7 @@ pub(crate) fn queue(queue: &QueueKey) -> Vec<u8> {
     queue_key(queue.namespace, queue.kind, &queue.name, 0)
 }
 
-/// The key prefix of a queue's backlog rows, with capacity for `room` more bytes.
+/// The key prefix of a task queue's waiting tasks, in a vector with capacity for `room` more bytes.
 fn queue_key(namespace: NamespaceId, kind: TaskKind, name: &str, room: usize) -> Vec<u8> {
     let mut key = Vec::with_capacity(26 + name.len() + room);
     key.push(b'q');
@@ -365,12 +366,12 @@ pub(crate) fn queue_prefix(key: &[u8]) -> Option<&[u8]> {
     key.get(..queue_length(key)?)
 }
 
-/// The queue of a task.
+/// The task queue in which a task waits.
 pub(crate) fn queue_of(task: &PendingTask) -> QueueKey {
     QueueKey { namespace: task.namespace, kind: task.kind, name: task.queue.clone() }
 }
 
-/// The queue in a backlog key.
+/// Parses the task queue from the key of a waiting task's row.
 pub(crate) fn parse_queue(key: &[u8]) -> Option<QueueKey> {
     let kind = match key.get(17)? {
         0 => TaskKind::Workflow,
@@ -384,12 +385,12 @@ pub(crate) fn parse_queue(key: &[u8]) -> Option<QueueKey> {
     Some(QueueKey { namespace: parse_namespace(key)?, kind, name })
 }
 
-/// The namespace in the key of a row of the backlog, the list index or its totals.
+/// Parses the namespace from the key of a waiting task, a visibility index row or a stored count of runs.
 pub(crate) fn parse_namespace(key: &[u8]) -> Option<NamespaceId> {
     Some(NamespaceId(Uuid::from_slice(key.get(1..17)?).ok()?))
 }
 
-/// Prefix of the rows of a namespace in the backlog or the list index.
+/// Key prefix of one namespace's rows under `prefix`, such as its waiting tasks or its visibility index.
 pub(crate) fn of_namespace(prefix: &[u8], namespace: NamespaceId) -> Vec<u8> {
     [prefix, namespace.0.as_bytes()].concat()
 }
@@ -439,7 +440,7 @@ fn add_position(key: &mut Vec<u8>, position: &BacklogPosition) {
     key.extend(position.event.to_be_bytes());
 }
 
-/// The position in a backlog key that begins with `prefix`.
+/// Parses a waiting task's position in its queue from the key of its row, which begins with the queue's `prefix`.
 pub(crate) fn parse_backlog(prefix: &[u8], key: &[u8]) -> Option<BacklogPosition> {
     let rest = key.strip_prefix(prefix)?;
     let lane = u16::from_be_bytes(rest.get(1..3)?.try_into().ok()?);
@@ -455,25 +456,26 @@ pub(crate) fn usage(namespace: NamespaceId) -> Vec<u8> {
     [USAGE, namespace.0.as_bytes()].concat()
 }
 
-/// Key of the row that records which runs the usage totals of an epoch include. In a cluster, the epoch is always nil.
+/// Key of the row that records which runs the namespace usage totals include. The totals are recounted when `epoch`
+/// changes; in a cluster, it is always nil.
 pub(crate) fn usage_extent(epoch: Uuid) -> Vec<u8> {
     let epoch = if epoch.is_nil() { &[][..] } else { epoch.as_bytes() };
     [COUNTED, epoch].concat()
 }
 
-/// True if a row belongs to the totals of namespaces.
+/// True if the key is of a namespace's usage totals, or of the progress of counting them.
 pub(crate) fn is_usage(key: &[u8]) -> bool {
     key.starts_with(USAGE) || key.starts_with(COUNTED)
 }
 
-/// The namespace in the key of a total.
+/// Parses the namespace from the key of its usage totals.
 pub(crate) fn parse_usage(key: &[u8]) -> everspan_types::Result<NamespaceId> {
     let id = key.get(1..).and_then(|id| Uuid::from_slice(id).ok());
     id.map(NamespaceId)
         .ok_or_else(|| Error::internal("the key of a namespace's usage counter is damaged"))
 }
 
-/// Prefix of the messages to a shard.
+/// Key prefix of the undelivered outgoing messages for shard `to`.
 pub(crate) fn outbox(to: ShardId) -> Vec<u8> {
     let mut key = vec![b'o'];
     key.extend(to.0.to_be_bytes());
@@ -493,7 +495,7 @@ pub(crate) fn parse_outbox(key: &[u8]) -> Option<(ShardId, u64)> {
     Some((ShardId(to), sequence))
 }
 
-/// Key of the last sequence sent.
+/// Key of the sequence number of the last message that this shard has sent to a shard.
 pub(crate) const SENT: &[u8] = b"O";
 
 /// Key prefix of the records of messages that were applied out of order.

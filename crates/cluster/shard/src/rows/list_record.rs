@@ -1,4 +1,4 @@
-//! Builds a run's record in the list index.
+//! Builds a run's visibility record, which lists of executions read.
 
 use bytes::Bytes;
 use everspan_execution::{
@@ -10,7 +10,7 @@ use everspan_proto::enums::EventType;
 use everspan_visibility::{Record, Value};
 use prost::Message;
 
-/// True if events of this type change the run's list record.
+/// True if events of this type change the run's visibility record.
 pub(crate) fn is_visible(kind: EventType) -> bool {
     matches!(
         kind,
@@ -20,8 +20,8 @@ pub(crate) fn is_visible(kind: EventType) -> bool {
     )
 }
 
-/// True if the list record is outdated although no event of an [`is_visible`] type was added. Buffered events take
-/// effect at once, and pausing an activity or failing a workflow task may add no event.
+/// True if the run's visibility record is outdated although no event of an [`is_visible`] type was added. Buffered
+/// events take effect at once, and pausing an activity or failing a workflow task may add no event.
 pub(crate) fn is_outdated(record: &Record, state: &State) -> bool {
     let differs = |name: &str| {
         let is_known = record.search_attributes.contains_key(name);
@@ -38,7 +38,7 @@ pub(crate) fn is_outdated(record: &Record, state: &State) -> bool {
         || (has_other_priority(record, state) && priority::ATTRIBUTES.into_iter().any(differs))
 }
 
-/// True if the run or its activities wait at other gates than the record shows.
+/// True if the run or its activities wait for other concurrency limits than its visibility record shows.
 pub(crate) fn has_other_waits(record: &Record, state: &State) -> bool {
     record.search_attributes.get(permits::ATTRIBUTE) != waits(state).as_ref()
 }
@@ -60,12 +60,12 @@ fn has_other_priority(record: &Record, state: &State) -> bool {
     (priority_key, fairness_key) != state.priority_keys()
 }
 
-/// True if a standalone activity's task queue or execution time differs from its list record.
+/// True if a standalone activity's task queue or execution time differs from its visibility record.
 fn is_other_activity(record: &Record, info: &Info) -> bool {
     record.task_queue != info.task_queue || record.execution_time != info.execution_time
 }
 
-/// Builds the list record for the run's current state.
+/// Builds the visibility record for the run's current state.
 pub(crate) fn record(state: &State) -> Record {
     let i = &state.info;
     let mut memo = (!i.memo.fields.is_empty()).then(|| Bytes::from(i.memo.encode_to_vec()));
@@ -125,7 +125,8 @@ pub(crate) fn record(state: &State) -> Record {
     }
 }
 
-/// Adds the attributes that follow a schedule's progress. They have no index rows, so [`record`] may lack them.
+/// Adds the search attributes that change as a schedule runs: its number of running workflows and its next action time.
+/// They have no index rows, so [`record`] may lack them.
 pub(crate) fn add_schedule_progress(record: &mut Record, state: &State) {
     let Some(schedule) = &state.schedule else { return };
     let attributes = &mut record.search_attributes;

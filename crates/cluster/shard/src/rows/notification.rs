@@ -23,15 +23,15 @@ pub(crate) const JOURNALS: &[u8] = b"Nj";
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct QueueHead {
     pub(crate) waiting: u64,
-    /// The events dropped so far. They are reported as one gap event once the receiver accepts an event, or the queue
-    /// is empty.
+    /// The notifications that this queue has dropped so far. They are reported as one gap event once the receiver
+    /// accepts an event, or the queue is empty.
     pub(crate) gap: Option<NotificationGap>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SubscriptionJournal {
     pub(crate) deliveries: Vec<DeliveryRecord>,
-    /// The causes of stuck executions that have been notified already.
+    /// The IDs of the causes of stuck executions that the subscriber was already notified of.
     pub(crate) causes: BTreeSet<Uuid>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn event_key(subscription: Uuid, at: NotificationPosition) -> Vec<u8>
     [EVENTS, subscription.as_bytes(), &at.due.as_nanos().to_be_bytes(), at.id.as_bytes()].concat()
 }
 
-/// The key after all events that are due.
+/// The key that ends the range of a subscription's notifications that are due at `now`.
 pub(crate) fn end_of_due(subscription: Uuid, now: Time) -> Vec<u8> {
     event_key(subscription, NotificationPosition { due: now, id: Uuid::max() })
 }

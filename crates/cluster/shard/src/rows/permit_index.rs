@@ -1,5 +1,6 @@
-//! The permit index of a gate: the declared state of each permit, the cohorts, and the indexes that follow from both. A
-//! permit of protocol 13 has no entry until its run declares it.
+//! The permit index of a gate (the state of one concurrency limit for one key): the declared state of each permit, the
+//! cohorts (groups of requests that the same causes hold up), and the indexes that follow from both. A permit of
+//! protocol 13 has no entry until its run declares it.
 
 use everspan_execution::gate::PermitId;
 use everspan_types::Time;
@@ -7,38 +8,43 @@ use serde::{Deserialize, Serialize};
 
 use super::gate::{GateKeys, GateRow, QueuePosition, add_permit, add_position};
 
-/// A kind of row in a gate's permit index. Its key has a group number, which is 0 unless the variant names one. The
-/// value of an index row is a permit ID.
+/// A kind of row in the permit index of one concurrency-limit key. Its key has a group number, which is 0 unless the
+/// variant names one. The value of an index row is a permit ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PermitIndexRow {
-    /// [`PermitEntry`], by permit.
+    /// The [`PermitEntry`] of each permit, keyed by permit ID.
     Entry = 0,
-    /// [`Cohort`]. The group is its ID.
+    /// A [`Cohort`]: permit requests that the same causes hold up. The key's group number is the cohort's ID.
     Cohort = 1,
-    /// The waiters of a cohort, by position.
+    /// The queued permit requests of one [`Cohort`] (requests that the same causes hold up), by queue position.
     ByTurn = 2,
-    /// The waiters of a cohort, by time of request.
+    /// The queued permit requests of one [`Cohort`] (requests that the same causes hold up), by time of request.
     ByTime = 3,
-    /// The waiters that may be served, by position: those that resume, and the first of each cohort that is not
-    /// blocked.
+    /// The queued requests that may get a permit next, by queue position: those that want back a permit that they
+    /// yielded, and the first of each [`Cohort`] that is not blocked.
     Eligible = 4,
-    /// The waiters that may be served, grouped by each of their ancestors.
+    /// The queued requests that may get a permit next, listed under each ancestor workflow whose permit they could
+    /// borrow.
     Borrower = 5,
-    /// The holders that have not lent their permit, grouped by their workflow chain.
+    /// The workflows that hold a permit and have not lent it to a descendant, grouped by their workflow chain.
     Lender = 6,
-    /// The holders that have not borrowed their permit, grouped by each of their ancestors.
+    /// The work that holds a permit of its own rather than a borrowed one, listed under each of its ancestor workflows.
     Heir = 7,
-    /// A workflow chain that has both a lender and a waiting borrower. The chain is the group and the value.
+    /// A workflow chain that has a permit to lend, and a descendant that waits for one. The chain is both the key's
+    /// group number and the value.
     DueLoan = 8,
-    /// The first waiters of blocked cohorts. The group is [`Cohort::admitted`].
+    /// The first queued request of each [`Cohort`] that gets no permits for now. The key's group number is
+    /// [`Cohort::admitted`].
     Blocked = 9,
     Idle = 10,
     Away = 11,
-    /// The permits of a cohort that have yielded for lack of a worker. Their entries do not show that.
+    /// The permits of one [`Cohort`] that their owners have yielded because no worker polls. Their [`PermitEntry`] does
+    /// not show that reason.
     Standby = 12,
-    /// The holders that have borrowed their permit and have several ancestors, grouped by each ancestor.
+    /// The work that has borrowed its permit and has several ancestor workflows, listed under each ancestor.
     Debtor = 13,
-    /// The list of [`everspan_execution::gate::DebounceCandidate`], since protocol 15. Its key has no group.
+    /// The list of [`everspan_execution::gate::DebounceCandidate`]: runs that debounce may replace. Its key has no
+    /// group number. Since protocol 15.
     Candidates = 20,
 }
 
@@ -65,7 +71,7 @@ impl PermitIndexRow {
     }
 }
 
-/// The key of an entry, or of a row of an index.
+/// The key of a row in the permit index of one concurrency-limit key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PermitIndexKey {
     pub(crate) kind: PermitIndexRow,
@@ -89,14 +95,14 @@ impl PermitIndexKey {
     }
 }
 
-/// A declared permit. See [`everspan_execution::gate::Declaration`].
+/// The stored state of a concurrency permit that its run has declared. See [`everspan_execution::gate::Declaration`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PermitEntry {
     pub(crate) state: EntryState,
-    /// The owner's workflow ID. No other row has it while the state is [`EntryState::Away`].
+    /// The workflow ID of the permit's owner. No other row has it while the state is [`EntryState::Away`].
     pub(crate) workflow_id: String,
     pub(crate) cohort: u64,
-    /// Identifies the owner's workflow chain. None for an activity.
+    /// Identifies the workflow chain of the permit's owner. None for an activity.
     pub(crate) chain: Option<u64>,
     pub(crate) ancestors: Vec<u64>,
 }
@@ -105,33 +111,34 @@ pub(crate) struct PermitEntry {
 pub(crate) enum EntryState {
     Waiting(QueuePosition),
     Holding(LoanLinks),
-    /// The owner has yielded, but counts as a holder until another request needs the permit.
+    /// The owner has offered its permit to other work, but counts as holding it until another request needs it.
     Idle,
-    /// The owner has yielded, and the permit has gone to another request.
+    /// The owner has offered its permit to other work, and another request has taken it.
     Away,
-    /// The owner is queued again after yielding. It is served even if its cohort is blocked.
+    /// The owner is queued to get back a permit that it gave up. It is served even if its [`Cohort`] is blocked.
     Resuming(QueuePosition),
 }
 
-/// A holder's lender and borrower, among the holders that share one permit.
+/// Links the work that shares one concurrency permit: the ancestor that lent it to this holder, and the descendant that
+/// borrowed it in turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LoanLinks {
     pub(crate) lender: Option<PermitId>,
     pub(crate) borrower: Option<PermitId>,
 }
 
-/// A group of permit requests that the same causes hold up.
+/// A group of requests for concurrency permits that the same causes hold up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cohort {
-    /// The number of requests that were granted a permit or claimed one.
+    /// The number of this group's requests that were granted a permit or claimed one.
     pub(crate) admitted: u64,
-    /// The number of admitted requests that have yielded: they are idle or away.
+    /// The number of this group's admitted requests that have since offered their permit to other work.
     pub(crate) yielded: u64,
-    /// The cohort's first waiter in [`PermitIndexRow::ByTurn`].
+    /// The group's first queued request in the order of service, [`PermitIndexRow::ByTurn`].
     pub(crate) first: Option<QueuePosition>,
-    /// The cohort's first waiter in [`PermitIndexRow::ByTime`].
+    /// The group's queued request that has waited longest: the first in [`PermitIndexRow::ByTime`].
     pub(crate) earliest: Option<QueuePosition>,
-    /// True if the gate skips the cohort's waiters.
+    /// True if the concurrency limit skips this group's queued requests when it grants permits.
     pub(crate) is_blocked: bool,
     pub(crate) ancestors: Vec<u64>,
 }

@@ -9,11 +9,11 @@ use crate::run_key::RunKey;
 /// Identifies a request among those to one workflow ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKey {
-    /// The ID of a start that began a run, or attached to it.
+    /// The request ID of a start that began a run, or attached to it.
     Start(String),
-    /// The ID of the reset that began a run.
+    /// The request ID of the reset that began a run.
     Reset(String),
-    /// A signal's ID, or a `RequestKind::key`.
+    /// The request ID of a signal, or the `RequestKind::key` of another change, such as a cancel request.
     Change(String),
     /// An update ID.
     Update(String),
@@ -46,7 +46,7 @@ impl RequestKey {
         [&b"k"[..], &workflow.as_bytes()[..8], &[kind][..], &request.as_bytes()[..]].concat()
     }
 
-    /// The key of this request's row for a run.
+    /// The key of the index row that records that this run has applied the request.
     pub(crate) fn row(&self, run: RunKey<'_>) -> Vec<u8> {
         let mut key = self.prefix(run);
         key.extend(run.run_id.0.as_bytes());
@@ -54,7 +54,7 @@ impl RequestKey {
     }
 }
 
-/// The run in the key of a row.
+/// Parses the run ID from the key of a row in the index of applied requests.
 pub(crate) fn parse_run(key: &[u8]) -> Option<RunId> {
     key.last_chunk().map(|id| RunId(Uuid::from_bytes(*id)))
 }

@@ -7,25 +7,27 @@ use everspan_types::{EnvelopeError, Poller, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
-/// How far the clock that gave a run its ID may have been ahead of this node's.
+/// How far the clock that put the timestamp into a run ID may have been ahead of this node's clock.
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Most worker caches remembered as clean for a run. A forgotten one gets another eviction task.
+/// Most worker caches that a run remembers as having dropped it since a rollback. A forgotten one gets another eviction
+/// task.
 const CACHES_MAX: usize = 256;
-/// Once a run remembers this many caches, workers are no longer distinguished by connection. A proxy may open a
-/// connection for each poll.
+/// Once a run remembers this many worker caches, it no longer tells workers apart by their connection. A proxy may open
+/// a connection for each poll.
 const CONNECTIONS_MAX: usize = 64;
 
 /// The last rewind (rollback) of this shard, or of a shard from which it got runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rewind {
-    /// All affected runs began at or before this time. It grows with each rewind, and so identifies it.
+    /// All runs that the rollback may have affected began at or before this time. The time grows with each rollback,
+    /// and so identifies it.
     pub(crate) until: Time,
-    /// When this shard itself last recorded a rewind.
+    /// When this shard itself last recorded a rollback.
     pub(crate) recorded_at: Time,
 }
 
 impl Rewind {
-    /// True if a worker may have cached events of this run that are lost.
+    /// True if a worker may have cached events of this run that the rollback has lost.
     pub(crate) fn affects(self, now: Time, run: RunId) -> bool {
         // The ID of an imported run may have random bits in place of a time.
         let began = time_in(run);
@@ -45,12 +47,12 @@ pub(crate) fn time_in(run: RunId) -> Time {
     Time::from_nanos((run.0.as_u64_pair().0 >> 16).saturating_mul(1_000_000))
 }
 
-/// The worker caches that have dropped a run since a rewind.
+/// The worker caches that have dropped a run since the shard's last rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CleanCaches {
-    /// [`Rewind::until`] of that rewind.
+    /// Identifies the rollback since which these caches have dropped the run, by its [`Rewind::until`].
     since: Time,
-    /// Oldest first.
+    /// The worker caches that have dropped the run, oldest first.
     caches: Vec<CacheId>,
 }
 

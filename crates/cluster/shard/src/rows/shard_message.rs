@@ -1,4 +1,4 @@
-//! What shards send each other: messages between executions, and slots with their rows.
+//! What shards send each other: messages between executions, and the data of hash slots that move.
 
 use bytes::Bytes;
 use everspan_execution::message::Message;
@@ -12,24 +12,25 @@ const VERSION: u8 = 1;
 pub enum ShardMessage {
     /// A message between executions.
     Message(Message),
-    /// A forwarded message, for slots that this shard has given away, with the original sender.
+    /// A message that is forwarded because its target's hash slot has moved, with the shard that first sent it.
     Forwarded(ShardId, Message),
-    /// Rows of runs whose slots move to the receiver.
+    /// The stored rows of runs whose hash slots are moving to the receiving shard.
     Rows {
-        /// An encoded batch.
+        /// The moving rows, as an encoded `Batch`.
         rows: Bytes,
-        /// How many of the runs are open.
+        /// How many of the runs in these rows are open.
         open_runs: i64,
     },
-    /// The receiver owns these slots now: it has all their rows.
+    /// The receiving shard now owns these hash slots, since it has all their rows.
     Slots(Slots),
-    /// Runs or messages were lost: the receiver's runs must check their waits. Since protocol 14, like the next.
+    /// Runs or messages were lost, so the receiving shard's runs must check that what they wait for is still pending.
+    /// Since protocol 14, like the next variant.
     CheckWaits,
     /// Replaces a message whose row is unreadable. It is never stored.
     Unreadable,
     /// A copy of a message that overtakes those of other namespaces. It is never stored. Since protocol 14.
     Early {
-        /// The sequence of a message that the receiver must have applied before this one.
+        /// The sequence number of a message that the receiver must have applied before this one.
         after: u64,
         message: Message,
     },

@@ -14,10 +14,10 @@ use super::{ReadRows, keys};
 const BY_NAMESPACE: u8 = b'T';
 const MIXED: u8 = b't';
 
-/// The time at which a run wakes, and that run.
+/// A wake-up: the time of a run's earliest timer, and the run's ID.
 pub(crate) type Wake = (Time, RunId);
 
-/// A key range of wake-up rows, sorted by time.
+/// A key range of wake-up rows (the earliest timer of each run), sorted by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WakeRange {
     Of(NamespaceId),
@@ -26,12 +26,13 @@ pub(crate) enum WakeRange {
 }
 
 impl WakeRange {
-    /// The ranges that may have the wake-up of a namespace's run.
+    /// The two key ranges that may hold the timer of a run in this namespace: its own, and the shared one of earlier
+    /// protocols.
     pub(crate) fn both(namespace: NamespaceId) -> [Self; 2] {
         [Self::Of(namespace), Self::Mixed]
     }
 
-    /// All ranges with rows, each with its first wake-up.
+    /// All key ranges that hold timers of runs, each with its earliest timer.
     pub(crate) fn all(table: &Table) -> Result<Vec<(Self, Wake)>> {
         let mut found = Vec::new();
         for kind in [BY_NAMESPACE, MIXED] {
@@ -70,7 +71,7 @@ impl WakeRange {
         key
     }
 
-    /// Up to `limit` wake-ups from `start` on, and the one after them.
+    /// Reads up to `limit` timers of runs from `start` on. Also returns the next timer after them, if any.
     pub(crate) fn page(
         self,
         table: &Table,

@@ -27,7 +27,7 @@ const SHARD_BYTES_MAX: usize = 256 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget(Arc<AtomicUsize>);
 
-/// Bytes reserved from a budget. Dropping this returns them.
+/// Bytes reserved from a shard's memory budget for pages of workflow task completions. Dropping this returns them.
 #[derive(Debug, Default)]
 struct BufferedBytes {
     budget: Budget,
@@ -49,10 +49,10 @@ impl Drop for BufferedBytes {
     }
 }
 
-/// The buffered pages of one completion.
+/// The pages received so far of one workflow task completion that is too large for one message.
 #[derive(Debug)]
 pub(crate) struct Pages {
-    /// The task that they complete.
+    /// The workflow task that these pages complete.
     task: TaskToken,
     pages: BTreeMap<i32, Vec<Command>>,
     held: BufferedBytes,
@@ -64,14 +64,14 @@ impl Pages {
     }
 }
 
-/// The result of a page.
+/// The result of receiving one page of a workflow task completion.
 #[derive(Debug, PartialEq)]
 pub(crate) enum PageResult {
     /// The page is buffered; more will follow.
     More,
     /// All pages have arrived. These commands come before those of the last page.
     Whole(Vec<Command>),
-    /// The pages are larger than a completion may be.
+    /// The pages together exceed the size limit of a workflow task completion.
     TooLarge,
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn take(
 }
 
 impl Run {
-    /// Drops the pages of a finished task.
+    /// Drops the buffered pages of a workflow task completion if that task is no longer running.
     pub(crate) fn drop_stale_pages(&mut self) {
         self.pages.take_if(|pages| self.state.check_workflow_task(&pages.task).is_err());
     }

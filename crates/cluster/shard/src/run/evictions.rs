@@ -12,15 +12,16 @@ use crate::rows::rewind::CleanCaches;
 /// How long the tasks of a run wait for one worker to confirm an eviction. A later response still counts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The evictions of one run.
+/// Tracks the eviction of one run from workers' caches, which may have events that a rollback has lost.
 #[derive(Debug, Default)]
 pub(crate) struct Evictions {
     pub(crate) clean: CleanCaches,
-    /// True from a worker's response to an eviction until the run's next task.
+    /// True from a worker's confirmation that it evicts the run from its cache until the run's next task.
     pub(crate) is_dropping: bool,
-    /// No worker gets a task until this time, or until the pending eviction is confirmed.
+    /// No worker gets a task of the run until this time, or until the pending cache eviction is confirmed.
     held_until: Option<Time>,
-    /// When to repeat the offers, even after a response. A broker ignores an offer while it tries to start that task.
+    /// When to offer the run's tasks again, even if the worker has responded by then. A broker ignores an offer while
+    /// it tries to start that task.
     repeat_at: Option<Time>,
 }
 
@@ -33,7 +34,7 @@ impl Evictions {
         self.held_until.is_some()
     }
 
-    /// Holds back the run's tasks until a worker confirms its eviction.
+    /// Holds back the run's tasks until a worker confirms that it has evicted the run from its cache.
     pub(crate) fn hold(&mut self, now: Time) {
         self.held_until = Some(now + RESPONSE_TIMEOUT);
     }
@@ -43,7 +44,8 @@ impl Evictions {
         self.held_until.take().is_some()
     }
 
-    /// Records that a broker has used up the offer of a task that still waits.
+    /// Records that a broker has consumed its offer of a task that still waits, so that the task is offered again
+    /// later.
     pub(crate) fn record_spent_offer(&mut self, now: Time) {
         self.repeat_at = Some(now + RESPONSE_TIMEOUT);
     }
@@ -52,7 +54,7 @@ impl Evictions {
         self.held_until.into_iter().chain(self.repeat_at).min()
     }
 
-    /// Ends the waits that are over. True if the run must repeat its offers.
+    /// Clears the deadlines that have passed. Returns true if the run must offer its tasks again.
     pub(crate) fn expire(&mut self, now: Time) -> bool {
         let held = self.held_until.take_if(|at| *at <= now);
         self.repeat_at.take_if(|at| *at <= now).or(held).is_some()

@@ -54,11 +54,11 @@ impl RunVersion {
 /// The stage of a query on its way to a worker.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum QueryStage {
-    /// Waits for the next workflow task.
+    /// The query waits for the next workflow task.
     Buffered,
-    /// Sent with the workflow task that a worker has.
+    /// The query was sent with a workflow task that a worker is running.
     Attached,
-    /// Offered as a task of its own. `sticky_until` is when it leaves the sticky queue.
+    /// The query is offered as a task of its own. `sticky_until` is when it leaves the sticky queue.
     Direct { sticky_until: Option<Time> },
     /// A worker has taken the query as a task of its own, when the run was at version `at`.
     Taken { at: RunVersion, has_history: bool },

@@ -17,9 +17,9 @@ const BYTES_MAX: usize = 32 << 10;
 /// The latest events of a run, without gaps.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEvents {
-    /// Batches with the ID of their first event.
+    /// The cached batches of encoded events, each with the ID of its first event.
     batches: VecDeque<(i64, Bytes)>,
-    /// ID of the next event.
+    /// The ID of the event that follows the last cached one.
     end: i64,
     bytes: usize,
 }
@@ -57,8 +57,8 @@ impl RecentEvents {
         self.batches.front().map(|(first, _)| *first)
     }
 
-    /// Adds as many of the rows right before the oldest event as fit. Returns the encoded events of all these rows
-    /// and of the cache.
+    /// Prepends to the cache as many as fit of `rows`, the history rows right before its oldest event. Returns the
+    /// encoded events of all of `rows` and of the cache.
     pub(crate) fn add_older(&mut self, rows: &[(i64, Bytes)]) -> Bytes {
         let all = rows.iter().chain(&self.batches).map(|(_, batch)| &batch[..]);
         let all = all.collect::<Vec<_>>().concat();
@@ -73,7 +73,8 @@ impl RecentEvents {
         all.into()
     }
 
-    /// Keeps only the last batch. A closed run has no further steps, but many callers read its last event.
+    /// Drops all cached events but the last batch. A closed run has no further tasks, but many callers read its last
+    /// event.
     pub(crate) fn forget_earlier(&mut self) {
         self.batches.drain(..self.batches.len().saturating_sub(1));
         self.batches.shrink_to_fit();
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_keeps_only_the_older_rows_that_fit() {
+    fn prepending_older_events_caches_only_those_within_the_byte_limit() {
         let mut recent = RecentEvents::default();
         add(&mut recent, 6, 7, 0);
         let older = [(1, batch(1, 2, 0)), (2, batch(2, 3, BYTES_MAX)), (3, batch(3, 6, 0))];

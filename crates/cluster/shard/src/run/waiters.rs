@@ -14,14 +14,14 @@ use crate::{
 /// How long an update that no caller waits for is kept for a worker to take.
 pub(crate) const UPDATE_TTL: Duration = Duration::from_secs(60 * 60);
 
-/// A reader that waits for events.
+/// A long poll that waits for new history events of a run.
 #[derive(Debug)]
 pub(crate) struct HistoryWaiter {
     pub(crate) call: CallId,
     pub(crate) deadline: Time,
-    /// The position at which the reader continues.
+    /// The position in the history at which the long poll continues.
     pub(crate) token: Token,
-    /// True if it waits only for the close event.
+    /// True if the long poll waits only for the run's close event.
     pub(crate) close_only: bool,
     /// True if a timeout's reply includes a page token, so that the reader can continue.
     pub(crate) continues: bool,
@@ -35,10 +35,10 @@ pub(crate) struct UpdateWaiter {
     /// When the call gets a reply with the stage reached so far.
     pub(crate) until: Time,
     pub(crate) update_id: String,
-    /// An `UpdateWorkflowExecutionLifecycleStage`.
+    /// The stage that the call waits for, as an `UpdateWorkflowExecutionLifecycleStage`.
     pub(crate) stage: i32,
     pub(crate) update_call: UpdateCall,
-    /// The caller, in case the call is routed again.
+    /// The authenticated caller, kept in case the call is routed again.
     pub(crate) principal: Option<Arc<Principal>>,
     /// The update's Nexus caller. The run forgets it if the workflow rejects the update.
     pub(crate) nexus_context: Option<everspan_proto::nexus_api::PropagatedSerializationContext>,
@@ -59,11 +59,11 @@ pub(crate) enum UpdateCall {
 pub(crate) struct Describer {
     pub(crate) call: CallId,
     pub(crate) until: Time,
-    /// The number of the last action that the call waits for.
+    /// The number of the last schedule action whose workflow start the call waits for.
     pub(crate) number: i64,
 }
 
-/// A long poll that waits for a standalone execution to change, or for a fast-forward to end.
+/// A long poll that waits for a standalone execution to change, or for a fast-forward of a run's clock to end.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     pub(crate) call: CallId,
@@ -72,12 +72,12 @@ pub(crate) struct Watcher {
     pub(crate) caller_deadline: Time,
     /// The request of the long poll.
     pub(crate) watched_call: Call,
-    /// End of the fast-forward when the client began to wait.
+    /// The time to which the run's clock was being fast-forwarded when the client began to wait.
     pub(crate) target: Option<Time>,
 }
 
 impl Run {
-    /// The next deadline of updates and their callers.
+    /// The earliest time at which a call that waits for an update times out, or an abandoned update is dropped.
     pub(crate) fn update_deadline(&self) -> Option<Time> {
         let waiters = self.update_waiters.iter().map(|w| w.until);
         waiters.chain(self.forgotten_updates_due()).min()
@@ -96,7 +96,7 @@ impl Run {
         self.waiters.iter().filter(|waiter| waiter.close_only).map(|waiter| waiter.call).collect()
     }
 
-    /// Extends the deadlines of waiting calls by skipped time.
+    /// Extends the deadlines of waiting calls by the time that a test server has skipped.
     pub(crate) fn extend_deadlines(&mut self, skipped: Duration) {
         let later = |at: &mut Time| *at = *at + skipped;
         self.waiters.iter_mut().for_each(|w| later(&mut w.deadline));
@@ -113,7 +113,7 @@ impl Run {
     }
 }
 
-/// A poll that waits while its task gets back the permits that it yielded.
+/// A worker's poll that waits until its task gets back the concurrency permits that it had given up to other work.
 #[derive(Debug)]
 pub(crate) struct HeldStart {
     pub(crate) call: CallId,

@@ -1,4 +1,4 @@
-//! Completes a change with the rows that span runs.
+//! Completes a change with the rows that cover several runs, such as totals and indexes.
 
 use everspan_execution::State;
 use everspan_storage::Batch;

@@ -21,9 +21,9 @@ use crate::{
     usage::of_head,
 };
 
-/// Most rows that one step deletes.
+/// Most rows that one step deletes when a standby's shard is emptied before a refill.
 const WIPE_STEP: usize = 4_096;
-/// Above all keys.
+/// A key that sorts after all keys of a shard.
 const END: &[u8] = &[u8::MAX];
 
 /// A step of applying the primary's backup to a shard of a standby. Every step is idempotent.
@@ -33,27 +33,29 @@ pub enum FollowStep {
     Position,
     /// Begins to delete all rows. The shard is unreadable until the next [`FollowStep::Mark`].
     BeginWipe,
-    /// Deletes the next rows. The step that deletes the last row also writes `first_rows`, an encoded batch.
+    /// Deletes the next rows while the shard is being emptied. The step that deletes the last row also writes
+    /// `first_rows`, an encoded batch.
     Wipe { first_rows: Bytes },
     Rows {
-        /// The number of the manifest that the rows belong to; 0 for a snapshot.
+        /// The number of the backup manifest that the rows belong to; 0 for a snapshot.
         manifest: u64,
-        /// The number of this part within the manifest, from 0.
+        /// The number of this batch of rows within its backup manifest, from 0.
         part: u64,
-        /// An encoded batch.
+        /// The primary's rows, as an encoded `Batch`.
         rows: Bytes,
     },
-    /// Records that the shard has all rows of this manifest.
+    /// Records that the shard has all rows of this backup manifest.
     Mark { manifest: u64 },
-    /// The standby is about to be promoted, and may lack the primary's last changes. The sender need not be the latest
-    /// follower. Since protocol 14.
+    /// The standby is about to be promoted, and may lack the primary's last changes. Unlike other steps, any node may
+    /// send this one. Since protocol 14.
     Rewind,
 }
 
 /// How far a standby's shard has applied the primary's backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardProgress {
-    /// The last completely applied manifest. None if the shard has never followed a primary, or is not refilled yet.
+    /// The number of the last backup manifest that is completely applied. None if the shard has never followed a
+    /// primary, or is not refilled yet after being emptied.
     pub manifest: Option<u64>,
     /// The last committed entry of the shard's own log, before this step.
     pub index: u64,
@@ -61,7 +63,7 @@ pub struct ShardProgress {
     pub is_wiping: bool,
 }
 
-/// The rows that give a shard the initial slots and message routes that it had in a cluster created with `founded`
+/// The rows that give a shard the initial hash slots and message routes that it had in a cluster created with `founded`
 /// shards. Rows from that cluster's backup may replace them.
 #[must_use]
 pub fn initial_rows(shard: ShardId, founded: u32) -> Batch {
@@ -74,7 +76,8 @@ pub fn initial_rows(shard: ShardId, founded: u32) -> Batch {
 }
 
 impl Shard {
-    /// Handles a step of a follower, and returns the rows to write.
+    /// Handles a step from the node that sends the primary's backup to this standby (the *follower*), and returns the
+    /// rows to write.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard is not frozen, has a later follower, or the step is out of order.
@@ -145,7 +148,8 @@ impl Shard {
         ShardProgress { manifest, index: self.store.table.applied(), is_wiping }
     }
 
-    /// Returns a batch that deletes the next rows of a wipe, and the key at which the wipe continues.
+    /// Returns a batch that deletes the next rows of a standby's shard that is being emptied, and the key at which to
+    /// continue.
     fn wipe_some(&self, from: &[u8], first_rows: &Bytes) -> Result<(Batch, Option<Bytes>)> {
         let is_refillable = self.store.is_refillable();
         let (found, mut next) = match self.store.scan_part(from, END, WIPE_STEP) {
@@ -168,8 +172,8 @@ impl Shard {
         Ok((batch, next))
     }
 
-    /// Reads the next keys for a wipe, and the key at which it continues. Rebuilds the database if a key or a page is
-    /// damaged.
+    /// Reads the next keys to delete from a shard that is being emptied, and the key at which to continue. Rebuilds the
+    /// database if a key or a page is damaged.
     fn keys_despite_damage(&self, from: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
         let (mut found, mut from) = (Vec::new(), from.to_vec());
         while found.len() < WIPE_STEP {
@@ -183,12 +187,12 @@ impl Shard {
         Ok((found, Some(from.into())))
     }
 
-    /// True if a wipe has deleted all rows, and only its last step is left.
+    /// True if a standby's shard has deleted all its rows for a refill, and only the last step of emptying it is left.
     pub(crate) fn is_wiped(&self) -> bool {
         self.mode.freezing.wiping.as_deref() == Some(END)
     }
 
-    /// Decodes a follower's batch, and counts its changes of list records and of usage.
+    /// Decodes a batch of the primary's rows, and updates the visibility counts, indexes and namespace usage for it.
     fn followed_rows(&mut self, raw: &Bytes) -> Result<Batch> {
         let ops = self.restored_rows(raw)?.ops.into_iter();
         // The other cluster's totals are of another epoch.

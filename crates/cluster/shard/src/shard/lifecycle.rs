@@ -12,11 +12,12 @@ use crate::{
     store::derived::DerivedRows,
 };
 
-/// Which state wrongly survives the end of a leadership. Only the simulator's planted bugs keep any.
+/// Selects in-memory state that wrongly survives when a replica stops leading. Only the simulator's deliberate bugs
+/// keep any.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeptState {
     pub usage: bool,
-    /// Keeps the wake-ups, and all other state that is based on uncommitted rows.
+    /// Keeps the loaded timers, and all other in-memory state that is based on uncommitted changes.
     pub wakes: bool,
     /// Keeps the uncommitted rows, and the state that is based on them.
     pub staged: bool,
@@ -70,7 +71,8 @@ impl Shard {
         wait_checks.load_rewind(store, mode, now)
     }
 
-    /// Loads the totals, and the build progress of the derived indexes. A shard leads even if they cannot be read.
+    /// Loads the number of open runs, the namespace usage, and the build progress of the derived indexes. A shard leads
+    /// even if they cannot be read.
     pub fn load_totals(&mut self) {
         if let Err(error) = self.summaries.load_open_runs(&self.store) {
             // Only metrics need this number.
@@ -116,7 +118,7 @@ impl Shard {
         summaries.forget_waiting();
     }
 
-    /// Loads the shard's slots, and the slot map by which it routes messages.
+    /// Loads the hash slots that the shard owns, and the slot map by which it routes messages.
     ///
     /// # Errors
     /// If a row cannot be read.

@@ -12,7 +12,7 @@ use everspan_types::Renewal;
 use crate::{rows::keys, slots::SlotRecord};
 
 /// True if a node must initialize its replica of the recreated shard. `trace` is what the node has of the shard's log.
-/// A node that had a replica since the renewal and lost it joins like any other node.
+/// A node that had a replica since the shard was recreated and lost it joins like any other node.
 pub(crate) fn is_new(renewal: &Renewal, trace: Trace, node: u64) -> bool {
     let (index, _) = renewal.log();
     let was_there = match trace {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn recreated_shard_owns_its_slots_and_starts_sequences_at_renewal_time() {
+    fn recreated_shard_owns_its_slots_and_numbers_messages_from_its_creation_time() {
         let renewal = renewal();
         let store = Arc::<MemStore>::default();
         let mut table = Table::open(ShardId(1), store.clone()).expect("a table");

@@ -17,8 +17,8 @@ use crate::{
 /// Most rows that a shard can have and still count as unused.
 const NEW_ROWS_MAX: usize = 9;
 
-/// True for the rows that record which runs the totals and the indexes include. A new shard writes them if it leads
-/// before its cluster has agreed on a protocol.
+/// True for the keys of the rows that record which runs the stored totals and indexes include. A new shard writes those
+/// rows if it leads before its cluster has agreed on a protocol.
 fn is_extent(key: &[u8]) -> bool {
     [keys::TOTALS_EXTENT, keys::INDEXED, keys::VALUES_INDEXED].contains(&key)
         || key.starts_with(keys::COUNTED)
@@ -35,19 +35,20 @@ pub enum Fill {
         attempt: Uuid,
     },
     Rows {
-        /// As in `Begin`.
+        /// Identifies the client that restores the shard, as in `Begin`.
         attempt: Uuid,
         /// Number of the batch, in order from 0.
         number: u64,
-        /// An encoded batch.
+        /// Rows of the backup, as an encoded `Batch`.
         rows: Bytes,
     },
-    /// The shard has all of its rows. It accepts no more, and later attempts leave it as it is.
+    /// The shard has received all its rows from the backup. It accepts no more, and later restore attempts leave it
+    /// unchanged.
     Full {
-        /// As in `Begin`.
+        /// Identifies the client that restores the shard, as in `Begin`.
         attempt: Uuid,
     },
-    /// All shards have all of their rows: the shard starts its work.
+    /// All shards have received all their rows from the backup, so this shard starts its normal work.
     End { backup: Uuid },
 }
 

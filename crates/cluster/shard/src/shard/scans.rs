@@ -13,13 +13,15 @@ use crate::{
 };
 
 impl Shard {
-    /// True if the usage totals are loaded and include all runs, and the derived list rows include all records.
+    /// True if the namespace usage totals are loaded and include all runs, and the visibility counts and indexes are
+    /// completely built.
     #[must_use]
     pub fn has_counted_all(&self) -> bool {
         self.summaries.usage.is_complete() && self.store.lists.are_complete()
     }
 
-    /// Does the next step of counting usage, and then of deriving rows from the lists. Returns none if nothing is left.
+    /// Does the next step of counting namespace usage, and then of building the visibility counts and indexes. Returns
+    /// none if nothing is left.
     ///
     /// # Errors
     /// If rows cannot be read. You can try again.
@@ -36,8 +38,8 @@ impl Shard {
         })
     }
 
-    /// The next parked message of the first receiver from `start` on, with its sequence. Permanently unreadable
-    /// messages are deleted in `batch`.
+    /// The oldest postponed (parked) message of the first target workflow from `start` on, with its sequence number.
+    /// Permanently unreadable messages are deleted in `batch`.
     pub(crate) fn next_parked(
         &mut self,
         start: &(NamespaceId, String),

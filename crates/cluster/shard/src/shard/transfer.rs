@@ -73,7 +73,7 @@ impl Shard {
         self.store.choose_quiet_slots(left, is_from_end)
     }
 
-    /// Cancels a transfer whose slots are still quiet, so that this shard serves them again.
+    /// Cancels a move of hash slots that has only held back their calls so far, so that this shard serves them again.
     pub fn end_quiet(&mut self) {
         self.store.slots.quiet = Slots::default();
         self.wakes.read_again();
@@ -201,7 +201,7 @@ impl Shard {
         }
     }
 
-    /// Stores the rows of runs whose slots are moving to this shard.
+    /// Stores the rows of runs whose hash slots are moving to this shard.
     fn take_rows_of(&mut self, rows: &Bytes, open_runs: i64) -> Result<Outcome> {
         let mut batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
         self.store.check_run_ids(&batch)?;
@@ -218,7 +218,7 @@ impl Shard {
         Ok(out)
     }
 
-    /// Makes this shard the owner of slots whose rows have all arrived.
+    /// Makes this shard the owner of hash slots whose rows have all arrived.
     fn take_slots(&mut self, slots: Slots) -> Result<Outcome> {
         let own = self.store.slots.slot_record.slots;
         self.store.slots.slot_record.slots = own.with(slots).ok_or_else(|| {

@@ -23,9 +23,9 @@ use crate::{
     store::ShardStore,
 };
 
-/// Closed runs that one call checks for missing marks.
+/// Number of closed runs that one request checks, to queue those that are neither archived nor queued for the archive.
 const MARKS_AT_ONCE: usize = 64;
-/// Most erasures in one message to another shard.
+/// Most pending deletions from the archive that one message moves to another shard.
 const ERASURES_PER_MESSAGE: usize = 256;
 
 /// The key that marks a run as waiting to be archived. None for executions that are never archived: open runs, inactive
@@ -40,7 +40,7 @@ fn mark_of(state: &State) -> Option<Vec<u8>> {
 /// The result of an [`ArchiveCall`].
 #[derive(Debug)]
 pub struct ArchiveStep {
-    /// The response. Send it once `batch` is committed.
+    /// The response to the archive's writer. Send it once `batch` is committed.
     pub answer: ArchiveResponse,
     pub batch: Batch,
     /// Newly archived runs whose retention may be over. Each checks that when it wakes, since retention depends on its
@@ -86,8 +86,8 @@ impl ShardStore {
         Ok(receipt.and_then(|row| archive::parse_generation(&row)) >= Some(generation))
     }
 
-    /// Deletes a run's pending mark and archive receipt, including a mark that `batch` is about to write. Returns true
-    /// if it had either.
+    /// Deletes the rows that mark a run as waiting for the archive or as archived, including one that `batch` is about
+    /// to write. Returns true if the run had either row.
     pub(crate) fn forget_archive_rows(&self, state: &State, batch: &mut Batch) -> Result<bool> {
         let mut had_row = false;
         for key in archive_keys(state) {
@@ -100,8 +100,7 @@ impl ShardStore {
         Ok(had_row)
     }
 
-    /// Queues the erasure from the archive of a run that a caller deletes, if the archive may have it or be about to
-    /// get it.
+    /// Queues the removal of a deleted run from the archive, if the archive may have the run or be about to get it.
     pub(crate) fn record_erasure(&self, state: &State, now: Time, batch: &mut Batch) -> Result<()> {
         let Info { namespace, workflow_id, run_id, .. } = &state.info;
         let had_row = self.forget_archive_rows(state, batch)?;
@@ -117,7 +116,8 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Adds to `rows` the pending erasures of slots that move to another shard. Returns true if all of them fit.
+    /// Adds to `rows` the pending archive deletions of hash slots that move to another shard. Returns true if all of
+    /// them fit.
     pub(crate) fn take_erasures(&self, slots: Slots, rows: &mut Batch) -> Result<bool> {
         let (mut left, mut last) = (ERASURES_PER_MESSAGE, None);
         while let Some(namespace) = self.next_namespace_with(archive::ERASURES, last)? {
@@ -146,8 +146,8 @@ impl ShardStore {
         Ok(first.and_then(|(key, _)| keys::parse_namespace(&key)))
     }
 
-    /// Handles a request of the archive's writer. It skips runs whose slots are moving: their rows move too, and the
-    /// writer finds them on the new shard.
+    /// Handles a request of the archive's writer. It skips runs whose hash slots are moving: their rows move too, and
+    /// the writer finds them on the new shard.
     ///
     /// # Errors
     /// If rows cannot be read. For a single erasure, `UNAVAILABLE` or a redirection if its slot is not here.
@@ -267,7 +267,8 @@ impl ShardStore {
     }
 }
 
-/// The keys of a run's pending mark and archive receipt. Empty if such a run is never archived.
+/// The keys of the rows that mark a run as waiting for the archive, and as archived. Empty if such a run is never
+/// archived.
 pub(crate) fn archive_keys(state: &State) -> impl Iterator<Item = Bytes> + use<> {
     let both = mark_of(state).map(|mark| [mark, archive::receipt(state.info.run_id)]);
     both.into_iter().flatten().map(Bytes::from)

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{run_key::RunKey, store::ShardStore};
 
-/// Identifies the run whose blockers a node requests.
+/// Identifies a run in a request that asks what keeps the run from making progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BlockersCall {
     pub namespace: NamespaceId,
     pub workflow_id: String,
-    /// None for the latest run.
+    /// The run ID; none for the latest run of the workflow ID.
     pub run_id: Option<RunId>,
 }
 
@@ -27,7 +27,8 @@ impl ShardStore {
         self.read_run(call, RunBlockers::of)
     }
 
-    /// See [`RunDependency::of`].
+    /// The only thing that a run waits for: a concurrency permit or its children. Used to detect deadlocks. See
+    /// [`RunDependency::of`].
     pub(crate) fn dependency(&self, call: &BlockersCall) -> Result<Option<RunDependency>> {
         self.read_run(call, RunDependency::of).map(Option::flatten)
     }

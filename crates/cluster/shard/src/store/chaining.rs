@@ -10,15 +10,17 @@ use crate::{
     store::ShardStore,
 };
 
-/// Most stored rows that the search for a base row reads. Each batch of streamed tokens adds three rows to a history.
+/// Most history rows that are read to find a similar earlier row to compress a new one against. Each batch of streamed
+/// tokens adds three rows to a history.
 const SEARCHED_ROWS_MAX: usize = 4_096;
-/// The search for a base row ends after reading this many times the new row's size, plus [`SEARCHED_BYTES_MIN`].
+/// The search for a similar history row to compress against ends after reading this many times the new row's size, plus
+/// [`SEARCHED_BYTES_MIN`].
 const SEARCHED_SIZES_MAX: usize = 4;
 const SEARCHED_BYTES_MIN: usize = 2 << 20;
 
 impl ShardStore {
-    /// Records that the current decision adds `bytes` to a run's history, so that large rows are chained when it is
-    /// finished. A restore does not call this, so its rows stay those of the backup.
+    /// Records that the current decision adds `bytes` to a run's history, so that its large rows are later compressed
+    /// against earlier ones. A restore does not call this, so its rows stay those of the backup.
     pub fn chain_later(&mut self, run: RunId, bytes: usize) {
         if bytes >= history::CHAINED_BYTES_MIN
             && !self.runs_to_chain.contains(&run)
@@ -29,7 +31,7 @@ impl ShardStore {
         }
     }
 
-    /// Chains the large rows that a finished decision adds.
+    /// Compresses the large history rows that a finished decision adds against similar earlier rows.
     pub(crate) fn chain_histories(&mut self, batch: &mut Batch) {
         while let Some(run) = self.runs_to_chain.pop() {
             for at in 0..batch.ops.len() {
@@ -40,7 +42,8 @@ impl ShardStore {
         }
     }
 
-    /// The chained form of the last of `rows`. None unless that is a large history row of this run that gains by it.
+    /// The last of `rows`, compressed against a similar earlier row. None unless it is a large history row of this run
+    /// that becomes smaller.
     fn chained_row(&self, run: RunId, rows: &[(Bytes, Option<Bytes>)]) -> Option<Bytes> {
         let ((key, row), pending) = rows.split_last()?;
         let row = row.as_ref().filter(|row| row.len() >= history::CHAINED_BYTES_MIN)?;

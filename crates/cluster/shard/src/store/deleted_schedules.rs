@@ -13,7 +13,7 @@ use crate::{rows::keys, store::ShardStore};
 const VERSION: u8 = 1;
 /// How long after a schedule's creation its request is remembered. SDKs give up their retries much sooner.
 const REQUEST_RETENTION: Duration = Duration::from_secs(10 * 60);
-/// Most requests in the row of a slot. The oldest is forgotten first.
+/// Most creation requests of deleted schedules that are remembered per hash slot. The oldest is forgotten first.
 const REQUESTS_MAX: usize = 8;
 
 /// The hashes of requests that created schedules, each with the time until which it is remembered.
@@ -64,7 +64,7 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Adds to `rows` the records of deleted schedules in slots that move to another shard.
+    /// Adds to `rows` the records of deleted schedules in hash slots that move to another shard.
     pub(crate) fn take_deleted_schedules(&self, slots: Slots, rows: &mut Batch) -> Result<()> {
         let (start, end) =
             (keys::deleted_schedules(slots.start), keys::deleted_schedules(slots.end));

@@ -1,4 +1,5 @@
-//! Rows that a shard derives from its list records: the totals, the extra index, and the value index.
+//! Rows that a shard derives from its visibility (list) records: the counts of runs, the extra index (parents, roots
+//! and start times), and the value index (task queues, numbers and times).
 //!
 //! A change of a record writes them in the same batch. They never leave the shard: the shard that
 //! gets a record derives them itself.
@@ -27,10 +28,11 @@ use crate::{
     store::{ShardStore, list_totals::ListTotals, lists::Rows},
 };
 
-/// Records added, or invalid rows deleted, in one step. Calls wait meanwhile.
+/// Visibility records indexed, or outdated index rows deleted, in one step of a rebuild. Calls wait meanwhile.
 const STEP: usize = 500;
 
-/// The epoch of each kind of derived rows: see [`crate::Shard::with_list_epochs`].
+/// Identifies the current build of the counts and of each index derived from visibility records. One that was stored
+/// with another epoch is rebuilt: see [`crate::Shard::with_list_epochs`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListEpochs {
     pub totals: Uuid,
@@ -64,7 +66,7 @@ impl DerivedKind {
         }
     }
 
-    /// The first protocol whose nodes all maintain these rows.
+    /// The first protocol version in which all nodes maintain this kind of derived counts or index.
     fn protocol(self) -> u8 {
         match self {
             Self::Totals => wire::LIST_TOTALS,
@@ -82,12 +84,12 @@ impl DerivedKind {
     }
 }
 
-/// How far one kind of derived rows is built.
+/// How far the counts, or one index, derived from visibility records are built.
 #[derive(Debug, Default)]
 pub(super) struct Extent {
-    /// The list records that the rows include. None if the rows are invalid.
+    /// The visibility records that these counts or this index include. None if they are invalid, and must be rebuilt.
     records: Option<IncludedRecords>,
-    /// True if the next change of a record must also store this progress.
+    /// True if this build progress is not stored yet, so that the next change of a visibility record must store it.
     is_due: bool,
 }
 
@@ -111,7 +113,7 @@ impl Extent {
     }
 }
 
-/// The derived rows of a shard, on its leader.
+/// A leader's state of the counts and indexes that its shard derives from visibility records.
 #[derive(Debug, Default)]
 pub(crate) struct DerivedRows {
     pub(super) totals_extent: Extent,
@@ -120,12 +122,12 @@ pub(crate) struct DerivedRows {
     pub(super) values_indexed: Extent,
     /// Changes of the indexes by the current decision.
     index_changes: Vec<(Bytes, Option<Bytes>)>,
-    /// True if the current decision changes a record.
+    /// True if the current decision changes a visibility record.
     has_changes: bool,
 }
 
 impl DerivedRows {
-    /// Updates the derived rows for a list record that changes from `old` to `new`.
+    /// Updates the derived counts and indexes for a visibility record that changes from `old` to `new`.
     /// [`crate::ShardStore::add_derived_rows`] then writes the changes.
     pub(crate) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         let _fatal = FatalSection::enter_for_change();
@@ -157,9 +159,9 @@ impl DerivedRows {
         }
     }
 
-    /// Defers a check of runs' waits to the scan that builds the value index: see
-    /// [`crate::wait_checks::unchecked_runs`]. That scan starts again if an earlier leader, whose node already knew of
-    /// the upgrade, has begun it.
+    /// Defers checking what runs wait for to the scan that builds the visibility index of task queues, numbers and
+    /// times: see [`crate::wait_checks::unchecked_runs`]. That scan starts again if an earlier leader, whose node
+    /// already knew of the upgrade, has begun it.
     pub(crate) fn defer_wait_check(&mut self) {
         let _fatal = FatalSection::enter_for_change();
         if self.values_indexed.is_valid() {
@@ -167,7 +169,7 @@ impl DerivedRows {
         }
     }
 
-    /// True if all kinds of rows include all records.
+    /// True if the derived counts and both derived indexes include all visibility records.
     pub(crate) fn are_complete(&self) -> bool {
         self.totals_extent.is_complete()
             && self.indexed.is_complete()
@@ -175,14 +177,14 @@ impl DerivedRows {
     }
 }
 
-/// The list records among rows that move to another shard.
+/// Decodes the visibility records among rows that move to another shard.
 pub(crate) fn records_in(rows: &Batch) -> Result<Vec<Record>> {
     let own = rows.ops.iter().filter(|(key, _)| visibility::is_record_key(keys::VISIBILITY, key));
     own.filter_map(|(_, raw)| raw.as_deref()).map(Record::from_bytes).collect()
 }
 
 impl ShardStore {
-    /// Loads which list records the derived rows include. Call it when the shard becomes leader.
+    /// Loads which visibility records the derived counts and indexes include. Call it when the shard becomes leader.
     pub(crate) fn load_derived_rows(&mut self) {
         self.lists = DerivedRows::default();
         DerivedKind::ALL.into_iter().for_each(|kind| self.load_extent(kind));
@@ -212,8 +214,8 @@ impl ShardStore {
         Ok(Extent { records: is_new.then_some(IncludedRecords::All), is_due: is_new })
     }
 
-    /// Marks a kind of derived rows as invalid after a read error. The next change stores that, and the shard rebuilds
-    /// them.
+    /// Marks the derived visibility counts, or one derived index, as invalid after a read error. The next change stores
+    /// that, and the shard rebuilds them.
     fn discard_derived_rows(&mut self, kind: DerivedKind, error: &Error) {
         match kind {
             DerivedKind::Totals => {
@@ -227,8 +229,8 @@ impl ShardStore {
         *self.lists.extent(kind) = Extent { records: None, is_due: true };
     }
 
-    /// Adds the changes of derived rows to a decision's rows. Call it with the rows of every
-    /// decision, in order; a refusal has no rows.
+    /// Adds the changes of the derived visibility counts and indexes to a decision's batch. Call it for every decision,
+    /// in order; a refusal has an empty batch.
     pub(crate) fn add_derived_rows(&mut self, batch: &mut Batch) {
         let has_changes = std::mem::take(&mut self.lists.has_changes);
         if batch.is_empty() {
@@ -254,7 +256,7 @@ impl ShardStore {
         batch.set(kind.extent_key(), extent.records.clone().map(row));
     }
 
-    /// Does the next step of deriving rows from the records.
+    /// Does the next step of building the counts and indexes that derive from visibility records.
     ///
     /// `check` sees the records that enter the value index. If it returns false, the step waits.
     pub(crate) fn continue_deriving(
@@ -317,8 +319,8 @@ impl ShardStore {
         Ok(Some(ScanStep::write(out)))
     }
 
-    /// Keys of the indexes that are missing or left over, or have a wrong value. For checks: it
-    /// reads every record.
+    /// The keys of derived visibility index rows that are missing, left over or wrong. For consistency checks: it reads
+    /// every visibility record.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -338,7 +340,8 @@ impl ShardStore {
         Ok(wrong)
     }
 
-    /// Namespaces whose stored totals differ from their records. For checks: it reads every record.
+    /// The namespaces whose stored counts of runs differ from their visibility records. For consistency checks: it
+    /// reads every record.
     ///
     /// # Errors
     /// If rows cannot be read.

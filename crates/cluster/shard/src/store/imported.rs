@@ -64,8 +64,8 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Finds the run that was imported from the history file of `old`. A run that has begun here is preferred to a
-    /// read-only import.
+    /// Finds the run that was imported from the history file of `old`. A run that has begun to execute on this server
+    /// is preferred to a read-only import.
     fn run_from_file(&self, old: RunKey<'_>, namespace_name: &str) -> Result<Option<Run>> {
         // Older servers do not write the workflow ID.
         for usual in [old.run_id, old.run_id.copy_id(old.workflow_id), old.run_id.copy_id("")] {
@@ -82,8 +82,8 @@ impl ShardStore {
         Ok(None)
     }
 
-    /// Builds the messages that reindex those of these runs whose list records lack a Keyword attribute that holds a
-    /// list. Skips damaged runs.
+    /// Builds the messages that make runs update their visibility records, for those of `records` that lack a Keyword
+    /// search attribute whose value is a list. Skips damaged runs.
     pub(crate) fn keyword_list_messages(&self, records: &[Record]) -> Vec<Message> {
         let message = |record: &Record| {
             self.any_head(record.run_id).ok()?.filter(Info::has_mistyped_list)?;
@@ -93,7 +93,7 @@ impl ShardStore {
     }
 }
 
-/// The message that makes a run update its list record. The run need not be the latest.
+/// The message that makes a run update its visibility record. The run need not be the latest of its workflow ID.
 pub(crate) fn index_message(state: &State) -> Message {
     Message { run_id: Some(state.info.run_id), ..check_message(state.at_event(0), false) }
 }

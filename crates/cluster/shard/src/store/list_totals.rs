@@ -11,19 +11,20 @@ use foldhash::HashMap;
 
 use crate::rows::{ReadRows, keys};
 
-/// Most totals cached in memory. Beyond that, the cache is cleared.
+/// Most counts of runs (one for each namespace and workflow type) that are cached in memory. Beyond that, the cache is
+/// cleared.
 const CACHED_MAX: usize = 10_000;
 
 /// The numbers of a shard's listed runs by type and status, on its leader.
 #[derive(Debug, Default)]
 pub(super) struct ListTotals {
     cached: HashMap<Vec<u8>, RecordTotals>,
-    /// Changes by the current decision: the key of a total, a status, and the change of its number.
+    /// The current decision's changes to the counts of runs: the key of a count's row, a status, and the difference.
     changes: Vec<(Vec<u8>, i32, i64)>,
 }
 
 impl ListTotals {
-    /// Updates the totals for a list record that changes from `old` to `new`.
+    /// Updates the counts of runs by type and status for a visibility record that changes from `old` to `new`.
     pub(super) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         for (record, change) in [(old, -1), (new, 1)] {
             if let Some(record) = record {

@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl ShardStore {
-    /// A page of the list index.
+    /// Reads a page of the runs that match a list query.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -26,7 +26,7 @@ impl ShardStore {
         visibility::list(search(&Rows(self), namespace, query), after, limit)
     }
 
-    /// Continues a page of the list index: see [`visibility::list_part`].
+    /// Does the next step of the search for a page of runs that match a list query: see [`visibility::list_part`].
     pub(crate) fn list_part(
         &self,
         namespace: NamespaceId,
@@ -40,7 +40,8 @@ impl ShardStore {
         visibility::list_part(search(&Rows(self), namespace, query), from, limit, found)
     }
 
-    /// Continues a count: see [`visibility::count_part`]. If stored totals can answer the query, it reads only those.
+    /// Does the next step of counting the runs that match a query: see [`visibility::count_part`]. If stored totals can
+    /// answer the query, it reads only those.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -65,7 +66,8 @@ impl ShardStore {
         visibility::count_part(search(&Rows(self), namespace, query), from, counts)
     }
 
-    /// Resolves a query's conditions on waiting tasks to the matching runs. None if it has no such conditions.
+    /// Rewrites a list query's conditions on tasks that wait in a task queue into the runs that match them. None if the
+    /// query has no such conditions.
     fn with_waiting_runs(
         &self,
         namespace: NamespaceId,
@@ -89,7 +91,7 @@ impl ShardStore {
     }
 }
 
-/// A search of the list index.
+/// Prepares a search of the visibility index, using those derived indexes that are completely built.
 fn search<'a>(
     rows: &'a Rows<'a>,
     namespace: NamespaceId,
@@ -107,7 +109,7 @@ fn search<'a>(
     }
 }
 
-/// The list index's access to the shard's rows.
+/// Gives visibility queries read access to the shard's rows.
 pub(super) struct Rows<'a>(pub(super) &'a ShardStore);
 
 impl visibility::Rows for Rows<'_> {

@@ -1,4 +1,4 @@
-//! A shard's queues of events, one for each subscription.
+//! A shard's queues of notification events, one for each subscription.
 //!
 //! An event contains everything that its receiver gets, so it needs neither its run nor its slot. It stays in its shard
 //! through splits and merges, since a shard continues to exist without slots.
@@ -66,7 +66,7 @@ impl QueueHead {
 }
 
 impl ShardStore {
-    /// Queues the events about a run that has just closed.
+    /// Queues a notification about a run that has just closed, for each subscription that matches it.
     pub(crate) fn notify_of_close(
         &self,
         state: &State,
@@ -135,7 +135,8 @@ impl ShardStore {
         Ok(or_if_lost(read, is_alone, || None)?.unwrap_or_default())
     }
 
-    /// Reads a queued event. One that is permanently unreadable is returned as a gap of one event.
+    /// Reads a queued notification. One that is permanently unreadable is returned as a notice that one notification
+    /// was lost.
     fn queued_event(
         &self,
         id: Uuid,

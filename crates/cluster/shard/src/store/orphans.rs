@@ -1,4 +1,4 @@
-//! Reads the attempts of deleted runs that still hold permits at gates.
+//! Reads the activity attempts of deleted runs that still hold concurrency permits.
 
 use everspan_execution::OrphanedAttempt;
 use everspan_types::Result;
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl ShardStore {
-    /// All attempts of deleted runs that still hold permits.
+    /// All activity attempts of deleted runs that still hold concurrency permits.
     ///
     /// # Errors
     /// If rows cannot be read.

@@ -9,7 +9,7 @@ use crate::store::ShardStore;
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = 128;
 
-/// A request for the next page of open runs in a limit's scope, after the cursor `after`.
+/// A request for the next page of open runs in a concurrency limit's scope, after the cursor `after`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReplaceableQuery {
     pub namespace: NamespaceId,
@@ -20,7 +20,8 @@ pub struct ReplaceableQuery {
 /// The response to a [`ReplaceableQuery`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ReplaceablePage {
-    /// The limit key of each run in the page that has not begun.
+    /// The concurrency-limit key of each run in the page that has not begun to execute, so that debounce could replace
+    /// it.
     pub keys: Vec<String>,
     /// The cursor for the next page. None after the last open run.
     pub next: Option<Cursor>,

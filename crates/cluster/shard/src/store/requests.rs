@@ -27,7 +27,8 @@ use crate::{
     store::ShardStore,
 };
 
-/// Most runs that are searched because they may have been replaced before the cluster had the index.
+/// Most earlier runs of a workflow ID that are searched for a request ID, in case they ended before the cluster had an
+/// index of request IDs.
 const UNINDEXED_RUNS_MAX: usize = 16;
 
 /// Asks which run of a workflow ID applied a signal, a cancel request or a reset.
@@ -69,7 +70,8 @@ impl ShardStore {
         self.view.protocol() >= REQUEST_INDEX
     }
 
-    /// Indexes the requests of a closed run that is no longer the latest.
+    /// Adds the request IDs that a closed run has applied to the deduplication index, once another run is the latest of
+    /// its workflow ID.
     pub(crate) fn index_requests(&self, state: &State, batch: &mut Batch) {
         if self.indexes_requests() {
             let run = RunKey::of(&state.info);
@@ -77,8 +79,8 @@ impl ShardStore {
         }
     }
 
-    /// Indexes the requests of the closed run that the run `new` follows. If the previous run is still open, the change
-    /// that closes it does this.
+    /// Adds the request IDs of the closed run that precedes run `new` to the deduplication index. If the previous run
+    /// is still open, the change that closes it does this.
     pub(crate) fn index_predecessor(&self, new: &Info, batch: &mut Batch) {
         // An unreadable run could answer no repetition, and must not block its workflow ID.
         if let Ok(Some(current)) = self.current(new.namespace, &new.workflow_id)
@@ -89,7 +91,7 @@ impl ShardStore {
         }
     }
 
-    /// The keys of a run's rows in the index of requests.
+    /// The keys of a run's rows in the index that deduplicates request IDs.
     pub(crate) fn indexed_requests(&self, state: &State) -> Result<Vec<Vec<u8>>> {
         let run = RunKey::of(&state.info);
         let start = RequestKey::Start(state.info.start_request_id.clone());
@@ -145,8 +147,8 @@ impl ShardStore {
         Ok(None)
     }
 
-    /// The runs to search for a request in addition to the index, as an earlier protocol would. Frequent kinds of
-    /// requests search the fewest.
+    /// The runs to search for a request ID that the deduplication index may lack, as releases without that index would.
+    /// Frequent kinds of requests search the fewest runs.
     fn unindexed_runs(
         &self,
         latest: RunKey<'_>,
@@ -169,8 +171,8 @@ impl ShardStore {
         Ok(page.records.iter().rev().map(|record| record.run_id).collect())
     }
 
-    /// Searches the newest runs for a request that the index may lack. It covers as many runs as the search for a start
-    /// does.
+    /// Searches the newest runs of a workflow ID for a request that the deduplication index may lack. It covers as many
+    /// runs as the search for a start request does.
     pub(crate) fn find_unindexed_request(
         &self,
         latest: RunKey<'_>,

@@ -19,9 +19,9 @@ use crate::{
 /// Which run handles a call.
 #[derive(Debug, PartialEq)]
 pub enum CallRoute {
-    /// An existing run.
+    /// The call goes to this existing run.
     Run(RunId),
-    /// A new run.
+    /// The call starts a new run.
     Start,
 }
 

@@ -17,14 +17,14 @@ use crate::{
     store::{ShardStore, blockers::BlockersCall},
 };
 
-/// Most timers, pending activities and recent activities in a report, each.
+/// Most timers in a run's report. The same limit applies to its pending activities, and to its recent activities.
 const REPORTED_MAX: usize = 10;
 
 /// Requests a [`RunReport`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunReportQuery {
     pub run: BlockersCall,
-    /// If set, only this activity's errors are reported. It is the ID of the activity's scheduled event.
+    /// If set, only the errors of the activity with this scheduled event ID are reported.
     pub activity: Option<i64>,
 }
 
@@ -48,12 +48,13 @@ fn decode_errors(raw: &[u8]) -> Result<ActivityErrors> {
 }
 
 impl ShardStore {
-    /// The errors of one activity, if it has any.
+    /// The errors of an activity's earlier attempts, if it has any. `id` is the ID of its scheduled event.
     pub(crate) fn activity_errors(&self, run: RunId, id: i64) -> Result<Option<ActivityErrors>> {
         self.get(&errors_key(run, id))?.as_deref().map(decode_errors).transpose()
     }
 
-    /// Adds an error to its activity's row. An unreadable row is replaced, since no decision depends on it.
+    /// Adds the error of a retried attempt to its activity's stored errors. If those are unreadable, they are replaced,
+    /// since no decision depends on them.
     pub(crate) fn record_attempt_error(
         &self,
         run: RunId,

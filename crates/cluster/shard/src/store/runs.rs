@@ -74,7 +74,7 @@ impl ShardStore {
         Ok(self.load_any(key.run_id)?.filter(|run| run.key() == key))
     }
 
-    /// The head record of a run, if one has this key.
+    /// Reads only a run's `Info`, without its activities, timers and other state. None if no run has this key.
     pub(crate) fn head(&self, key: RunKey<'_>) -> Result<Option<Info>> {
         Ok(self.any_head(key.run_id)?.filter(|head| RunKey::of(head) == key))
     }
@@ -85,7 +85,8 @@ impl ShardStore {
         Ok(self.any_head(key.run_id)?.is_some_and(|head| RunKey::of(&head) != key))
     }
 
-    /// The head record of a run by its ID alone; see [`crate::ShardStore::load_any`].
+    /// Reads only a run's `Info`, by its run ID alone. The ID must come from the shard's own rows, as for
+    /// [`crate::ShardStore::load_any`].
     pub(crate) fn any_head(&self, run: RunId) -> Result<Option<Info>> {
         let read = |row: Vec<u8>| self.get(&keys::run_row(run, &row));
         let Some(head) = read(State::head_row())? else { return Ok(None) };
@@ -94,7 +95,7 @@ impl ShardStore {
         info.map(Some).map_err(|e| Error::internal(format!("run {run}: {e}")))
     }
 
-    /// A row of a run, if one has this key.
+    /// Reads one row of a run's state. None if the row is missing, or no run has this key.
     pub(crate) fn run_row(&self, key: RunKey<'_>, row: &[u8]) -> Result<Option<Bytes>> {
         let Some(raw) = self.get(&keys::run_row(key.run_id, row))? else { return Ok(None) };
         Ok(self.head(key)?.map(|_| raw))
@@ -118,9 +119,9 @@ impl ShardStore {
         Ok(Some(run))
     }
 
-    /// Replaces a list record's Double attributes with those of the stored record. Releases up to 0.5 indexed some
-    /// under a neighbouring number, and the record's next change must delete those rows. An unreadable record must not
-    /// stop the run.
+    /// Replaces a visibility record's Double search attributes with those of the stored record. Releases up to 0.5
+    /// indexed some under a neighbouring number, and the record's next change must delete those rows. An unreadable
+    /// record must not stop the run.
     fn use_stored_doubles(&self, record: &mut Record) {
         let is_double = |value: &Value| matches!(value, Value::Double(_));
         if record.search_attributes.values().any(is_double)

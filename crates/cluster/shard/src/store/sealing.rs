@@ -13,15 +13,17 @@ use crate::{
     store::ShardStore,
 };
 
-/// Sizes of the histories that are sealed, in bytes. Smaller ones gain too little for the time. Calls wait while the
-/// shard seals one, and each read decompresses all of it.
+/// The range of sizes, in bytes, of the histories whose rows are compressed together when their run closes. Smaller
+/// ones gain too little for the time. Larger ones cost too much: calls wait during compression, and each read
+/// decompresses the whole history.
 const HISTORY_BYTES: RangeInclusive<i64> = 2 << 10..=128 << 10;
-/// Largest mean event size of a history that is sealed, in bytes. Larger events are mostly payloads, whose rows are
-/// compressed already.
+/// Largest mean event size of a history whose rows are compressed together when its run closes, in bytes. Larger events
+/// are mostly payloads, whose rows are compressed already.
 const EVENT_BYTES_MAX: i64 = 1 << 10;
 
 impl ShardStore {
-    /// Queues a closing run's history for sealing at the end of the decision, which may still read or delete its rows.
+    /// Queues a closing run's history to be compressed into one row. That happens at the end of the decision, which may
+    /// still read or delete the history's rows.
     pub(crate) fn seal_later(&mut self, info: &Info) {
         let _fatal = FatalSection::enter_for_change();
         if HISTORY_BYTES.contains(&info.history_bytes)
@@ -32,15 +34,15 @@ impl ShardStore {
         }
     }
 
-    /// Seals the histories of the runs that a finished decision closes.
+    /// Compresses the history rows of each run that a finished decision closes into one row.
     pub(crate) fn seal_histories(&mut self, batch: &mut Batch) {
         while let Some(run) = self.runs_to_seal.pop() {
             self.seal(run, batch);
         }
     }
 
-    /// Seals a run's history in `batch`. Changes nothing and returns none if the rows are unreadable, or would shrink
-    /// too little.
+    /// Compresses a run's history rows, except the first, into one row in `batch`. Changes nothing and returns none if
+    /// the rows are unreadable, or would shrink too little.
     fn seal(&self, run: RunId, batch: &mut Batch) -> Option<()> {
         // The first row stays. Many calls read only that, and in the log it marks the start of a run.
         let (start, end) = (keys::history(run, 2), keys::past(&keys::histories(run)));

@@ -6,7 +6,7 @@ use everspan_types::{Error, Result, ShardId};
 
 use crate::{rows::keys, store::ShardStore};
 
-/// Most messages in one delivery, without early copies.
+/// Most messages in one batch to another shard, not counting copies that are sent ahead of their turn.
 pub(crate) const DELIVERY_MAX: usize = 256;
 
 impl ShardStore {
@@ -22,7 +22,7 @@ impl ShardStore {
         false
     }
 
-    /// True if a message up to `sequence` is not delivered yet.
+    /// True if an outgoing message with a sequence number up to `sequence` is not delivered yet.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -58,7 +58,7 @@ impl ShardStore {
         }
     }
 
-    /// Reads a parked message. None if it has been applied since.
+    /// Reads an incoming message that was set aside for a retry. None if it has been applied since.
     pub(crate) fn parked_message(&self, sequence: u64) -> Result<Option<Message>> {
         let message =
             self.get(&keys::parked_message(sequence))?.map(|raw| Message::from_bytes(&raw));

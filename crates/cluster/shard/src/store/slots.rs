@@ -1,4 +1,4 @@
-//! The slots that a shard owns or gives away.
+//! The hash slots that a shard owns or moves to another shard.
 
 use std::collections::VecDeque;
 
@@ -14,28 +14,28 @@ use crate::{
     },
 };
 
-/// The in-memory slot state of a shard.
+/// A shard's in-memory state of the hash slots that it owns or is moving away.
 #[derive(Debug, Default)]
 pub(crate) struct OwnSlots {
     pub(crate) slot_record: SlotRecord,
-    /// Slots that are about to be transferred. Calls for them wait.
+    /// Hash slots that are about to move to another shard. Calls for them wait.
     pub(crate) quiet: Slots,
     /// How many runs to transfer at a time.
     pub(crate) pace: TransferPace,
-    /// The runs in the slots that are to be transferred.
+    /// The runs in the hash slots that are to move to another shard.
     pub(crate) index: Option<RunIndex>,
-    /// Sequences of the messages that carry the rows of the current transfer, latest last.
+    /// The sequence numbers of the messages that carry the rows of the moving hash slots, latest last.
     pub(crate) row_messages: VecDeque<u64>,
 }
 
 impl OwnSlots {
-    /// The slots of a new shard.
+    /// The state of a new shard that owns these hash slots.
     pub(crate) fn initial(slots: Slots) -> Self {
         Self { slot_record: SlotRecord { slots, ..SlotRecord::default() }, ..Self::default() }
     }
 
-    /// The owner of a workflow ID, for a message. Unlike calls, messages are still accepted for slots that are about to
-    /// be transferred. Messages for slots that are on their way here wait.
+    /// Which shard owns a workflow ID, when a message for it arrives. Unlike calls, messages are still accepted for
+    /// hash slots that are about to be transferred. Messages for slots that are on their way here wait.
     pub(crate) fn ownership_of_message(
         &self,
         namespace: NamespaceId,
@@ -54,13 +54,13 @@ impl OwnSlots {
 }
 
 impl ShardStore {
-    /// The slots that the shard has, as last recorded.
+    /// The record of the hash slots that the shard owns, as last written.
     #[must_use]
     pub fn slot_record(&self) -> &SlotRecord {
         &self.slots.slot_record
     }
 
-    /// The owner of a workflow ID, for a call.
+    /// Tells whether this shard owns a workflow ID when a call for it arrives, or where the call must go instead.
     #[must_use]
     pub fn ownership(&self, namespace: NamespaceId, workflow_id: &str) -> Ownership {
         if self.slots.slot_record.slots == Slots::ALL && self.slots.quiet.is_empty() {

@@ -25,22 +25,22 @@ use crate::{
     store::ShardStore,
 };
 
-/// Most rows of a plain queue that one read visits to find those of a version. The next read
-/// continues after them.
+/// Most tasks of an unversioned queue that one read visits to find those for a worker version. The next read continues
+/// after them.
 const SCANNED_MAX: usize = 10_000;
 
 /// Least number of rows read at a time.
 const STEP: usize = 100;
 
-/// A range of rows that belongs to a broker's queue.
+/// A range of stored waiting tasks from which a broker reads its queue.
 struct Source {
-    /// The prefix of their keys.
+    /// The key prefix of the waiting tasks in this range.
     prefix: Vec<u8>,
-    /// Selects the rows whose workflow is routed to this version; none for all rows.
+    /// If set, selects only the tasks whose workflow this route assigns to this worker version.
     part: Option<(Arc<QueueRoute>, Option<Version>)>,
 }
 
-/// A page of tasks from a source.
+/// A page of waiting tasks, read from one key range of a broker's queue.
 #[derive(Default)]
 struct SourcePage {
     offers: Vec<(BacklogPosition, Offer)>,
@@ -136,7 +136,8 @@ impl BacklogReader<'_> {
         })
     }
 
-    /// The sources of a broker's queue.
+    /// The key ranges of the waiting tasks that belong to a broker's queue: its own, and for a worker version also its
+    /// part of the unversioned queue.
     fn sources(&self, queue: &QueueKey) -> Vec<Source> {
         let own = |part| Source { prefix: keys::queue(queue), part };
         let Some((version, plain)) = Version::of_queue(&queue.name) else {
@@ -151,7 +152,7 @@ impl BacklogReader<'_> {
         [own(None)].into_iter().chain(shared).collect()
     }
 
-    /// Reads at most `limit` tasks of a source, from a position up to `end`.
+    /// Reads at most `limit` waiting tasks of one key range, from position `from` up to `end`.
     fn read_source(
         &self,
         request: &BacklogRequest,
@@ -195,7 +196,8 @@ impl BacklogReader<'_> {
     }
 }
 
-/// If a queue has this many waiting tasks, a list query reads the runs instead of the backlog.
+/// Once a task queue has this many waiting tasks, a list query that filters by that queue checks each run instead of
+/// reading the queue's backlog.
 const TASKS_LISTED: usize = 1_024;
 /// Rows that one step of the search for sticky tasks reads.
 const STICKY_STEP: usize = 64;
@@ -264,7 +266,7 @@ impl ShardStore {
         Ok(Some(runs.into_iter().collect()))
     }
 
-    /// The queues in which tasks of a run wait, without their versions.
+    /// The names of the task queues in which a run's tasks wait, without the worker version.
     pub(crate) fn queues_of_run(&self, run: RunId) -> Result<Vec<String>> {
         let run = self.load_any(run)?.filter(|run| run.state().is_running());
         let tasks = run.map(|run| waiting_tasks(run.state())).unwrap_or_default();

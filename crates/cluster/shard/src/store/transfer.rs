@@ -1,4 +1,4 @@
-//! Finds and reads the rows of slots that move to another shard. [`crate::shard::transfer`] has the steps.
+//! Finds and reads the rows of hash slots that move to another shard. [`crate::shard::transfer`] has the steps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,36 +19,36 @@ use crate::{
     store::{ShardStore, archive::archive_keys},
 };
 
-/// Most runs in the index of a transfer, at about 40 bytes each. If the slots have more, they are indexed in several
-/// passes.
+/// Most runs in the in-memory index of hash slots that are to move, at about 40 bytes each. If the slots have more,
+/// they are indexed in several passes.
 const INDEX_MAX: usize = 1_000_000;
 
-/// Runs read in one step of the index. Calls wait meanwhile.
+/// Runs read in one step of finding the runs in hash slots that are to move. Calls wait meanwhile.
 const INDEX_STEP: usize = 32;
-/// Most slots transferred at a time.
+/// Most hash slots that move to another shard at a time.
 const SLOTS_MAX: u16 = 1_024;
 
-/// Fewest and most runs transferred at a time. A single slot may have more.
+/// Fewest and most runs that move to another shard at a time. A single hash slot may have more.
 const RUNS: (usize, usize) = (32, 256);
 
-/// Target for how long calls for leaving slots wait.
+/// The target for how long calls wait while their hash slots move to another shard.
 const QUIET_TARGET: Duration = Duration::from_millis(100);
 
-/// Bytes of rows in one message, unless a single row is larger.
+/// Most bytes of rows in one message that moves runs to another shard, unless a single row is larger.
 pub(crate) const ROW_MESSAGE_BYTES: usize = 256 << 10;
 
 /// Rows read at a time.
 const PAGE: usize = 64;
 
-/// An index of runs by slot.
+/// An in-memory index of runs by hash slot, built for moving those slots to another shard.
 #[derive(Debug)]
 pub(crate) struct RunIndex {
     slots: Slots,
-    /// True if the last slots are given first.
+    /// True if the highest hash slots of the range move first.
     is_from_end: bool,
     runs: BTreeMap<u16, BTreeSet<RunId>>,
     count: usize,
-    /// Where to continue reading; none once all runs are read.
+    /// The key at which building the index continues; none once all runs are read.
     next: Option<Vec<u8>>,
 }
 
@@ -76,8 +76,8 @@ impl RunIndex {
     }
 }
 
-/// How many runs to transfer at a time. Adapts to how long the last runs took, so that calls wait no longer than
-/// [`QUIET_TARGET`].
+/// How many runs to move to another shard at a time. Adapts to how long the last runs took, so that calls wait no
+/// longer than [`QUIET_TARGET`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TransferPace {
     runs: usize,
@@ -101,27 +101,28 @@ impl TransferPace {
     }
 }
 
-/// What the caller must do after one step of a slot transfer.
+/// What the caller must do after one step of moving hash slots to another shard.
 #[derive(Debug)]
 pub enum TransferStep {
     /// Nothing is left to transfer.
     Done,
-    /// Call again at once.
+    /// Do the next step at once.
     Again,
-    /// Call again when messages were acknowledged, or after a while.
+    /// Do the next step when messages have been acknowledged, or after a while.
     Wait,
-    /// Calls for the next slots are held back now. Unload their runs, which [`crate::ShardStore::quiet_runs`] lists,
-    /// then call [`crate::ShardStore::begin_giving`].
+    /// Calls for the next hash slots are held back now. Unload their runs, which [`crate::ShardStore::quiet_runs`]
+    /// lists, then call [`crate::ShardStore::begin_giving`].
     Quiet,
-    /// Commit these rows, then call again.
+    /// Commit this outcome, then do the next step.
     Write(Box<Outcome>),
-    /// Like [`TransferStep::Write`]. In addition, callers that waited for the slots can continue.
+    /// Commit this outcome, like [`TransferStep::Write`]. The hash slots have moved, so the callers that waited for
+    /// them can continue.
     Given(Box<Outcome>),
 }
 
 impl ShardStore {
-    /// Chooses the next slots to transfer at one end of `left`, and holds back their calls. Until their runs are
-    /// indexed, does a step of that instead.
+    /// Chooses the next hash slots to move, at one end of the range `left`, and holds back their calls. If their runs
+    /// are not all found yet, does a step of that search instead.
     pub(crate) fn choose_quiet_slots(
         &mut self,
         left: Slots,
@@ -160,7 +161,7 @@ impl ShardStore {
         Ok(TransferStep::Quiet)
     }
 
-    /// Reads the next runs into the index.
+    /// Reads the next runs of the shard into the index of runs by hash slot.
     fn index_some(&mut self) -> Result<()> {
         let Some(mut index) = self.slots.index.take() else { return Ok(()) };
         let end = keys::past(b"r");
@@ -178,14 +179,14 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Adds a run to the index of a slot transfer, if one is in progress.
+    /// Adds a run to the index of runs by hash slot, if slots are being moved to another shard.
     pub(crate) fn index_run(&mut self, info: &Info) {
         if let Some(index) = &mut self.slots.index {
             index.record(slot(info.namespace, &info.workflow_id), info.run_id);
         }
     }
 
-    /// The runs in the slots that are about to be transferred.
+    /// The runs in the hash slots that are about to move to another shard.
     #[must_use]
     pub fn quiet_runs(&self) -> Vec<RunId> {
         let Some(index) = self.slots.index.as_ref().filter(|_| !self.slots.quiet.is_empty()) else {
@@ -199,8 +200,8 @@ impl ShardStore {
             .collect()
     }
 
-    /// Begins to transfer the slots whose calls are held back. None of their runs may be in memory, and none of their
-    /// messages in flight.
+    /// Begins to transfer the hash slots whose calls are held back. None of their runs may be in memory, and none of
+    /// their messages in flight.
     ///
     /// # Errors
     /// If the slots are no longer at an end of the shard's range. Nothing changes then.
@@ -225,7 +226,8 @@ impl ShardStore {
         Ok(out)
     }
 
-    /// Adds rows of a run's history to `rows`. Returns true if all of them fit.
+    /// Adds a moving run's history rows to `rows`, until `size` reaches the limit of one message. Returns true if all
+    /// of them fit.
     pub(crate) fn take_history(
         &self,
         run: RunId,
@@ -276,7 +278,8 @@ impl ShardStore {
         Ok(Some(run.state.info))
     }
 
-    /// Keys of a run's rows that do not begin with its ID.
+    /// The keys of a run's rows that do not begin with its run ID, such as its timer, its waiting tasks and its
+    /// visibility record.
     fn other_keys(&self, run: &Run) -> Result<Vec<Bytes>> {
         let info = &run.state.info;
         let mut found: Vec<Bytes> = Vec::new();

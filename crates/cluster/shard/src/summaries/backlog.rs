@@ -16,7 +16,7 @@ use crate::{
     summaries::queue_totals::QueueTotals,
 };
 
-/// Most queues with a maintained count.
+/// Most task queues whose number of waiting tasks is cached and kept up to date.
 const COUNTED_QUEUES_MAX: usize = 1_000;
 
 /// The number of waiting tasks in one queue, by priority. Until it is complete, it includes only the rows before
@@ -42,12 +42,13 @@ impl Count {
 #[derive(Debug, Default)]
 pub(crate) struct TaskBacklog {
     totals: QueueTotals,
-    /// The counts that brokers requested, by the prefix of their rows.
+    /// The counts of waiting tasks that brokers have requested, by the key prefix of their queue.
     queues: HashMap<Vec<u8>, Count>,
 }
 
 impl TaskBacklog {
-    /// The counter that includes the backlog row with this key, if its queue is counted that far.
+    /// The cached counter that includes the waiting task with this key. None if its queue's count has not reached the
+    /// task.
     fn slot_of(&mut self, key: &[u8]) -> Option<&mut u64> {
         if self.queues.is_empty() {
             return None;
@@ -58,8 +59,8 @@ impl TaskBacklog {
         count.has(&position).then(|| count.slot(position.lane.priority))
     }
 
-    /// Drops the half of the cached counts that is cheapest to recompute. So requests about many short queues do not
-    /// evict the count of a long one.
+    /// Drops the half of the cached backlog counts that is cheapest to recompute. So requests about many short queues
+    /// do not evict the count of a long one.
     fn make_room(&mut self) {
         let mut all: Vec<(Vec<u8>, Count)> = self.queues.drain().collect();
         all.sort_by_key(|(_, count)| count.counts.iter().sum::<u64>());
@@ -104,7 +105,7 @@ impl TaskBacklog {
         }
     }
 
-    /// Counts the tasks among rows that come from another shard, or go there.
+    /// Updates the counts of waiting tasks for rows that arrive from another shard (`is_added`) or move to one.
     pub(super) fn count_task_rows(&mut self, rows: &Batch, is_added: bool) {
         for (key, value) in rows.ops.iter().filter(|(key, _)| key.starts_with(keys::BACKLOG)) {
             if let Some(value) = value {
@@ -123,7 +124,7 @@ impl TaskBacklog {
         }
     }
 
-    /// The totals of all queues.
+    /// The numbers of waiting tasks in all of the shard's task queues.
     pub(super) fn totals(&mut self) -> &mut QueueTotals {
         &mut self.totals
     }
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_scan_finds_every_lane_and_later_reads_resume_each() {
+    fn paged_backlog_reads_return_tasks_of_every_priority_and_fairness_key() {
         let mut tasks: Vec<PendingTask> = (1..=50).map(|n| task(n, 3, "a")).collect();
         tasks.extend((51..=60).map(|n| task(n, 3, "b")));
         tasks.extend((61..=63).map(|n| task(n, 1, "a")));
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn counting_many_other_queues_does_not_evict_a_large_partial_count() {
+    fn unfinished_count_of_long_queue_stays_cached_while_many_others_are_counted() {
         let tasks: Vec<PendingTask> = (0..=COUNT_STEP as u64).map(|n| task(n, 3, "")).collect();
         let mut shard = shard(&tasks);
         assert!(!shard.summaries.backlog.count(&shard.store.table, &queue()).unwrap().is_complete);

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use everspan_types::{NamespaceId, RunId};
 use serde::{Deserialize, Serialize};
 
-/// Most runs of a namespace that are compared for overlaps. Calls wait meanwhile.
+/// Most runs of a namespace that are compared to find those that a stuck-execution report counts twice. Calls wait
+/// meanwhile.
 const COMPARED_MAX: u64 = 10_000;
-/// Most overlaps of a namespace.
+/// Most sets of stuck-execution report entries that count the same runs, per namespace.
 const OVERLAPS_MAX: usize = 1_000;
 
 /// An entry of [`crate::StuckFacts`], by its index.
@@ -24,16 +25,17 @@ pub enum FactIndex {
 pub struct RunOverlap {
     pub namespace: NamespaceId,
     pub entries: Vec<FactIndex>,
-    /// The number of runs that all these entries count. Of a long backlog, only the runs of the first tasks are
-    /// compared.
+    /// The number of runs that every one of these report entries counts. For a long backlog, only the runs of its first
+    /// tasks are compared.
     pub runs: u64,
 }
 
-/// The overlaps between the entries of a shard's [`crate::StuckFacts`]. Since [`everspan_types::wire::STUCK_OVERLAPS`].
+/// The sets of entries in a shard's [`crate::StuckFacts`] that count the same runs. Since
+/// [`everspan_types::wire::STUCK_OVERLAPS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunOverlaps {
     pub known: Vec<RunOverlap>,
-    /// The namespaces whose overlaps are unknown, because they exceed a limit.
+    /// The namespaces that have too many runs or entries to determine which runs are counted twice.
     pub cut: BTreeSet<NamespaceId>,
 }
 
@@ -46,7 +48,7 @@ pub(super) struct EntryRuns<'a> {
 }
 
 impl RunOverlaps {
-    /// Compares the runs of all entries.
+    /// Finds the runs that several entries of a stuck-execution report count.
     pub(super) fn of<'a>(entries: impl Iterator<Item = EntryRuns<'a>>) -> Self {
         let mut namespaces: BTreeMap<NamespaceId, Vec<EntryRuns<'a>>> = BTreeMap::new();
         for entry in entries {

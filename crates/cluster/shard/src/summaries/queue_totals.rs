@@ -21,7 +21,8 @@ use crate::rows::{
     keys::{self, Backlog},
 };
 
-/// Most queues of one namespace with a total of their own. The tasks of further queues have one total for each kind.
+/// Most task queues of one namespace whose waiting tasks are counted individually. The tasks of further queues are
+/// counted together, by task kind.
 const NAMED_MAX: usize = 5_000;
 /// Most queues in a report of all namespaces.
 const REPORTED_MAX: usize = 10_000;
@@ -31,7 +32,7 @@ const LISTED_MAX: usize = 2_000;
 const LATE_MAX: usize = 1_000;
 /// Most tasks of a queue that are read to count its runs exactly. For a longer backlog, the count is an estimate.
 pub const TASKS_READ: usize = 256;
-/// Changed queues that one step reads. Calls wait meanwhile.
+/// Number of changed task queues that one step of a report reads. Calls wait meanwhile.
 const QUEUES_STEP: usize = 32;
 /// How long reports still list a queue after it became empty. Most tasks come and go between two reports.
 const EMPTY_QUEUE_RETENTION: Duration = Duration::from_secs(60);
@@ -65,18 +66,18 @@ impl From<Vec<QueueBacklog>> for BacklogReport {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WaitingRuns {
     pub queue: QueueKey,
-    /// The number of such runs.
+    /// The number of runs whose tasks have waited in the queue for long.
     pub runs: u64,
     /// When the first task began to wait.
     pub since: Time,
 }
 
-/// When rows of a queue were last read.
+/// Records when a report last read a task queue's waiting tasks, to tell whether the result is outdated.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reading {
-    /// The queue's change counter at that read; 0 if the rows were never read.
+    /// The task queue's change counter when its tasks were last read; 0 if they never were.
     changes: u64,
-    /// The time of the request that they were read for.
+    /// The time of the report request for which the queue's tasks were read.
     requested_at: Time,
 }
 
@@ -86,10 +87,11 @@ struct QueueTotal {
     tasks: u64,
     /// The number of tasks added to the queue or removed from it so far.
     changes: u64,
-    /// A lower bound for the time of the oldest task. It is exact if the rows were read since the last change.
+    /// A lower bound for when the queue's oldest waiting task was scheduled. It is exact if the queue was read since
+    /// its last change.
     oldest: Time,
     oldest_read: Reading,
-    /// The runs of the queue's first tasks, and the number of those tasks.
+    /// A sample of the queue: the runs of its first waiting tasks, and the number of those tasks.
     sample: (Vec<RunId>, u64),
     sample_read: Reading,
     /// When a report first found the queue empty.
@@ -110,8 +112,8 @@ impl QueueTotal {
         }
     }
 
-    /// True if the queue's rows must be read again. One request reads each queue at most once, so it also finishes on a
-    /// busy shard.
+    /// True if the task queue has changed since `read`, and must be read again. One request reads each queue at most
+    /// once, so that it finishes even on a busy shard.
     fn is_outdated(&self, read: Reading, requested_at: Time) -> bool {
         read.changes != self.changes && read.requested_at < requested_at
     }
@@ -126,14 +128,15 @@ impl QueueTotal {
 
 #[derive(Debug, Default)]
 struct NamespaceTotals {
-    /// The totals of individual queues, by the key prefix of their rows.
+    /// The counts of waiting tasks of individual task queues, by the key prefix of their rows.
     named: BTreeMap<Vec<u8>, QueueTotal>,
-    /// The numbers of tasks in all other queues, by kind. None of them is 0.
+    /// The numbers of waiting tasks in the queues that are not counted individually, by task kind. None of them is 0.
     others: BTreeMap<TaskKind, u64>,
 }
 
 impl NamespaceTotals {
-    /// The total of the queue with this key prefix. When a task is added, creates it if there is room.
+    /// The count of waiting tasks for the task queue with this key prefix. Adding a task creates the count, unless the
+    /// namespace has too many queues.
     fn queue_total(&mut self, prefix: &[u8], is_added: bool) -> Option<&mut QueueTotal> {
         // While there are others, some of them may be of this queue, and its own total would lack them.
         if is_added && self.others.is_empty() && !self.named.contains_key(prefix) {
@@ -147,14 +150,15 @@ impl NamespaceTotals {
         self.named.get_mut(prefix)
     }
 
-    /// True if some queues have no total of their own although there is room again, so that a recount would help.
+    /// True if some task queues are not counted individually although the namespace is far below the limit of queues
+    /// again, so that a recount would help.
     fn has_room_again(&self) -> bool {
         !self.others.is_empty()
             && self.named.values().filter(|total| total.tasks > 0).count() < NAMED_MAX / 2
     }
 }
 
-/// Which rows the totals include.
+/// Which waiting tasks the counts by task queue include so far.
 #[derive(Debug, Default)]
 enum CountedRows {
     /// Nothing is counted, since no request has come yet.
@@ -164,7 +168,7 @@ enum CountedRows {
     All,
 }
 
-/// The totals of a shard's queues, on its leader.
+/// A leader's counts of the waiting tasks in each of its shard's task queues.
 #[derive(Debug, Default)]
 pub(crate) struct QueueTotals {
     namespaces: BTreeMap<NamespaceId, NamespaceTotals>,
@@ -172,7 +176,8 @@ pub(crate) struct QueueTotals {
 }
 
 impl QueueTotals {
-    /// Updates the totals for a backlog row that is added or deleted. The row must not be of a sticky queue.
+    /// Updates a task queue's count for a waiting task that is added or deleted. The task must not be in a sticky
+    /// queue.
     pub(super) fn record(&mut self, key: &[u8], is_added: bool) {
         match &self.counted {
             CountedRows::None => {}
@@ -181,7 +186,7 @@ impl QueueTotals {
         }
     }
 
-    /// Adds or subtracts one task in its queue's total. None if the key is damaged.
+    /// Adds one waiting task to its queue's count, or subtracts one. None if the task's key is damaged.
     fn count(&mut self, key: &[u8], is_added: bool) -> Option<()> {
         let prefix = keys::queue_prefix(key)?;
         let position = keys::parse_backlog(prefix, key)?;
@@ -202,7 +207,7 @@ impl QueueTotals {
         Some(())
     }
 
-    /// The totals of a namespace, or of all.
+    /// The counts of waiting tasks of one namespace, or of all.
     fn of(
         &self,
         namespace: Option<NamespaceId>,
@@ -213,7 +218,7 @@ impl QueueTotals {
         }
     }
 
-    /// The number of tasks in a queue with a total of its own.
+    /// The number of waiting tasks in a task queue; 0 if the queue is not counted individually.
     pub(super) fn tasks(&self, queue: &QueueKey) -> u64 {
         let totals = self.namespaces.get(&queue.namespace);
         totals
@@ -221,7 +226,8 @@ impl QueueTotals {
             .map_or(0, |total| total.tasks)
     }
 
-    /// For each entry from [`Self::long_waits`], the runs that were counted exactly.
+    /// For each task queue that [`Self::long_waits`] returned, the IDs of the runs that were read rather than
+    /// estimated.
     pub(super) fn counted_runs(&self, waiting: &[WaitingRuns]) -> Vec<Vec<RunId>> {
         let total = |queue: &QueueKey| {
             self.namespaces.get(&queue.namespace)?.named.get(&keys::queue(queue))
@@ -244,7 +250,8 @@ impl QueueTotals {
         });
     }
 
-    /// One step of [`crate::Summaries::backlogs`].
+    /// Does one step of building the report of waiting tasks for [`crate::Summaries::backlogs`]. Returns none until it
+    /// is complete.
     pub(super) fn report(
         &mut self,
         table: &Table,
@@ -322,7 +329,7 @@ impl QueueTotals {
         Ok(Some((waiting_runs(&kept), cut)))
     }
 
-    /// Counts the next rows. Returns true if all are counted.
+    /// Counts the next waiting tasks by queue. Returns true once the shard's whole backlog is counted.
     fn count_queues(&mut self, table: &Table) -> Result<bool> {
         let start = match &self.counted {
             CountedRows::Before(next) => next.clone(),
@@ -367,13 +374,13 @@ impl QueueTotals {
     }
 }
 
-/// The outdated queues that the next step reads.
+/// Selects, from the task queues that have changed since their last read, those that a report's next step reads.
 fn next_step<'a>(outdated: impl Iterator<Item = &'a &'a QueueTotal>) -> Vec<QueueKey> {
     outdated.take(QUEUES_STEP).map(|total| total.queue.clone()).collect()
 }
 
-/// The runs of each queue's sample, without duplicates: a run that waits in both the workflow queue and the activity
-/// queue of one name counts only for the first.
+/// The runs of each task queue's first tasks, without duplicates: a run that waits in both the workflow queue and the
+/// activity queue of one name counts only for the first.
 fn first_counted<'a>(
     samples: impl Iterator<Item = (&'a QueueKey, &'a [RunId])>,
 ) -> Vec<Vec<RunId>> {

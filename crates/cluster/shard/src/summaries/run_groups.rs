@@ -7,7 +7,7 @@ use std::{
 
 use everspan_types::{FairShare, NamespaceId, RunId, Time};
 
-/// Most runs in memory, at some 200 bytes each. Further ones are not counted.
+/// Most runs that are tracked in groups, at about 200 bytes of memory each. Further runs are not counted.
 const RUNS_MAX: usize = 100_000;
 /// Number of runs of each namespace that are counted even beyond [`RUNS_MAX`].
 const RUNS_OF_EACH: usize = 1_000;
@@ -26,7 +26,7 @@ pub(super) struct GroupSummary<'a, K, V> {
     pub(super) key: &'a K,
     pub(super) value: &'a V,
     pub(super) runs: u64,
-    /// The earliest time of its runs.
+    /// The earliest of the times that the group's runs were recorded with.
     pub(super) first: Time,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct RunGroups<K, V> {
     groups: BTreeMap<NamespaceId, BTreeMap<K, Members<V>>>,
     /// The number of tracked runs in each namespace.
     counts: HashMap<NamespaceId, usize>,
-    /// The namespaces with runs that were not counted because of the limits.
+    /// The namespaces with runs that were not counted, because too many runs were tracked.
     cut: BTreeSet<NamespaceId>,
 }
 
@@ -123,12 +123,13 @@ impl<K: Ord + Clone, V> RunGroups<K, V> {
         groups.flat_map(move |groups| groups.range::<K, _>(first..)).map(|(key, _)| key)
     }
 
-    /// True if a run of this namespace was not counted because of the limits.
+    /// True if a run of this namespace was not counted because too many runs were tracked.
     pub(super) fn is_cut(&self, namespace: NamespaceId) -> bool {
         self.cut.contains(&namespace)
     }
 
-    /// True if some runs were not counted although there is room again, so that a recount would help.
+    /// True if some runs were left out over the limit of tracked runs, and far fewer are tracked now, so that a recount
+    /// would help.
     pub(super) fn has_room_again(&self) -> bool {
         let has_few = |id| self.counts.get(id).is_none_or(|count| *count < RUNS_OF_EACH / 2);
         !self.cut.is_empty() && self.runs.len() < RUNS_MAX / 2 || self.cut.iter().any(has_few)

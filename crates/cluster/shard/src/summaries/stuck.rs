@@ -35,11 +35,11 @@ const REASONS_MAX: usize = 1_000;
 /// Most distinct errors that a shard tracks for one activity or workflow type. Error messages that contain names would
 /// each form a group.
 const ERRORS_MAX: usize = 200;
-/// Most pairs of a worker and a queue with long attempts in a report.
+/// Most pairs of a worker and a task queue for which a report lists long-running attempts.
 const WORKERS_MAX: usize = 20_000;
 /// Most schedules in a report.
 const SCHEDULES_MAX: usize = 100;
-/// Most runs in a report that are near a size limit.
+/// Most runs that a report lists as being near a size limit.
 const LARGE_RUNS_MAX: usize = 20;
 
 /// The list filter for the runs that [`StuckRuns`] tracks, including executions that are not workflows.
@@ -76,7 +76,7 @@ pub struct FailingRuns {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ErrorRuns {
     pub runs: FailingRuns,
-    /// See [`everspan_types::failure::cause_of`].
+    /// A hash that is the same for errors that differ only in IDs. See [`everspan_types::failure::cause_of`].
     pub cause: String,
 }
 
@@ -92,9 +92,9 @@ pub struct StuckReport {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerRuns {
     pub namespace: NamespaceId,
-    /// The number of such runs.
+    /// The number of runs with long-running attempts on this worker and queue.
     pub runs: u64,
-    /// Represents all their attempts: it has the latest sign of life, and the earliest deadline.
+    /// A summary of these runs' attempts, with the latest sign of life and the earliest deadline among them.
     pub attempt: LongAttempt,
 }
 
@@ -102,14 +102,14 @@ pub struct WorkerRuns {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StuckFacts {
     pub report: StuckReport,
-    /// The namespaces whose figures were truncated by a limit.
+    /// The namespaces whose numbers are incomplete, because the report reached a size limit.
     pub cut: BTreeSet<NamespaceId>,
     /// The number of tasks for each entry of `report.waiting`. Empty from nodes of earlier releases.
     pub tasks: Vec<u64>,
     pub workers: Vec<WorkerRuns>,
     /// The schedules that skip starts, most skips first. Only set if a single namespace was requested.
     pub schedules: Vec<SkippingSchedule>,
-    /// The runs that several entries count. None from nodes of earlier releases.
+    /// The runs that several entries of this report count. None from nodes of earlier releases.
     pub overlaps: Option<RunOverlaps>,
     /// The failing runs grouped by error. Only set if a single namespace was requested.
     pub errors: Vec<ErrorRuns>,
@@ -130,13 +130,13 @@ impl From<StuckReport> for StuckFacts {
     }
 }
 
-/// The progress of a new leader's search for the runs that were already failing.
+/// The progress of a new leader's search for the runs that were already failing when it took over.
 #[derive(Clone, Copy, Debug, Default)]
 enum StuckSearch {
     /// No report has been requested yet.
     #[default]
     NotBegun,
-    /// The search continues in this namespace, after this cursor.
+    /// The search for failing runs continues in this namespace, after this cursor.
     At(NamespaceId, Option<visibility::Cursor>),
     Done,
 }
@@ -148,18 +148,18 @@ pub(crate) struct StuckRuns {
     failing: RunGroups<(FailingPart, String), String>,
     /// The failing runs, further grouped by the cause of their error.
     errors: RunGroups<(FailingPart, String, String), String>,
-    /// The runs with long attempts by worker and queue, with the deadline, and the attempt with the latest sign of
-    /// life.
+    /// The runs with long-running attempts, grouped by worker and task queue. Each group keeps its attempts' deadlines,
+    /// and the attempt with the latest sign of life.
     workers: RunGroups<(String, String), LongAttempt>,
-    /// The schedules that skip starts. Each is a group of its own.
+    /// The schedules that skip workflow starts, tracked one by one.
     schedules: RunGroups<RunId, SkippingSchedule>,
-    /// The runs near a size limit. Each is a group of its own.
+    /// The runs that are near a size limit, tracked one by one.
     large_runs: RunGroups<RunId, RunSize>,
     search: StuckSearch,
 }
 
 impl StuckRuns {
-    /// Records the current state of a run.
+    /// Updates the tracked failures, long-running attempts and size of a run from its current state.
     pub(crate) fn record(&mut self, state: &State) {
         if matches!(self.search, StuckSearch::NotBegun) {
             return;
@@ -189,8 +189,8 @@ impl StuckRuns {
         });
     }
 
-    /// True if an error can be tracked: it has a group already, or its activity or workflow type has fewer than
-    /// [`ERRORS_MAX`].
+    /// True if an error can be tracked: it is tracked already, or its activity or workflow type has fewer than
+    /// [`ERRORS_MAX`] distinct errors.
     fn has_room_for(&self, namespace: NamespaceId, error: &(FailingPart, String, String)) -> bool {
         if self.errors.members(namespace, error).next().is_some() {
             return true;
@@ -224,7 +224,8 @@ impl StuckRuns {
         self.failing.has_room_again() || self.workers.has_room_again()
     }
 
-    /// The facts about failures, long attempts, schedules and large runs. The caller adds the waiting tasks.
+    /// Builds a stuck-execution report of failures, long-running attempts, schedules and large runs. The caller adds
+    /// the waiting tasks.
     fn facts(&self, namespace: Option<NamespaceId>) -> StuckFacts {
         let (failing, mut cut) = self.failing.heaviest(namespace, REASONS_MAX, |group| group.runs);
         let failing = failing.into_iter().map(|group| FailingRuns {
@@ -261,7 +262,8 @@ impl StuckRuns {
         }
     }
 
-    /// The runs that several entries count. `waiting` has the runs of each entry of `facts.report.waiting`.
+    /// Finds the runs that several entries of a stuck-execution report count. `waiting` has the runs of each entry of
+    /// `facts.report.waiting`.
     fn overlaps(&self, facts: &StuckFacts, waiting: Vec<Vec<RunId>>) -> RunOverlaps {
         let failing = facts.report.failing.iter().enumerate().map(|(n, entry)| EntryRuns {
             namespace: entry.namespace,

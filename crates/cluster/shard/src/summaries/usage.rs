@@ -26,7 +26,7 @@ use crate::{
     usage::{CountedRuns, admission::Admission, of_head, total_from_bytes, total_to_bytes},
 };
 
-/// Totals read in one step.
+/// Number of namespaces whose stored usage totals are read in one step.
 const TOTALS_STEP: usize = 1_000;
 /// Runs counted in one step. Calls wait meanwhile.
 const RUNS_STEP: usize = 64;
@@ -36,21 +36,21 @@ const RUNS_STEP: usize = 64;
 pub struct Ledger {
     shard: ShardId,
     admission: Admission,
-    /// The runs that the totals include; none if the totals are invalid.
+    /// The runs that the usage totals include so far; none if the totals are invalid, and must be counted again.
     extent: Option<CountedRuns>,
     /// True if `extent` need not be written, because the stored row has the same value.
     is_written: bool,
-    /// By namespace, without empty totals.
+    /// The usage of each namespace on this shard. Namespaces without usage are left out.
     totals: HashMap<NamespaceId, Usage>,
-    /// Where to continue reading totals; none once all are read.
+    /// The key at which loading the stored usage totals continues; none once all are loaded.
     unread: Option<Vec<u8>>,
-    /// Changes by the current decision.
+    /// The changes of namespace usage by the current decision.
     changes: Vec<(NamespaceId, Usage)>,
-    /// Changes not yet reported to the node.
+    /// The changes of namespace usage that are not reported to the node yet.
     unreported: Vec<(NamespaceId, Usage)>,
 }
 
-/// Totals by namespace, in order.
+/// Usage totals, ordered by namespace ID.
 pub(crate) type UsageByNamespace = BTreeMap<NamespaceId, Usage>;
 
 impl Ledger {
@@ -91,14 +91,14 @@ impl Ledger {
         }
     }
 
-    /// Drops all totals, and queues their subtraction from the node's totals.
+    /// Drops the shard's usage totals from memory, and queues their subtraction from the node's totals.
     pub(crate) fn clear(&mut self) {
         self.unreported.extend(self.totals.drain().map(|(namespace, total)| (namespace, -total)));
         self.changes.clear();
         (self.extent, self.unread) = (None, None);
     }
 
-    /// Loads the totals of an earlier leader. Call it when the shard becomes leader.
+    /// Loads the namespace usage totals that an earlier leader stored. Call it when the shard becomes leader.
     pub fn load(&mut self, table: &Table) {
         self.clear();
         match self.read_extent(table) {
@@ -118,7 +118,7 @@ impl Ledger {
         keys::usage_extent(self.admission.epoch())
     }
 
-    /// Reads which runs the stored totals include, and whether that needs no write.
+    /// Reads which runs the stored usage totals include. The flag is false if that still has to be written.
     fn read_extent(&self, table: &Table) -> Result<(Option<CountedRuns>, bool)> {
         if let Some(raw) = table.row(&self.counted_key())? {
             let damaged =
@@ -133,7 +133,8 @@ impl Ledger {
         Ok(if is_new { (Some(CountedRuns::All), false) } else { (None, true) })
     }
 
-    /// Discards the totals after a read error. The next change stores that, and the shard counts all runs again.
+    /// Discards the namespace usage totals after a read error. The next change stores that, and the shard counts all
+    /// runs again.
     fn give_up(&mut self, error: &Error) {
         error!(shard = %self.shard, %error, "cannot read namespace usage; the shard is recounting its executions");
         self.clear();
@@ -149,7 +150,7 @@ impl Ledger {
         }
     }
 
-    /// Adds the usage of runs that arrived from another shard, from their head rows.
+    /// Adds the usage of runs that arrived from another shard, which it reads from their main state rows.
     pub(crate) fn record_rows(&mut self, rows: &Batch) -> Result<()> {
         let head = State::head_row();
         let mut heads = Vec::new();
@@ -170,7 +171,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The total of a namespace. A total is reported to the node when it is first read.
+    /// A namespace's usage on this shard. The first read from storage also queues it to be reported to the node.
     fn total_of(&mut self, table: &Table, namespace: NamespaceId) -> Result<Usage> {
         if let Some(total) = self.totals.get(&namespace) {
             return Ok(*total);
@@ -184,8 +185,8 @@ impl Ledger {
         Ok(total)
     }
 
-    /// Adds the changed totals to a decision's rows. Call it with the rows of every decision, in
-    /// order; a refusal has no rows.
+    /// Adds the changed usage totals to a decision's batch. Call it for every decision, in order; a refusal has an
+    /// empty batch.
     pub fn write_changes(&mut self, table: &Table, batch: &mut Batch) {
         let mut changes = std::mem::take(&mut self.changes);
         if batch.is_empty() {
@@ -218,17 +219,18 @@ impl Ledger {
         }
     }
 
-    /// Takes the changes that the node must add to its own totals.
+    /// Takes the changes of namespace usage that the node must add to its own totals.
     pub fn take_unreported(&mut self) -> std::vec::Drain<'_, (NamespaceId, Usage)> {
         self.unreported.drain(..)
     }
 
-    /// True if all totals are read and all runs are counted.
+    /// True if all stored usage totals are loaded, and they include all runs.
     pub(crate) fn is_complete(&self) -> bool {
         self.extent == Some(CountedRuns::All) && self.unread.is_none()
     }
 
-    /// Does the next step of reading totals or counting runs. Returns none if nothing is left.
+    /// Does the next step of loading the stored usage totals, or of counting the runs' usage. Returns none if nothing
+    /// is left.
     pub(crate) fn step(&mut self, table: &Table) -> Result<Option<ScanStep>> {
         Ok(Some(match self.extent {
             _ if self.unread.is_some() => self.read_totals(table)?,
@@ -239,7 +241,7 @@ impl Ledger {
         }))
     }
 
-    /// Reads the next totals.
+    /// Loads the stored usage totals of the next namespaces.
     fn read_totals(&mut self, table: &Table) -> Result<ScanStep> {
         let Some(start) = self.unread.clone() else { return Ok(ScanStep::READ) };
         let rows = table.rows(&start, &keys::past(keys::USAGE), TOTALS_STEP)?;
@@ -259,7 +261,7 @@ impl Ledger {
         Ok(ScanStep::READ)
     }
 
-    /// Deletes invalid totals. When none are left, counting begins.
+    /// Deletes the next outdated usage totals. Once none are left, a recount of all runs begins.
     fn begin_counting(&mut self, table: &Table) -> Result<ScanStep> {
         let rows = table.rows_under(keys::USAGE, TOTALS_STEP)?;
         let mut out = Outcome::default();
@@ -274,7 +276,7 @@ impl Ledger {
         Ok(ScanStep::write(out))
     }
 
-    /// Counts the next runs after `last`.
+    /// Adds the usage of the next runs after `last` to their namespaces' totals.
     fn count_runs(&mut self, table: &Table, last: RunId) -> Result<ScanStep> {
         let (mut last, end) = (last, keys::past(b"r"));
         let mut found = Vec::new();

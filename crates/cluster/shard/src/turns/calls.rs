@@ -15,23 +15,24 @@ use std::{
 
 /// How long a namespace counts as active after a request.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
-/// How long the narrow window applies after a call of a quiet namespace.
+/// How long the lower limit on calls in progress applies after a call of a quiet (lightly loaded) namespace.
 const PROTECTION_PERIOD: Duration = Duration::from_secs(2);
 /// A namespace counts as busy for [`BUSY_PERIOD`] once its calls in progress or waiting reach this many times the
-/// floor.
+/// number that it may always have in progress.
 const BUSY_FLOORS: usize = 2;
 const BUSY_PERIOD: Duration = Duration::from_secs(1);
-/// Smallest window while a quiet namespace is active, as a multiple of the default floor. A batch of the log costs
-/// about as much as six calls, so a narrower window would cost a busy namespace over a tenth of its throughput.
+/// Lowest limit on calls in progress while a quiet namespace is active, as a multiple of each namespace's guaranteed
+/// calls. A batch of the log costs about as much as six calls, so a lower limit would cost a busy namespace over a
+/// tenth of its throughput.
 const BATCHING_FLOORS: usize = 12;
-/// Smallest window while all active namespaces are busy, as a multiple of the floor. It keeps the batches of the log
-/// large.
+/// Lowest limit on calls in progress while all active namespaces are busy, as a multiple of each namespace's guaranteed
+/// calls. It keeps the batches of the log large.
 const WIDE_FLOORS: usize = 32;
-/// Percentage of their time that calls may wait for threads before the window shrinks. This applies while a quiet
-/// namespace is active, and `QUEUED_WIDE` otherwise.
+/// Percentage of their time that calls may wait for threads before the limit on calls in progress shrinks. This applies
+/// while a quiet namespace is active, and `QUEUED_WIDE` otherwise.
 const QUEUED_NARROW: u32 = 25;
 const QUEUED_WIDE: u32 = 75;
-/// Fewest calls between two changes of a window's size.
+/// Fewest calls between two adjustments of the limit on calls in progress.
 const SAMPLES_MIN: usize = 16;
 /// Most waiting calls of a namespace.
 const WAITING_MAX: usize = 100_000;
@@ -42,7 +43,7 @@ pub(super) enum TurnOffer {
     Now,
     /// The call is queued until [`CallTurns::next`] returns its waiter.
     Later,
-    /// Too many calls of its namespace wait.
+    /// The call is refused, since too many calls of its namespace wait.
     Refused,
 }
 
@@ -61,7 +62,7 @@ struct CallWindow {
     size: usize,
     size_min: usize,
     queued_percent_max: u32,
-    /// The summed delays of the calls since the size last changed.
+    /// The summed delays of the calls since the limit on calls in progress was last adjusted.
     sum: CallDelay,
     samples: usize,
 }
@@ -90,7 +91,7 @@ impl CallWindow {
 /// The calls of one namespace.
 #[derive(Debug)]
 struct CallLane<W> {
-    /// Cost of its calls in progress.
+    /// The total cost of the namespace's calls in progress. A small call costs 1.
     in_progress: usize,
     /// Waiting calls with their costs, oldest first.
     waiting: VecDeque<(usize, W)>,
@@ -100,11 +101,11 @@ struct CallLane<W> {
 /// Schedules the calls of namespaces `N` on a node. `W` represents a waiting call. A small call has cost 1.
 #[derive(Debug)]
 pub(super) struct CallTurns<N, W> {
-    /// The cost that a namespace may have in progress, whatever the window.
+    /// The cost of calls that each namespace may always have in progress, whatever the node's shared limit is.
     floor: usize,
     /// The namespace of the last request, and until when it is active.
     latest: Option<(N, Duration)>,
-    /// Until when a namespace other than the latest counts as active.
+    /// Until when a namespace other than that of the last request counts as active, so that fair scheduling applies.
     shared_until: Duration,
     narrow_until: Duration,
     narrow: CallWindow,
@@ -113,7 +114,7 @@ pub(super) struct CallTurns<N, W> {
     lanes: HashMap<N, CallLane<W>>,
     /// The namespaces with waiting calls. The one that was served last is at the back.
     rotation: VecDeque<N>,
-    /// When idle lanes are removed next.
+    /// When the entries of idle namespaces are next removed.
     sweep_at: Duration,
 }
 
@@ -133,8 +134,8 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         }
     }
 
-    /// Widens the narrow window, so that a busy namespace still writes large log batches beside a quiet one. The quiet
-    /// one's calls then wait behind one such batch.
+    /// Raises the limit on calls in progress that applies while a quiet namespace is active, so that a busy namespace
+    /// still writes large log batches. The quiet one's calls then wait behind one such batch.
     pub(super) fn with_batching(self) -> Self {
         Self { narrow: CallWindow::new(self.floor * BATCHING_FLOORS, QUEUED_NARROW), ..self }
     }
@@ -193,7 +194,7 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         TurnOffer::Later
     }
 
-    /// Ends a call's turn. Then call [`Self::next`] until it returns nothing.
+    /// Records that a call is no longer in progress. Then call [`Self::next`] until it returns nothing.
     pub(super) fn finish(
         &mut self,
         now: Duration,

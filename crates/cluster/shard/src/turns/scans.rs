@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-/// Scans may keep a thread for the time that other work just had it, divided by this. So they never starve.
+/// Scans may keep a thread for as long as other work just had it, divided by this number. So scans never starve.
 const BURST_DIVISOR: u32 = 4;
 const BURST_MIN: Duration = Duration::from_micros(50);
 const BURST_MAX: Duration = Duration::from_millis(2);
@@ -16,7 +16,8 @@ pub(crate) fn burst(away: Duration) -> Duration {
 #[derive(Debug)]
 struct ScanLane<N, S> {
     namespace: N,
-    /// The time spent on the namespace's steps. A new lane starts at the lowest value among the others.
+    /// The time spent on the namespace's scan steps. A namespace that arrives starts at the lowest value among the
+    /// others.
     spent: Duration,
     steps: VecDeque<S>,
 }
@@ -40,7 +41,8 @@ impl<N: Copy + Eq, S> ScanTurns<N, S> {
         self.lanes.push(ScanLane { namespace, spent, steps: VecDeque::from([step]) });
     }
 
-    /// The next step. Call [`Self::charge`] after it.
+    /// Removes the next scan step of the namespace that has used the least time. Call [`Self::charge`] after running
+    /// it.
     pub(crate) fn pop(&mut self) -> Option<(N, S)> {
         let lane = self.lanes.iter_mut().min_by_key(|lane| lane.spent)?;
         Some((lane.namespace, lane.steps.pop_front()?))
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_burst_grows_with_other_work_within_its_bounds() {
+    fn scans_get_a_quarter_of_the_thread_time_of_other_work_within_bounds() {
         assert_eq!(burst(Duration::ZERO), BURST_MIN);
         assert_eq!(burst(Duration::from_millis(4)), Duration::from_millis(1));
         assert_eq!(burst(Duration::from_secs(1)), BURST_MAX);

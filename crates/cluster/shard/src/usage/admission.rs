@@ -37,9 +37,9 @@ impl Admission {
         Self { is_on: Arc::new(is_on), check: Arc::new(check), epoch: Uuid::nil() }
     }
 
-    /// Sets the epoch of the totals; shards count again if their totals are of another epoch. A node
-    /// without a cluster starts a new epoch after an earlier release has used its data, since that
-    /// release does not update totals.
+    /// Sets the epoch that identifies valid usage totals. A shard whose totals were stored with another epoch counts
+    /// its runs again. A node without a cluster starts a new epoch after an earlier release has used its data, since
+    /// that release does not update totals.
     #[must_use]
     pub fn with_epoch(self, epoch: Uuid) -> Self {
         Self { epoch, ..self }

@@ -1,4 +1,4 @@
-//! Decides which nodes exchange their totals, so that idle nodes exchange nothing. Pure.
+//! Decides which nodes exchange their namespace usage totals, so that idle nodes exchange nothing. Pure.
 //!
 //! A node polls another one until a reply has no changes. The other node reports its next change after such a reply
 //! to all nodes, and they poll it again.
@@ -10,19 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct TotalsExchange {
     /// The nodes whose usage is unchanged, and which this node therefore does not poll.
     unchanged: BTreeSet<u64>,
-    /// The number of the latest poll of each node, unless the node has reported a change since that began.
+    /// For each node, the number of the latest poll of its usage, unless it has reported a change since that poll
+    /// began.
     latest_polls: BTreeMap<u64, u64>,
     polls: u64,
-    /// True if a node may have stopped polling this one since the last change here.
+    /// True if this node has answered a poll with no usage changes since its last change, so that the poller may have
+    /// stopped polling.
     has_replied_empty: bool,
-    /// The number of the latest change that needs a report. The start of this node is the first.
+    /// The number of the latest usage change that other nodes must be told about. This node's startup counts as the
+    /// first.
     change: u64,
-    /// The latest change that each node has acknowledged.
+    /// The number of this node's latest usage change that each other node has acknowledged.
     reported: BTreeMap<u64, u64>,
 }
 
 impl TotalsExchange {
-    /// Begins a poll of a node, and returns its number. None if the node's totals are known to be unchanged.
+    /// Begins a poll of another node's usage totals, and returns the poll's number. None if they are known to be
+    /// unchanged.
     pub(crate) fn begin_poll(&mut self, node: u64) -> Option<u64> {
         if self.unchanged.contains(&node) {
             return None;
@@ -32,8 +36,8 @@ impl TotalsExchange {
         Some(self.polls)
     }
 
-    /// Records the reply to a poll. `is_last` is true if it has no changes, and the node will report its next change
-    /// itself.
+    /// Records a node's reply to a poll of its usage. `is_last` is true if the reply has no changes, and the node will
+    /// report its next change itself.
     pub(crate) fn end_poll(&mut self, node: u64, poll: u64, is_last: bool) {
         // A report, or the reply to a later poll, may have overtaken this reply.
         if is_last && self.latest_polls.get(&node) == Some(&poll) {
@@ -43,7 +47,7 @@ impl TotalsExchange {
         }
     }
 
-    /// Records that a node has reported a change.
+    /// Records that a node has reported a change of its usage totals, so that it is polled again.
     pub(crate) fn resume_polling(&mut self, node: u64) {
         self.unchanged.remove(&node);
         self.latest_polls.remove(&node);
@@ -57,7 +61,7 @@ impl TotalsExchange {
         self.change += u64::from(std::mem::take(&mut self.has_replied_empty));
     }
 
-    /// The number of the change to report to a node, if there is one.
+    /// The number of this node's latest usage change, if `node` still has to be told about it.
     pub(crate) fn unreported_change(&self, node: u64) -> Option<u64> {
         (self.reported.get(&node) != Some(&self.change)).then_some(self.change)
     }

@@ -8,10 +8,11 @@ use std::time::Duration;
 use everspan_types::{NamespaceId, Usage};
 use foldhash::HashMap;
 
-/// How long floors last after a leader change: enough for an election, and for the new leader's first report.
+/// How long namespace usage is kept from falling after a leader change: enough for an election, and for the new
+/// leader's first report.
 const FLOOR_DURATION: Duration = Duration::from_secs(5);
-/// Longest time that floors last if leaders keep changing. It is limited because floors also hide that executions have
-/// closed.
+/// Longest time that namespace usage is kept from falling if leaders keep changing. It is limited because this also
+/// hides that executions have closed.
 const FLOOR_DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// Lower bounds (*floors*) for the usage of namespaces: their totals from before a leader change.
@@ -20,14 +21,16 @@ pub(super) struct Floors {
     /// When the last exchange of usage between nodes ended; none if a leader has changed since. Until the next
     /// exchange, a total may then count a shard twice. A node without a cluster has no exchanges.
     exchanged: Option<Duration>,
-    /// When the floors began, and when they end.
+    /// When the lower bounds on usage began to apply, and when they end.
     span: Option<(Duration, Duration)>,
-    /// The floors, only for the namespaces whose totals have changed since the floors began.
+    /// The lower bound of each namespace's usage. Only namespaces whose usage has changed since the bounds began have
+    /// one.
     totals: HashMap<NamespaceId, Usage>,
 }
 
 impl Floors {
-    /// Begins the floors after a leader change, or extends them and raises them to the current `totals`.
+    /// Starts keeping namespace usage from falling after a leader change. If lower bounds already apply, extends them
+    /// and raises them to the current `totals`.
     pub(super) fn on_leader_change(&mut self, totals: &HashMap<NamespaceId, Usage>) {
         let Some(now) = self.exchanged.take() else { return };
         let began = self.span.map_or(now, |(began, _)| began);
@@ -37,7 +40,7 @@ impl Floors {
         }
     }
 
-    /// Records an exchange of usage between nodes, and ends the floors if their time is over.
+    /// Records an exchange of usage between nodes, and drops the lower bounds on usage if their time is over.
     pub(super) fn on_exchange(&mut self, now: Duration) {
         self.exchanged = Some(now);
         if self.span.take_if(|(_, end)| *end <= now).is_some() {
@@ -45,15 +48,15 @@ impl Floors {
         }
     }
 
-    /// Sets a namespace's floor, if floors are active and it has none. Call it with the namespace's total before each
-    /// change.
+    /// Keeps `total` as the lower bound of a namespace's usage, if bounds apply and it has none yet. Call it before
+    /// each change of that usage.
     pub(super) fn record_total(&mut self, namespace: NamespaceId, total: Usage) {
         if self.span.is_some() {
             self.totals.entry(namespace).or_insert(total);
         }
     }
 
-    /// A namespace's total, or its floor if that is higher.
+    /// The higher of `total` and the lower bound that the namespace's usage has after a leader change.
     pub(super) fn raise(&self, namespace: NamespaceId, total: Usage) -> Usage {
         self.totals.get(&namespace).map_or(total, |floor| higher(*floor, total))
     }
@@ -77,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_floors_expire_although_leaders_keep_changing() {
+    fn lower_bounds_on_usage_expire_although_leaders_keep_changing() {
         let mut floors = Floors::default();
         floors.on_exchange(Duration::ZERO);
         floors.on_leader_change(&HashMap::default());
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_floors_rise_only_after_nodes_have_exchanged_totals() {
+    fn lower_bounds_on_usage_rise_only_after_nodes_have_exchanged_totals() {
         let mut floors = Floors::default();
         floors.on_exchange(Duration::ZERO);
         floors.on_leader_change(&HashMap::default());
@@ -104,9 +107,9 @@ mod tests {
         assert!(has_floor(&floors));
     }
 
-    /// Without a cluster, no exchange would ever end the floors.
+    /// Without a cluster, no exchange of usage between nodes would ever end the lower bounds.
     #[test]
-    fn single_node_sets_no_usage_floors() {
+    fn single_node_sets_no_lower_bounds_on_usage_after_leader_change() {
         let mut floors = Floors::default();
         floors.on_leader_change(&HashMap::default());
         floors.record_total(NAMESPACE, BEFORE);

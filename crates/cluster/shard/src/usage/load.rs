@@ -40,7 +40,7 @@ pub struct NodeSizes {
 /// The numbers of calls in the current time window, and in the previous one.
 #[derive(Debug, Default)]
 struct CallCounts {
-    /// Number of the window since the clock's start.
+    /// The number of the current time window, counted from the clock's start.
     window: u64,
     now: u64,
     before: u64,
@@ -73,7 +73,7 @@ pub(crate) struct LoadMeter {
     calls: Mutex<CallCounts>,
     open: AtomicI64,
     bytes: AtomicI64,
-    /// When the running copy began, and the bytes that it has received.
+    /// While this replica copies the shard from another: when that began, and the bytes received so far.
     copy: Mutex<Option<(Duration, u64)>>,
 }
 
@@ -85,13 +85,13 @@ impl LoadMeter {
         calls.now += 1;
     }
 
-    /// Records the bytes of the running copy, if there is one.
+    /// Records the bytes received so far while copying the shard from another replica; none if no copy is running.
     pub(crate) fn record_copy(&self, at: Duration, bytes: Option<u64>) {
         let mut copy = self.copy.lock();
         *copy = bytes.map(|bytes| (copy.map_or(at, |(began, _)| began), bytes));
     }
 
-    /// The bytes of the running copy, in total and per second.
+    /// The bytes received while copying the shard from another replica, in total and per second.
     pub(crate) fn copy_progress(&self, at: Duration) -> (u64, u64) {
         let (began, bytes) = self.copy.lock().unwrap_or_default();
         (bytes, (bytes as f64 / at.saturating_sub(began).as_secs_f64().max(0.1)) as u64)

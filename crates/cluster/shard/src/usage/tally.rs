@@ -19,7 +19,7 @@ pub struct Tally {
     share: Arc<AtomicU32>,
 }
 
-/// The value of a [`Tally::share`] of 100 %, in millionths.
+/// The number that stands for 100 % in the stored [`Tally::share`], which is counted in millionths.
 const WHOLE: u32 = 1_000_000;
 
 impl Default for Tally {
@@ -44,14 +44,14 @@ impl Tally {
         self.totals.lock().own().collect()
     }
 
-    /// The fraction of the cluster's slots that this node leads, from 0 to 1. The node admits or refuses the
-    /// same fraction of all starts.
+    /// The fraction of the cluster's hash slots whose shards this node leads, from 0 to 1. The node admits or refuses
+    /// the same fraction of all starts.
     #[must_use]
     pub fn share(&self) -> f64 {
         f64::from(self.share.load(Ordering::Relaxed)) / f64::from(WHOLE)
     }
 
-    /// Sets [`Tally::share`].
+    /// Sets the fraction of all starts that this node admits or refuses: see [`Tally::share`].
     pub(crate) fn set_share(&self, share: f64) {
         self.share.store((share * f64::from(WHOLE)) as u32, Ordering::Relaxed);
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::usage::{exchange::TotalsExchange, floors::Floors};
 
-/// Most totals in one reply.
+/// Most namespaces whose usage totals are in one reply to another node.
 const PAGE: usize = 10_000;
 /// Most namespaces that are kept after their usage has become zero.
 const EMPTY_MAX: usize = 10_000;
@@ -20,26 +20,28 @@ const EMPTY_MAX: usize = 10_000;
 /// A reader's position in the changes of a node's usage totals. The reader has all changes up to here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TotalsPosition {
-    /// Identifies one set of totals. It changes when the node restarts, or drops its empty namespaces.
+    /// Identifies the set of usage totals that this position refers to. It changes when the node restarts, or drops its
+    /// empty namespaces.
     generation: u64,
-    /// Round and namespace of the last change.
+    /// With `namespace`, identifies the last usage change that the reader has. The round grows with each reply that the
+    /// node sends.
     round: u64,
     namespace: Option<NamespaceId>,
 }
 
-/// Totals of a node that changed since a position.
+/// A node's reply to a poll: the namespace usage totals that have changed since the reader's last poll.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TotalsPage {
-    /// True if the reader must drop all earlier totals of this node.
+    /// True if the reader must drop all usage totals that it got earlier from this node.
     pub(crate) is_new: bool,
     pub(crate) totals: Vec<(NamespaceId, Usage)>,
-    /// The position for the next request.
+    /// The position that the reader sends with its next poll, to get only later changes.
     pub(crate) position: TotalsPosition,
-    /// True if more totals are available now.
+    /// True if more changed usage totals are available than fit into this page.
     pub(crate) has_more: bool,
 }
 
-/// A namespace's usage on this node, with the round in which it last changed.
+/// A namespace's usage on this node, with the reply counter (`round`) at its last change.
 #[derive(Debug, Default)]
 struct NodeTotal {
     usage: Usage,
@@ -49,21 +51,22 @@ struct NodeTotal {
 /// The usage totals that one node knows: its own, those of the other nodes, and those of the whole cluster.
 #[derive(Debug)]
 pub(crate) struct UsageTotals {
-    /// Totals over the shards that this node leads.
+    /// Each namespace's usage, summed over the shards that this node leads.
     own: HashMap<NamespaceId, NodeTotal>,
-    /// The namespaces of `own`, ordered by the round of their last change.
+    /// The namespaces of `own`, ordered by the reply counter (`round`) at their last change.
     changes: BTreeSet<(u64, NamespaceId)>,
     /// The number of namespaces in `own` whose usage is zero.
     empty: usize,
     generation: u64,
-    /// Grows with each reply to another node. So a namespace that changes constantly is reported once per reply.
+    /// A counter that grows with each reply to another node's poll. Changes are ordered by it, so a namespace that
+    /// changes constantly is reported once per reply.
     round: u64,
     others: BTreeMap<u64, (TotalsPosition, HashMap<NamespaceId, Usage>)>,
     totals: ClusterTotals,
     pub(crate) exchange: TotalsExchange,
 }
 
-/// Totals over all nodes.
+/// Each namespace's usage, summed over all nodes.
 #[derive(Debug, Default)]
 struct ClusterTotals {
     by_namespace: HashMap<NamespaceId, Usage>,
@@ -96,7 +99,7 @@ impl UsageTotals {
         }
     }
 
-    /// Adds a change on a shard that this node leads.
+    /// Adds a change of a namespace's usage on a shard that this node leads.
     pub(crate) fn add(&mut self, namespace: NamespaceId, change: Usage) {
         self.exchange.on_own_change();
         let was_empty = self.own.get(&namespace).is_some_and(|own| own.usage.is_none());
@@ -115,7 +118,7 @@ impl UsageTotals {
         }
     }
 
-    /// Drops empty namespaces. Readers must start over after that.
+    /// Drops the namespaces whose usage is zero. Other nodes must then read this node's totals from the start.
     fn forget_empty(&mut self) {
         let changes = &mut self.changes;
         self.own.retain(|namespace, own| {
@@ -135,8 +138,7 @@ impl UsageTotals {
         self.totals.floors.raise(namespace, total)
     }
 
-    /// Records that a shard has another leader, or none. Totals do not fall for a while: see
-    /// [`Floors`].
+    /// Records that a shard has another leader, or none. Usage totals do not fall for a while: see [`Floors`].
     pub(crate) fn on_leader_change(&mut self) {
         self.totals.floors.on_leader_change(&self.totals.by_namespace);
     }
@@ -147,7 +149,7 @@ impl UsageTotals {
         own.filter(|(_, usage)| !usage.is_none())
     }
 
-    /// The totals of this node that changed since a position.
+    /// A page of this node's usage totals that have changed since a polling node's `position`.
     pub(crate) fn since(&mut self, position: TotalsPosition) -> TotalsPage {
         let is_new = position.generation != self.generation;
         let position = if is_new { TotalsPosition::default() } else { position };
@@ -172,12 +174,12 @@ impl UsageTotals {
         TotalsPage { is_new, totals: found.into_iter().map(total).collect(), position, has_more }
     }
 
-    /// This node's position in another node's totals.
+    /// How far this node has read the changes of another node's usage totals.
     pub(crate) fn position_of(&self, node: u64) -> TotalsPosition {
         self.others.get(&node).map(|(position, _)| *position).unwrap_or_default()
     }
 
-    /// Applies a page of changed totals from another node.
+    /// Applies a page of changed usage totals from another node.
     pub(crate) fn take(&mut self, node: u64, page: TotalsPage) {
         if page.is_new {
             self.forget(node);
@@ -196,12 +198,12 @@ impl UsageTotals {
         }
     }
 
-    /// Records that this node has polled all others for their totals. `now` is of the boot-time clock.
+    /// Records that this node has polled all others for their usage totals. `now` is of the boot-time clock.
     pub(crate) fn end_exchange(&mut self, now: Duration) {
         self.totals.floors.on_exchange(now);
     }
 
-    /// Drops the totals of the nodes for which `is_there` is false.
+    /// Drops the usage totals of the nodes for which `is_there` is false.
     pub(crate) fn keep(&mut self, is_there: impl Fn(u64) -> bool) {
         self.exchange.keep(&is_there);
         let gone: Vec<u64> = self.others.keys().copied().filter(|node| !is_there(*node)).collect();
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_totals_follow_changes_restarts_and_loss_of_other_nodes() {
+    fn cluster_usage_stays_correct_when_other_nodes_change_restart_or_leave() {
         let (mut one, mut two) = (UsageTotals::new(7), UsageTotals::new(8));
         one.add(id(1), usage(2, 20));
         two.add(id(1), usage(1, 10));

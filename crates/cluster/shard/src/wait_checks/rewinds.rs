@@ -16,13 +16,13 @@ use crate::{
     wait_checks::WaitChecks,
 };
 
-/// What a leader knows of its shard's rewinds.
+/// What a leader knows about its shard's rewinds: rollbacks by a restore, a promotion or a recovery.
 #[derive(Debug, Default)]
 pub(crate) struct Rewinds {
     pub(crate) last: Option<Rewind>,
-    /// True while the last rewind is only in memory, such as until all nodes support its row.
+    /// True while the last rollback is recorded only in memory, such as until all nodes support storing it.
     is_unwritten: bool,
-    /// The cause of the sweep that begins when the rewind's row is written.
+    /// Why open runs must check what they wait for once the record of the rollback is stored.
     cause: SweepCause,
     /// When `everspan recover` last changed this replica.
     recovered_at: Option<Time>,
@@ -40,7 +40,8 @@ fn decode_rewind(raw: &[u8]) -> Result<Rewind> {
 }
 
 impl WaitChecks {
-    /// Loads the last rewind for a new leader. The first leader after a recovery records a new one.
+    /// Loads the record of the shard's last rollback for a new leader. The first leader after a recovery records a new
+    /// one.
     pub(crate) fn load_rewind(
         &mut self,
         store: &ShardStore,
@@ -58,15 +59,16 @@ impl WaitChecks {
         }
     }
 
-    /// The later of the stored rewind and an unwritten one. It reads the row, since a restore or a standby's step may
-    /// have written it.
+    /// The later of the stored rollback and one that is only in memory. It reads the stored one again, since a restore
+    /// or a standby's step may have written it.
     fn latest_rewind(&self, store: &ShardStore) -> Result<Option<Rewind>> {
         let stored = store.get(keys::REWIND)?.as_deref().map(decode_rewind).transpose()?;
         let unwritten = self.rewinds.last.filter(|_| self.rewinds.is_unwritten);
         Ok(stored.into_iter().chain(unwritten).max_by_key(|rewind| rewind.until))
     }
 
-    /// Records that all present runs may have lost events. [`crate::WaitChecks::write_rewind`] stores that.
+    /// Records a rollback, by which all existing runs may have lost events. [`crate::WaitChecks::write_rewind`] stores
+    /// the record.
     pub(crate) fn rewind(&mut self, store: &ShardStore, now: Time) -> Result<()> {
         let end = keys::run(RunId::derive(now + SKEW_MAX, RunId::FIRST, 0));
         let newest = store.last(b"r", &end)?.and_then(|key| keys::parse_run(&key)).map(time_in);
@@ -78,7 +80,8 @@ impl WaitChecks {
         Ok(())
     }
 
-    /// Adds the row of a rewind that is only in memory, if all nodes know such rows.
+    /// Adds the record of a rollback that is only in memory to `batch`, if all nodes support it, and makes open runs
+    /// check what they wait for.
     pub(crate) fn write_rewind(
         &mut self,
         store: &ShardStore,
@@ -93,14 +96,16 @@ impl WaitChecks {
         }
     }
 
-    /// Adds the row of the last rewind, which goes along with runs that move to another shard.
+    /// Adds the record of the shard's last rollback to `rows`, so that it goes along with runs that move to another
+    /// shard.
     pub(crate) fn attach_rewind(&self, store: &ShardStore, rows: &mut Batch) {
         if let Some(last) = self.rewinds.last.filter(|_| store.stores_rewinds()) {
             rows.put(keys::REWIND, last.to_bytes());
         }
     }
 
-    /// Merges the rewind among arriving rows with this shard's own, and returns the result.
+    /// Merges the rollback record among rows that arrive from another shard with this shard's own, and returns the
+    /// result.
     pub(crate) fn merge_rewind(&self, rows: &mut Batch) -> Result<Option<Rewind>> {
         let Some((_, Some(raw))) = rows.ops.iter_mut().rfind(|(key, _)| key == keys::REWIND) else {
             return Ok(self.rewinds.last);

@@ -19,7 +19,7 @@ use crate::{
     store::{ShardStore, imported::index_message},
 };
 
-/// Selects from these records the open runs that need a check of their waits after the upgrade.
+/// Selects from these visibility records the open runs that must check what they wait for after an upgrade.
 fn unchecked_runs(store: &ShardStore, records: &[Record]) -> Result<Vec<Parent>> {
     let mut found = Vec::new();
     for record in records.iter().filter(|record| may_be_unchecked(record)) {
@@ -33,8 +33,8 @@ fn unchecked_runs(store: &ShardStore, records: &[Record]) -> Result<Vec<Parent>>
     Ok(found)
 }
 
-/// Makes these runs check their waits. A frozen or restoring shard sends no messages, so it leaves the checks to a
-/// sweep after its thaw.
+/// Makes these runs check what they wait for. A frozen (read-only) or restoring shard sends no messages, so it leaves
+/// that to a pass over all runs once it resumes.
 fn check_runs(
     store: &mut ShardStore,
     mode: &ShardMode,
@@ -50,7 +50,8 @@ fn check_runs(
     Ok(())
 }
 
-/// Checks the runs whose rows arrive in `out`. The scan of their former shard may not have reached them.
+/// Makes runs that arrive from another shard in `out` check what they wait for, if they need that after an upgrade.
+/// Their former shard's scan may not have reached them.
 pub(crate) fn check_arriving_runs(
     store: &mut ShardStore,
     messages: &mut MessageState,
@@ -83,8 +84,8 @@ pub(crate) fn request_check(
     }
 }
 
-/// Makes the read-only imports among these runs add their mode to their list records. A frozen or restoring shard
-/// leaves that to its sweep of waits.
+/// Makes the read-only imports among these runs add their import mode to their visibility records. A frozen or
+/// restoring shard leaves that to its later pass over all open runs.
 fn index_modes(
     store: &ShardStore,
     mode: &ShardMode,
@@ -122,7 +123,8 @@ fn unchecked_run(info: Info) -> Option<Parent> {
     Some(Parent { namespace, namespace_name, workflow_id, run_id, initiated_event_id: 0 })
 }
 
-/// Posts the checks for records that enter the value index. Returns false if the scan must wait.
+/// Sends the messages that bring runs up to date after an upgrade, as a scan adds their visibility records to a new
+/// index. Returns false if the scan must wait.
 pub(crate) fn check_records(
     store: &mut ShardStore,
     mode: &ShardMode,

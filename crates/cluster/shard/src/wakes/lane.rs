@@ -9,16 +9,18 @@ use crate::rows::wake::{Wake, WakeRange};
 
 /// Wake-ups read from the store at a time.
 const PAGE: usize = 128;
-/// Most wake-ups of a lane in memory, if it can read the others from its rows again.
+/// Most timers of one queue that are kept in memory, if the others can be read from storage again.
 const NEAR_MAX: usize = 1_024;
 
-/// Identifies a lane by where its wake-ups come from.
+/// Identifies a queue of timers (a *lane*) by where they are read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WakeSource {
     Rows(WakeRange),
-    /// The rows before this time, which were long overdue when the shard began to read. They must not delay new timers.
+    /// The stored timers before this time, which were long overdue when the shard began to read them. They have their
+    /// own queue, so that they do not delay new timers.
     OldRows(WakeRange, Time),
-    /// Wake-ups without a readable row: retries, and those recovered from runs after damage.
+    /// Timers that are only in memory: retries, and those recovered from the runs' state after the stored timers were
+    /// damaged.
     Memory,
 }
 
@@ -33,12 +35,12 @@ impl WakeSource {
 
 #[derive(Debug, Default)]
 pub(super) struct WakeLane {
-    /// The wake-ups before `unread` that have not fired yet.
+    /// The timers that are loaded into memory and have not fired yet. All are before `unread`.
     pub(super) near: BTreeSet<Wake>,
     /// The first wake-up that is only in the database, not in `near`.
     pub(super) unread: Option<Wake>,
     pub(super) paused_until: Time,
-    /// The number of wake-ups fired under the current budget.
+    /// The number of timers that this queue has fired since its budget was last renewed.
     pub(super) budget_used: usize,
 }
 
@@ -47,7 +49,7 @@ impl WakeLane {
         Self { unread: Some(first), ..Self::default() }
     }
 
-    /// Records a new row.
+    /// Adds a newly stored timer to this queue. One at or after `horizon` is not kept in memory, but read later.
     pub(super) fn insert(&mut self, wake: Wake, horizon: Time) {
         if self.unread.is_some_and(|unread| unread <= wake) {
             return;
@@ -59,12 +61,13 @@ impl WakeLane {
         }
     }
 
-    /// Nothing is due before this time. None if the lane is empty.
+    /// The earliest time at which a timer of this queue may fire. None if the queue is empty.
     pub(super) fn due_at(&self) -> Option<Time> {
         self.near.first().or(self.unread.as_ref()).map(|(at, _)| self.paused_until.max(*at))
     }
 
-    /// Takes the first run if it is due. `horizon` is after `now`.
+    /// Removes the queue's first timer if it is due, and returns its run. `horizon`, the end of the period whose timers
+    /// are kept in memory, is after `now`.
     pub(super) fn take(
         &mut self,
         source: WakeSource,

@@ -26,42 +26,42 @@ use crate::{
     scans::ScanPace,
 };
 
-/// Rows read in one step, and about the most runs that it wakes.
+/// Index rows that one step of the search for expired runs reads. It is also about the most runs that a step wakes.
 const STEP_ROWS: usize = 64;
-/// Rows of a key range that are read before the search moves to the next namespace.
+/// Index rows of one key range that the search for expired runs reads before it moves to the next namespace.
 const TURN_ROWS: usize = 16;
 
-/// The search for overdue runs, on a shard's leader.
+/// A leader's search for closed runs that have outlived their retention.
 #[derive(Debug, Default)]
 pub(super) struct OverdueSearch {
     /// The namespaces that may have closed runs here.
     namespaces: BTreeMap<NamespaceId, ClosedRuns>,
     /// True once `namespaces` has every namespace with closed runs.
     has_all: bool,
-    /// When the next round of the search begins. None before the shard first wakes.
+    /// When the next round of the search for expired runs begins. None before the shard's timer first fires.
     next_round: Option<Time>,
     /// The namespace that was searched last; none between rounds.
     last: Option<NamespaceId>,
-    /// True if a namespace had more overdue runs than one visit could take.
+    /// True if a namespace had more expired runs than one visit could take, so that the search must return to it.
     has_more: bool,
 }
 
-/// What the search knows of a namespace's closed runs.
+/// How far the search for expired runs has read a namespace's closed runs.
 #[derive(Clone, Debug, Default)]
 struct ClosedRuns {
-    /// The retention for which the cursors are valid.
+    /// The namespace's retention when these cursors were created. They are reset if it changes.
     retention: Option<Retention>,
     all: ExpiryCursor,
     completed: [ExpiryCursor; COMPLETED_STATUSES.len()],
 }
 
-/// The position in a range of keys that are ordered by close time.
+/// The position of the search for expired runs in an index range that is ordered by close time.
 #[derive(Clone, Debug, Default)]
 struct ExpiryCursor {
-    /// The key of the last run that was woken. Older runs that are still here were imported since, and their wake-ups
-    /// are correct.
+    /// The index key of the last expired run that was woken. Older runs that still exist were imported since, and their
+    /// deletion timers are correct.
     passed: Option<Bytes>,
-    /// No other run is overdue before this time.
+    /// No further run in this index range outlives its retention before this time.
     due: Time,
 }
 
@@ -79,12 +79,13 @@ impl OverdueSearch {
         known
     }
 
-    /// True if a round is under way, or should begin.
+    /// True if a round of the search for expired runs is under way, or should begin.
     pub(super) fn is_due(&mut self, now: Time) -> bool {
         now >= *self.next_round.get_or_insert(now + ScanPace::OVERDUE.wait)
     }
 
-    /// Searches the next namespaces, and adds their overdue runs to `runs`. Returns true if more is left to do now.
+    /// Searches the next namespaces, and adds their runs that have outlived their retention to `runs`. Returns true if
+    /// more is left to do now.
     pub(super) fn step(
         &mut self,
         table: &Table,
@@ -116,7 +117,7 @@ impl OverdueSearch {
         Ok(true)
     }
 
-    /// Adds the next overdue runs of one namespace to `runs`. Returns the cost in rows.
+    /// Adds the next runs of one namespace that have outlived their retention to `runs`. Returns the cost in rows read.
     fn find_overdue_of(
         &mut self,
         table: &Table,

@@ -1,4 +1,4 @@
-//! Finds wake-ups in the head rows of runs, if the rows of wake-ups are damaged.
+//! Recovers the timers of runs from their main state rows, if the stored index of timers is damaged.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use everspan_types::{Error, Result, RunId, Time};
 
 use crate::rows::{ReadRows, keys};
 
-/// How far into the future one search collects wake-ups. Each search reads every run of the shard.
+/// How far into the future one recovery pass collects timers. Each pass reads every run of the shard.
 pub(super) const HORIZON: Duration = Duration::from_secs(3_600);
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = 256;
-/// Delay between two steps.
+/// Delay between two steps of recovering timers from the runs' state.
 const STEP_DELAY: Duration = Duration::from_millis(10);
 
-/// A search in progress for the wake-ups in the head rows of runs.
+/// A pass in progress that recovers timers from the runs' state, since the stored index of timers is damaged.
 #[derive(Debug)]
 pub(super) struct WakeSalvage {
     start: Vec<u8>,
@@ -27,7 +27,7 @@ impl WakeSalvage {
         Self { start: vec![b'r'], read_at: now }
     }
 
-    /// Passes the wake-ups of the next runs to `found`. Returns true after the last run.
+    /// Passes the earliest timer of each of the next runs to `found`. Returns true after the last run.
     pub(super) fn step(
         &mut self,
         table: &Table,

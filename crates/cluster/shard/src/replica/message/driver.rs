@@ -1,4 +1,4 @@
-//! What a replica needs to know of the node that runs it.
+//! What a replica needs to know about the node that runs it.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -11,7 +11,7 @@ pub trait Driver {
     /// Identifies who waits for an answer.
     type Caller: Debug;
 
-    /// True if the caller went away.
+    /// True if the caller has disconnected, and no longer waits for an answer.
     fn is_gone(&self, caller: &Self::Caller) -> bool;
 
     /// A unique ID. Later IDs are greater.
@@ -62,8 +62,8 @@ pub trait Driver {
     #[inline]
     fn on_submitted(&self, _: &mut Self::Caller) {}
 
-    /// Reports an error that a correct server never has. It is already logged; the simulator counts
-    /// it as a bug.
+    /// Reports an error that cannot occur in a correct server. The error is already logged; the simulator counts it as
+    /// a bug.
     #[inline]
     fn suspect(&self, _: &Error) {}
 
@@ -75,72 +75,73 @@ pub trait Driver {
     }
 }
 
-/// A deliberate bug in a replica.
+/// A deliberate bug that the simulator can plant in a replica, to prove that its checks find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaBug {
-    /// Effects run before their rows are committed.
+    /// Bug: side effects run before their change is committed.
     EffectsBeforeCommit,
-    /// Reads and refusals do not wait until the rows that they read are committed.
+    /// Bug: reads and refusals do not wait until the rows that they read are committed.
     ReadsBeforeCommit,
-    /// A read of a run does not wait for that run's own changes.
+    /// Bug: a read of a run does not wait for that run's own changes.
     ReadsOvertakeOwnRun,
-    /// A checkpoint does not wait for the leader's own log.
+    /// Bug: a checkpoint does not wait until the leader's own log is synced to disk.
     CheckpointBeforeSync,
-    /// Rows of a refused proposal stay in the shard's table.
+    /// Bug: the writes of a refused Raft proposal stay visible in the shard.
     KeepStaged,
-    /// Wake-ups moved by a refused proposal stay moved.
+    /// Bug: timers that a refused Raft proposal rescheduled keep their new times.
     KeepWakes,
-    /// Runs stay loaded after the term in which they were loaded.
+    /// Bug: runs stay loaded after the term in which they were loaded.
     KeepRuns,
-    /// A run counts the bytes of an event that it does not buffer.
+    /// Bug: a run's count of buffered bytes grows although it has buffered no event.
     MiscountBuffer,
-    /// The worker gets a task before its start is recorded.
+    /// Bug: the worker gets a task before its start is recorded.
     ForgetStart,
-    /// A waiting task is not offered again after a start with another stamp.
+    /// Bug: a task start with an outdated stamp is not detected, so the waiting task is not offered again.
     TrustOfferedStamps,
-    /// Any queue may start a task.
+    /// Bug: a task can be started from a task queue other than its own.
     TrustOfferedQueues,
-    /// After a restart, the shard forgets its undelivered messages to other shards.
+    /// Bug: after a restart, the shard forgets its undelivered messages to other shards.
     ForgetMessages,
-    /// A shard that loses its leadership does not answer the deliveries whose receipts were waiting.
+    /// Bug: a shard that loses its leadership does not answer the shards that wait for an acknowledgement of their
+    /// messages.
     ForgetReceipts,
-    /// A shard ignores the cuts of other shards.
+    /// Bug: a shard ignores the backup restore points that other shards have reached.
     IgnoreCuts,
-    /// A deposed leader answers reads.
+    /// Bug: a deposed leader answers reads.
     StaleReads,
-    /// A new leader does not load the pending timers.
+    /// Bug: a new leader does not load the pending timers.
     ForgetTimers,
-    /// A node still counts the namespace usage of shards that it no longer leads.
+    /// Bug: a node still counts the namespace usage of shards that it no longer leads.
     KeepUsage,
-    /// A new leader treats a workflow ID as unused if its latest run is only in the database.
+    /// Bug: a new leader treats a workflow ID as unused if its latest run is only in the database.
     ForgetWorkflowIds,
-    /// A loaded run is found by its run ID alone.
+    /// Bug: a loaded run is found by its run ID alone, without checking its namespace and workflow ID.
     FindByRunId,
-    /// A repeated call goes to the latest run, although an earlier one handled it.
+    /// Bug: a retried call goes to the latest run, although an earlier run handled it.
     RepeatOnLatestRun,
-    /// A retried termination mistakes another caller's termination for its own.
+    /// Bug: a retried termination mistakes another caller's termination for its own.
     AnyTermination,
-    /// A worker's answer to a query without history is accepted, although the run has changed since.
+    /// Bug: a worker's answer to a query without history is accepted, although the run has changed since.
     TrustCaches,
-    /// A shard replies to calls during a commit pause, although their commits are deferred.
+    /// Bug: a shard replies to calls while its commits are paused for a backup.
     ReplyWhileHeld,
-    /// A deposed leader confirms its commit pause.
+    /// Bug: a deposed leader confirms that its commits were paused for a backup.
     ReleaseWithoutLease,
-    /// A commit pause counts as successful although it ended early.
+    /// Bug: a pause of commits for a backup counts as successful although it ended early.
     TrustBrokenHolds,
-    /// A leader does not notice that concurrency limits have changed.
+    /// Bug: a leader does not notice that concurrency limits have changed.
     IgnoreChangedLimits,
-    /// The rows of gates are lost when their slots move.
+    /// Bug: the queues of concurrency limits are lost when their hash slots move to another shard.
     ForgetGates,
-    /// A gate ignores the permit claims of work that started before its limit existed.
+    /// Bug: a concurrency limit does not count work that started before the limit existed.
     IgnoreClaims,
-    /// A gate ignores releases.
+    /// Bug: a concurrency limit ignores the release of its permits.
     IgnoreReleases,
-    /// A gate lets all descendants of a holder run.
+    /// Bug: a concurrency limit lets all descendants of a workflow that holds a permit run at once.
     LendToAll,
-    /// A gate lends no permit.
+    /// Bug: a concurrency limit never lets a descendant use the permit of its ancestor workflow.
     LendToNone,
-    /// A closed run frees the permits of its running attempts.
+    /// Bug: a run that closes frees the concurrency permits of its activity attempts that are still running.
     ReleaseAtClose,
 }
 
@@ -149,7 +150,7 @@ pub enum ReplicaBug {
 pub struct ReplicaContext<'a, D> {
     /// Wall-clock time. It never goes back.
     pub now: Time,
-    /// Boot-time clock.
+    /// The current time of the boot-time clock, which includes time in suspend.
     pub counted: Duration,
     /// Why the log cannot be written, if so.
     pub stalled: Option<String>,

@@ -59,20 +59,20 @@ macros::shard_requests! {
         Dependency(BlockersCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
         /// The run that applied a request.
         FindRequest(RequestQuery) -> Option<RunId>, Latest, since REQUEST_INDEX "has no index of request IDs";
-        /// The holders and waiters of a gate, if the shard owns its slot.
+        /// The running and queued work of one concurrency-limit key, if the shard owns that key.
         Gate(GateQuery) -> Option<GateReport>, Committed, since CONCURRENCY_LIMITS "does not support concurrency limits";
-        /// The state of a gate's rate limit, if the shard owns its slot.
+        /// The state of the rate limit for one key, if the shard owns that key.
         GateRate(RateQuery) -> Option<RateReport>, Committed, since RATE_LIMITS "does not support rate limits";
-        /// The totals and the busiest gates of a limit.
+        /// The totals and the busiest keys of a concurrency limit on this shard.
         BusiestGates(BusiestQuery) -> (Slots, BusiestGates), Committed,
             since CONCURRENCY_LIMITS "does not support concurrency limits";
-        /// The number of a namespace's last limit for which the shard has counted its runs.
+        /// The highest number of a namespace's concurrency limit for which the shard has counted its existing runs.
         CountedLimits(NamespaceId) -> (Slots, u64), Committed,
             since CONCURRENCY_LIMITS "does not support concurrency limits";
-        /// Each rate of a gate with its recent starts, if the shard owns the gate's slot.
+        /// Each rate limit of one key with its number of recent starts, if the shard owns that key.
         RecentStarts(GateName) -> Option<Vec<(StartRate, u64)>>, Committed,
             since SEVERAL_RATES "does not support several rates";
-        /// The keys of the next runs that debounce could replace.
+        /// The concurrency-limit keys of the next page of runs that debounce could replace.
         ReplaceableRuns(ReplaceableQuery) -> ReplaceablePage, Latest,
             since SEVERAL_RATES "cannot count the runs that debounce would replace";
         /// A run's size, earlier activity errors and timers, if the shard has the run.
@@ -86,21 +86,21 @@ macros::shard_requests! {
         Start { offer: Offer, poller: Poller } -> Started(Result<StartedTask, StartError>);
         /// No worker takes the task from its sticky queue.
         StickyUnavailable(Offer) -> Done(());
-        /// A page of waiting tasks.
+        /// A page of the tasks that wait in a task queue.
         Backlog(BacklogRequest) -> Backlog(BacklogPage);
-        /// The number of waiting tasks.
+        /// The number of tasks that wait in a task queue.
         CountBacklog(QueueKey) -> BacklogCounts(BacklogCounts);
         /// One step of importing a run from another server.
         Import(ImportCall) -> Imported(ImportProgress);
-        /// The records of a standalone execution.
+        /// Exports the stored records of a standalone activity or Nexus operation.
         ExportStandalone(ImportedRun) -> Standalone(StandaloneRows);
         /// One step of importing a schedule. The response has the schedule, if it exists.
         ImportSchedule(ScheduleImportCall) -> Schedule(Option<Box<ScheduleSnapshot>>);
-        /// Whether another run has this run's ID.
+        /// Whether a run of another namespace or workflow ID has the run ID of this imported run.
         IsRunIdTaken(ImportedRun) -> RunIdTaken((Slots, bool));
         /// Applies messages from another shard.
         Deliver(Delivery) -> Taken(Receipt);
-        /// A page of a list.
+        /// A page of the executions that match a list query.
         List(ListCall) -> Listed((Slots, visibility::ListPage));
         /// The number of runs that match a filter.
         Count(CountCall) -> Counted((Slots, visibility::Counts));
@@ -108,35 +108,37 @@ macros::shard_requests! {
         Stuck(Option<NamespaceId>) -> Stuck(StuckFacts);
         /// The waiting tasks of a namespace, or of all, by queue.
         Backlogs(Option<NamespaceId>) -> Backlogs(BacklogReport);
-        /// Rows from a key on for another replica, as of this log index or a later one.
+        /// A page of rows from key `from` on, for a replica that copies the shard. They are as of log entry `index` or
+        /// later.
         Rows { index: u64, from: Bytes } -> Rows(Page);
         /// Writes a mark into the log, at which each replica checksums the rows from key `from` on.
         Mark { from: Bytes } -> Sum(RowChecksum);
-        /// This replica's checksum at the mark with this log index.
+        /// The checksum that this replica computed when it applied the marker entry with this log index.
         Sum { index: u64 } -> Sum;
         /// Treats this replica's rows as damaged.
         Repair { reason: String } -> Done;
-        /// The shard's slots.
+        /// The hash slots that the shard owns.
         Slots -> Slots(Slots);
-        /// The log entries committed after index `after`, for a copy of the rows. `None` starts the copy.
+        /// The log entries committed after index `after`, for a backup that copies the shard. `None` starts the copy.
         Changes { copy: Uuid, after: Option<u64> } -> Changes(Changes);
-        /// Writes a backup cut into the shard's log.
+        /// Writes the marker of backup restore point `number` into the shard's log.
         Cut { number: u64 } -> Done;
         /// One step of restoring the shard from a backup.
         Fill(Fill) -> Done;
-        /// Freezes or thaws the shard.
+        /// Makes the shard read-only (frozen), or writable again.
         Freeze(FreezeOrder) -> Done;
-        /// One step of applying the primary's backup to a standby. Later followers have greater numbers.
+        /// One step of applying the primary's backup to a standby. `follower` identifies the sending node; a later
+        /// sender has a greater number.
         Follow { follower: u64, step: FollowStep } -> Followed(ShardProgress);
-        /// One step of the commit pause for a backup cut.
+        /// One step of pausing the shard's commits to create a backup restore point.
         Hold(HoldStep) -> Held(HeldAt);
         /// Transfers the leadership. The response comes once this node no longer leads.
         HandOver { to: u64 } -> Done;
-        /// A request of the archive's writer.
+        /// A request from the task that writes closed runs to the archive.
         Archive(ArchiveCall) -> Archive(ArchiveResponse);
-        /// A request of the sender of notifications.
+        /// A request from the task that sends notifications to subscribers.
         Notifications(NotificationCall) -> Notifications(NotificationResponse);
-        /// Briefly delays the next transfer of slots, for a read that spans all shards.
+        /// Briefly delays the next transfer of hash slots, for a read that spans all shards.
         PauseTransfer -> Done;
     }
 }
@@ -146,7 +148,7 @@ macros::shard_requests! {
 pub(crate) enum Consistency {
     /// Includes changes that are not committed yet. The response needs no log, so it does not wake a sleeping shard.
     Latest,
-    /// Only what is committed under a confirmed leader.
+    /// Includes only committed changes, and comes from a leader whose leadership is confirmed.
     Committed,
 }
 

@@ -15,37 +15,41 @@ use zstd::zstd_safe::{CCtx, CParameter};
 
 use super::{EVENT_TAG, compression, decode_error, decode_event, events_in, sealed};
 
-/// The first byte of a chained row, which no other form has.
+/// The first byte of a chained history row (one that is compressed against an earlier row). No other form begins with
+/// it.
 const CHAINED: u8 = 4;
-/// Smallest row that is chained, in bytes.
+/// Smallest history row that is compressed against an earlier row, in bytes.
 pub(crate) const CHAINED_BYTES_MIN: usize = 8 << 10;
-/// Largest row that is chained, in bytes. It bounds what a damaged row can allocate, so it must never shrink.
+/// Largest history row that is compressed against an earlier row, in bytes. It bounds what a damaged row can allocate,
+/// so it must never shrink.
 const CHAINED_BYTES_MAX: usize = 128 << 20;
 const RADIX: u16 = 4;
-/// Most rows in one series. The next row begins a new series, without a base.
+/// Most history rows in one series of rows that are compressed against each other. The next row begins a new series.
 const SERIES_MAX: u16 = RADIX.pow(5);
-/// Largest row that a [`RowReader`] keeps for the rows after it.
+/// Largest decompressed history row that a [`RowReader`] caches to decompress later rows, in bytes.
 const CACHED_BYTES_MAX: usize = 2 << 20;
-/// Number of samples of a row that are looked up in a possible base. The base must contain at least half of them.
+/// Number of samples of a history row that are looked up in an earlier row. That row must contain at least half of them
+/// to serve as the compression base.
 const SAMPLES: usize = 8;
 const SAMPLE_BYTES: usize = 48;
-/// Most earlier rows that are compared with a new one. A row without a base counts twice, since unrelated payloads look
-/// like that.
+/// Most earlier history rows that are tried as the compression base of a new one. A row that has no base itself counts
+/// twice, since that is typical of unrelated payloads.
 const COMPARISONS_MAX: usize = 4;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ChainedRow {
     /// The first event ID of the base row, which serves as the compression prefix.
     base: Option<i64>,
-    /// The position in its series.
+    /// The row's position in its series of rows that are compressed against each other, from 0.
     number: u16,
-    /// The time of the row's last event. It lets a restore find changed runs without reading the bases.
+    /// The time of the row's last event. It lets a restore find changed runs without reading the earlier rows that
+    /// decompression needs.
     pub(super) last_event_time: Option<Time>,
     frame: Bytes,
 }
 
 impl ChainedRow {
-    /// Decodes a chained row. None for a row of another form.
+    /// Decodes a history row that is compressed against an earlier one. None for a row of another form.
     pub(super) fn of(row: &[u8]) -> Result<Option<Self>> {
         let chained = is_chained(row).then(|| decode(CHAINED, row));
         chained.transpose().map_err(|e| decode_error(&format!("a chained record: {e}")))
@@ -60,11 +64,12 @@ pub(crate) fn is_chained(row: &[u8]) -> bool {
     row.first() == Some(&CHAINED)
 }
 
-/// Decompresses rows of one run, in any form.
+/// Decompresses the history rows of one run, however they are stored.
 pub(crate) struct RowReader<F> {
-    /// Returns the stored row that begins with an event.
+    /// Returns the stored history row that begins with the given event ID.
     stored: F,
-    /// A cache of the last chained row and its bases, decompressed, by ascending event ID.
+    /// A cache of the last decompressed history row and of the earlier rows that it was compressed against, by
+    /// ascending event ID.
     recent: Vec<(i64, Bytes)>,
 }
 
@@ -140,8 +145,8 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         Some(encode(CHAINED, &ChainedRow { base, number, last_event_time, frame }).into())
     }
 
-    /// Finds an earlier row that is similar to `row`. Returns the base's event ID, the new row's number, and the base's
-    /// decompressed bytes.
+    /// Finds an earlier history row that is similar to `row`, as its compression base. Returns the base's event ID, the
+    /// new row's number in its series, and the base's decompressed bytes.
     fn find_base(
         &mut self,
         row: &[u8],
@@ -169,7 +174,8 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         None
     }
 
-    /// Follows the bases of a row, and returns the first row on the way whose number is at most `number_max`.
+    /// Follows the compression bases of a history row, and returns the first row on the way whose number in the series
+    /// is at most `number_max`.
     fn ancestor(&self, mut id: i64, mut row: Bytes, number_max: u16) -> Result<(i64, Bytes)> {
         while let Some(ChainedRow { base: Some(base), number, .. }) = ChainedRow::of(&row)?
             && number > number_max
@@ -180,13 +186,14 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
     }
 }
 
-/// The number of the base of row `number`: `number`, which is positive, without its last nonzero digit.
+/// The number of the row that row `number` of a series is compressed against: `number`, which is positive, with its
+/// last nonzero digit in radix 4 cleared.
 fn base_number(number: u16) -> u16 {
     let unit = RADIX.pow(number.trailing_zeros() / RADIX.ilog2() + 1);
     number - number % unit
 }
 
-/// `count` evenly spaced parts of a row.
+/// Returns `count` evenly spaced slices of a row, each `bytes` long.
 fn samples(row: &[u8], count: usize, bytes: usize) -> impl Iterator<Item = &[u8]> {
     (0..count).map(move |n| &row[row.len() * (2 * n + 1) / (2 * count)..][..bytes])
 }
@@ -231,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delta_chain_has_at_most_five_bases_and_next_row_reuses_one() {
+    fn decompressing_a_row_needs_at_most_five_earlier_rows_shared_with_its_predecessor() {
         let chain = |n| successors(Some(n), |n| (*n > 0).then(|| base_number(*n)));
         for number in 1..SERIES_MAX {
             assert!(chain(number).count() <= 6, "{number}");

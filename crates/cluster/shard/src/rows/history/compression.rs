@@ -19,9 +19,10 @@ use super::{EVENT_TAG, decode_error};
 
 /// The first byte of a compressed row.
 const COMPRESSED: u8 = 2;
-/// Smallest row that is compressed, in bytes. Smaller ones gain too little for the time.
+/// Smallest history row that is compressed, in bytes. Smaller ones gain too little for the time.
 const PLAIN_BYTES_MIN: usize = 2 << 10;
-/// Largest row that is compressed, in bytes. It bounds what a damaged row can allocate, so it must never shrink.
+/// Largest history row that is compressed, in bytes. It bounds what a damaged row can allocate, so it must never
+/// shrink.
 const PLAIN_BYTES_MAX: usize = 16 << 20;
 /// A row stays uncompressed unless compression saves at least its size divided by this.
 const GAIN_MIN: usize = 8;
@@ -39,7 +40,7 @@ pub(crate) fn is_compressed(row: &[u8]) -> bool {
     row.first() == Some(&COMPRESSED)
 }
 
-/// True if a row is plain, and has a size that is worth an attempt.
+/// True if a history row is uncompressed, and its size is in the range for which compression is tried.
 pub(crate) fn is_worth_compressing(row: &[u8]) -> bool {
     (PLAIN_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&row.len()) && row[0] == EVENT_TAG
 }
@@ -52,7 +53,7 @@ pub(crate) fn compress(row: &[u8]) -> Option<Bytes> {
     Some([&[COMPRESSED][..], &frame(row)?].concat().into())
 }
 
-/// A row as one Zstandard frame. `None` if that gains too little.
+/// Compresses a history row into one Zstandard frame. `None` if that saves too little.
 pub(super) fn frame(row: &[u8]) -> Option<Vec<u8>> {
     let mut frame = Vec::with_capacity(row.len() - row.len() / GAIN_MIN - 1);
     COMPRESSOR.with_borrow_mut(|zstd| zstd.compress(&mut frame, row, LEVEL)).ok()?;
@@ -68,7 +69,7 @@ pub(super) fn plain(row: &Bytes) -> Result<Bytes> {
     decompress(frame, &[], PLAIN_BYTES_MAX)
 }
 
-/// The content of a frame that was compressed after `prefix`, which is empty or an encoded `History`.
+/// Decompresses a Zstandard frame with the dictionary `prefix`, which is empty or an encoded `History`.
 pub(super) fn decompress(frame: &[u8], prefix: &[u8], bytes_max: usize) -> Result<Bytes> {
     let mut plain = Vec::with_capacity(content_size(frame, bytes_max)?);
     // Zstandard checks that the content has the size that the frame names.
@@ -79,7 +80,7 @@ pub(super) fn decompress(frame: &[u8], prefix: &[u8], bytes_max: usize) -> Resul
     Ok(plain.into())
 }
 
-/// The length of [`plain`]'s result, without decompressing the row.
+/// The length of a history row after [`plain`] has decompressed it, read from its header.
 ///
 /// # Errors
 /// If the header of a compressed row is damaged.

@@ -9,11 +9,11 @@ use prost::{
     encoding::{DecodeContext, WireType, bytes as bytes_field, decode_key, skip_field},
 };
 
-/// The field numbers from an event to its attributes, and from there to the failure.
+/// The protobuf field numbers that lead from a workflow's start event to its attributes, and on to `continued_failure`.
 const FAILURE_PATH: [u32; 2] = [6, 12];
 const CAUSE: u32 = 4;
 
-/// Decodes an event without the excess causes.
+/// Decodes a history event, and drops the causes of its `continued_failure` that are nested too deeply for clients.
 pub(super) fn decode_event(raw: Bytes) -> Result<HistoryEvent, DecodeError> {
     let mut event = HistoryEvent::decode(raw.clone()).or_else(|_| {
         let path = [&FAILURE_PATH[..], &[CAUSE; CAUSES_MAX + 1]].concat();

@@ -9,21 +9,22 @@ use serde::{Deserialize, Serialize};
 
 use super::{compression, decode_error};
 
-/// The first byte of a sealed row, which no other form has.
+/// The first byte of a sealed row (several history rows compressed together). No other form begins with it.
 const SEALED: u8 = 3;
-/// Rows are sealed only if they shrink by this factor, because the log gets their events a second time.
+/// A closed run's history rows are compressed together only if they shrink by this factor, because that writes their
+/// events to the log a second time.
 const RATIO_MIN: usize = 2;
 
 #[derive(Serialize, Deserialize)]
 struct SealedRow {
     /// Plain sizes of the original rows, in bytes.
     lengths: Vec<usize>,
-    /// A compressed row with all of their events.
+    /// The events of all original history rows, compressed together.
     events: Bytes,
 }
 
 impl SealedRow {
-    /// Decodes a sealed row. None for a row of another form.
+    /// Decodes a sealed row (several history rows compressed together). None for a row of another form.
     fn of(row: &[u8]) -> Result<Option<Self>> {
         let sealed = is_sealed(row).then(|| decode(SEALED, row));
         sealed.transpose().map_err(|e| decode_error(&format!("a sealed record: {e}")))
@@ -34,14 +35,15 @@ pub(super) fn is_sealed(row: &[u8]) -> bool {
     row.first() == Some(&SEALED)
 }
 
-/// Compresses plain rows, which now take `stored_bytes`, into one sealed row. None if that saves too little.
+/// Compresses history rows, which now take `stored_bytes`, together into one row. None if that saves too little.
 pub(super) fn seal(rows: &[Bytes], stored_bytes: usize) -> Option<Bytes> {
     let events = compression::compress(&rows.concat())?;
     let row = encode(SEALED, &SealedRow { lengths: rows.iter().map(Bytes::len).collect(), events });
     (row.len() * RATIO_MIN <= stored_bytes).then(|| row.into())
 }
 
-/// The original rows of a sealed row, plain. Any other row is returned as it is.
+/// Splits a sealed row (several history rows compressed together) into the uncompressed originals. Any other row is
+/// returned as it is.
 pub(crate) fn unseal(row: &Bytes) -> Result<Vec<Bytes>> {
     let Some(SealedRow { lengths, events }) = SealedRow::of(row)? else {
         return Ok(vec![row.clone()]);
@@ -53,7 +55,7 @@ pub(crate) fn unseal(row: &Bytes) -> Result<Vec<Bytes>> {
         .ok_or_else(|| decode_error("a sealed record: its lengths are invalid"))
 }
 
-/// The encoded `History` in a row that is not chained.
+/// Decompresses a history row to its encoded `History`. The row must not be compressed against an earlier row.
 pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
     match SealedRow::of(row)? {
         Some(sealed) => compression::plain(&sealed.events),
@@ -61,7 +63,7 @@ pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
     }
 }
 
-/// The length of [`plain`]'s result, without decompressing the row.
+/// The length of a history row after [`plain`] has decompressed it, read from its header.
 pub(super) fn plain_len(row: &[u8]) -> Result<usize> {
     match SealedRow::of(row)? {
         Some(sealed) => compression::plain_len(&sealed.events),

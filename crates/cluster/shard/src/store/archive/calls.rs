@@ -12,20 +12,21 @@ use crate::rows::{history, list_record};
 /// A request of the archive's writer to a shard. Every request is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveCall {
-    /// Counts the pending runs and erasures of one namespace, or of all: [`ArchiveResponse::Backlogs`].
+    /// Counts the runs that wait to be archived or erased from the archive, in one namespace or in all. Answered by
+    /// [`ArchiveResponse::Backlogs`].
     Report(Option<NamespaceId>),
     /// Reads a page of the runs that wait to be archived, earliest close first: [`ArchiveResponse::Runs`].
     Fetch {
         namespace: NamespaceId,
-        /// The `next` of the last page.
+        /// The key at which this page begins: the `next` of the previous page. None for the first page.
         from: Option<Bytes>,
     },
     /// More rows of a closed run's history: [`ArchiveResponse::History`].
     History { namespace: NamespaceId, run: RunName, first_event_id: i64 },
     /// Records that this generation of the archive has stored these runs, each given with its close time.
     Acknowledge(NamespaceId, u32, Vec<(RunName, Time)>),
-    /// Marks as pending the next closed runs that this generation of the archive may lack, from the given key on:
-    /// [`ArchiveResponse::Marked`].
+    /// Queues for archiving the next closed runs that this generation of the archive may lack, from the given key on.
+    /// Answered by [`ArchiveResponse::Marked`].
     Mark(NamespaceId, u32, Option<Bytes>),
     /// Queues the erasure from the archive of a run that is no longer on the shard.
     Erase(NamespaceId, RunName),
@@ -34,7 +35,8 @@ pub enum ArchiveCall {
     Erasures(NamespaceId, Option<RunName>),
     /// Records that these runs are erased from the archive.
     Erased(NamespaceId, Vec<RunName>),
-    /// Returns this run if its erasure is pending, and nothing otherwise: [`ArchiveResponse::Erasures`].
+    /// Returns this run if it waits to be erased from the archive, and nothing otherwise:
+    /// [`ArchiveResponse::Erasures`].
     FindErasure(NamespaceId, RunName),
 }
 
@@ -49,7 +51,7 @@ impl ArchiveCall {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveResponse {
     Done,
-    /// The pending work by namespace. Namespaces without any are left out.
+    /// The runs that wait to be archived or erased, counted by namespace. Namespaces without any are left out.
     Backlogs(Vec<(NamespaceId, ArchiveBacklog)>),
     Runs {
         runs: Vec<PendingRun>,
@@ -58,7 +60,7 @@ pub enum ArchiveResponse {
     },
     /// The next rows of a history. None if the run is no longer on this shard.
     History(Option<HistoryRows>),
-    /// The key at which marking continues. None after the last run.
+    /// The key at which the search for closed runs to queue for archiving continues. None after the last run.
     Marked(Option<Bytes>),
     Erasures(Vec<RunName>),
 }
@@ -77,7 +79,7 @@ pub struct ArchiveBacklog {
     pub erasures: u64,
     /// True if counting stopped at a limit, so that there may be more.
     pub is_cut_off: bool,
-    /// Since when the oldest counted run or erasure waits.
+    /// Since when the oldest counted run has waited to be archived or erased.
     pub oldest: Option<Time>,
 }
 
@@ -95,7 +97,7 @@ impl ArchiveBacklog {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HistoryRows {
     pub(crate) rows: Vec<Bytes>,
-    /// The first event of the next row, if there is one.
+    /// The ID of the first event after these rows. None at the end of the history.
     pub next_event_id: Option<i64>,
 }
 
@@ -127,7 +129,7 @@ impl HistoryRows {
 pub struct PendingRun {
     pub name: RunName,
     pub closed: Time,
-    /// The rows of its state, by their keys within the run.
+    /// The stored rows of the run's state, each with the part of its key after the run ID.
     pub(crate) state: Vec<(Bytes, Bytes)>,
     pub history: HistoryRows,
 }
@@ -139,7 +141,7 @@ impl PendingRun {
         self.state.iter().map(|(_, row)| row.len()).sum::<usize>() + self.history.plain_bytes()
     }
 
-    /// Decodes the run's list record and its API description.
+    /// Decodes the run's visibility record and its API description.
     ///
     /// # Errors
     /// If its rows are damaged.

@@ -14,17 +14,19 @@ use crate::{
     store::ShardStore,
 };
 
-/// Most runs of a page. Calls wait while the shard reads them.
+/// Most runs in a page for the archive's writer. Calls wait while the shard reads them.
 const PAGE_RUNS: usize = 64;
-/// A page, or a part of a history, ends with the row that reaches this size.
+/// A page of runs for the archive's writer, or a part of one history, ends with the row that reaches this size in
+/// bytes.
 const PAGE_BYTES: usize = 512 << 10;
 /// History rows read at a time.
 const HISTORY_ROWS: usize = 32;
-/// Most erasures of a page.
+/// Most runs in a page of those that must be erased from the archive.
 const PAGE_ERASURES: usize = 512;
-/// Most rows of one kind that a report counts in a namespace.
+/// Most runs of a namespace that a report counts as waiting to be archived, and as waiting to be erased.
 const COUNTED_MAX: usize = 2_048;
-/// Once a report has read this many rows, it reads only the first row of each further namespace.
+/// Once a report of the archive's backlog has read this many rows, it reads only the first row of each further
+/// namespace.
 const REPORTED_MAX: usize = 8_192;
 
 fn bad_key() -> Error {

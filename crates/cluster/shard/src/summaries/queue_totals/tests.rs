@@ -1,4 +1,4 @@
-//! Compares the totals with the rows while both change.
+//! Compares the counts of waiting tasks with the stored tasks while both change.
 
 #![allow(clippy::unwrap_used)]
 
@@ -23,7 +23,8 @@ fn shard() -> Shard {
     Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1))
 }
 
-/// The rows of tasks of a namespace, each of a run of its own. Task `n` waits in queue `n % queues` since `n` ns.
+/// Builds stored waiting tasks of a namespace, each of a different run. Task `n` has waited in queue `n % queues` since
+/// `n` ns.
 fn rows(of: u128, tasks: Range<usize>, queues: usize) -> Batch {
     let mut batch = Batch::default();
     for n in tasks {
@@ -42,7 +43,7 @@ fn rows(of: u128, tasks: Range<usize>, queues: usize) -> Batch {
     batch
 }
 
-/// Writes or deletes rows without updating the totals.
+/// Writes or deletes stored tasks without updating the counts of waiting tasks.
 fn write(shard: &mut Shard, mut rows: Batch, is_added: bool) {
     if !is_added {
         rows.ops.iter_mut().for_each(|(_, value)| *value = None);
@@ -80,7 +81,7 @@ fn tasks(shard: &mut Shard, requested_at: Time) -> Vec<u64> {
 }
 
 #[test]
-fn changes_before_and_after_scan_position_are_counted_once() {
+fn tasks_added_or_removed_during_initial_count_are_counted_exactly_once() {
     let mut shard = shard();
     change(&mut shard, rows(1, 0..COUNT_STEP * 3 / 2, 3), true);
     assert_eq!(shard.summaries.backlogs(&shard.store, LATER, None), Ok(None));

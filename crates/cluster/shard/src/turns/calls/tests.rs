@@ -94,7 +94,7 @@ const FLOOD: ModelLoad = ModelLoad { callers: 1_000, cost: 1, pause: Duration::Z
 const WORK: Duration = Duration::from_micros(50);
 const MEASURED: Duration = Duration::from_secs(4);
 
-/// The sorted latencies of each load, on a node with one thread whose commits take this long.
+/// Simulates a node with one thread whose commits take `commit`, and returns the sorted call latencies of each load.
 fn latencies(loads: &[ModelLoad], commit: Duration) -> Vec<Vec<Duration>> {
     let (mut turns, mut free_at) = (CallTurns::new(FLOOR), T0);
     let (from, mut all) = (T0 + PROTECTION_PERIOD * 2, vec![Vec::new(); loads.len()]);
@@ -159,7 +159,7 @@ fn busy_namespaces_get_equal_shares_regardless_of_callers_and_costs() {
 }
 
 #[test]
-fn default_window_keeps_48_calls_in_progress_beside_a_quiet_namespace() {
+fn busy_namespace_keeps_48_calls_in_progress_by_default_beside_a_quiet_one() {
     let mut turns = CallTurns::new(FLOOR).with_batching();
     turns.record_request(T0, 1);
     turns.record_request(T0, 2);
