@@ -34,7 +34,8 @@ pub(crate) struct BackupCache(watch::Sender<CachedStatus>);
 
 impl BackupCache {
     /// Returns the cached backup status if it is younger than `age`, and otherwise fetches a new one. If fetching takes
-    /// longer than `wait`, returns the older status. The caller must check the user's role.
+    /// longer than `wait`, returns the older status, unless it has reached `STATUS_AGE_MAX`. The caller must check the
+    /// user's role.
     pub(crate) async fn get(
         &self,
         mut admin: everspan_admin_api::AdminClient<LocalChannel>,

@@ -204,8 +204,8 @@ pub enum Body {
     /// A call to a gate (the queue of one concurrency-limit key) instead of a run. Sent since protocol 13, like the
     /// next two variants: see [`everspan_types::wire::CONCURRENCY_LIMITS`].
     ToGate { gate: GateId, call: GateCall },
-    /// One of the receiver's concurrency-limit permits was granted. A receiver that no longer needs that permit
-    /// releases it.
+    /// One of the receiver's concurrency-limit permits was granted. A receiver that no longer has a record of that
+    /// permit releases it.
     Grant {
         gate: GateId,
         /// Number of the permit in the receiver.

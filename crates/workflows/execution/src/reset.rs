@@ -46,8 +46,8 @@ use crate::{
 /// Request ID in the started event of a task that no worker took.
 const EMPTY_REQUEST_ID: &str = "emptyUuid";
 
-/// Returns None for an event that a reset would not reapply, to save memory: a chain may have gigabytes of history. A
-/// continued-as-new event is kept without its attributes.
+/// Returns None for common event types that a reset never reapplies, to save memory: a chain may have gigabytes of
+/// history. A continued-as-new event is kept without its attributes.
 #[must_use]
 pub fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
     match event.event_type() {

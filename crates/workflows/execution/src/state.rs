@@ -135,7 +135,8 @@ pub struct State {
     pub time_skipping: TrackedValue<TimeSkipping>,
     /// Set if the run came from another server.
     pub import: TrackedValue<Option<Import>>,
-    /// Updates that are not accepted yet. They are only in memory.
+    /// Updates that are not accepted yet. The registry itself is only in memory; loading a run restores just the
+    /// updates whose admission is in the history.
     pub registry: Registry,
 }
 

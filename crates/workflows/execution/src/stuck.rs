@@ -177,8 +177,9 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
     failing_code(state).into_iter().chain(activities).chain(operations).chain(updates).collect()
 }
 
-/// Keeps one of a run's [`stuck_reasons`] for each failing thing, such as an activity type, and adds the cause of its
-/// error. Omits reasons that no filter would find, because an earlier release wrote the run's search attribute.
+/// Keeps the first of a run's [`stuck_reasons`] for each failing activity type, Nexus operation or workflow code, and
+/// adds the cause of its error. Omits reasons that no filter would find, because an earlier release wrote the run's
+/// search attribute.
 #[must_use]
 pub fn stuck_errors<'a>(
     state: &State,

@@ -60,8 +60,8 @@ pub(super) fn offers_retry(
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ResetParameters {
-    /// The ID of the event that the reset goes back to. The default is the failed step (such as an activity), or else
-    /// the last workflow task.
+    /// The ID of the event to repeat, from which the reset point is derived. The default is the failed step (such as an
+    /// activity), or else the last workflow task.
     event: String,
 }
 
@@ -200,7 +200,7 @@ struct ResetForm<'f> {
     base: ResetBase<'f>,
     /// The plan for a retry from the point of failure. Only a failed run has one.
     plan: Option<RetryPlan<'f>>,
-    /// The ID of the event that the user chose to reset to, if any.
+    /// The ID of the event that the user chose to repeat, if any.
     event: Option<i64>,
     point: i64,
     /// The run ID of the workflow's latest run.
@@ -245,8 +245,8 @@ impl ResetForm<'_> {
         }
     }
 
-    /// A note for the user if the retry resets to the point of failure, but the failed step is only a guess or the
-    /// workflow's own code failed.
+    /// A note for the user on why the run failed, if the retry resets to the point of failure. `None` if the failed
+    /// step (such as an activity) is known for certain.
     fn remark(&self) -> Option<Sentence> {
         match self.plan.filter(|_| self.event.is_none())?.failed {
             FailedStep::Certain(_) => None,

@@ -9,8 +9,8 @@ use super::tracked::Entry;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlQueue {
     pub name: String,
-    /// The attempt number in the worker's task token. It is stored here because a reset changes the activity's own
-    /// number.
+    /// The attempt number in the worker's task token, which also carries `stamp`. The number is stored here because a
+    /// reset changes the activity's own number.
     pub attempt: i32,
     pub stamp: u32,
 }

@@ -50,8 +50,8 @@ const WORKER_SDK: u8 = 20;
 const IMPORT: u8 = 21;
 /// Row type of a request that attached to the run after its start. Since protocol 8: see [`ATTACHED_REQUESTS`].
 const ATTACHED_REQUEST: u8 = 22;
-/// Row type of a series of consecutive failures. Since protocol 11: see [`VERDICTS`]. Until then, such series are only
-/// in memory.
+/// Row type of a `Streak`, such as a series of consecutive failures. Since protocol 11: see [`VERDICTS`]. Until then,
+/// streaks are only in memory.
 const STREAK: u8 = 23;
 /// Row type of a workflow's or an activity's concurrency-limit permits. Since protocol 13: see
 /// [`everspan_types::wire::CONCURRENCY_LIMITS`]. No limit exists in earlier protocols.

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::convert::camel;
 
-/// The key under which a run records the consecutive failures of its workflow tasks. Other keys are event IDs, and no
-/// event has this ID.
+/// The key under which a run records the consecutive failures of its workflow tasks. The records of activities and
+/// updates are keyed by event ID, and no event has this ID.
 const WORKFLOW_TASKS: i64 = 0;
 
 /// A series of consecutive failures of one activity or of a run's workflow tasks, or of starts that a schedule skipped
@@ -106,8 +106,8 @@ impl State {
         })
     }
 
-    /// Drops the records of consecutive failures for activities and updates that have closed or were reset, and all
-    /// such records of a closed run.
+    /// Drops the `Streak` records of activities and updates that have closed or were reset, and all such records of a
+    /// closed run.
     pub(crate) fn drop_ended_streaks(&mut self) {
         if self.streaks.is_empty() {
             return;
