@@ -167,8 +167,9 @@ pub enum Change {
 
 impl Change {
     /// True if the change must not share a log entry with others. `Cut` uses its entry's index as the number of a
-    /// backup's restore point. `ReplaceRows` compares the new metadata with the committed state. A `SetClaim` that only
-    /// records a heartbeat to the backup or archive storage must not wake the tasks that wait for changes.
+    /// backup's cut (a consistent point across all shards). `ReplaceRows` compares the new metadata with the committed
+    /// state. A `SetClaim` that only records a heartbeat to the backup or archive storage must not wake the tasks that
+    /// wait for changes.
     pub(crate) fn is_of_its_own(&self) -> bool {
         matches!(self, Change::Cut | Change::ReplaceRows(..) | Change::SetClaim(_))
     }

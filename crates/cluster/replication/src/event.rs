@@ -12,7 +12,7 @@ pub enum LogEvent {
         index: u64,
         term: u64,
         /// The proposal's sequence number, if this leader made it in this term and no proposal was refused since. The
-        /// shard then already holds the change in memory. If `None`, the shard must apply `data`.
+        /// proposer then already holds the change in memory. If `None`, the receiver of this event must apply `data`.
         seq: Option<u64>,
         /// The proposed data; empty for Raft's own entries.
         data: Bytes,

@@ -461,7 +461,7 @@ pub(crate) fn restart_log(
     put_members(batch, id, conf_state, at.0)
 }
 
-/// Adds to the log's next write the group's membership as of the entry at `index`.
+/// Adds to `batch` the group's membership as of the entry at `index`.
 pub(crate) fn put_members(
     batch: &mut LogBatch,
     id: u64,

@@ -156,7 +156,7 @@ pub enum Trace {
 pub(crate) enum MemberStep {
     /// The group has the desired membership.
     Done,
-    /// The leader must wait, because an earlier step of the membership change has not finished.
+    /// The leader must wait, for example until an earlier step has finished or a replica has caught up.
     Wait,
     Change(ConfChangeV2),
     /// Transfers the leadership to the given node, which remains a voter.

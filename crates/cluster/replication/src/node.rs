@@ -134,8 +134,8 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) doubt: Arc<SyncFailure>,
     /// This node's ID in Raft. It combines the node number with a count of how often the node has lost its log.
     pub(crate) id: u64,
-    /// A random number for this process, which makes its entries differ from those of any other process: see
-    /// [`Config::salt`].
+    /// A random number for this process, so that two processes that lead in the same term never write equal entries:
+    /// see [`Config::salt`].
     salt: u64,
     pub(crate) witness: Witness,
     /// Why this log may have lost votes or entries, if it may have: see [`RaftNode::amnesia`].

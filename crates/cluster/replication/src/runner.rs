@@ -145,7 +145,8 @@ struct LogDriver<F: FileSystem> {
     retry_at: Option<Instant>,
     /// A sync failed. Nothing can be written until a restart reopens the log.
     is_failed: bool,
-    /// Whether any group has replicas on other nodes; `None` if that may have changed since the last check.
+    /// Whether any group has, or will get, replicas on other nodes; `None` if that may have changed since the last
+    /// check.
     has_peers: Option<bool>,
     /// Number of proposals in the last batch of handled calls, and when that batch began.
     proposals: usize,

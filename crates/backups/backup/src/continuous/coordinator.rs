@@ -40,7 +40,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Delay before retrying a failed attempt to create a restore point, and between two checks for the standby's takeover
 /// during a switchover.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Maximum attempts to write the manifest for an operator's switchover or takeover command.
+/// Maximum attempts to write the manifest for an operator's switchover or takeover command, while no consistent log
+/// positions can be taken. It also limits a takeover's attempts while another writer is first.
 const COMMAND_TRIES: u32 = 5;
 /// While the backup storage belongs to another cluster, it is listed only once in this many backup intervals.
 const BLOCKED_ROUNDS: u32 = 6;

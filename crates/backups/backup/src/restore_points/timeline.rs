@@ -107,9 +107,9 @@ impl Timeline {
         decode_batch(&manifest.meta, &self.get(&manifest.meta).await?)
     }
 
-    /// The lowest manifest number that is still within retention, or 0 if nothing has expired. If the object that
-    /// records this number is damaged or its key is gone, the result is 0, since each restore checks its objects
-    /// anyway.
+    /// The lowest manifest number that the deletion of expired objects has left restorable, or 0 if nothing has
+    /// expired. If the object that records this number is damaged or its key is gone, the result is 0, since each
+    /// restore checks its objects anyway.
     ///
     /// # Errors
     /// [`RestorePointError::Store`].

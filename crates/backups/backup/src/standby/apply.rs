@@ -35,7 +35,8 @@ use crate::{
 const ROW_OVERHEAD: usize = 64;
 /// Maximum number of shards that are updated concurrently.
 const SHARDS_MAX: usize = 32;
-/// How often a standby retries a failed read of the backup while its shards are partly updated, and so inconsistent.
+/// How many times a standby retries a failed read of the backup while its shards are partly updated, and so
+/// inconsistent.
 const RETRIES: u32 = 10;
 /// Maximum number of earlier restore points to try after finding a missing or damaged object.
 const FALLBACKS_MAX: usize = 8;

@@ -30,7 +30,8 @@ const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
 const CHECK_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How much longer a promotion or a switchover waits, after its deadline, to learn whether it succeeded.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
-/// A standby is reported as behind if its primary has written no heartbeat to the backup storage for this long.
+/// A standby is reported as behind if its primary, which normally writes heartbeats, has written nothing to the backup
+/// storage for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How long a promotion or a switchover retries while the backup storage is unavailable.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -120,7 +120,8 @@ impl StandbyService {
     }
 }
 
-/// The result of reading the entries of a shard's log that follow the last manifest inherited by the new primary.
+/// The result of reading the entries of a shard's log that follow the manifest from `last_shipped` (by default, the
+/// last one that the new primary inherited).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LogReading {
     Complete,
@@ -186,8 +187,8 @@ impl Lister {
         self.send(UnshippedPage { omissions, ..UnshippedPage::default() }).await
     }
 
-    /// Reads the entries of a shard's log that follow the last manifest inherited by the new primary, and records the
-    /// runs that they change in `logged`.
+    /// Reads the entries of a shard's log that follow the manifest from `last_shipped`, and records the runs that they
+    /// change in `logged`.
     async fn read_log(&self, led: &ShardLogReport, logged: &mut LoggedRuns) -> Result<LogReading> {
         let placement = &self.service.placement;
         let at = self.last.shards.iter().find(|at| at.shard == led.shard);
@@ -219,8 +220,8 @@ impl Lister {
         Ok(if after >= led.index { LogReading::Complete } else { LogReading::Missing })
     }
 
-    /// Loads from the backup the runs as of the last manifest that the new primary inherited. `None` if the storage
-    /// fails, or there are too many runs.
+    /// Loads from the backup the runs as of the manifest from `last_shipped`. `None` if the storage fails, or there are
+    /// too many runs.
     async fn shipped_runs(&self) -> Option<RunComparison> {
         let timeline = Timeline::new(self.service.store().ok()?.clone());
         let plan = timeline.plan(self.last.clone(), None).await.ok()?;
@@ -249,8 +250,8 @@ impl Lister {
         self.send_runs(&shipped.finish()).await
     }
 
-    /// Scans a shard, and sends the client the runs that have events after the last manifest that the new primary
-    /// inherited. Returns the number of those runs.
+    /// Scans a shard, and sends the client the runs that have events after the manifest from `last_shipped`. Returns
+    /// the number of those runs.
     async fn scan(&self, led: &ShardLogReport) -> Result<usize> {
         let (mut scan, mut count) = (RunScan::new(self.last.taken_at), 0);
         while let Some(from) = scan.next_key() {

@@ -98,7 +98,7 @@ impl Meta {
         self.snapshot.api_keys.insert(key.id.clone(), Arc::new(key));
     }
 
-    /// Adds an API key. If the cluster has the maximum number, the key that expired first is removed instead.
+    /// Adds an API key. If the cluster has the maximum number, the key that expired first is removed to make room.
     ///
     /// # Errors
     /// `NOT_FOUND` if the namespace does not exist, `FAILED_PRECONDITION` if the limit is reached.

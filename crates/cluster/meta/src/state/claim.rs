@@ -36,7 +36,7 @@ pub enum BlockCause {
     Unconfirmed,
     /// Another cluster with the same ID has continued from a copy of the same data.
     Copy,
-    /// A cluster with another ID owns the backup or archive store, and has taken this cluster's place.
+    /// A cluster with another ID owns the backup or archive store, and does the same work as this cluster.
     OtherOwner,
     /// This cluster is empty, and the store has another cluster's backup. A restore lets the cluster proceed.
     Unused,
@@ -122,7 +122,8 @@ impl Snapshot {
         self.claims.by_store.get(store)
     }
 
-    /// The time at which this cluster, as a standby, last took over as the primary: see [`StoreClaim::take_over_at`].
+    /// The timestamp that this cluster, as a standby, chose for its latest takeover manifest: see
+    /// [`StoreClaim::take_over_at`].
     #[must_use]
     pub fn take_over_at(&self) -> Option<Time> {
         self.claim(&StoreName::Backup)?.take_over_at

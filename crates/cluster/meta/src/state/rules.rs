@@ -83,7 +83,8 @@ impl Meta {
         self.snapshot.rules.insert(name, Arc::new(rule));
     }
 
-    /// Adds a workflow rule. If the namespace has the maximum number, the rule that expired first is removed instead.
+    /// Adds a workflow rule. If the namespace has the maximum number, the rule that expired first is removed to make
+    /// room.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the ID is taken or the limit is reached, `NOT_FOUND` if the namespace is gone.

@@ -38,8 +38,8 @@ pub struct ChosenCount {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SizeHold {
     pub bytes: u64,
-    /// True if the shard is exempt from splits because it kept nearly all of its bytes in its last split. False if it
-    /// is exempt because an operator merged it.
+    /// Why the shard is not split for its size for now: true if it kept nearly all of its bytes in its last split, and
+    /// false if an operator merged it.
     pub is_indivisible: bool,
 }
 

@@ -40,8 +40,8 @@ impl<F: FileSystem> RaftNode<F> {
         self.amnesia.as_deref()
     }
 
-    /// The number of synced writes that another node's log is known to have made. Only a count stored on this node's
-    /// disk is returned, because only that survives a crash.
+    /// The number of synced writes that a node's log (this one's or a peer's) is known to have made. Only a count
+    /// stored on this node's disk is returned, because only that survives a crash.
     #[must_use]
     pub fn stored_writes_of(&self, node: u64) -> u64 {
         let count = |stored: Witness| {
