@@ -57,7 +57,7 @@ pub struct Wakes {
     lanes: BTreeMap<WakeSource, WakeLane>,
     /// The queue of timers that was served last. The queues take turns.
     last: Option<WakeSource>,
-    /// No loaded timer is due before this time.
+    /// No queue of timers is due before this time.
     earliest: Option<Time>,
     /// Most timers that each queue may fire until the next [`Self::renew_budgets`]. None for no limit.
     budget: Option<usize>,

@@ -47,7 +47,7 @@ pub struct BackupAudit {
 pub struct AuditFindings {
     /// A sentence for each inconsistency.
     pub faults: Vec<String>,
-    /// The number of messages between shards that were not yet acknowledged at the backup's restore point.
+    /// The number of messages between shards that were not yet acknowledged at the point that the backup captures.
     pub undelivered: u64,
     /// Hash slots that were being transferred between two shards. Their executions are unavailable until the transfer
     /// continues.

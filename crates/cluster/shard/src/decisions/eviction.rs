@@ -129,8 +129,8 @@ impl Run {
         Ok(self.evictions.get_or_insert_default())
     }
 
-    /// Handles a worker's response to an eviction task, which made it drop its cached copy of the run. None for other
-    /// calls.
+    /// Handles a worker's response to an eviction task, which tells it to drop its cached copy of the run. None for
+    /// other calls.
     ///
     /// # Errors
     /// `NOT_FOUND` for a completion, since only an error makes a worker that completed the task drop the run.

@@ -362,8 +362,8 @@ impl<'a> GateChange<'a> {
         }
     }
 
-    /// Counts one more permit as in use. If none is free, takes one from an idle holder (one whose work is waiting for
-    /// something else).
+    /// Counts one more permit as in use. If none is free, takes one from an idle holder (one that has yielded its
+    /// permit to other work).
     pub(super) fn take_permit(&mut self) -> Result<()> {
         if !self.permits.admits(self.head.holders) && self.head.permit_index.idle > 0 {
             return self.evict_idle_holder();

@@ -197,8 +197,8 @@ impl GateChange<'_> {
         self.first_in(PermitIndexRow::Away, 0)
     }
 
-    /// Takes the permit from an idle holder, whose work is waiting for something else. Its run needs no message, since
-    /// it requests the permit again before the work starts.
+    /// Takes the permit from an idle holder (one that has yielded it to other work). Its run needs no message, since it
+    /// requests the permit again before the work starts.
     pub(super) fn evict_idle_holder(&mut self) -> Result<()> {
         let permit = self.first_in(PermitIndexRow::Idle, 0)?.ok_or_else(lost_waiter)?;
         self.erase_holder(permit)?;

@@ -40,7 +40,7 @@ use crate::{
     usage::load::LoadMeter,
 };
 
-/// How long other nodes may take to see a change of the cluster's members that this node has already seen.
+/// How long other nodes may take to see a change in the set of live nodes that this node has already seen.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(300);
 
 /// The shards of the cluster: replicas on this node, and routes to the others. Cloning is cheap;

@@ -1,5 +1,5 @@
-//! Handles a shard's backup requests: marking a restore point (a *cut*), copying data, and restoring. The decisions are
-//! in `backup`.
+//! Handles a shard's backup requests: marking one consistent point in all shards (a *cut*), copying data, and
+//! restoring. The decisions are in `backup`.
 
 use everspan_types::{Error, Result};
 use tracing::info;
@@ -38,7 +38,8 @@ impl<D: Driver> Replica<D> {
         Ok(Changes { applied: self.shard.store.table.applied(), entries: entries? })
     }
 
-    /// Writes the marker of backup restore point `number`, which another shard has reached, unless this shard has too.
+    /// Writes the marker of backup cut `number`, which another shard has written, unless this shard already has that
+    /// cut or a later one.
     pub(super) fn catch_up_with_cut(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
         if !at.driver.has(ReplicaBug::IgnoreCuts) {
             self.cut_at(at, number);
@@ -51,7 +52,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Writes the marker of backup restore point `number` into the log, and answers once it is committed.
+    /// Writes the marker of backup cut `number` into the log, and answers once it is committed.
     pub(super) fn cut(&mut self, at: &ReplicaContext<'_, D>, number: u64, caller: D::Caller) {
         let refusal = self.refusal_of_changes(at).or_else(|| {
             let error = Error::FailedPrecondition("a backup is being restored".into());

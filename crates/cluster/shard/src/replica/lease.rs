@@ -41,7 +41,8 @@ impl<H> Lease<H> {
         }
     }
 
-    /// True if the lease covers time `now`, so that the leader may answer a read without asking the other replicas.
+    /// True if the lease covers time `now`, so that the leader may answer a read from that time without asking the
+    /// other replicas.
     #[must_use]
     pub(crate) fn is_valid(&self, now: Duration) -> bool {
         self.is_alone || self.until.is_some_and(|until| now <= until)

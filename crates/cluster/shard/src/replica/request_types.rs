@@ -60,13 +60,13 @@ pub enum HoldStep {
     /// Defer commits until `End`, for `max` at most. If the shard is already paused for another restore point, that
     /// pause continues.
     Begin { token: Uuid, max: Duration },
-    /// Propose the marker of restore point `number`. Only release 0.4.0 sends this, for a full backup.
+    /// Propose the marker of backup cut `number`. Only release 0.4.0 sends this, for a full backup.
     WriteCut { number: u64 },
     /// Resume commits. Succeeds only if the shard is still at `index` and its leader is confirmed.
     End {
         token: Uuid,
         index: u64,
-        /// True if the answer must wait until the marker of the restore point is committed.
+        /// True if the answer must wait until the marker of the backup cut is committed.
         is_written: bool,
     },
 }
@@ -76,7 +76,7 @@ pub enum HoldStep {
 pub struct HeldAt {
     /// Index of the last log entry that the shard has applied.
     pub index: u64,
-    /// Number of the shard's last backup restore point, including one that is only proposed.
+    /// Number of the last marker of a backup cut that the shard wrote, including one that is only proposed.
     pub cut: u64,
 }
 

@@ -150,7 +150,7 @@ impl GateKeys {
         Ok(Self::new(namespace, GateId { limit, key: name.ok_or_else(damaged_key)?.to_owned() }))
     }
 
-    /// Parses the concurrency limit and its key from the database key of any row of their queue.
+    /// Parses the concurrency limit and its key from the database key of any of their gate's rows.
     pub(crate) fn of_row(key: &[u8]) -> Result<Self> {
         let length =
             key.get(LIMIT_END + 2..).and_then(|rest| rest.first_chunk()).ok_or_else(damaged_key)?;
@@ -171,7 +171,7 @@ impl GateKeys {
         [&kind.of_slot(self.limit(), self.slot)[..], &length, name].concat()
     }
 
-    /// The key of a row that is stored per permit, such as that of running work, or the queue position of waiting work.
+    /// The key of a row that is stored per permit: that of a holder, or of a waiter's queue position.
     pub(crate) fn of_permit(&self, kind: GateRow, permit: PermitId) -> Vec<u8> {
         let mut key = self.prefix(kind);
         add_permit(&mut key, permit);
@@ -233,8 +233,8 @@ pub(crate) struct LimitMarks {
     pub(crate) counted: u64,
 }
 
-/// One concurrency limit's totals on one shard: the numbers of its active keys (`gates`), and of their running and
-/// queued work.
+/// One concurrency limit's totals on one shard: the numbers of its active keys (`gates`), and of their permit holders
+/// and waiters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LimitTotals {
     pub(crate) gates: u64,
@@ -244,7 +244,8 @@ pub(crate) struct LimitTotals {
     pub(crate) swept: Option<u64>,
 }
 
-/// The main row of a gate (the state of one concurrency limit for one key), with its counts of running and queued work.
+/// The main row of a gate (the state of one concurrency limit for one key), with its counts of permit holders and
+/// waiters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GateHead {
     /// The number of permits in use. A permit that a workflow has lent to a descendant counts once.
@@ -309,7 +310,7 @@ impl GateHead {
         Ok(Self { permit_index, ..head })
     }
 
-    /// What this concurrency-limit key adds to the numbers of active keys, running work and queued work in
+    /// What this concurrency-limit key adds to the numbers of active keys, permit holders and waiters in
     /// [`LimitTotals`].
     pub(crate) fn counts(&self) -> [u64; 3] {
         [u64::from(!self.is_empty()), self.holders, self.waiters()]
@@ -341,7 +342,7 @@ pub(crate) struct WaiterQueue {
     /// No queued work is before this position. A search of the queue starts here, to skip deleted rows that are still
     /// in memory.
     pub(crate) front: QueuePosition,
-    /// The fair-queuing round of the work that was last granted a permit.
+    /// The turn (virtual time in fair queuing) of the work that was last granted a permit.
     pub(crate) turn: u64,
 }
 
@@ -349,7 +350,8 @@ pub(crate) struct WaiterQueue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct QueuePosition {
     pub(crate) priority: u8,
-    /// The work's round in fair queuing; 0 if the concurrency limit does not rotate among fairness keys.
+    /// The work's turn (its virtual time in fair queuing); 0 if the concurrency limit does not rotate among fairness
+    /// keys.
     pub(crate) turn: u64,
     pub(crate) time: Time,
     pub(crate) permit: PermitId,
@@ -359,7 +361,7 @@ pub(crate) struct QueuePosition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateMember {
     pub owner: PermitOwner,
-    /// When running work got its permit, or queued work requested one.
+    /// When a holder got its permit, or a waiter requested one.
     pub since: Time,
     /// The priority, from 1 (first) to 5 (last). 0 for a holder that claimed its permit without waiting.
     pub priority: u8,
@@ -384,7 +386,7 @@ impl GateWaiter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyTurns {
     pub(crate) waiters: u64,
-    /// The fair-queuing round of the work that was last queued with this fairness key.
+    /// The turn (virtual time in fair queuing) of the work that was last queued with this fairness key.
     pub(crate) last: u64,
 }
 

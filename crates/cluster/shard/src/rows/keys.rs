@@ -73,7 +73,7 @@ pub(crate) const COUNTED: &[u8] = b"U";
 /// Key of the last request that made the replicas compare checksums of their rows.
 pub(crate) const MARK: &[u8] = b"m";
 
-/// Key of the number of the shard's last backup restore point.
+/// Key of the number of the shard's last backup cut (a marker of one consistent point in all shards).
 pub(crate) const CUT: &[u8] = b"b";
 
 /// Key of the progress of restoring the shard from a backup.

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Shard {
-    /// The running and queued work of one concurrency-limit key. None if the shard does not own that key.
+    /// The permit holders and waiters of one concurrency-limit key. None if the shard does not own that key.
     ///
     /// # Errors
     /// If rows cannot be read.

@@ -100,7 +100,8 @@ impl ShardStore {
         Ok(had_row)
     }
 
-    /// Queues the removal of a deleted run from the archive, if the archive may have the run or be about to get it.
+    /// Queues the removal from the archive of a run that a caller deletes, if the archive may have the run or be about
+    /// to get it.
     pub(crate) fn record_erasure(&self, state: &State, now: Time, batch: &mut Batch) -> Result<()> {
         let Info { namespace, workflow_id, run_id, .. } = &state.info;
         let had_row = self.forget_archive_rows(state, batch)?;

@@ -82,8 +82,8 @@ impl ShardStore {
         Ok(None)
     }
 
-    /// Builds the messages that make runs update their visibility records, for those of `records` that lack a Keyword
-    /// search attribute whose value is a list. Skips damaged runs.
+    /// Builds the messages that make runs update their visibility records, for the runs in `records` that have a
+    /// Keyword search attribute whose value is a list. Their records lack that attribute. Skips damaged runs.
     pub(crate) fn keyword_list_messages(&self, records: &[Record]) -> Vec<Message> {
         let message = |record: &Record| {
             self.any_head(record.run_id).ok()?.filter(Info::has_mistyped_list)?;

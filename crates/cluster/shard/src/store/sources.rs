@@ -196,8 +196,8 @@ impl BacklogReader<'_> {
     }
 }
 
-/// Once a task queue has this many waiting tasks, a list query that filters by that queue checks each run instead of
-/// reading the queue's backlog.
+/// Once a task queue has this many waiting tasks, a list query for the runs with a task waiting there checks each run
+/// instead of reading the queue's backlog.
 const TASKS_LISTED: usize = 1_024;
 /// Rows that one step of the search for sticky tasks reads.
 const STICKY_STEP: usize = 64;

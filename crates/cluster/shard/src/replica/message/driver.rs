@@ -105,7 +105,7 @@ pub enum ReplicaBug {
     /// Bug: a shard that loses its leadership does not answer the shards that wait for an acknowledgement of their
     /// messages.
     ForgetReceipts,
-    /// Bug: a shard ignores the backup restore points that other shards have reached.
+    /// Bug: a shard ignores the markers of backup cuts that other shards have written.
     IgnoreCuts,
     /// Bug: a deposed leader answers reads.
     StaleReads,

@@ -59,7 +59,7 @@ macros::shard_requests! {
         Dependency(BlockersCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
         /// The run that applied a request.
         FindRequest(RequestQuery) -> Option<RunId>, Latest, since REQUEST_INDEX "has no index of request IDs";
-        /// The running and queued work of one concurrency-limit key, if the shard owns that key.
+        /// The permit holders and waiters of one concurrency-limit key, if the shard owns that key.
         Gate(GateQuery) -> Option<GateReport>, Committed, since CONCURRENCY_LIMITS "does not support concurrency limits";
         /// The state of the rate limit for one key, if the shard owns that key.
         GateRate(RateQuery) -> Option<RateReport>, Committed, since RATE_LIMITS "does not support rate limits";
@@ -121,7 +121,7 @@ macros::shard_requests! {
         Slots -> Slots(Slots);
         /// The log entries committed after index `after`, for a backup that copies the shard. `None` starts the copy.
         Changes { copy: Uuid, after: Option<u64> } -> Changes(Changes);
-        /// Writes the marker of backup restore point `number` into the shard's log.
+        /// Writes the marker of backup cut `number` (one consistent point in all shards) into the shard's log.
         Cut { number: u64 } -> Done;
         /// One step of restoring the shard from a backup.
         Fill(Fill) -> Done;
