@@ -42,7 +42,7 @@ pub use self::layout::{RandomKeys, SegmentSizes};
 use self::{
     changes::{ShardProgress, ShardWriter},
     cursor::ReadMode,
-    manifest::Manifest,
+    manifest::SegmentManifest,
     reads::ShardSegments,
 };
 use crate::{Ops, Result, SegmentSupport, Store};
@@ -114,7 +114,7 @@ impl SegmentedStore {
         if let Some(shard) = self.shards.read().get(&id) {
             return Ok(shard.clone());
         }
-        let loaded = Arc::new(ShardSegments::new(id, Manifest::load(&*self.store, id)?));
+        let loaded = Arc::new(ShardSegments::new(id, SegmentManifest::load(&*self.store, id)?));
         Ok(self.shards.write().entry(id).or_insert(loaded).clone())
     }
 
@@ -144,9 +144,9 @@ impl SegmentedStore {
         self.store.write(&[])?;
         writers.progress.values_mut().for_each(ShardProgress::close_newest_segment);
         let shards: Vec<_> = self.shards.read().values().cloned().collect();
-        shards
-            .iter()
-            .try_for_each(|shard| Manifest::load(&*self.store, shard.id).map(|m| shard.publish(m)))
+        shards.iter().try_for_each(|shard| {
+            SegmentManifest::load(&*self.store, shard.id).map(|m| shard.publish(m))
+        })
     }
 
     fn writer<'a>(&'a self, writers: &'a mut ShardWriters, id: ShardId) -> Result<ShardWriter<'a>> {

@@ -12,7 +12,7 @@ use tracing::error;
 use super::{
     block::{self, SegmentEntry},
     layout::{self, RandomKeys, SegmentSizes, successor},
-    manifest::{Manifest, Segment},
+    manifest::{SegmentInfo, SegmentManifest},
     reads::ShardSegments,
     step::{self, PlainExtent, PlannedStep, StepFailure, StepLimits, StepTarget},
 };
@@ -64,8 +64,8 @@ pub(super) struct ShardWriter<'a> {
 }
 
 impl ShardWriter<'_> {
-    fn manifest(&self) -> Manifest {
-        Manifest::clone(&self.shard.manifest())
+    fn manifest(&self) -> SegmentManifest {
+        SegmentManifest::clone(&self.shard.manifest())
     }
 
     /// Writes changes of this shard. Random keys go into a segment if it has any, or if it is large and `may_begin`.
@@ -121,7 +121,7 @@ impl ShardWriter<'_> {
             // An earlier repair may have left a record of loss on these keys, which no segment has used.
             let start = layout::segment_start(self.shard.id, id);
             self.store.restored(&start, &layout::shard_end(self.shard.id))?;
-            manifest.segments.push(Segment { id, entries: 0, is_merging: false });
+            manifest.segments.push(SegmentInfo { id, entries: 0, is_merging: false });
         }
         manifest.sweep_rows_due += (entries.len() * SWEEP_ROWS_PER_ENTRY) as u64;
         let Some(segment) = manifest.segments.last_mut() else { return Ok(()) };
@@ -149,7 +149,7 @@ impl ShardWriter<'_> {
         Ok(())
     }
 
-    fn commit(&mut self, mut manifest: Manifest, mut ops: Vec<SegmentEntry>) -> Result<()> {
+    fn commit(&mut self, mut manifest: SegmentManifest, mut ops: Vec<SegmentEntry>) -> Result<()> {
         manifest.revision += 1;
         ops.insert(0, (layout::manifest_key(self.shard.id), Some(manifest.to_bytes())));
         self.shard.during_transaction(|| {
@@ -164,7 +164,7 @@ impl ShardWriter<'_> {
     }
 
     /// The position of the oldest segment that a merge may use.
-    fn first_usable(&self, manifest: &Manifest) -> usize {
+    fn first_usable(&self, manifest: &SegmentManifest) -> usize {
         manifest.segments.partition_point(|s| Some(s.id) <= self.progress.damaged_segment)
     }
 
@@ -227,7 +227,7 @@ impl ShardWriter<'_> {
         Ok(self.commit_step(manifest, step)?)
     }
 
-    fn commit_step(&mut self, manifest: Manifest, step: PlannedStep) -> Result<()> {
+    fn commit_step(&mut self, manifest: SegmentManifest, step: PlannedStep) -> Result<()> {
         self.commit(manifest, step.ops.into_iter().collect())?;
         // The next transaction stores this. Until then, a restart finds some empty segments.
         let mut manifest = self.manifest();
@@ -265,7 +265,10 @@ impl ShardWriter<'_> {
         }
         if next.is_none() && !self.shard.manifest().sweep_position.is_empty() {
             // That position may be the key of a deleted row, which must not stay on disk.
-            self.commit(Manifest { sweep_position: Bytes::new(), ..self.manifest() }, Vec::new())?;
+            self.commit(
+                SegmentManifest { sweep_position: Bytes::new(), ..self.manifest() },
+                Vec::new(),
+            )?;
         }
         Ok(next)
     }
@@ -273,7 +276,7 @@ impl ShardWriter<'_> {
     /// Returns the step, and the number of plain rows that it passes.
     fn plan_sweep(
         &self,
-        manifest: &mut Manifest,
+        manifest: &mut SegmentManifest,
         start: Bytes,
     ) -> Result<(PlannedStep, usize), StepFailure> {
         let (id, rows_max) = (self.shard.id, self.sizes.sweep_rows);
@@ -351,7 +354,7 @@ impl ShardWriter<'_> {
                     writer.store.write(&keys.into_iter().map(|key| (key, None)).collect::<Vec<_>>())
                 })?;
             }
-            self.commit(Manifest::default(), Vec::new())?;
+            self.commit(SegmentManifest::default(), Vec::new())?;
         }
         let skipped = self.shard.skipped_blocks.lock().clone();
         let deletions: Vec<_> = skipped.into_iter().map(|key| (key, None)).collect();

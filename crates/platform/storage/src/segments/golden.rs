@@ -6,7 +6,7 @@ use everspan_base::{ShardId, golden::RecordKind};
 use super::{
     block::{self, SegmentEntry},
     layout,
-    manifest::{self, Manifest, Segment},
+    manifest::{self, SegmentInfo, SegmentManifest},
 };
 
 fn kind(name: &str, version: u8) -> RecordKind<'_> {
@@ -34,17 +34,17 @@ fn golden_segment_blocks() {
 
 #[test]
 fn golden_segment_manifests() {
-    let sample = Manifest {
+    let sample = SegmentManifest {
         segments: vec![
-            Segment { id: 5, entries: 9_000, is_merging: false },
-            Segment { id: 300, entries: 40, is_merging: true },
+            SegmentInfo { id: 5, entries: 9_000, is_merging: false },
+            SegmentInfo { id: 300, entries: 40, is_merging: true },
         ],
         revision: 302,
         sweep_position: Bytes::from_static(b"\0\0\0\x01c-order"),
         sweep_rows_due: 80,
-        ..Manifest::default()
+        ..SegmentManifest::default()
     };
     let rows = vec![(layout::manifest_key(ShardId(1)).to_vec(), sample.to_bytes().to_vec())];
     kind("segment-manifest", manifest::VERSION)
-        .check(&sample, &rows, |rows| Manifest::from_bytes(&rows[0].1));
+        .check(&sample, &rows, |rows| SegmentManifest::from_bytes(&rows[0].1));
 }

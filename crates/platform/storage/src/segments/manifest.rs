@@ -14,7 +14,7 @@ pub(super) const VERSION: u8 = 1;
 const MERGE_FACTOR: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Segment {
+pub(super) struct SegmentInfo {
     pub(super) id: u64,
     /// The number of its entries. Only the merge policy uses it, so it may be wrong after damage.
     pub(super) entries: u64,
@@ -24,9 +24,9 @@ pub(super) struct Segment {
 
 /// Changes in the same transaction as the blocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Manifest {
+pub(super) struct SegmentManifest {
     /// Oldest first. IDs ascend.
-    pub(super) segments: Vec<Segment>,
+    pub(super) segments: Vec<SegmentInfo>,
     /// Counts the transactions. A new segment takes this number as its ID.
     pub(super) revision: u64,
     /// The key at which the sweep continues. Empty at the start of a round.
@@ -38,7 +38,7 @@ pub(super) struct Manifest {
     pub(super) options: Tagged<()>,
 }
 
-impl Manifest {
+impl SegmentManifest {
     pub(super) fn to_bytes(&self) -> Bytes {
         encode(VERSION, self).into()
     }
@@ -71,7 +71,7 @@ impl Manifest {
         while let Some((key, _)) = store.scan(&from, &layout::shard_end(shard), 1, false)?.pop() {
             let id = layout::segment_of(&key).filter(|id| *id < u64::MAX);
             let id = id.ok_or_else(|| Error::Corrupt("the key of a block is malformed".into()))?;
-            manifest.segments.push(Segment { id, entries: 1, is_merging: false });
+            manifest.segments.push(SegmentInfo { id, entries: 1, is_merging: false });
             (manifest.revision, from) = (id + 1, layout::segment_start(shard, id + 1));
         }
         Ok(manifest)
@@ -123,13 +123,16 @@ mod tests {
     use super::*;
 
     /// A negative number of entries marks a source of a running merge.
-    fn manifest(entries: &[i64]) -> Manifest {
-        let segment = |(id, entries): (u64, &i64)| Segment {
+    fn manifest(entries: &[i64]) -> SegmentManifest {
+        let segment = |(id, entries): (u64, &i64)| SegmentInfo {
             id,
             entries: entries.unsigned_abs(),
             is_merging: *entries < 0,
         };
-        Manifest { segments: (0..).zip(entries).map(segment).collect(), ..Manifest::default() }
+        SegmentManifest {
+            segments: (0..).zip(entries).map(segment).collect(),
+            ..SegmentManifest::default()
+        }
     }
 
     #[test]

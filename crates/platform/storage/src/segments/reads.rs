@@ -16,7 +16,7 @@ use super::{
     block,
     cursor::{LayerCursor, ReadMode, next_entry},
     layout::{self, RandomKeys},
-    manifest::Manifest,
+    manifest::SegmentManifest,
 };
 use crate::{Error, Result, Store};
 
@@ -31,7 +31,7 @@ type ScannedPart = (Vec<(Bytes, Bytes)>, Option<(Bytes, Bytes)>);
 #[derive(Debug)]
 pub(super) struct ShardSegments {
     pub(super) id: ShardId,
-    manifest: Mutex<Arc<Manifest>>,
+    manifest: Mutex<Arc<SegmentManifest>>,
     /// Counts the starts and ends of transactions that change blocks, so it is odd during one.
     transactions: AtomicU64,
     /// The damaged blocks that reads of keys have skipped.
@@ -39,7 +39,7 @@ pub(super) struct ShardSegments {
 }
 
 impl ShardSegments {
-    pub(super) fn new(id: ShardId, manifest: Manifest) -> Self {
+    pub(super) fn new(id: ShardId, manifest: SegmentManifest) -> Self {
         Self {
             id,
             manifest: Mutex::new(Arc::new(manifest)),
@@ -48,11 +48,11 @@ impl ShardSegments {
         }
     }
 
-    pub(super) fn manifest(&self) -> Arc<Manifest> {
+    pub(super) fn manifest(&self) -> Arc<SegmentManifest> {
         self.manifest.lock().clone()
     }
 
-    pub(super) fn publish(&self, manifest: Manifest) {
+    pub(super) fn publish(&self, manifest: SegmentManifest) {
         *self.manifest.lock() = Arc::new(manifest);
     }
 

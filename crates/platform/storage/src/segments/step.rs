@@ -9,7 +9,7 @@ use super::{
     block::{self, SegmentEntry},
     cursor::{LayerCursor, ReadMode, next_entry},
     layout::{self, RandomKeys, successor},
-    manifest::Segment,
+    manifest::SegmentInfo,
 };
 use crate::{Error, Result, Store};
 
@@ -62,12 +62,12 @@ impl From<Error> for StepFailure {
 pub(super) fn plan(
     store: &dyn Store,
     shard: ShardId,
-    segments: &mut [Segment],
+    segments: &mut [SegmentInfo],
     target: StepTarget,
     limits: &StepLimits,
 ) -> Result<PlannedStep, StepFailure> {
     let range = (limits.start.clone(), limits.end.clone());
-    let cursor = |segment: &Segment| {
+    let cursor = |segment: &SegmentInfo| {
         LayerCursor::of_segment(store, (shard, segment.id), range.clone(), FORWARD).keeping_blocks()
     };
     let mut layers: Vec<_> = segments.iter().rev().map(cursor).collect();
@@ -124,7 +124,7 @@ fn take_entries(
 pub(super) fn first_key(
     store: &dyn Store,
     shard: ShardId,
-    segments: &[Segment],
+    segments: &[SegmentInfo],
 ) -> Result<Option<Bytes>, StepFailure> {
     let (range, mut first) = ((layout::shard_start(shard), layout::blocks_start(shard)), None);
     for segment in segments {
