@@ -19,7 +19,7 @@ const MESSAGES: VariantNames = &[
         13,
         "StartChild ChildStarted ChildNotStarted ChildClosed Signal SignalAnswer \
          Cancel CancelAnswer Terminate StartScheduled EndScheduled Complete CompleteAnswer \
-         StartVersionedChild StartChildAhead WatchScheduled Grant ReviewPermits SharePlaces PassPlace",
+         StartVersionedChild StartChildAhead WatchScheduled Grant ReviewPermits SharePermits PassPermit",
     ),
     (
         14,
