@@ -58,8 +58,10 @@ async def test_shards_split_and_merge_under_load(tmp_path: pathlib.Path) -> None
         async with load.running():
             looking = asyncio.create_task(look())
             await asyncio.to_thread(until, lambda: len(load.started) > 100, "no load")
-            said = await asyncio.to_thread(run, cluster, "split", "--dry-run")
-            assert said.count("\n") == 1 and len(holders(cluster)) == 4, said
+            dry_run = await asyncio.to_thread(run, cluster, "split", "--dry-run", "--json")
+            estimate = json.loads(dry_run)
+            assert 40 < estimate["moved_runs"] <= len(load.started), estimate
+            assert len(holders(cluster)) == 4
             said = await asyncio.to_thread(run, cluster, "split")
             assert said.startswith("estimate: the split moves about "), said
             assert "8 shards have slots" in said

@@ -40,6 +40,8 @@ use tables::{list, nodes, shards, status};
 
 /// How often a waiting command checks the cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest delay of a split for its estimate.
+const ESTIMATE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How many checks in a row may miss a needed node or leader. The node may only be restarting.
 const POLLS_MAX: u32 = 10;
 
@@ -130,15 +132,14 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         }
         ClusterCommand::Split { shard, no_wait, dry_run } => {
             let cluster = fetch_cluster(&mut client).await?;
-            let runs = counts::of_all_namespaces(&args.node, "").await;
-            let estimate = split_estimate::describe(&cluster, *shard, runs);
-            if *dry_run && estimate.is_empty() {
-                return Err("there is no such shard with several hash slots".into());
-            }
-            ProgressLog::of(args).say(estimate);
+            let runs = counts::of_all_namespaces(&args.node, "", ESTIMATE_WAIT_MAX).await;
+            let estimate = split_estimate::estimate(&cluster, shard.filter(|id| *id > 0), runs);
             if *dry_run {
-                return finish_change(args, &mut client).await;
+                let estimate = estimate?;
+                return args.output.show(&estimate, || estimate.describe());
             }
+            let unknown = |reason| format!("no estimate: {reason}\n");
+            ProgressLog::of(args).say(estimate.map_or_else(unknown, |known| known.describe()));
             let request = SplitShardsRequest { shard: shard.unwrap_or(0) };
             client.split_shards(request).await.map_err(user_message)?;
             if !no_wait {

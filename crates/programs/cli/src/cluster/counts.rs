@@ -7,12 +7,13 @@ use everspan_proto::workflowservice::{
     self as api, workflow_service_client::WorkflowServiceClient,
 };
 
-/// A command continues without the count after this time.
-const COUNT_WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// The number of workflows that match a list filter. `None` if any namespace cannot be counted in time.
-pub(super) async fn of_all_namespaces(node: &NodeArgs, query: &str) -> Option<u64> {
-    tokio::time::timeout(COUNT_WAIT_MAX, count(node, query)).await.ok().flatten()
+/// The number of workflows that match a list filter. `None` if any namespace cannot be counted within `wait_max`.
+pub(super) async fn of_all_namespaces(
+    node: &NodeArgs,
+    query: &str,
+    wait_max: Duration,
+) -> Option<u64> {
+    tokio::time::timeout(wait_max, count(node, query)).await.ok().flatten()
 }
 
 async fn count(node: &NodeArgs, query: &str) -> Option<u64> {

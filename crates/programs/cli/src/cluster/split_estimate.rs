@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everspan_admin_api::{Cluster, Shard};
 use everspan_types::{SLOTS, stuck::rough};
+use serde::Serialize;
 
 use crate::plural::pluralize;
 
@@ -17,25 +18,57 @@ const DISK_OPERATIONS_PER_SECOND: f64 = 3_000.0;
 const DISK_BYTES_PER_SECOND: f64 = 125e6;
 const DISK_SHARE: f64 = 0.25;
 
-fn size(bytes: f64) -> String {
-    match bytes {
-        ..1e9 => format!("{:.0} MB", (bytes / 1e6).ceil()),
-        ..1e12 => format!("{:.1} GB", bytes / 1e9),
-        _ => format!("{:.1} TB", bytes / 1e12),
+/// The cost of a split. `--dry-run --json` prints these fields.
+#[derive(Debug, PartialEq, Serialize)]
+pub(super) struct SplitEstimate {
+    moved_runs: u64,
+    moved_history_bytes: u64,
+    /// The writes of the node that has the most.
+    node_written_bytes: u64,
+    /// On the common disk above.
+    seconds: u64,
+}
+
+impl SplitEstimate {
+    pub(super) fn describe(&self) -> String {
+        format!(
+            "estimate: the split moves about {} with {} of history. A node writes about {}, which takes about {} on \
+             a disk with 3,000 IOPS\n",
+            pluralize(self.moved_runs, "run"),
+            size(self.moved_history_bytes),
+            size(self.node_written_bytes),
+            rough(Duration::from_secs(self.seconds)),
+        )
     }
 }
 
-/// Describes the split of one shard, or of all. `stored_runs` counts the whole cluster. Empty if no shard would split.
-pub(super) fn describe(cluster: &Cluster, only: Option<u32>, stored_runs: Option<u64>) -> String {
-    let splits = |shard: &&Shard| shard.slots > 1 && only.is_none_or(|id| id == shard.id);
-    let shards: Vec<&Shard> = cluster.shards.iter().filter(splits).collect();
-    if shards.is_empty() {
-        return String::new();
+fn size(bytes: u64) -> String {
+    match bytes as f64 {
+        bytes @ ..1e6 => format!("{:.0} kB", bytes / 1e3),
+        bytes @ ..1e9 => format!("{:.0} MB", bytes / 1e6),
+        bytes @ ..1e12 => format!("{:.1} GB", bytes / 1e9),
+        bytes => format!("{:.1} TB", bytes / 1e12),
     }
-    let (Some(stored_runs), true) = (stored_runs, shards.iter().all(|s| s.history_bytes.is_some()))
-    else {
-        return "no estimate: the size of the shards is not known now\n".into();
-    };
+}
+
+/// Estimates the split of one shard, or of all. `stored_runs` counts the whole cluster.
+///
+/// # Errors
+/// Why there is no estimate.
+pub(super) fn estimate(
+    cluster: &Cluster,
+    only: Option<u32>,
+    stored_runs: Option<u64>,
+) -> Result<SplitEstimate, String> {
+    let is_chosen = |shard: &&Shard| shard.slots > 0 && only.is_none_or(|id| id == shard.id);
+    let shards: Vec<&Shard> = cluster.shards.iter().filter(is_chosen).collect();
+    if let Some(id) = only.filter(|_| shards.is_empty()) {
+        return Err(format!("there is no shard {id} that owns hash slots"));
+    }
+    let has_sizes = !shards.is_empty() && shards.iter().all(|s| s.history_bytes.is_some());
+    let stored_runs = stored_runs.filter(|_| has_sizes).ok_or(
+        "the shards did not report their sizes in time; check `everspan cluster status`, and try again",
+    )?;
     // The runs and the bytes of history that leave the shards of one node, or of all nodes.
     let moved = |node: Option<u64>| {
         let own =
@@ -50,14 +83,12 @@ pub(super) fn describe(cluster: &Cluster, only: Option<u32>, stored_runs: Option
     let seconds = node_runs * RUN_DISK_OPERATIONS / DISK_OPERATIONS_PER_SECOND
         + node_history * HISTORY_WRITES / DISK_BYTES_PER_SECOND;
     let (runs, history) = moved(None);
-    format!(
-        "estimate: the split moves about {} with {} of history. A node writes about {}, which takes about {} on a \
-         disk with 3,000 IOPS\n",
-        pluralize(runs.round() as u64, "run"),
-        size(history),
-        size(node_runs * RUN_BYTES + node_history * HISTORY_WRITES),
-        rough(Duration::from_secs_f64((seconds / DISK_SHARE).ceil())),
-    )
+    Ok(SplitEstimate {
+        moved_runs: runs as u64,
+        moved_history_bytes: history as u64,
+        node_written_bytes: (node_runs * RUN_BYTES + node_history * HISTORY_WRITES) as u64,
+        seconds: (seconds / DISK_SHARE).ceil() as u64,
+    })
 }
 
 #[cfg(test)]
@@ -82,17 +113,19 @@ mod tests {
     #[test]
     fn estimate_counts_all_moved_runs_and_the_writes_of_one_node() {
         let writes = "A node writes about 125.0 GB, which takes about 4 h 40 min";
-        let [one, all] = [Some(1), None].map(|only| describe(&cluster(), only, Some(4_000_000)));
+        let [one, all] = [Some(1), None]
+            .map(|only| estimate(&cluster(), only, Some(4_000_000)).unwrap().describe());
         assert!(one.contains("with 5.0 GB of history") && one.contains(writes), "{one}");
         assert!(all.contains("with 10.0 GB of history") && all.contains(writes), "{all}");
     }
 
     #[test]
-    fn missing_size_is_reported_instead_of_a_small_estimate() {
-        assert!(describe(&cluster(), None, None).starts_with("no estimate"));
+    fn unknown_size_or_shard_is_an_error_instead_of_a_small_estimate() {
         let mut leaderless = cluster();
         leaderless.shards[0].history_bytes = None;
-        assert!(describe(&leaderless, None, Some(9)).starts_with("no estimate"));
-        assert_eq!(describe(&cluster(), Some(3), Some(9)), "");
+        for failed in [estimate(&cluster(), None, None), estimate(&leaderless, None, Some(9))] {
+            assert!(failed.unwrap_err().starts_with("the shards did not report their sizes"));
+        }
+        assert!(estimate(&cluster(), Some(3), Some(9)).unwrap_err().contains("no shard 3"));
     }
 }

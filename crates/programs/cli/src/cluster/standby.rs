@@ -1,6 +1,6 @@
 //! `everspan cluster promote`, `switch-over` and `unshipped`.
 
-use std::fmt::Write;
+use std::{fmt::Write, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{
@@ -19,6 +19,9 @@ use crate::{
     backup::{lost_work::LostWork, when::from_rfc3339},
     plural::pluralize,
 };
+
+/// Longest delay of a promotion for counting workflows.
+const COUNT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Flags of `everspan cluster promote`.
 #[derive(Debug, Args)]
@@ -80,7 +83,13 @@ fn failure(status: Status) -> String {
 
 /// The work that a promotion takes charge of, in words.
 pub(super) async fn open_work(node: &NodeArgs) -> String {
-    match counts::of_all_namespaces(node, "ExecutionStatus IN ('Running', 'Paused')").await {
+    match counts::of_all_namespaces(
+        node,
+        "ExecutionStatus IN ('Running', 'Paused')",
+        COUNT_WAIT_MAX,
+    )
+    .await
+    {
         Some(count) => format!("all namespaces, with {},", pluralize(count, "open workflow")),
         None => "all namespaces".into(),
     }
