@@ -37,6 +37,7 @@ TURNOVER_SHARE = 0.2
 READS = {"describe": "Describe", "list_by_id": "List by ID", "list_by_keyword": "List by keyword"}
 READS_PER_SECOND = 100
 READY_SECONDS_MAX = 900
+IDLE_BYTES_MAX = 1 << 20
 COLUMNS = [
     "Stored runs",
     "Server",
@@ -168,10 +169,25 @@ class SteadyState:
         await driver(request | {"interval_ms": interval_ms})
         return float((self.cluster.totals() - before)["cpu_ms"] / count)
 
+    async def await_idle(self) -> None:
+        """A single node checks all its pages after a start, which is no cost of a workflow."""
+
+        def read_bytes() -> int:
+            return sum(
+                proc_numbers(one.pid, "io")["rchar"] for one in self.cluster.running.values()
+            )
+
+        before = -IDLE_BYTES_MAX
+        async with asyncio.timeout(READY_SECONDS_MAX):
+            while read_bytes() - before >= IDLE_BYTES_MAX:
+                before = read_bytes()
+                await asyncio.sleep(3)
+
     async def measure(self) -> SteadyResult:
         rate, interval_ms = self.options.rate, 1000 / self.options.rate
         count = rate * self.options.seconds
         async with self.serving({}) as driver:
+            await self.await_idle()
             # After a restart, the first checkpoints also load the filter of workflow IDs.
             await self.add(driver, "fill", self.runs // 20)
             await self.add(driver, "run", count // 3, interval_ms)
@@ -224,7 +240,10 @@ async def report(options: argparse.Namespace, directory: Path) -> None:
             own.mkdir(exist_ok=True)
             # No run may expire between two uses of a directory.
             settings: dict[str, object] = {"NAMESPACES_RETENTION": "365d"}
-            settings |= {"SHARDS_COUNT": options.shards}
+            settings |= {
+                "SHARDS_COUNT": options.shards,
+                "LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX": 0,
+            }
             binary, is_single = str(shutil.which(server)), options.nodes == 1
             with closing(LocalCluster(binary, own, ports, settings, is_single)) as cluster:
                 state = SteadyState(options, cluster, runs)
