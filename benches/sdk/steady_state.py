@@ -59,7 +59,7 @@ class SteadyResult:
     all_bytes: float
     # One figure for the database's device, and another if the log is elsewhere.
     disk_writes: list[float]
-    disk_reads: float
+    disk_reads: float | None
     cpu_ms: float
     p99_ms: float
     read_cpu_ms: list[float]
@@ -68,19 +68,24 @@ class SteadyResult:
         return [
             f"{self.database_bytes / 1e3:.0f}",
             f"{self.all_bytes / 1e3:.0f}",
-            " + ".join(f"{writes:.1f}" for writes in self.disk_writes),
-            f"{self.disk_reads:.1f}",
+            " + ".join(f"{writes:.1f}" for writes in self.disk_writes) or "unknown",
+            "unknown" if self.disk_reads is None else f"{self.disk_reads:.1f}",
             f"{self.cpu_ms:.2f}",
             f"{self.p99_ms:.0f}",
             *(f"{ms * 1e3:.0f}" for ms in self.read_cpu_ms),
         ]
 
 
-def disk_operations(path: Path) -> tuple[int, int]:
-    """Reads and writes of all processes on the device, after it has merged adjacent ones."""
+def disk_operations(path: Path) -> tuple[int, int] | None:
+    """Reads and writes of all processes on the device, after it has merged adjacent ones.
+
+    Returns None for a file system without a block device of its own, such as tmpfs or overlayfs.
+    """
     device = path.stat().st_dev
     stat = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    fields = stat.read_text().split() if stat.exists() else ["0"] * 5
+    if not stat.exists():
+        return None
+    fields = stat.read_text().split()
     return int(fields[0]), int(fields[4])
 
 
@@ -155,9 +160,11 @@ class SteadyState:
         totals = self.cluster.totals()
         totals["database"] = sum(database_bytes(one.pid) for one in self.cluster.running.values())
         folders = [self.cluster.data(1) / name for name in ("store", "log")]
-        for number, folder in enumerate({path.stat().st_dev: path for path in folders}.values()):
-            reads, totals[f"disk_writes_{number}"] = disk_operations(folder)
+        devices = [*map(disk_operations, {path.stat().st_dev: path for path in folders}.values())]
+        # A sum over only some of the devices would be too low.
+        for number, (reads, writes) in enumerate(filter(None, devices) if all(devices) else ()):
             totals["disk_reads"] += reads
+            totals[f"disk_writes_{number}"] = writes
         return totals
 
     async def read_cost(self, driver: go_driver.Request, action: str) -> float:
@@ -202,7 +209,7 @@ class SteadyState:
         each = {name: value / count / len(self.nodes) for name, value in used.items()}
         disk_writes = [each[name] for name in sorted(each) if name.startswith("disk_writes")]
         p99_ms = latencies[len(latencies) * 99 // 100]
-        figures = (each["disk_reads"], each["cpu_ms"], p99_ms, read_cpu_ms)
+        figures = (each.get("disk_reads"), each["cpu_ms"], p99_ms, read_cpu_ms)
         return SteadyResult(each["database"], each["written"], disk_writes, *figures)
 
 
