@@ -338,6 +338,10 @@ def main() -> None:
         parser().error("--steps needs fill, or --reuse with a filled --dir")
     if "kill" in options.steps and "catch-up" not in options.steps:
         parser().error("the step kill needs the step catch-up")
+    if "upgrade" in options.steps and options.steps != list(STEPS) and not options.upgrade_from:
+        parser().error("the step upgrade needs --upgrade-from")
+    if options.upgrade_from and "upgrade" not in options.steps and options.steps != ["fill"]:
+        parser().error("add the step upgrade, or the later steps would test the older release")
     unfilled = max(options.workflows - filled, 0) if "fill" in options.steps else 0
     needed = unfilled * BYTES_PER_WORKFLOW + BYTES_FIXED
     if (free := shutil.disk_usage(options.dir).free) < needed:
