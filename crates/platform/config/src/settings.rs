@@ -489,8 +489,8 @@ settings! {
         /// Whether a cluster splits shards automatically, one at a time. A single node without a cluster never does.
         /// Set this and the next three the same on all nodes.
         auto_split: bool = true;
-        /// History size, in bytes, below which a shard is not split to use more cores. Neither is it above 1 GiB, or
-        /// above twice this size if that is more.
+        /// Least history, in bytes, that a shard needs to be split for more cores. The most is 1 GiB, or twice this
+        /// value if that is larger.
         bytes_min: u64 = 64 << 20, in KIB..=1_024 * GIB;
         /// Bytes of history above which a shard is split. That can take days: `everspan cluster split` has an estimate.
         bytes_max: u64 = 64 << 30, in KIB..=1_024 * 1_024 * GIB;
