@@ -102,7 +102,7 @@ impl Migration {
         let ended = lists::with_status(&selection.query, "Terminated");
         lists::for_each(from, namespace, &ended, &give_back).await?;
         self.await_lists(Instant::now()).await;
-        let mend = async |run: WorkflowExecution| match none_if_missing(
+        let forward_signals = async |run: WorkflowExecution| match none_if_missing(
             self.source().inspect(&run, None).await,
         )? {
             Some(duplicate_run) if duplicate_run.ending == Some(Ending::Displaced) => {
@@ -110,7 +110,7 @@ impl Migration {
             }
             _ => Ok(()),
         };
-        lists::for_each(from, namespace, &ended, &mend).await?;
+        lists::for_each(from, namespace, &ended, &forward_signals).await?;
         // An interrupted move may have left its limit. The namespace may not exist here.
         match self.target().remove_limit_of(IDENTITY).await {
             Err(error)

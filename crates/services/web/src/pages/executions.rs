@@ -151,7 +151,7 @@ impl View for Executions {
             Some(found) => found,
             None => match self.find(visit).await {
                 Ok(found) => found,
-                // A filter that the server does not understand is the user's to mend.
+                // The user must fix a filter that the server does not understand.
                 Err(status)
                     if status.code() == Code::InvalidArgument && !self.search.text.is_empty() =>
                 {
