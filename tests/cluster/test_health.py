@@ -129,6 +129,8 @@ def test_full_disks_fail_the_probe_and_need_no_recovery(tmp_path: pathlib.Path) 
         one = cluster.nodes[0]
         api = Api(one.address)
         api.start("running")
+        # The probe also fails for a moment after the start, until the nodes have met.
+        becomes(lambda: [get(node, "/quorumz").status_code for node in cluster.nodes], [200] * 3)
         ballast = [fill(node.data.parent) for node in cluster.nodes]
 
         def probes() -> list[int]:
