@@ -544,7 +544,12 @@ impl Store for SqliteStore {
         self.spare_kinds.get_or_init(|| kinds);
         self.are_spares_due.store(true, Ordering::SeqCst);
         // A repair that is due anyway need not delay the start.
-        if self.is_torn.load(Ordering::SeqCst) { Ok(()) } else { self.write(&[]) }
+        if self.is_torn.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        self.write(&[])?;
+        let _changes = self.changes.lock();
+        self.with(|db| parity_table::begin(&mut db.writer.lock()).map_err(|e| self.failed(&e)))
     }
 
     fn request_rebuild(&self) {

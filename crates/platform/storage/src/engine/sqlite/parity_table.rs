@@ -78,6 +78,15 @@ pub(super) fn complete(db: &Connection) -> Result<Option<Parity>> {
     Ok(record.filter(|record| record.until == END).map(|record| record.parity))
 }
 
+/// Gives an empty database its parity at once. Others get theirs in the background, from [`extend`].
+pub(super) fn begin(db: &mut Connection) -> Result<()> {
+    let is_empty = db.query_row("SELECT NOT EXISTS (SELECT 1 FROM rows)", [], |row| row.get(0));
+    if sql::or_if_damaged(is_empty, false)? && sql::has_table(db, "parity")? {
+        extend(db)?;
+    }
+    Ok(())
+}
+
 /// Adds some rows that the parity lacks. Returns true if another step can add more.
 pub(super) fn extend(db: &mut Connection) -> Result<bool> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
