@@ -16,13 +16,15 @@ use everspan_storage::{Checkpoint, Store};
 use everspan_types::{Error, Result};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tracing::debug;
+use tracing::warn;
 
 use super::transfer_turns::TransferDiskShare;
 use crate::rows::keys;
 
 /// How often the database checks for background work, while there are no checkpoints.
 const TIDY_INTERVAL: Duration = Duration::from_secs(10);
+/// Fewest failed background steps in a row that are logged. A single one may only have met a repair or a shutdown.
+const TIDY_FAILURES_LOGGED: u32 = 8;
 /// Shortest pause between two steps of that work.
 const TIDY_STEP_DELAY: Duration = Duration::from_millis(50);
 /// Most rows that a checkpoint writes at once while it may still pause.
@@ -103,12 +105,12 @@ fn run(
     inbox: &mpsc::Receiver<QueuedCheckpoint>,
     report_failure: &watch::Sender<bool>,
 ) {
-    let mut wait = TIDY_INTERVAL;
+    let (mut wait, mut tidy_failures) = (TIDY_INTERVAL, 0);
     loop {
         let QueuedCheckpoint { checkpoint, written, paced_until } = match inbox.recv_timeout(wait) {
             Ok(job) => job,
             Err(RecvTimeoutError::Timeout) => {
-                wait = tidy(store);
+                wait = tidy(store, &mut tidy_failures);
                 continue;
             }
             Err(RecvTimeoutError::Disconnected) => return,
@@ -125,7 +127,7 @@ fn run(
         let is_failing = outcome.is_err();
         report_failure.send_if_modified(|was| std::mem::replace(was, is_failing) != is_failing);
         written(outcome.map_err(|e| e.to_string()), steps.work_time(Instant::now()));
-        wait = wait.min(tidy(store));
+        wait = wait.min(tidy(store, &mut tidy_failures));
         if steps.is_rest_due(Instant::now()) && !is_memory_short() {
             std::thread::sleep(steps.rest(Instant::now()));
         }
@@ -178,13 +180,18 @@ impl StepClock {
 }
 
 /// Merges some segments, and returns some disk space of deleted rows. The result is the delay before the next step.
-fn tidy(store: &dyn Store) -> Duration {
+/// `failures` counts the failed steps in a row.
+fn tidy(store: &dyn Store, failures: &mut u32) -> Duration {
     let began = Instant::now();
-    match store.tidy() {
+    let stepped = store.tidy();
+    *failures = if stepped.is_ok() { 0 } else { failures.saturating_add(1) };
+    match stepped {
         Ok(true) => (began.elapsed() * REST_FACTOR).clamp(TIDY_STEP_DELAY, PACING_MAX),
         Ok(false) => TIDY_INTERVAL,
         Err(error) => {
-            debug!(%error, "the database cannot merge segments or release unused disk space");
+            if *failures >= TIDY_FAILURES_LOGGED && failures.is_power_of_two() {
+                warn!(%error, failures, "the database cannot merge segments or release unused disk space");
+            }
             TIDY_INTERVAL
         }
     }
