@@ -156,6 +156,27 @@ pub(crate) fn index_file_entries(level: u8) -> usize {
     INDEX_FILE_ENTRIES << u8::from(level > 1)
 }
 
+/// One hash of each file of a level, ascending, with the entries of the files up to that one.
+struct RunningEntries(Vec<(u64, u64)>);
+
+impl RunningEntries {
+    fn new(files: impl Iterator<Item = (u64, u64)>) -> Self {
+        let (mut files, mut sum) = (Vec::from_iter(files), 0);
+        files.sort_unstable();
+        for (_, entries) in &mut files {
+            sum += *entries;
+            *entries = sum;
+        }
+        Self(files)
+    }
+
+    /// The entries of the first files, as long as their hashes pass a test.
+    fn sum_while(&self, test: impl Fn(u64) -> bool) -> u64 {
+        let count = self.0.partition_point(|(hash, _)| test(*hash));
+        self.0[..count].last().map_or(0, |(_, sum)| *sum)
+    }
+}
+
 /// Files of the index that should be merged, and the level of the result.
 pub(crate) fn index_to_merge(index: &[IndexFile]) -> Option<(Vec<IndexFile>, u8)> {
     let of = |level: u8| index.iter().filter(move |file| file.level == level);
@@ -167,8 +188,12 @@ pub(crate) fn index_to_merge(index: &[IndexFile]) -> Option<(Vec<IndexFile>, u8)
     for level in (1..=index.iter().map(|file| file.level).max()?.min(u8::MAX - 1)).rev() {
         let room = (FAN_IN as u64).saturating_pow(u32::from(level) - 1);
         if of(level).map(|f| f.entries).sum::<u64>() > FIRST_LEVEL_ENTRIES.saturating_mul(room) {
+            let firsts = RunningEntries::new(of(level + 1).map(|f| (f.first_hash(), f.entries)));
+            let lasts = RunningEntries::new(of(level + 1).map(|f| (f.last_hash, f.entries)));
             let cost = |file: &&IndexFile| {
-                below(file).map(|lower| lower.entries).sum::<u64>() * 16 / file.entries.max(1)
+                let begun = firsts.sum_while(|first| first <= file.last_hash);
+                let ended = lasts.sum_while(|last| last < file.first_hash());
+                begun.saturating_sub(ended) * 16 / file.entries.max(1)
             };
             let cheapest = of(level).min_by_key(cost)?;
             let files = [cheapest].into_iter().chain(below(cheapest).take(OVERLAPS_MAX));
