@@ -81,6 +81,12 @@ pub struct QueueConfig {
 }
 
 impl QueueConfig {
+    /// True if it has no effect, and at most records who removed a limit.
+    pub(crate) fn is_cleared(&self) -> bool {
+        let mut limits = self.rate_limit.iter().chain(&self.fairness_keys_rate_limit);
+        self.weights.is_empty() && limits.all(|limit| limit.per_second.is_none())
+    }
+
     /// The configuration in the API's form, without the concurrency limit: see [`crate::Snapshot::queue_config`].
     pub(crate) fn to_proto(&self) -> taskqueue::TaskQueueConfig {
         taskqueue::TaskQueueConfig {

@@ -49,10 +49,14 @@ impl Meta {
     ) -> Result<Batch> {
         queue_config::check(r, id_length_max)?;
         let configs = &self.snapshot.queue_configs;
+        let mut replaced = None;
         if configs.len() >= QUEUE_CONFIGS_MAX && !configs.contains_key(&queue) {
-            return Err(Error::FailedPrecondition(format!(
-                "the limit of {QUEUE_CONFIGS_MAX} configured task queues is reached"
-            )));
+            let Some((cleared, _)) = configs.iter().find(|(_, config)| config.is_cleared()) else {
+                return Err(Error::FailedPrecondition(format!(
+                    "the limit of {QUEUE_CONFIGS_MAX} configured task queues is reached"
+                )));
+            };
+            replaced = Some(cleared.clone());
         }
         let new =
             configs.get(&queue).map(|c| (**c).clone()).unwrap_or_default().with_update(now, r)?;
@@ -60,6 +64,10 @@ impl Meta {
             Some(change) => self.change_concurrency(queue.namespace, &change)?,
             None => Batch::default(),
         };
+        if let Some(cleared) = replaced {
+            batch.set(queue_row(&cleared), None);
+            self.snapshot.queue_configs.remove(&cleared);
+        }
         batch.put(queue_row(&queue), encode(VERSION, &(&queue, &new)));
         self.snapshot.queue_configs.insert(queue, Arc::new(new));
         Ok(batch)
@@ -96,6 +104,24 @@ mod tests {
                 .map(|requests_per_second| taskqueue::RateLimit { requests_per_second }),
             reason: "why".into(),
         })
+    }
+
+    #[test]
+    fn cleared_queue_config_makes_room_once_the_limit_is_reached() {
+        let mut meta = Meta::default();
+        let mut configure = |number: usize, per_second| {
+            let update_queue_rate_limit = limit(per_second);
+            let r = api::UpdateTaskQueueConfigRequest { update_queue_rate_limit, ..update() };
+            let queue = QueueName { name: number.to_string(), ..queue() };
+            meta.configure_queue(Time::ZERO, queue, &r, 1_000)
+        };
+        (0..QUEUE_CONFIGS_MAX).for_each(|number| drop(configure(number, Some(1.0)).unwrap()));
+        assert!(configure(QUEUE_CONFIGS_MAX, Some(1.0)).is_err());
+        configure(7, None).unwrap();
+        let batch = configure(QUEUE_CONFIGS_MAX, Some(1.0)).unwrap();
+        let cleared = queue_row(&QueueName { name: "7".into(), ..queue() });
+        assert!(batch.ops.contains(&(cleared.into(), None)));
+        assert!(configure(QUEUE_CONFIGS_MAX + 1, Some(1.0)).is_err());
     }
 
     #[test]
