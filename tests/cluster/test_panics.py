@@ -162,6 +162,25 @@ async def test_a_call_that_panics_changes_nothing(
     assert (await client.count_workflows(running)).count == 0
 
 
+def test_leader_that_discards_its_state_after_a_panic_is_elected_again(
+    buggy: Cluster, bugs: Failpoints
+) -> None:
+    """Only the same node knows which runs have panicked, and when to retry them."""
+
+    def leaders() -> list[int]:
+        return [shard["leader"] for shard in buggy.look()["shards"]]
+
+    api, before = Api(buggy.nodes[0].address), leaders()
+    for name in (f"late-{n}" for n in range(12)):
+        api.start(name)
+        bugs.plant(f"panic recorded {name}")
+        run = {"workflow_execution": {"workflow_id": name}}
+        assert api.refusal("TerminateWorkflowExecution", **run).startswith("INTERNAL")
+        bugs.plant()
+        api.call("TerminateWorkflowExecution", **run)
+        assert until(lambda: all(found := leaders()) and found, "leaders") == before
+
+
 def test_only_a_panic_in_shared_state_ends_the_process(tmp_path: pathlib.Path) -> None:
     bugs, server = Failpoints(tmp_path / "planted"), harness.process(tmp_path, tmp_path / "data")
     server.environment |= bugs.environment

@@ -24,6 +24,8 @@ pub enum LogAction {
     Resign,
     /// Makes the group refuse pending proposals, and start a new term once the log can be written.
     GiveUp,
+    /// Follows [`Self::GiveUp`] in the given term: see [`crate::RaftNode::reelect`].
+    Reelect(u64),
     /// Reports that the shard's data has been copied from another replica, as of the given log index.
     Restored(u64),
     /// Reports whether this replica's data in the database is damaged.
@@ -50,6 +52,7 @@ impl Handle {
             LogAction::Transfer(to) => self.transfer(group, to),
             LogAction::Resign => self.resign(group),
             LogAction::GiveUp => self.give_up(group),
+            LogAction::Reelect(term) => drop(self.tx.send(LogCall::Reelect { group, term })),
             LogAction::Restored(index) => self.report_restored(group, index),
             LogAction::SetDamaged(is_damaged) => self.set_damaged(group, is_damaged),
             LogAction::Fetching(from) => self.fetching(group, from),

@@ -112,6 +112,8 @@ pub(crate) struct RaftGroup {
     pub(crate) is_damaged: bool,
     /// True after a proposal was refused. The group then refuses all proposals until it next becomes the leader.
     pub(crate) is_fenced: bool,
+    /// The term after which this replica may be elected at once: see [`crate::RaftNode::reelect`]. 0 for none.
+    pub(crate) reelect_after: u64,
     /// The leader in the last reported [`crate::LogEvent::Follows`]; 0 if there is none.
     pub(crate) reported_leader: u64,
     /// The highest index that a leader has announced as present on all replicas. No replica needs the entries up to it.
@@ -253,6 +255,7 @@ impl RaftGroup {
             is_silent: false,
             is_damaged: false,
             is_fenced: false,
+            reelect_after: 0,
             is_new,
             sleep: Sleep::Awake,
             idle_ticks: 0,

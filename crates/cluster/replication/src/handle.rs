@@ -72,6 +72,10 @@ pub(crate) enum LogCall {
     Resign {
         group: u64,
     },
+    Reelect {
+        group: u64,
+        term: u64,
+    },
     Transfer {
         group: u64,
         to: u64,

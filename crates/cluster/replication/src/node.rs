@@ -467,6 +467,17 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
+    /// Lets the replica that led in `term`, and was [fenced](Self::fence), ask for votes at once. Otherwise the
+    /// followers ignore it for an election timeout, to protect its lease. So the caller must have stopped using that
+    /// lease.
+    pub fn reelect(&mut self, group: u64, term: u64) {
+        self.keep_awake(group);
+        if let Some(opened) = self.groups.get_mut(&group) {
+            opened.reelect_after = term;
+            self.fenced.insert(group);
+        }
+    }
+
     /// Compacts entries up to `index`, whose changes are in the database: in memory now, and on disk with the next
     /// write. In a cluster, it keeps entries that some replica lacks, unless they use too much memory. The leader knows
     /// which entries are lacking, and informs the followers.

@@ -292,6 +292,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 LogCall::SetIncarnations(ids) => self.node.set_incarnations(&ids),
                 LogCall::OnAmnesia(hook) => self.on_amnesia = hook,
                 LogCall::Resign { group } => self.node.resign(group),
+                LogCall::Reelect { group, term } => self.node.reelect(group, term),
                 LogCall::Transfer { group, to } => self.node.transfer(group, to),
                 LogCall::SetMembers { group, desired } => {
                     self.has_peers = None;

@@ -206,17 +206,24 @@ impl<F: FileSystem> RaftNode<F> {
             let term = group.raw.raft.term;
             let leads = group.raw.raft.state == StateRole::Leader && group.reported_term == term;
             self.touched.insert(id);
-            if !group.is_fenced || !leads {
+            if !group.is_fenced {
                 continue;
             }
-            let log = &group.raw.raft.raft_log;
-            if log.persisted < log.last_index() {
-                // raft-rs starts an election only if its log is written.
-                self.fenced.insert(id);
-                continue;
+            if leads {
+                let log = &group.raw.raft.raft_log;
+                if log.persisted < log.last_index() {
+                    // raft-rs starts an election only if its log is written.
+                    self.fenced.insert(id);
+                    continue;
+                }
+                group.raw.raft.become_follower(term, raft::INVALID_ID);
+                group.raw.campaign()?;
             }
-            group.raw.raft.become_follower(term, raft::INVALID_ID);
-            group.raw.campaign()?;
+            let raft = &mut group.raw.raft;
+            if raft.state == StateRole::PreCandidate && group.reelect_after == raft.term {
+                // As in a transfer of the leadership, the followers vote although they have a leader.
+                raft.campaign(raft::CAMPAIGN_TRANSFER);
+            }
         }
         Ok(())
     }

@@ -54,6 +54,7 @@ impl<D: Driver> Replica<D> {
         if std::mem::take(&mut self.shard.alarm.ends_term) {
             // The log refuses this proposal and all later ones, and the next leader starts from the committed rows.
             self.log(LogAction::GiveUp);
+            self.leadership.restarts_after = Some(term);
         }
         let has_rows = !outcome.batch.is_empty();
         if at.driver.has(ReplicaBug::EffectsBeforeCommit)

@@ -62,6 +62,8 @@ pub(super) struct Leadership<C> {
     pub(super) followed: u64,
     /// Ticks since the log became unwritable while another replica could lead.
     pub(super) stalled_ticks: u32,
+    /// A term that this replica has ended only to discard its state in memory. It should lead the next term too.
+    pub(super) restarts_after: Option<u64>,
     /// The key at which the scan that offers sticky tasks again ([`BackgroundScan::Sticky`]) continues.
     pub(super) sticky_scan: Option<Vec<u8>>,
 }
@@ -73,6 +75,7 @@ impl<C> Leadership<C> {
             has_led: false,
             followed: 0,
             stalled_ticks: 0,
+            restarts_after: None,
             sticky_scan: None,
         }
     }
@@ -282,6 +285,10 @@ impl<D: Driver> Replica<D> {
         }
         self.forget_marks();
         self.fail_all(at, error);
+        // Only now has the lease ended.
+        if let Some(term) = self.leadership.restarts_after.take() {
+            self.log(LogAction::Reelect(term));
+        }
     }
 
     /// Releases the callers that wait for an unwritable log, so that another replica can answer

@@ -2,7 +2,7 @@
 //! the input is retried with backoff.
 //!
 //! If the decision had already updated the shard's totals or messages, those cannot be undone alone. The leader then
-//! ends its term, and the next one starts from the committed records.
+//! ends its term, is elected again at once, and starts from the committed records.
 
 use everspan_execution::{RunBlockers, StuckReason};
 use everspan_types::{

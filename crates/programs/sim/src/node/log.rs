@@ -99,6 +99,7 @@ impl NodeProcess {
                 self.log.fence(group);
                 refuse(&mut self.post, 0, "given up".into());
             }
+            LogAction::Reelect(term) => self.log.reelect(group, term),
             LogAction::Restored(index) => self.log.report_restored(group, index),
             LogAction::SetDamaged(is_damaged) => self.log.set_damaged(group, is_damaged),
             LogAction::SetMembers(desired) => {
