@@ -19,6 +19,7 @@ from datetime import timedelta
 
 import grpc
 import pytest
+from raw_worker import command
 from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import (
     GetWorkflowExecutionHistoryRequest,
@@ -30,6 +31,8 @@ from temporalio.service import RetryConfig, RPCError, RPCStatusCode
 
 from helpers import working
 from support import harness, http2
+from support.conversations import words
+from support.newer_api import Api
 from support.polling import eventually
 
 pytestmark = pytest.mark.everspan
@@ -312,6 +315,43 @@ async def test_long_histories_are_reset_in_turn(
     await asyncio.gather(*resets)
     assert (await client.count_workflows("ExecutionStatus = 'Terminated'")).count == runs
     assert node.peak_bytes() < BUDGET
+
+
+@pytest.mark.alone
+def test_history_larger_than_the_budget_is_reset_within_the_budget(node: harness.Process) -> None:
+    """An agent sends its context to children and gets it back in signals."""
+    raised = harness.run_everspan(
+        "limits", "set", "-n", "default", "--history-bytes", "1GiB", "--address", node.address
+    )
+    assert raised.returncode == 0, raised.stderr
+    api, run, points = Api(node.address), {"workflow_id": "agent"}, []
+    context = {"payloads": [{"data": words(1, 1_500_000).encode()}]}
+    cached = {"name": "cached", "kind": 2, "normal_name": "agent"}
+    sticky = {"worker_task_queue": cached, "schedule_to_start_timeout": {"seconds": 3_600}}
+    api.start("agent", workflow_task_timeout={"seconds": 120})
+    task = api.poll("Workflow", "agent")
+    for number in range(120):
+        points.append(task.started_event_id + 1)
+        child = {"workflow_id": f"child-{number}", "input": context, "parent_close_policy": 2}
+        child |= {"workflow_type": {"name": "Child"}, "task_queue": {"name": "children"}}
+        api.call("SignalWorkflowExecution", workflow_execution=run, signal_name="a", input=context)
+        task = api.call(
+            "RespondWorkflowTaskCompleted",
+            task_token=task.task_token,
+            sticky_attributes=sticky,
+            return_new_workflow_task=True,
+            commands=[command("start_child_workflow_execution", **child)],
+        ).workflow_task
+    base = api.call("DescribeWorkflowExecution", execution=run).workflow_execution_info
+    assert base.history_size_bytes > BUDGET
+    reset = {"workflow_execution": base.execution, "reason": "a fix", "timeout": 120}
+    first = {"workflow_task_finish_event_id": points[0], "request_id": "first", **reset}
+    assert "exclude signals and updates" in api.refusal("ResetWorkflowExecution", **first)
+    api.call("ResetWorkflowExecution", workflow_task_finish_event_id=points[-1], request_id="last", **reset)
+    described = api.call("DescribeWorkflowExecution", execution=run)
+    assert len(described.pending_children) == 119
+    assert described.workflow_execution_info.history_size_bytes > base.history_size_bytes * 0.99
+    assert node.peak_bytes() < BUDGET * 1.25
 
 
 @pytest.mark.long

@@ -413,6 +413,7 @@ impl<D: Driver> Replica<D> {
         !is_stalled
             && self.runs.is_empty()
             && self.panicked.is_empty()
+            && self.shard.resets.is_empty()
             && self.shard.store.table.memory_bytes() == 0
             && self.is_settled()
             && self.feeds.is_empty()
@@ -436,6 +437,7 @@ impl<D: Driver> Replica<D> {
         self.delete_delivered(at);
         self.tick += 1;
         self.panicked.expire(at.now);
+        self.shard.resets.expire(at.now);
         self.feeds.forget_idle(at.counted);
         let (tick, idle_ticks) = (self.tick, self.options.idle_ticks);
         for (run, loaded) in self.runs.iter() {

@@ -21,6 +21,7 @@ use everspan_types::{
 use crate::{
     alarm::InvariantAlarm,
     cluster_view::ClusterView,
+    decisions::reset::UnfinishedResets,
     gates::Gates,
     messages::MessageState,
     mode::ShardMode,
@@ -53,6 +54,7 @@ pub struct Shard {
     pub(crate) is_alone: bool,
     /// Memory used by pages of workflow task completions.
     pub(crate) completion_bytes: Budget,
+    pub(crate) resets: UnfinishedResets,
 }
 
 impl Shard {
@@ -74,6 +76,7 @@ impl Shard {
             principal: None,
             is_alone: false,
             completion_bytes: Budget::default(),
+            resets: UnfinishedResets::default(),
         }
     }
 

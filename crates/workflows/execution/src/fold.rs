@@ -213,6 +213,13 @@ pub fn closing_status(kind: EventType) -> Option<Status> {
     })
 }
 
+/// Applies the next event of a stored history.
+pub(crate) fn apply_stored(state: &mut State, event: &HistoryEvent) {
+    apply(state, event);
+    state.info.next_event_id = event.event_id + 1;
+    state.info.last_task_id = event.task_id;
+}
+
 /// Rebuilds the state from a history. `held` are the buffered events, which wait for the current workflow task to end.
 #[must_use]
 pub fn replay<'a>(
@@ -221,9 +228,7 @@ pub fn replay<'a>(
 ) -> State {
     let mut state = State::default();
     for event in events {
-        apply(&mut state, event);
-        state.info.next_event_id = event.event_id + 1;
-        state.info.last_task_id = event.task_id;
+        apply_stored(&mut state, event);
     }
     for event in held {
         apply(&mut state, event);

@@ -10,6 +10,8 @@
 //! becomes the parent of running children. A poll for an update that the workflow rejects after the reset gets
 //! `NOT_FOUND`, where Temporal returns `INTERNAL`.
 
+mod prefix;
+
 use std::collections::BTreeSet;
 
 use everspan_proto::{
@@ -29,9 +31,9 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result, RunId, Time};
 
+pub use self::prefix::ResetPrefix;
 use crate::{
     execution_options::OptionsUpdate,
-    fold,
     message::Message,
     permits::PassedPermits,
     requests::RequestKind,
@@ -46,24 +48,51 @@ use crate::{
 /// Request ID in the started event of a task that no worker took.
 const EMPTY_REQUEST_ID: &str = "emptyUuid";
 
-/// Returns None for common event types that a reset never reapplies, to save memory: a chain may have gigabytes of
-/// history. A continued-as-new event is kept without its attributes.
-#[must_use]
-pub fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
-    match event.event_type() {
-        EventType::WorkflowExecutionStarted
-        | EventType::WorkflowTaskScheduled
-        | EventType::WorkflowTaskStarted
-        | EventType::WorkflowTaskCompleted
-        | EventType::ActivityTaskScheduled
-        | EventType::ActivityTaskStarted
-        | EventType::ActivityTaskCompleted
-        | EventType::MarkerRecorded
-        | EventType::StartChildWorkflowExecutionInitiated => None,
-        EventType::WorkflowExecutionContinuedAsNew => {
-            Some(HistoryEvent { attributes: None, ..event })
-        }
-        _ => Some(event),
+impl ResetPrefix {
+    /// Returns an event from after the reset point, unless the reset certainly ignores it. A chain may have gigabytes
+    /// of such events. Keep this in step with `Transaction::reapply`.
+    #[must_use]
+    pub fn kept_for_reapplying(
+        &self,
+        event: HistoryEvent,
+        excluded: &BTreeSet<i32>,
+    ) -> Option<HistoryEvent> {
+        use Attributes as A;
+        let takes = |exclude: Exclude| !excluded.contains(&(exclude as i32));
+        let has_child = |id: i64| self.state.children.contains(&id);
+        let has_operation = |id: i64| self.state.nexus.contains(&id);
+        let is_kept = match event.attributes.as_ref()? {
+            // Only its position matters.
+            A::WorkflowExecutionContinuedAsNewEventAttributes(_) => {
+                return Some(HistoryEvent { attributes: None, ..event });
+            }
+            A::WorkflowExecutionUpdateAdmittedEventAttributes(_)
+            | A::WorkflowExecutionUpdateAcceptedEventAttributes(_) => takes(Exclude::Update),
+            A::WorkflowExecutionSignaledEventAttributes(_) => takes(Exclude::Signal),
+            A::NexusOperationStartedEventAttributes(a) => has_operation(a.scheduled_event_id),
+            A::NexusOperationCompletedEventAttributes(a) => has_operation(a.scheduled_event_id),
+            A::NexusOperationFailedEventAttributes(a) => has_operation(a.scheduled_event_id),
+            A::NexusOperationCanceledEventAttributes(a) => has_operation(a.scheduled_event_id),
+            A::NexusOperationTimedOutEventAttributes(a) => has_operation(a.scheduled_event_id),
+            A::StartChildWorkflowExecutionFailedEventAttributes(a) => {
+                has_child(a.initiated_event_id)
+            }
+            A::ChildWorkflowExecutionStartedEventAttributes(a) => has_child(a.initiated_event_id),
+            A::ChildWorkflowExecutionCompletedEventAttributes(a) => has_child(a.initiated_event_id),
+            A::ChildWorkflowExecutionFailedEventAttributes(a) => has_child(a.initiated_event_id),
+            A::ChildWorkflowExecutionCanceledEventAttributes(a) => has_child(a.initiated_event_id),
+            A::ChildWorkflowExecutionTimedOutEventAttributes(a) => has_child(a.initiated_event_id),
+            A::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
+                has_child(a.initiated_event_id)
+            }
+            A::WorkflowExecutionOptionsUpdatedEventAttributes(_)
+            | A::ExternalWorkflowExecutionSignaledEventAttributes(_)
+            | A::SignalExternalWorkflowExecutionFailedEventAttributes(_)
+            | A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_)
+            | A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_) => true,
+            _ => false,
+        };
+        is_kept.then_some(event)
     }
 }
 
@@ -161,7 +190,7 @@ impl State {
 }
 
 impl ResetState {
-    /// Computes the state for the new run `run_id` from `events`, the first events of `base`. `history_bytes`
+    /// Computes the state for the new run `run_id` from `prefix`, the first events of `base`. `history_bytes`
     /// is their size. `needs_task` is false if the next event terminated the base run for its size.
     ///
     /// # Errors
@@ -170,11 +199,11 @@ impl ResetState {
         ctx: Ctx<'_>,
         base: &State,
         run_id: RunId,
-        events: &[HistoryEvent],
+        prefix: &ResetPrefix,
         history_bytes: i64,
         needs_task: bool,
     ) -> Result<Self> {
-        let mut state = fold::replay(events, []);
+        let (mut state, events) = (prefix.state.clone(), prefix.events());
         let now = state.clock(ctx.now);
         let next = state.info.next_event_id;
         let of_base = &base.info;
@@ -192,7 +221,7 @@ impl ResetState {
         state.begin_again(now);
         let mut task = None;
         let mut started: Vec<(i64, i64, String)> = Vec::new();
-        for event in events {
+        for event in &events {
             state.record_builds_and_requests(event);
             match &event.attributes {
                 Some(Attributes::WorkflowTaskScheduledEventAttributes(_)) => {
@@ -251,11 +280,11 @@ impl ResetState {
         }
     }
 
-    /// Builds the messages by which the new run checks and adopts its children. `events` are as for
-    /// [`ResetState::new`].
-    pub fn child_checks(&mut self, ctx: Ctx<'_>, events: &[HistoryEvent]) -> Vec<Message> {
+    /// Builds the messages by which the new run checks and adopts its children.
+    pub fn child_checks(&mut self, ctx: Ctx<'_>) -> Vec<Message> {
         let children: Vec<i64> = self.state.children.iter().map(|(id, _)| *id).collect();
-        Transaction::new(&mut self.state, ctx).into_checks(&children, events, false)
+        let tx = Transaction::new(&mut self.state, ctx);
+        tx.into_checks_of(&children, &self.requests, &[], false)
     }
 
     /// Starts the new run. `after` are the events since the reset point. `operations` are the caller's
@@ -400,7 +429,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Applies one event from after the reset point.
+    /// Applies one event from after the reset point. It sees only those that [`ResetPrefix::kept_for_reapplying`] keeps.
     fn reapply(&mut self, event: &HistoryEvent, takes: ReapplyRules) {
         let mut attributes = match &event.attributes {
             Some(attributes) => attributes.clone(),

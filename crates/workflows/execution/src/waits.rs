@@ -118,7 +118,10 @@ impl State {
     }
 
     /// The unanswered requests among `events`, each with the ID that it was first sent with.
-    pub(crate) fn pending_requests(&self, events: &[HistoryEvent]) -> Vec<(HistoryEvent, String)> {
+    pub(crate) fn pending_requests<'e>(
+        &self,
+        events: impl IntoIterator<Item = &'e HistoryEvent>,
+    ) -> Vec<(HistoryEvent, String)> {
         let (mut writer, mut pending) = (self.info.run_id, Vec::new());
         for event in events {
             // An imported run has sent all of them itself.
@@ -200,12 +203,23 @@ impl Transaction<'_> {
     /// not change.
     #[must_use]
     pub fn into_checks(
-        mut self,
+        self,
         waits: &[i64],
         events: &[HistoryEvent],
         is_after_loss: bool,
     ) -> Vec<Message> {
         let requests = self.state.pending_requests(events);
+        self.into_checks_of(waits, &requests, events, is_after_loss)
+    }
+
+    /// Like [`Self::into_checks`], for a caller that has the result of [`State::pending_requests`].
+    pub(crate) fn into_checks_of(
+        mut self,
+        waits: &[i64],
+        requests: &[(HistoryEvent, String)],
+        events: &[HistoryEvent],
+        is_after_loss: bool,
+    ) -> Vec<Message> {
         for id in waits.iter().copied() {
             let request = requests.iter().find(|(event, _)| event.event_id == id);
             if let Some(child) = self.state.children.get(&id) {

@@ -10,7 +10,7 @@ use common::{NOW, ctx, token};
 use everspan_execution::{
     Chain, Start, State, Transaction,
     convert::proto_duration,
-    reset::ResetState,
+    reset::{ResetPrefix, ResetState},
     start,
     state::{Info, Parent, Root, versioning::InheritedVersion},
 };
@@ -510,7 +510,9 @@ impl Before {
     /// Resets the run to the last workflow task. Returns the new run and its first event.
     fn reset(&self) -> (State, HistoryEvent) {
         let (ctx, new_run) = (ctx(self.now, &self.limits), RunId(Uuid::from_u128(3)));
-        let begun = ResetState::new(ctx, &self.state, new_run, &self.events, 0, true).unwrap();
+        let begun =
+            ResetState::new(ctx, &self.state, new_run, &ResetPrefix::of(&self.events), 0, true)
+                .unwrap();
         let (state, _) = begun.begin(ctx, &Default::default(), [], &[]);
         (state, self.events[0].clone())
     }

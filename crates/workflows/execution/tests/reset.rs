@@ -9,7 +9,7 @@ use std::time::Duration;
 use common::{NOW, begin, ctx};
 use everspan_execution::{
     Ctx, State, Transaction,
-    reset::ResetState,
+    reset::{ResetPrefix, ResetState},
     state::{Parent, ResetTo},
     update::UpdateStatus,
 };
@@ -69,7 +69,14 @@ impl Base {
         kept: usize,
         request: &api::ResetWorkflowExecutionRequest,
     ) -> (State, Vec<HistoryEvent>) {
-        let begun = ResetState::new(self.ctx(), &self.state, NEW, &self.events[..kept], 0, true);
+        let begun = ResetState::new(
+            self.ctx(),
+            &self.state,
+            NEW,
+            &ResetPrefix::of(&self.events[..kept]),
+            0,
+            true,
+        );
         let begun = begun.unwrap();
         let to = ResetTo { run_id: NEW, from_event_id: 4 };
         self.transact(|t| t.terminate_for_reset("why", Some(to)));
@@ -130,7 +137,8 @@ fn reset_to_unstarted_workflow_task_records_that_task_as_started_and_failed() {
 #[test]
 fn reset_point_without_workflow_task_is_rejected() {
     let base = Base::new();
-    let refused = ResetState::new(base.ctx(), &base.state, NEW, &base.events[..1], 0, true);
+    let refused =
+        ResetState::new(base.ctx(), &base.state, NEW, &ResetPrefix::of(&base.events[..1]), 0, true);
     assert!(matches!(refused, Err(Error::InvalidArgument(m)) if m.ends_with("+ 1]: 2")));
 }
 
@@ -298,7 +306,9 @@ fn reset_ignores_signal_responses_recorded_after_continue_as_new() {
         Attributes::ExternalWorkflowExecutionSignaledEventAttributes(answer),
     );
     for (after, waits) in [([&answer, &continued], false), ([&continued, &answer], true)] {
-        let begun = ResetState::new(base.ctx(), &base.state, NEW, &base.events, 0, true).unwrap();
+        let begun =
+            ResetState::new(base.ctx(), &base.state, NEW, &ResetPrefix::of(&base.events), 0, true)
+                .unwrap();
         let (state, _) = begun.begin(base.ctx(), &Default::default(), after, &[]);
         assert_eq!(state.external_signals.contains(&4), waits);
     }

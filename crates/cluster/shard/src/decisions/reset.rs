@@ -1,35 +1,36 @@
 //! ResetWorkflowExecution: ends the current run and starts a new one from a point in its history,
-//! or in that of an earlier run, all in one change.
+//! or in that of an earlier run, all in one change. Large histories are first read in several steps.
 
-mod copied_history;
+mod history_rows;
 mod later_runs;
+mod reading;
 
 use everspan_execution::{
     gate::fingerprint,
-    reset::{
-        ResetState, excluded_event_types, excludes_all, kept_for_reapplying, operations_after,
-    },
+    reset::{ResetState, excluded_event_types, operations_after},
     state::{Info, ResetTo},
 };
 use everspan_proto::{
     enums::{EventType, ResetReapplyExcludeType as Exclude},
-    history::{HistoryEvent, history_event::Attributes},
+    history::HistoryEvent,
     workflowservice as api,
 };
 use everspan_types::{
     Error, Result, RunId, Time, concurrency::KnownLimits, size_limits::is_size_termination,
 };
-use uuid::Uuid;
 
-pub use self::copied_history::RESET_BYTES_MAX;
-use self::{copied_history::CopiedHistory, later_runs::later_messages};
+pub use self::reading::RESET_BYTES_MAX;
+pub(crate) use self::reading::UnfinishedResets;
+use self::{
+    later_runs::later_messages,
+    reading::{ResetHistory, ResetPoint},
+};
 use crate::{
     call::{Reply, named_run::base_of},
     decisions::permits::limits_unknown,
     outcome::Outcome,
     rows::{history, keys, request::RequestKey},
     run::Run,
-    run_key::RunKey,
     shard::Shard,
     store::ShardStore,
     wait_checks::unchecked_runs::request_check,
@@ -37,11 +38,10 @@ use crate::{
 
 /// History rows read at a time.
 const PAGE: usize = 128;
-/// Most runs of a chain from which signals are reapplied.
-const CHAIN_MAX: usize = 1_000;
 
 impl Run {
     /// Resets the workflow. `self` is its latest run or, if that was deleted, the run whose history the reset copies.
+    /// Returns no reply if more history has to be read first. The call must then be handled again.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the workflow cannot be reset to this point; `FAILED_PRECONDITION` if the request
@@ -106,27 +106,31 @@ impl Run {
             return Err(limits_unknown());
         }
         let configured = usize::try_from(shard.limits.history_bytes_max).unwrap_or(usize::MAX);
-        let CopiedHistory { rows, events, bytes } =
-            CopiedHistory::read(&shard.store, base_id, from, RESET_BYTES_MAX.max(configured))?;
+        let point = ResetPoint { base: base_id, from, excluded: excluded_event_types(r) };
+        let (base_key, bytes_max) = (self.key().with_run(base_id), RESET_BYTES_MAX.max(configured));
+        let Some(history) = shard.resets.read((&shard.store, now), base_key, &point, bytes_max)?
+        else {
+            return Ok(None);
+        };
+        let ResetHistory { rows, bytes, prefix, mut after, continued, signals, .. } = history;
         let ctx = shard.ctx(now, namespace, &limits, &concurrency);
-        let mut begun = ResetState::new(ctx, base, new_run, &events, bytes, !continues_terminated)?;
+        let mut begun = ResetState::new(ctx, base, new_run, &prefix, bytes, !continues_terminated)?;
         begun.keep_parent_of(&self.state);
-        let child_checks = begun.child_checks(ctx, &events);
+        let child_checks = begun.child_checks(ctx);
         let operations = operations_after(r)?;
         for operation in &operations {
             let queue = self.state.workflow_queue();
             operation.check(&queue.name, |version| shard.store.routing.has(&queue, version))?;
         }
-        let excluded = excluded_event_types(r);
-        let (mut after, continued) = if excludes_all(&excluded) {
-            Default::default()
-        } else {
-            history_after(&shard.store, self.key().with_run(base_id), from)?
-        };
-        if [Exclude::Signal, Exclude::Update].iter().any(|e| !excluded.contains(&(*e as i32))) {
-            let known = events.iter().chain(&after);
-            let later = later_messages(&shard.store, &base.info, &self.state, &continued, known)?;
-            after.extend(later);
+        let takes = |kind: Exclude| !point.excluded.contains(&(kind as i32));
+        if takes(Exclude::Signal) || takes(Exclude::Update) {
+            after.extend(later_messages(
+                &shard.store,
+                &base.info,
+                &self.state,
+                &continued,
+                signals,
+            )?);
         }
         // A trial, since the real start comes after this run's end.
         let (trial, transition) = begun.clone().begin(ctx, r, &after, &operations);
@@ -215,40 +219,6 @@ fn begins_batch(store: &ShardStore, run: RunId, id: i64) -> Result<bool> {
         return Ok(!history::schedules_task(&store.event(run, id)?));
     }
     Ok(store.event(run, id - 1)?.event_type() == EventType::WorkflowTaskStarted)
-}
-
-/// Events to reapply: those of a run from event `from` on, and those of its continue-as-new
-/// successors. Also returns these runs.
-fn history_after(
-    store: &ShardStore,
-    base: RunKey<'_>,
-    from: i64,
-) -> Result<(Vec<HistoryEvent>, Vec<RunId>)> {
-    let (mut events, mut run, mut next) = (Vec::new(), base.run_id, from);
-    let mut runs = Vec::new();
-    while runs.len() < CHAIN_MAX {
-        runs.push(run);
-        let mut follower = None;
-        loop {
-            let page = store.events(run, next..i64::MAX, PAGE)?;
-            let Some(last) = page.last() else { break };
-            next = last.event_id + 1;
-            follower = match &last.attributes {
-                Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
-                    Uuid::parse_str(&a.new_execution_run_id).ok().map(RunId)
-                }
-                _ => None,
-            };
-            events.extend(page.into_iter().filter_map(kept_for_reapplying));
-        }
-        let Some(id) = follower else { return Ok((events, runs)) };
-        if store.head(base.with_run(id))?.is_none() {
-            // The run was deleted or never imported.
-            return Ok((events, runs));
-        }
-        (run, next) = (id, 1);
-    }
-    Err(Error::FailedPrecondition(format!("more than {CHAIN_MAX} runs followed the run to reset")))
 }
 
 /// Derives the ID of the run that a reset starts. It also depends on the previous reset of the run being reset

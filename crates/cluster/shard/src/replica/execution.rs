@@ -6,7 +6,7 @@ use everspan_execution::message::Message;
 use everspan_types::{Error, ShardId, Slots, Time, slot};
 
 use crate::{
-    call::{CallId, Request, import::ImportProgress, named_run::reset_base},
+    call::{Call, CallId, Request, import::ImportProgress, named_run::reset_base},
     metrics,
     outcome::{Effect, Outcome},
     replica::{
@@ -31,6 +31,8 @@ use crate::{
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 /// Smallest change of a run's memory that the replica records, in bytes.
 const RESIZE_MIN: usize = 4 << 10;
+/// The pause between two steps of a large reset. Without one, the thread would rarely check its timers and other shards.
+const RESET_PAUSE: Duration = Duration::from_millis(1);
 
 impl Execution {
     /// The loaded run that this execution wraps.
@@ -319,7 +321,17 @@ impl<D: Driver> Replica<D> {
             run.queries.trust_caches();
         }
         let base = reset_base(&request.call).filter(|base| *base != run.id());
+        let reset =
+            matches!(request.call, Call::ResetWorkflowExecution(_)).then(|| request.clone());
         let outcome = run.handle_attempt(&mut self.shard, at.now, id, request);
+        if let Some(request) = reset.filter(|_| outcome.effects.is_empty()) {
+            // It has more history to read.
+            match self.is_gone(at, id) {
+                true => self.drop_callers(&[id]),
+                false => self.act(Action::After(RESET_PAUSE, SelfMessage::Route(id, request))),
+            }
+            return Some(outcome);
+        }
         if let Some(base) = base.and_then(|base| self.runs.find(run.key().with_run(base))) {
             // The call also changed the row of the base run. The change is staged before that run
             // reads it.

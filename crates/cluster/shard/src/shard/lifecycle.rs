@@ -60,6 +60,7 @@ impl Shard {
             endpoints: _,
             principal: _,
             completion_bytes: _,
+            resets: _,
         } = self;
         messages.load_sent(store, now)?;
         mode.load_filling(store)?;
@@ -91,6 +92,7 @@ impl Shard {
             wakes,
             gates,
             alarm,
+            resets,
             // They stay until `load_to_lead` replaces them.
             mode: _,
             messages: _,
@@ -103,6 +105,7 @@ impl Shard {
             is_alone: _,
             completion_bytes: _,
         } = self;
+        resets.clear();
         if !kept.usage {
             summaries.usage.clear();
         }

@@ -7,9 +7,11 @@
 //! A reset is rejected if more than 8,192 runs of the workflow ID followed, with a deletion, a reset or a new start
 //! among them. The caller can exclude signals and updates, and resend them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::BuildHasher,
+};
 
-use bytes::Bytes;
 use everspan_execution::{State, state::Info};
 use everspan_proto::{
     enums::EventType,
@@ -17,8 +19,12 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result, RunId};
 use everspan_visibility::{Query, Record};
+use foldhash::quality::FixedState;
 
-use super::{PAGE, copied_history::CopiedHistory};
+use super::{
+    PAGE,
+    history_rows::{detached, visit_rows},
+};
 use crate::{run_key::RunKey, store::ShardStore};
 
 /// Most list pages of a workflow ID's runs that a reset searches for the later runs of the same chain.
@@ -27,24 +33,35 @@ const PAGES_MAX: usize = 64;
 /// meanwhile.
 const HISTORY_BYTES_MAX: i64 = 64 << 20;
 
-/// A signal's request ID, name and input.
-type SignalKey = (String, String, Vec<Bytes>);
+/// A signal's request ID, its name, and a hash of its input.
+type SignalKey = (String, String, u64);
+
+/// How often each signal occurs in the events that a reset has read.
+#[derive(Debug, Default)]
+pub(super) struct SignalCounts(BTreeMap<SignalKey, usize>);
+
+impl SignalCounts {
+    pub(super) fn add(&mut self, event: &HistoryEvent) {
+        if let Some(key) = signal_key(event) {
+            *self.0.entry(key).or_default() += 1;
+        }
+    }
+}
 
 /// The signals and updates that the runs after `base` received, in order. The caller has already read the runs in
-/// `continued`; `known` are their events.
-pub(super) fn later_messages<'a>(
+/// `continued`; `known` are their signals.
+pub(super) fn later_messages(
     store: &ShardStore,
     base: &Info,
     latest: &State,
     continued: &[RunId],
-    known: impl Iterator<Item = &'a HistoryEvent>,
+    known: SignalCounts,
 ) -> Result<Vec<HistoryEvent>> {
     let current = store.current(base.namespace, &base.workflow_id)?.map(|c| c.run_id);
     if current == continued.last().copied() {
         return Ok(Vec::new());
     }
-    let mut signals = BTreeMap::<SignalKey, usize>::new();
-    known.filter_map(signal_key).for_each(|key| *signals.entry(key).or_default() += 1);
+    let SignalCounts(mut signals) = known;
     let (mut branch, mut messages) = (BTreeSet::from([base.continued_run_id.clone()]), Vec::new());
     for run in runs_since(store, base, &latest.info)? {
         // Elsewhere, a copy may be of a message that the base's predecessors have handled.
@@ -131,21 +148,27 @@ fn started_since(store: &ShardStore, base: &Info) -> Result<(Vec<RunId>, bool)> 
     Ok((found.into_iter().map(|(_, id)| id).collect(), after.is_none()))
 }
 
-/// Splits a history into the events that a reset copied or reapplied, and those that the run added later.
+/// Splits a run's signals and updates into those that a reset copied or reapplied, and those that it received later.
 fn copied_and_own_events(
     store: &ShardStore,
     run: &Info,
 ) -> Result<(Vec<HistoryEvent>, Vec<HistoryEvent>)> {
-    let CopiedHistory { rows, events, .. } =
-        CopiedHistory::read(store, run.run_id, run.next_event_id, usize::MAX)?;
-    let id = run.run_id.to_string();
-    let reset = events.iter().find(|event| match &event.attributes {
+    let (id, mut copies, mut own) = (run.run_id.to_string(), Vec::new(), Vec::new());
+    let is_own_reset = |event: &HistoryEvent| match &event.attributes {
         Some(Attributes::WorkflowTaskFailedEventAttributes(a)) => a.new_run_id == id,
         _ => false,
-    });
-    let reset = reset.map_or(0, |event| event.event_id);
-    let own = rows.iter().map(|(first, _)| *first).find(|first| *first > reset);
-    Ok(events.into_iter().partition(|event| own.is_none_or(|own| event.event_id < own)))
+    };
+    let mut has_reset = false;
+    visit_rows(store, run.run_id, 1, |row| {
+        for event in row.events.iter().filter(|event| is_message(event)) {
+            own.push(detached(event)?);
+        }
+        if !has_reset && row.events.iter().any(is_own_reset) {
+            (has_reset, copies) = (true, std::mem::take(&mut own));
+        }
+        Ok(true)
+    })?;
+    Ok((copies, own))
 }
 
 fn too_much_history() -> Error {
@@ -169,6 +192,6 @@ fn signal_key(event: &HistoryEvent) -> Option<SignalKey> {
         return None;
     };
     let payloads = a.input.iter().flat_map(|input| &input.payloads);
-    let data = payloads.map(|payload| payload.data.clone()).collect();
-    Some((a.request_id.clone(), a.signal_name.clone(), data))
+    let data: Vec<&[u8]> = payloads.map(|payload| &payload.data[..]).collect();
+    Some((a.request_id.clone(), a.signal_name.clone(), FixedState::default().hash_one(data)))
 }
