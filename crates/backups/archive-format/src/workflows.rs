@@ -54,6 +54,8 @@ pub fn workflow_cell(record: &Record, position: usize) -> Cell {
     let optional = |value: &Option<String>| value.as_deref().map_or(Cell::Null, text);
     let run_id = || record.run_id.to_string();
     let attributes = &record.search_attributes;
+    // A leader of release 0.7 or earlier reports no sizes of open runs.
+    let has_sizes = record.close_time.is_some() || record.history_length > 0;
     match (position, record.close_time) {
         (at::WORKFLOW_ID, _) => text(&record.workflow_id),
         (at::RUN_ID, _) => Cell::Text(run_id()),
@@ -67,9 +69,9 @@ pub fn workflow_cell(record: &Record, position: usize) -> Cell {
             let nanos = close.as_nanos().checked_sub(record.execution_time.as_nanos());
             nanos.map_or(Cell::Null, |nanos| Cell::Double(nanos as f64 / 1e9))
         }
-        (at::HISTORY_LENGTH, Some(_)) => Cell::Int(record.history_length),
-        (at::HISTORY_SIZE, Some(_)) => Cell::Int(record.history_size_bytes),
-        (at::TRANSITIONS, Some(_)) => Cell::Int(record.state_transition_count),
+        (at::HISTORY_LENGTH, _) if has_sizes => Cell::Int(record.history_length),
+        (at::HISTORY_SIZE, _) if has_sizes => Cell::Int(record.history_size_bytes),
+        (at::TRANSITIONS, _) if has_sizes => Cell::Int(record.state_transition_count),
         (at::FIRST_RUN_ID, _) => Cell::Text(record.first_run_id.to_string()),
         (at::PARENT_WORKFLOW_ID, _) => optional(&record.parent_workflow_id),
         (at::PARENT_RUN_ID, _) => optional(&record.parent_run_id),

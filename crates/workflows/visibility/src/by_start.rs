@@ -110,9 +110,9 @@ impl StartSearch {
                 Some(raw) => Some(Record::from_bytes(&raw)?),
                 None => current_record(search, sort)?,
             };
-            if let Some(record) = record {
+            if let Some(mut record) = record {
                 cost = filter.steps(&record);
-                if filter.matches(&record)? && !visit(record) {
+                if filter.matches(&mut record)? && !visit(record) {
                     return Ok(None);
                 }
             }

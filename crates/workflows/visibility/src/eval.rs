@@ -242,6 +242,10 @@ fn find<'a>(field: &Field, r: &'a Record) -> Option<FieldValue<'a>> {
         Field::CloseTime => r.close_time.map(|t| FieldValue::Time(micros_of(t))),
         Field::ExecutionDuration => r.execution_duration().map(FieldValue::Int),
         Field::HistoryLength => closed(r.history_length),
+        // Unlike in Temporal, a search also finds large open runs: see `Rows::add_open_sizes`.
+        Field::HistorySize if r.history_size_bytes > 0 => {
+            Some(FieldValue::Int(r.history_size_bytes))
+        }
         Field::HistorySize => closed(r.history_size_bytes),
         Field::Transitions => closed(r.state_transition_count),
         Field::ParentWorkflowId => text(r.parent_workflow_id.as_deref()?),

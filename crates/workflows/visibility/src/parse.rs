@@ -45,6 +45,9 @@ pub struct Query {
     /// Requests between nodes carry it separately, so that the encoding stays that of earlier releases.
     #[serde(skip)]
     pub(crate) order: ListOrder,
+    /// See [`Self::with_open_sizes`]. Requests between nodes carry it separately too.
+    #[serde(skip)]
+    pub(crate) wants_open_sizes: bool,
 }
 
 impl Query {
@@ -111,7 +114,15 @@ impl Query {
         let order = reader.order(&statement).map_err(invalid)?;
         let names_division = reader.names_division;
         let times = reader.times.filter(|times| !times.is_empty());
-        Ok(Query { filter, grouping, names_division, checksum: checksum(text), times, order })
+        Ok(Query {
+            filter,
+            grouping,
+            names_division,
+            checksum: checksum(text),
+            times,
+            order,
+            wants_open_sizes: false,
+        })
     }
 
     /// The order of the list.
@@ -124,6 +135,18 @@ impl Query {
     #[must_use]
     pub fn with_order(self, order: ListOrder) -> Query {
         Query { order, ..self }
+    }
+
+    /// Sets whether the listed records of open runs get their current size and length, for one more read each.
+    #[must_use]
+    pub fn with_open_sizes(self, wants_open_sizes: bool) -> Query {
+        Query { wants_open_sizes, ..self }
+    }
+
+    /// See [`Self::with_open_sizes`].
+    #[must_use]
+    pub fn wants_open_sizes(&self) -> bool {
+        self.wants_open_sizes
     }
 
     /// The time of `NOW()`, if the filter has it. All pages of a list must use the same.
@@ -150,6 +173,7 @@ impl Query {
             checksum: checksum("*"),
             times: None,
             order: ListOrder::Default,
+            wants_open_sizes: false,
         }
     }
 
@@ -171,6 +195,7 @@ impl Query {
             checksum,
             times: None,
             order: ListOrder::Default,
+            wants_open_sizes: false,
         }
     }
 

@@ -436,11 +436,8 @@ fn test_window(test: &Test) -> Window {
                 closed: if span.is_empty() { NEVER } else { Span(span.0, i64::MAX) },
             }
         }
-        Field::CloseTime
-        | Field::ExecutionDuration
-        | Field::HistoryLength
-        | Field::HistorySize
-        | Field::Transitions => {
+        Field::HistorySize => Window { open: ALWAYS, closed: ALWAYS },
+        Field::CloseTime | Field::ExecutionDuration | Field::HistoryLength | Field::Transitions => {
             if test.op == Op::IsNull {
                 let is_null = !test.is_negated;
                 return Window { open: when(is_null, ALWAYS), closed: when(!is_null, ALWAYS) };

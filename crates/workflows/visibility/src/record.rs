@@ -36,11 +36,11 @@ pub struct Record {
     pub execution_time: Time,
     /// When the run closed. None while it is open.
     pub close_time: Option<Time>,
-    /// Number of events. Set when the run closes.
+    /// Number of events. This field and the next two are stored when the run closes. Until then they are 0, unless a
+    /// search has [added them](crate::Rows::add_open_sizes).
     pub history_length: i64,
-    /// Size of the history. Set when the run closes.
+    /// Size of the history.
     pub history_size_bytes: i64,
-    /// Set when the run closes.
     pub state_transition_count: i64,
     pub parent_workflow_id: Option<String>,
     pub parent_run_id: Option<String>,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AttributeType, Query, Record,
+    attribute::Field,
     intersection::{Meeting, Merged, meet},
     numbers,
     order::{ScanOrder, next_position, previous_position},
@@ -289,6 +290,7 @@ impl<'a> IndexScan<'a> {
 pub(crate) struct RecordFilter<'a> {
     search: Search<'a>,
     names_queues: bool,
+    names_size: bool,
     texts: usize,
     fixed_steps: usize,
 }
@@ -297,22 +299,38 @@ impl<'a> RecordFilter<'a> {
     pub(crate) fn new(search: Search<'a>) -> Self {
         let query = search.query;
         let fixed_steps = STEPS_PER_READ + query.tests().len() / TESTS_PER_STEP;
-        Self { search, names_queues: query.names_queues(), texts: query.texts(), fixed_steps }
+        let names_size = query.tests().iter().any(|test| test.field == Field::HistorySize);
+        Self {
+            search,
+            names_queues: query.names_queues(),
+            names_size,
+            texts: query.texts(),
+            fixed_steps,
+        }
     }
 
-    pub(crate) fn matches(&self, record: &Record) -> Result<bool> {
-        let Search { rows, query, .. } = self.search;
-        Ok(match (self.names_queues, record.close_time) {
+    /// Also adds the sizes of an open run to its record, if the query needs them.
+    pub(crate) fn matches(&self, record: &mut Record) -> Result<bool> {
+        let (Search { rows, query, .. }, is_open) = (self.search, record.close_time.is_none());
+        if is_open && self.names_size {
+            rows.add_open_sizes(record)?;
+        }
+        let is_match = match (self.names_queues, is_open) {
             (false, _) => query.matches(record),
-            (true, None) => query.matches_waiting(record, &rows.waiting_queues(record.run_id)?),
-            (true, Some(_)) => query.matches_waiting(record, &[]),
-        })
+            (true, true) => query.matches_waiting(record, &rows.waiting_queues(record.run_id)?),
+            (true, false) => query.matches_waiting(record, &[]),
+        };
+        if is_match && is_open && query.wants_open_sizes && !self.names_size {
+            rows.add_open_sizes(record)?;
+        }
+        Ok(is_match)
     }
 
     /// The cost of reading and checking a record. So a part of a search takes about the same time with any filter.
     pub(crate) fn steps(&self, record: &Record) -> usize {
         let text_bytes = if self.texts == 0 { 0 } else { self.texts * record.size() };
-        let run = if self.names_queues && record.close_time.is_none() { STEPS_PER_RUN } else { 0 };
+        let reads_run = self.names_queues || self.names_size || self.search.query.wants_open_sizes;
+        let run = if reads_run && record.close_time.is_none() { STEPS_PER_RUN } else { 0 };
         self.fixed_steps + text_bytes / TEXT_BYTES_PER_STEP + run
     }
 }
@@ -353,9 +371,9 @@ pub(crate) fn walk(
                 }
                 record.ok_or_else(|| Error::internal("visibility index: an entry has no record"))?
             };
-            let record = Record::from_bytes(&raw)?;
+            let mut record = Record::from_bytes(&raw)?;
             steps = steps.saturating_sub(filter.steps(&record));
-            if filter.matches(&record)? && !visit(record) {
+            if filter.matches(&mut record)? && !visit(record) {
                 return Ok(None);
             }
         } else {

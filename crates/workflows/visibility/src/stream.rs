@@ -6,6 +6,7 @@ use bytes::Bytes;
 use everspan_types::{Error, Result, RunId};
 
 use crate::{
+    Record,
     order::{ScanOrder, next_position},
     plan::{Span, Window},
     rows::{FIRST_CLOSED, SORT, Sort},
@@ -41,6 +42,14 @@ pub trait Rows {
     /// If the run is unreadable.
     fn waiting_queues(&self, _: RunId) -> Result<Vec<String>> {
         Ok(Vec::new())
+    }
+    /// Sets the size and length of the history, and the number of transitions, in the record of an open run. Stored
+    /// records lack them, so that they need not change with every event.
+    ///
+    /// # Errors
+    /// If the run is unreadable.
+    fn add_open_sizes(&self, _: &mut Record) -> Result<()> {
+        Ok(())
     }
 }
 

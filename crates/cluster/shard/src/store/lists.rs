@@ -125,4 +125,13 @@ impl visibility::Rows for Rows<'_> {
     fn waiting_queues(&self, run: RunId) -> Result<Vec<String>> {
         self.0.queues_of_run(run)
     }
+
+    fn add_open_sizes(&self, record: &mut Record) -> Result<()> {
+        if let Some(info) = self.0.any_head(record.run_id)? {
+            record.history_length = info.next_event_id - 1;
+            record.history_size_bytes = info.history_bytes;
+            record.state_transition_count = info.transitions;
+        }
+        Ok(())
+    }
 }

@@ -39,6 +39,8 @@ const PAGE_ROWS: usize = 4_000;
 const PAGE_BYTES: usize = 2 << 20;
 /// Longest call, with its wait for a permit.
 const CALL_MAX: Duration = Duration::from_secs(30);
+/// The columns for which a shard must read each open run.
+const SIZE_COLUMNS: [&str; 3] = ["history_length", "history_size_bytes", "state_transition_count"];
 const DAY_SECONDS: u64 = 86_400;
 
 /// Fills one page.
@@ -146,7 +148,8 @@ impl Frontend {
         let permit = self.inner.table_permits.take(namespace.id).await?;
         let token = TableToken::from_bytes(&r.page_token)?;
         let now = token.as_ref().map_or_else(everspan_clock::now, |token| token.now);
-        let query = self.parse_at(&namespace, &r.query, now)?;
+        let has_sizes = columns.names().any(|name| SIZE_COLUMNS.contains(&name));
+        let query = self.parse_at(&namespace, &r.query, now)?.with_open_sizes(has_sizes);
         let checksum = query.checksum();
         let position = match token {
             None => TablePosition::Live(None),

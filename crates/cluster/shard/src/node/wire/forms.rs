@@ -76,16 +76,26 @@ impl From<SentList> for ListCall {
     }
 }
 
+/// The part of a [`ListCall`] that may gain fields.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct ListOptions {
+    #[prost(bool, tag = "1")]
+    wants_open_sizes: bool,
+}
+
 impl Serialize for ListCall {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        (SentList::from(self), Tagged(())).serialize(to)
+        let options = ListOptions { wants_open_sizes: self.query.wants_open_sizes() };
+        (SentList::from(self), Tagged(options)).serialize(to)
     }
 }
 
 impl<'de> Deserialize<'de> for ListCall {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (list, Tagged(())): (SentList, _) = Deserialize::deserialize(from)?;
-        Ok(list.into())
+        let (list, Tagged(options)): (SentList, Tagged<ListOptions>) =
+            Deserialize::deserialize(from)?;
+        let query = list.query.with_open_sizes(options.wants_open_sizes);
+        Ok(SentList { query, ..list }.into())
     }
 }
 
