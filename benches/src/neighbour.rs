@@ -32,7 +32,7 @@ use crate::{
 
 /// The namespace whose starts are measured.
 pub(crate) const QUIET: &str = "quiet";
-const NOISY: &str = "noisy";
+pub(crate) const NOISY: &str = "noisy";
 /// A Text attribute, and a filter that no index serves and no execution matches.
 const ATTRIBUTE: &str = "Note";
 const FILTER: &str = "Note = 'refund'";
@@ -68,15 +68,19 @@ enum Flood {
     Counts,
 }
 
-/// Starts an execution with a Text of 260 bytes.
 async fn start(connection: &Connection, namespace: &str) -> Result<(), Status> {
+    connection.call(start_request(namespace)).await.map(drop)
+}
+
+/// The start of an execution with a Text of 260 bytes.
+pub(crate) fn start_request(namespace: &str) -> api::StartWorkflowExecutionRequest {
     let id = uuid::Uuid::new_v4().to_string();
     let text = Payload {
         metadata: [("encoding".to_owned(), "json/plain".into())].into(),
         data: format!("\"{}\"", "order of a customer in the north ".repeat(8)).into(),
         ..Payload::default()
     };
-    let request = api::StartWorkflowExecutionRequest {
+    api::StartWorkflowExecutionRequest {
         namespace: namespace.into(),
         request_id: id.clone(),
         workflow_id: id,
@@ -86,8 +90,7 @@ async fn start(connection: &Connection, namespace: &str) -> Result<(), Status> {
             indexed_fields: [(ATTRIBUTE.to_owned(), text)].into_iter().collect(),
         }),
         ..Default::default()
-    };
-    connection.call(request).await.map(drop)
+    }
 }
 
 /// Creates a namespace with the attribute, and fills it with executions.

@@ -179,6 +179,15 @@ impl Server {
         Self::launch(options, location, shards, nodes, settings, |binary, _| Command::new(binary))
     }
 
+    /// Like [`Server::start_nodes`] on a disk, with all nodes confined to a list of CPU cores such as `0-3`.
+    pub(crate) fn start_on_cores(options: &Options, nodes: u16, cores: &str) -> Result<Self> {
+        Self::launch(options, DataLocation::Disk, options.shards, nodes, &[], |binary, _| {
+            let mut taskset = Command::new("taskset");
+            taskset.args(["-c", cores]).arg(binary);
+            taskset
+        })
+    }
+
     /// Starts nodes with the command that `program` makes of the binary and of the folder for data.
     fn launch(
         options: &Options,
