@@ -55,6 +55,7 @@ tests:
       - {series: 'everspan_checkpoint_seconds_sum{job="everspan", instance="a"}', values: 0+150x30}
       - {series: 'everspan_checkpoint_seconds_count{job="everspan", instance="a"}', values: 0+30x30}
       - {series: 'everspan_limited_calls_total{job="everspan", instance="a", namespace="payments", limit="starts"}', values: 0+120x30}
+      - {series: 'everspan_overload_rejections_total{job="everspan", instance="a", namespace="payments"}', values: 0+120x30}
       - {series: 'everspan_task_backlog{job="everspan", instance="a", namespace="payments", queue="cards", kind="activity"}', values: 7x30}
       - {series: 'everspan_stuck_executions{job="everspan", instance="a", namespace="payments", cause="no_worker"}', values: 7x30}
       - {series: 'everspan_cut_off{job="everspan", instance="a", namespace="payments", list="stuck"}', values: 1x30}
@@ -86,6 +87,7 @@ tests:
           - {labels: '{alertname="EverspanNamespaceOverLimit"}', value: 1}
           - {labels: '{alertname="EverspanNodeDown"}', value: 1}
           - {labels: '{alertname="EverspanNodeSlow"}', value: 1}
+          - {labels: '{alertname="EverspanOverloaded"}', value: 1}
           - {labels: '{alertname="EverspanReplicaLags"}', value: 1}
           - {labels: '{alertname="EverspanShardsUncounted"}', value: 1}
           - {labels: '{alertname="EverspanShardsWithoutLeader"}', value: 1}

@@ -254,6 +254,13 @@ groups:
         annotations:
           summary: "Namespace {{ $labels.namespace }} is over its limit of {{ $labels.limit }}"
 
+      - alert: EverspanOverloaded
+        expr: sum by (job, namespace) (rate(everspan_overload_rejections_total[5m])) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Namespace {{ $labels.namespace }} overloads the cluster: {{ $value | humanize }} calls per second are rejected"
+
       - alert: EverspanTasksWait
         # The series move to another node with the lead of the meta group. The window bridges the gap.
         # Only a primary hands out tasks.

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.everspan
 OF_TENANTS = {
     "ListFaults": "test_wall_faults.py",
     "ListStuck": "test_wall_operators.py",
+    "GetTraffic": "test_wall_operators.py",
     "GetArchive": "../archive/test_archive_failures.py",
     "SetArchiveRetention": "../archive/test_archive_failures.py",
     "EraseRuns": "../archive/test_archive_failures.py",
@@ -67,6 +68,20 @@ def test_a_tenant_asks_only_what_is_stuck_in_its_namespace(world: World) -> None
         assert tenant.by_grpc(method, {"namespace": other}).code == "PERMISSION_DENIED"
         of_one_run = {"namespace": other, "workflow_id": "any"}
         assert tenant.by_grpc(method, of_one_run).code == "PERMISSION_DENIED"
+
+
+def test_top_shows_a_tenant_only_its_own_namespace(world: World) -> None:
+    tenant, neighbour = world.new_tenant(), world.new_tenant()
+    for one in (tenant, neighbour):
+        Api(world.server.address, one.name, one.key).start(f"of-{one.name}", identity=one.name)
+    for flags in ([], ["--disk"]):
+        own = world.run("top", *world.node(tenant.key), "-n", tenant.name, "--limit=50", *flags)
+        assert f"of-{tenant.name}" in own.stdout and neighbour.name not in own.stdout, own.stderr
+    page = tenant.by_http("GET", f"/ui/{tenant.name}/top", None, {}).text
+    assert "Top consumers" in page and neighbour.name not in page.replace("</span><span>", "")
+    method = admin_methods(world.channel)["GetTraffic"]
+    for other in (neighbour.name, "no-such-namespace", ""):
+        assert tenant.by_grpc(method, {"namespace": other}).code == "PERMISSION_DENIED"
 
 
 def test_an_immediate_retry_needs_the_write_role(world: World) -> None:

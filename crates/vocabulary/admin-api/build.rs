@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 43] = [
+const SHOWN: [&str; 46] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -53,11 +53,14 @@ const SHOWN: [&str; 43] = [
     "PendingTimer",
     "SubscriptionInfo",
     "SwitchedOver",
+    "StoredHistory",
+    "Traffic",
+    "TrafficRow",
     "UnshippedExecution",
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 52] = [
+const NEEDS: [(&str, &str); 54] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -69,6 +72,7 @@ const NEEDS: [(&str, &str); 52] = [
     ("ExportStandalone", "Admin"),
     ("GetBackupStatus", "Read"),
     ("GetCluster", "Read"),
+    ("GetClusterTraffic", "Read"),
     ("GetNewNode", "Admin"),
     ("GiveUpArchiveDamage", "Admin"),
     ("ImportRun", "Admin"),
@@ -101,6 +105,7 @@ const NEEDS: [(&str, &str); 52] = [
     ("DescribeConcurrencyLimit", "Credentials"),
     ("ListConcurrencyLimits", "Credentials"),
     ("ListStuck", "Credentials"),
+    ("GetTraffic", "Credentials"),
     ("ReadTable", "Credentials"),
     ("GetArchive", "Credentials"),
     ("SetArchiveRetention", "Credentials"),

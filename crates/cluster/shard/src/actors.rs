@@ -16,7 +16,9 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use everspan_broker::{Brokers, StartError};
 use everspan_clock::monotonic_time;
+use everspan_execution::state::Info;
 use everspan_memory::{Claim, Fill, Pool, Pressure, budget};
+use everspan_storage::Batch;
 use everspan_types::{Offer, Poller, Result, StartedTask};
 use tokio::sync::oneshot;
 use uuid::Uuid;
@@ -30,7 +32,7 @@ pub(crate) use self::{
 use crate::{
     replica::message::{Driver, FromResponse, Input, RunInput, ShardResponse},
     turns::TurnTicket,
-    usage::load::LoadMeter,
+    usage::{load::LoadMeter, traffic::Traffic},
 };
 
 /// The caller that waits for a shard's answer, and the way in which that answer reaches it.
@@ -116,6 +118,7 @@ pub(crate) struct Server {
     is_shared: bool,
     brokers: Brokers,
     load: Arc<LoadMeter>,
+    traffic: Arc<Traffic>,
 }
 
 impl Driver for Server {
@@ -162,6 +165,10 @@ impl Driver for Server {
         let (poller, done) = self.brokers.reserve(offer)?;
         self.load.record_call(monotonic_time());
         Some((poller, Caller::starts(done)))
+    }
+
+    fn record_traffic(&self, now: Duration, run: &Info, is_call: bool, batch: &Batch) {
+        self.traffic.record_decision(now, run, is_call, batch);
     }
 
     fn traces(&self) -> bool {

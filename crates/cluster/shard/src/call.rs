@@ -169,6 +169,21 @@ impl Call {
         matches!(self, Self::StartActivityExecution(r) if r.activity_id == UNDO_LEASE_ID)
     }
 
+    /// True if the call gives the server or its workers more to do, rather than finishing or inspecting earlier work.
+    fn adds_work(&self) -> bool {
+        matches!(
+            self,
+            Self::StartWorkflowExecution(_)
+                | Self::SignalWithStartWorkflowExecution(_)
+                | Self::SignalWorkflowExecution(_)
+                | Self::UpdateWorkflowExecution(_)
+                | Self::ExecuteMultiOperation(_)
+                | Self::QueryWorkflow(_)
+                | Self::StartActivityExecution(_)
+                | Self::StartNexusOperationExecution(_)
+        ) && !self.is_exempt_from_quotas()
+    }
+
     /// The kind of execution that the call is for.
     pub(crate) fn subject(&self) -> RpcSubject {
         self.rpc().subject

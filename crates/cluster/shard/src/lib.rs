@@ -164,10 +164,14 @@ pub use summaries::{
     stuck::{ErrorRuns, FailingRuns, StuckFacts, StuckReport, WorkerRuns},
     usage::Ledger,
 };
+pub use turns::{
+    is_overload_error, overload_error, overloaded_leaders::OverloadPause, record_slow_intake,
+};
 pub use usage::{
     admission::{Admission, StartEffect},
     load::{NodeSizes, ShardLoad},
     tally::Tally,
+    traffic::{ClusterTraffic, Traffic, TrafficReport, TrafficRow},
 };
 pub use wait_checks::WaitChecks;
 pub use wakes::{Wakes, suspensions::RESUME_INTERVAL};

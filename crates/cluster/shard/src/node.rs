@@ -25,6 +25,7 @@ pub(crate) mod started_tasks;
 mod stuck;
 pub(crate) mod successors;
 pub(crate) mod tasks;
+mod traffic;
 mod transfer_pauses;
 mod transfer_turns;
 mod turns;

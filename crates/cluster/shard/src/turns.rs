@@ -5,9 +5,13 @@
 //! scan ─▶ mailbox ─▶ ScanTurns ─▶ short step    one step at a time on each thread, between the calls
 //! ```
 //!
-//! [`calls`] and [`scans`] decide, and are pure. This module has the clock, the lock and the channels.
+//! The same queues protect an overloaded node: they reject new work that cannot finish before its deadline.
+//!
+//! [`calls`], [`new_work`], [`overloaded_leaders`] and [`scans`] decide, and are pure. This module has the clock, the lock and the channels.
 
 mod calls;
+mod new_work;
+pub(crate) mod overloaded_leaders;
 pub(crate) mod scans;
 
 use std::{
@@ -23,13 +27,47 @@ use everspan_clock::monotonic_time;
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everspan_types::{Error, NamespaceId, Result};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout};
 
-use self::calls::{CallDelay, CallTurns, TurnOffer};
+use self::{
+    calls::{CallDelay, CallTurns, TurnOffer},
+    new_work::WaitLimits,
+};
 use crate::metrics;
 
 /// In fair scheduling, a request costs as much as one more small call for every this many bytes.
 const BYTES_PER_COST: usize = 16 << 10;
+
+/// How often [`record_slow_intake`] was called.
+static SLOW_INTAKES: AtomicU64 = AtomicU64::new(0);
+
+/// Records that clients' requests arrive faster than this process reads them. Fewer calls are then admitted at a time.
+pub fn record_slow_intake() {
+    SLOW_INTAKES.fetch_add(1, Ordering::Relaxed);
+}
+
+/// The error of a call that was rejected because its namespace sends more than a node can do.
+#[must_use]
+pub fn overload_error() -> Error {
+    Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::SystemOverloaded,
+        scope: ResourceExhaustedScope::Namespace,
+        message: "the server is overloaded by calls of this namespace; retry later".into(),
+    }
+}
+
+/// True if a call was rejected because its namespace sends more than a node can do.
+#[must_use]
+pub fn is_overload_error(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::ResourceExhausted {
+            cause: ResourceExhaustedCause::SystemOverloaded,
+            scope: ResourceExhaustedScope::Namespace,
+            ..
+        }
+    )
+}
 
 /// The fair scheduler of calls to a node's shards. A call holds a *turn* while it is in progress. Cloning is cheap.
 #[derive(Clone)]
@@ -56,33 +94,42 @@ impl Turns {
         self.0.lock().is_shared(now)
     }
 
-    /// Waits until a call with a request of `bytes` bytes may go to its shard.
+    /// The namespace whose new work overloads this node, if any.
+    pub(crate) fn overloading(&self) -> Option<NamespaceId> {
+        self.0.lock().overloading(monotonic_time())
+    }
+
+    /// Waits until a call with a request of `bytes` bytes may go to its shard. For new work, `time_left` is the time
+    /// until its deadline.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED` if too many calls of the namespace wait.
-    pub(crate) async fn take(&self, namespace: NamespaceId, bytes: usize) -> Result<CallTurn> {
+    /// [`overload_error`] if too many calls of the namespace wait, or new work would wait too long.
+    pub(crate) async fn take(
+        &self,
+        namespace: NamespaceId,
+        bytes: usize,
+        time_left: Option<Duration>,
+    ) -> Result<CallTurn> {
         let (cost, arrived) = (1 + bytes / BYTES_PER_COST, monotonic_time());
-        let (sender, receiver) = oneshot::channel();
-        let offer = self.0.lock().arrive(arrived, namespace, cost, sender);
+        let ((sender, receiver), limits) = (oneshot::channel(), time_left.map(WaitLimits::of));
+        let offer = self.0.lock().arrive(arrived, namespace, (cost, limits), sender);
         match offer {
             TurnOffer::Now => Ok(self.turn(namespace, cost)),
             TurnOffer::Later => {
-                let turn = receiver
-                    .await
-                    .map_err(|_| Error::internal("a queued call was dropped before it could run"));
+                let turn = match limits {
+                    Some(limits) => timeout(limits.max, receiver).await.ok().and_then(Result::ok),
+                    None => receiver.await.ok(),
+                };
                 metrics::record_turn_wait(monotonic_time().saturating_sub(arrived));
-                turn
+                turn.ok_or_else(overload_error)
             }
-            TurnOffer::Refused => Err(Error::ResourceExhausted {
-                cause: ResourceExhaustedCause::SystemOverloaded,
-                scope: ResourceExhaustedScope::Namespace,
-                message: "too many calls of the namespace are queued on this node".into(),
-            }),
+            TurnOffer::Refused => Err(overload_error()),
         }
     }
 
     fn turn(&self, namespace: NamespaceId, cost: usize) -> CallTurn {
-        CallTurn { turns: Some(self.clone()), namespace, cost, delay: None }
+        let slow_intakes = SLOW_INTAKES.load(Ordering::Relaxed);
+        CallTurn { turns: Some(self.clone()), namespace, cost, slow_intakes, delay: None }
     }
 
     /// Records that a call is no longer in progress, and admits the waiting calls that may go now.
@@ -112,13 +159,15 @@ pub(crate) struct CallTurn {
     turns: Option<Turns>,
     namespace: NamespaceId,
     cost: usize,
+    /// [`SLOW_INTAKES`] when the call was admitted.
+    slow_intakes: u64,
     delay: Option<CallDelay>,
 }
 
 impl CallTurn {
     /// Tells the fair scheduler that a call, sent to its shard at `sent`, has ended, and how long it waited for
     /// threads.
-    pub(crate) fn end(mut self, sent: Duration, times: &CallTimes) {
+    pub(crate) fn end(self, sent: Duration, times: &CallTimes) {
         let now = monotonic_time();
         let read = |time: &AtomicU64| match time.load(Ordering::Relaxed) {
             0 => now,
@@ -126,7 +175,13 @@ impl CallTurn {
         };
         let queued =
             read(&times.received).saturating_sub(sent) + now.saturating_sub(read(&times.answered));
-        self.delay = Some(CallDelay { queued, total: now.saturating_sub(sent) });
+        self.end_after(queued, now.saturating_sub(sent));
+    }
+
+    /// Tells the fair scheduler that a call has ended after `total`, of which it waited `queued` for threads.
+    pub(crate) fn end_after(mut self, queued: Duration, total: Duration) {
+        let was_intake_slow = SLOW_INTAKES.load(Ordering::Relaxed) != self.slow_intakes;
+        self.delay = Some(CallDelay { queued, total, was_intake_slow });
     }
 }
 
@@ -143,6 +198,12 @@ impl Drop for CallTurn {
 pub(crate) struct CallTimes {
     received: AtomicU64,
     answered: AtomicU64,
+}
+
+impl CallTimes {
+    pub(crate) fn is_received(&self) -> bool {
+        self.received.load(Ordering::Relaxed) != 0
+    }
 }
 
 /// What a call carries to its shard for the fair scheduler: a record for its timing, or its admission to release.
@@ -187,11 +248,11 @@ mod tests {
         turns.record_request(monotonic_time(), quiet);
         assert!(turns.record_request(monotonic_time(), noisy));
         // So large that it fills any window.
-        let first = turns.take(noisy, usize::MAX >> 8).now_or_never().unwrap().unwrap();
+        let first = turns.take(noisy, usize::MAX >> 8, None).now_or_never().unwrap().unwrap();
         for _ in 0..50_000 {
-            assert!(turns.take(noisy, 0).now_or_never().is_none());
+            assert!(turns.take(noisy, 0, None).now_or_never().is_none());
         }
-        let mut last = Box::pin(turns.take(noisy, 0));
+        let mut last = Box::pin(turns.take(noisy, 0, None));
         assert!(last.as_mut().now_or_never().is_none());
         drop(first);
         assert!(last.now_or_never().is_some_and(|turn| turn.is_ok()));

@@ -37,6 +37,8 @@ pub(crate) struct HealthFacts {
     pub(crate) meta_votes: Votes,
     pub(crate) has_meta_leader: bool,
     pub(crate) rejects_starts: bool,
+    /// The overloaded nodes, each with the name of the namespace that overloads it.
+    pub(crate) overloads: BTreeMap<u64, String>,
     pub(crate) mode: ClusterMode,
 }
 
@@ -273,6 +275,16 @@ impl HealthFacts {
                 "damaged_rows",
                 "has damaged records",
                 "replace its disk; without other replicas, restore a backup",
+            ));
+        }
+        if let Some(namespace) = self.overloads.get(&node) {
+            let what = format!(
+                "is overloaded by the namespace {namespace}, and rejects some of its new work"
+            );
+            add((
+                "overloaded",
+                &what,
+                "find the source with `everspan top`; limit it, or add nodes",
             ));
         }
         if let Some(part) = report.health.and_then(|health| health.slow()) {

@@ -28,6 +28,7 @@ mod restore;
 mod splits;
 mod stuck;
 mod subscriptions;
+mod traffic;
 mod worker_faults;
 
 use std::{sync::Arc, time::Duration};
@@ -381,6 +382,24 @@ impl Admin for AdminService {
             )));
         }
         stuck::list(&self.frontend, request.get_ref()).await.map(Response::new).map_err(status)
+    }
+
+    async fn get_traffic(
+        &self,
+        request: Request<everspan_admin_api::GetTrafficRequest>,
+    ) -> Result<Response<everspan_admin_api::Traffic>, Status> {
+        let call = call!(request, "GetTraffic", is_change: false);
+        let read = |namespace: Arc<everspan_meta::Namespace>| async move {
+            Ok(Response::new(traffic::read(&self.placement, Some(namespace.id)).await))
+        };
+        self.frontend.serve_tenant(call, read).await
+    }
+
+    async fn get_cluster_traffic(
+        &self,
+        _: Request<everspan_admin_api::GetClusterTrafficRequest>,
+    ) -> Result<Response<everspan_admin_api::Traffic>, Status> {
+        Ok(Response::new(traffic::read(&self.placement, None).await))
     }
 
     async fn get_archive(

@@ -7,6 +7,7 @@
 use std::{
     error::Error,
     fmt, io,
+    net::IpAddr,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -34,6 +35,7 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::{
+    flooding::FloodGuard,
     intake::Intake,
     memory::connection::{ConnectionMemory, has_room_beside},
     stop::StopSignal,
@@ -63,7 +65,7 @@ pub(crate) struct GrpcConnection {
 impl GrpcConnection {
     /// A connection after its TLS handshake. It ends if the client sends no preface within [`HANDSHAKE_MAX`], or
     /// before the port stops.
-    fn new(stream: Transport, permit: Permit, stop: StopSignal) -> Self {
+    fn new(stream: Transport, address: Option<IpAddr>, permit: Permit, stop: StopSignal) -> Self {
         let late = Box::pin(tokio::time::sleep(HANDSHAKE_MAX));
         let end = future::select(stop.wait_for_stop().boxed(), late).map(drop).boxed().fuse();
         let tracked = skipping::Connection::begin();
@@ -73,7 +75,7 @@ impl GrpcConnection {
             stream,
             beginning: Some(PendingPreface { received_bytes: 0, end }),
             write_buffer: WriteBuffer::default(),
-            seen: Arc::new(seen),
+            seen: Arc::new(ConnectionInfo { address, ..seen }),
             _permit: permit,
             _tracked: tracked,
         }
@@ -114,6 +116,9 @@ impl PendingPreface {
 /// What calls know about their connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionInfo {
+    /// Where the connection comes from.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) flood_guard: Arc<FloodGuard>,
     stays: AtomicBool,
     certificate: Option<Certificate>,
     /// Permits for unauthenticated calls.
@@ -154,6 +159,8 @@ impl ConnectionInfo {
     /// `connection` is its ID on a test server.
     pub(crate) fn new(certificate: Option<Certificate>, connection: Option<ConnectionId>) -> Self {
         Self {
+            address: None,
+            flood_guard: Arc::default(),
             stays: AtomicBool::new(false),
             certificate,
             permits: Permits::new(STRANGERS_CALLS_MAX),
@@ -343,12 +350,13 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
         let (tls, handshakes) = (tls.clone(), handshakes.clone());
         let (stop, serve) = (stop.clone(), serve.clone());
         connections.spawn(async move {
+            let address = stream.peer_addr().ok().map(|address| address.ip().to_canonical());
             let stream = match tls {
                 None => Some(Transport::Plain(stream)),
                 Some(tls) => Box::pin(secure(stream, tls, handshakes, stop.clone())).await,
             };
             if let Some(stream) = stream {
-                let connection = GrpcConnection::new(stream, permit, stop);
+                let connection = GrpcConnection::new(stream, address, permit, stop);
                 let info = connection.info();
                 let serving = pin!(serve(connection));
                 tokio::select! {

@@ -87,8 +87,7 @@ impl Dispatcher {
             Ok(admitted) => admitted,
             Err(refusal) => return refusal,
         };
-        let from = (who, connection.memory().clone());
-        let answer = self.services.answer(method, from, headers, &mut body).await;
+        let answer = self.services.answer(method, (who, &connection), headers, &mut body).await;
         let answer = answer.unwrap_or_else(|status| {
             connection.end_if_requested(&status);
             if status.code() == Code::Unavailable && self.services.frontend.redirects_clients() {

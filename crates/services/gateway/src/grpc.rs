@@ -14,6 +14,7 @@ mod eager;
 mod erasure;
 mod executions;
 mod faults;
+mod identities;
 mod large_resets;
 mod late_values;
 mod long_polls;
@@ -269,7 +270,7 @@ impl Frontend {
     pub(crate) fn charge(&self, namespace: &Namespace) -> Result<()> {
         let snapshot = self.inner.meta.snapshot();
         let limit = |kind| snapshot.limit(namespace.id, kind, self.limits());
-        self.inner.quotas.admit(namespace, limit)
+        self.inner.quotas.admit(namespace, self.shards().traffic(), limit)
     }
 
     /// Injects faults into the calls of clients and workers, if this server does that.

@@ -24,12 +24,14 @@
 mod admission;
 mod audit;
 mod batch;
+mod busy_names;
 mod call_tracking;
 mod callbacks;
 mod connections;
 mod dispatch;
 mod errors;
 mod figures;
+mod flooding;
 mod forming;
 mod grpc;
 mod guard;

@@ -23,8 +23,9 @@ use prometheus::{
 };
 
 use crate::{
+    busy_names::BusyNames,
     figures::OTHERS,
-    namespace_metrics::{NAMESPACES_MAX, NamespaceLabel},
+    namespace_metrics::{NAMESPACES_MAX, NamespaceLabel, retain_series},
 };
 
 static REQUESTS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
@@ -130,13 +131,15 @@ pub(crate) fn count_injected_faults(fault: &str, count: u64) {
 
 /// Counts a call that was refused because its namespace exceeds a limit.
 pub(crate) fn count_limited_call(namespace: &str, kind: LimitKind) {
-    static NAMED: LazyLock<Mutex<HashSet<String>>> = LazyLock::new(Mutex::default);
+    static NAMES: LazyLock<Mutex<BusyNames>> =
+        LazyLock::new(|| Mutex::new(BusyNames::new(NAMESPACES_MAX)));
     let Some(counter) = LIMITED.as_ref() else { return };
-    let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_named = named.contains(namespace)
-        || (named.len() < NAMESPACES_MAX && named.insert(namespace.to_owned()));
-    let name = if is_named { namespace } else { OTHERS };
-    counter.with_label_values(&[name, kind.name()]).inc();
+    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(named) = names.count(namespace) {
+        retain_series(Some(counter), &named);
+    }
+    let label = names.label(namespace);
+    counter.with_label_values(&[label.as_deref().unwrap_or(OTHERS), kind.name()]).inc();
 }
 
 /// Sets the usage gauges. Only the namespaces with the most bytes or the most open executions get their own labels.
@@ -300,7 +303,7 @@ impl RpcMetrics {
     /// Records a completed call.
     pub(crate) fn record(
         &self,
-        namespace: NamespaceLabel,
+        namespace: &NamespaceLabel,
         waits: bool,
         took: Duration,
         error: Option<tonic::Code>,

@@ -1,15 +1,19 @@
 //! Counts calls and polls by namespace. Users create the namespaces, so the number of labels has a bound.
 
 use std::{
-    collections::HashSet,
-    sync::{LazyLock, Mutex, PoisonError},
+    collections::{HashMap, HashSet},
+    sync::{Arc, LazyLock, Mutex, PoisonError},
     time::Duration,
 };
 
 use everspan_types::TaskKind;
-use prometheus::{HistogramVec, IntCounterVec, register_histogram_vec, register_int_counter_vec};
+use prometheus::{
+    HistogramVec, IntCounterVec,
+    core::{Collector, MetricVec, MetricVecBuilder},
+    register_histogram_vec, register_int_counter_vec,
+};
 
-use crate::figures::OTHERS;
+use crate::{busy_names::BusyNames, figures::OTHERS};
 
 /// Most namespaces that have metrics of their own.
 pub(crate) const NAMESPACES_MAX: usize = 200;
@@ -38,23 +42,62 @@ static POLLS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     register_int_counter_vec!("everspan_namespace_polls_total", help, &labels).ok()
 });
 
+static OVERLOAD_REJECTIONS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
+    let help = "Calls that were rejected because an overloaded node could not serve them in time";
+    register_int_counter_vec!("everspan_overload_rejections_total", help, &["namespace"]).ok()
+});
+
+static NAMES: LazyLock<Mutex<BusyNames>> =
+    LazyLock::new(|| Mutex::new(BusyNames::new(NAMESPACES_MAX)));
+
+/// Removes the series of the namespaces that no longer have their own label.
+pub(crate) fn retain_series<B: MetricVecBuilder>(
+    metric: Option<&MetricVec<B>>,
+    named: &HashSet<Arc<str>>,
+) {
+    let Some(metric) = metric else { return };
+    for series in metric.collect().iter().flat_map(|family| family.get_metric()) {
+        let labels: HashMap<&str, &str> =
+            series.get_label().iter().map(|pair| (pair.name(), pair.value())).collect();
+        let namespace = labels.get("namespace").copied().unwrap_or_default();
+        if !["", OTHERS].contains(&namespace) && !named.contains(namespace) {
+            // Another thread may have removed it.
+            let _ = metric.remove(&labels);
+        }
+    }
+}
+
 /// The label of a namespace. The default is that of calls without a known one.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct NamespaceLabel(&'static str);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NamespaceLabel(Arc<str>);
 
 impl NamespaceLabel {
-    /// The first [`NAMESPACES_MAX`] namespaces get their names.
+    /// The label of a namespace. The [`NAMESPACES_MAX`] busiest ones get their names.
     pub(crate) fn of(namespace: &str) -> Self {
-        static NAMED: LazyLock<Mutex<HashSet<&str>>> = LazyLock::new(Mutex::default);
-        let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
-        if named.len() < NAMESPACES_MAX && !named.contains(namespace) {
-            named.insert(namespace.to_owned().leak());
+        let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+        Self(names.label(namespace).unwrap_or_else(|| OTHERS.into()))
+    }
+
+    /// Like [`Self::of`], for a new call, which makes its namespace count as busier.
+    pub(crate) fn count_call(namespace: &str) -> Self {
+        let named = NAMES.lock().unwrap_or_else(PoisonError::into_inner).count(namespace);
+        if let Some(named) = named {
+            retain_series(SECONDS.as_ref(), &named);
+            for counters in [&ERRORS, &POLLS, &OVERLOAD_REJECTIONS] {
+                retain_series(counters.as_ref(), &named);
+            }
         }
-        Self(named.get(namespace).copied().unwrap_or(OTHERS))
+        Self::of(namespace)
+    }
+
+    pub(crate) fn record_overload_rejection(&self) {
+        if let Some(rejections) = OVERLOAD_REJECTIONS.as_ref() {
+            rejections.with_label_values(&[&*self.0]).inc();
+        }
     }
 
     pub(crate) fn record_call(
-        self,
+        &self,
         (method, waits): (&str, bool),
         took: Duration,
         error: Option<tonic::Code>,
@@ -65,17 +108,17 @@ impl NamespaceLabel {
             _ => method,
         };
         if let Some(seconds) = SECONDS.as_ref() {
-            seconds.with_label_values(&[self.0, method, operation]).observe(took.as_secs_f64());
+            seconds.with_label_values(&[&*self.0, method, operation]).observe(took.as_secs_f64());
         }
         if let (Some(errors), Some(code)) = (ERRORS.as_ref(), error) {
-            errors.with_label_values(&[self.0, method, operation, &format!("{code:?}")]).inc();
+            errors.with_label_values(&[&*self.0, method, operation, &format!("{code:?}")]).inc();
         }
     }
 
-    pub(crate) fn record_poll(self, kind: TaskKind, has_task: bool) {
+    pub(crate) fn record_poll(&self, kind: TaskKind, has_task: bool) {
         if let Some(polls) = POLLS.as_ref() {
             let result = if has_task { "task" } else { "empty" };
-            polls.with_label_values(&[self.0, kind.name(), result]).inc();
+            polls.with_label_values(&[&*self.0, kind.name(), result]).inc();
         }
     }
 }

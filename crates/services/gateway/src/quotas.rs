@@ -4,7 +4,7 @@
 //! are in [`crate::admission`].
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{OnceCell, RefCell},
     collections::HashMap,
     sync::{
         Arc, Mutex, PoisonError,
@@ -13,8 +13,10 @@ use std::{
     time::Duration,
 };
 
+use everspan_clock::monotonic_time;
 use everspan_meta::Namespace as Tenant;
 use everspan_proto::enums::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
+use everspan_shard::Traffic;
 use everspan_types::{
     AllowedRate, Error, LimitKind, NamespaceId, RateLimiter, Result, Time,
     error_text::RATE_LIMIT,
@@ -44,18 +46,29 @@ pub(crate) struct MeteredCall {
     waits: bool,
     now: Time,
     /// The namespace to which it was charged.
-    charged: Cell<Option<NamespaceLabel>>,
+    charged: OnceCell<(NamespaceId, NamespaceLabel)>,
+    /// The client's name and the size of its request, for `everspan top`. None for calls outside Temporal's API.
+    sender: Option<(String, usize)>,
     /// Held until the call ends.
     slot: RefCell<Option<LongCallSlot>>,
 }
 
 impl MeteredCall {
     pub(crate) fn new(rpc: &'static Rpc, waits: bool, now: Time) -> Self {
-        Self { rpc, waits, now, charged: Cell::default(), slot: RefCell::default() }
+        Self { rpc, waits, now, charged: OnceCell::new(), sender: None, slot: RefCell::default() }
+    }
+
+    pub(crate) fn sent_by(self, client: String, request_bytes: usize) -> Self {
+        Self { sender: Some((client, request_bytes)), ..self }
     }
 
     pub(crate) fn namespace(&self) -> NamespaceLabel {
-        self.charged.get().unwrap_or_default()
+        self.charged.get().map(|(_, label)| label.clone()).unwrap_or_default()
+    }
+
+    /// The namespace to which the call was charged, and the client's name.
+    pub(crate) fn into_sender(self) -> Option<(NamespaceId, String)> {
+        Some((self.charged.get()?.0, self.sender?.0))
     }
 
     /// Priority class, 0 being the most important. Calls that add events come first, reads and waits last.
@@ -142,13 +155,18 @@ impl Quotas {
     pub(crate) fn admit(
         &self,
         namespace: &Tenant,
+        traffic: &Traffic,
         limit: impl Fn(LimitKind) -> Option<u64>,
     ) -> Result<()> {
         let admit = |call: &MeteredCall| {
             if call.charged.get().is_some() {
                 return Ok(());
             }
-            call.charged.set(Some(NamespaceLabel::of(&namespace.name)));
+            call.charged
+                .get_or_init(|| (namespace.id, NamespaceLabel::count_call(&namespace.name)));
+            if let Some((client, bytes)) = &call.sender {
+                traffic.record_call(monotonic_time(), namespace.id, client, *bytes);
+            }
             self.charge(namespace.id, &limit, call).map_err(|over| over.refusal(&namespace.name))
         };
         // The server's own work is not charged.

@@ -16,6 +16,7 @@ pub mod backup_frame;
 mod concurrency;
 mod derived;
 mod health;
+pub mod storage;
 mod table_rows;
 
 use everspan_types::{Error, rpc::Needs};
@@ -123,6 +124,7 @@ pub use v1::{
     ListConcurrencyLimitsRequest, RateOverride, RateUsage, RemoveConcurrencyLimitRequest,
     SetConcurrencyLimitRequest, StartRate,
 };
+pub use v1::{GetClusterTrafficRequest, GetTrafficRequest, StoredHistory, Traffic, TrafficRow};
 pub use v1::{InjectedFaults, ListFaultsRequest, WorkflowFault};
 pub use v1::{
     ListUnshippedRequest, PromoteRequest, Promoted, StandbyStatus, SwitchOverRequest, SwitchedOver,

@@ -24,7 +24,7 @@
 //! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
 //! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`]; [`CHAINED_HISTORIES`]; [`NAMESPACE_SIZES`]; [`ATTEMPT_ERRORS`]; [`EARLY_OFFERS`] |
-//! | 17 | [`SEGMENTS`] |
+//! | 17 | [`SEGMENTS`]; [`TRAFFIC`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -212,6 +212,8 @@ pub const ATTEMPT_ERRORS: u8 = 16;
 pub const EARLY_OFFERS: u8 = 16;
 /// First protocol in which a node's database may keep changes of random keys in sorted segments.
 pub const SEGMENTS: u8 = 17;
+/// First protocol in which a node can be asked for its heaviest namespaces, workflows and clients.
+pub const TRAFFIC: u8 = 17;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

@@ -28,7 +28,7 @@ use crate::{
     routes::Routes,
     shard::Shard,
     turns::Turns,
-    usage::{load::LoadMeter, tally::Tally},
+    usage::{load::LoadMeter, tally::Tally, traffic::Traffic},
 };
 
 /// Passes a checkpoint to the checkpoint thread.
@@ -72,6 +72,7 @@ pub(crate) struct Parts {
     /// The node's usage totals by namespace.
     pub(crate) tally: Tally,
     pub(crate) load: Arc<LoadMeter>,
+    pub(crate) traffic: Arc<Traffic>,
     pub(crate) turns: Turns,
     pub(crate) checkpointer: Checkpointer,
     pub(crate) on_leading: OnLeading,
@@ -148,13 +149,19 @@ impl Host {
             cluster,
             tally,
             load,
+            traffic,
             turns,
             checkpointer,
             on_leading,
         } = parts;
         Self {
             replica: Replica::new(shard, options, monotonic_time()),
-            server: Server { is_shared: false, brokers: brokers.clone(), load: load.clone() },
+            server: Server {
+                is_shared: false,
+                brokers: brokers.clone(),
+                load: load.clone(),
+                traffic,
+            },
             log,
             brokers,
             worker_commands,

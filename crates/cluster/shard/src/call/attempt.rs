@@ -59,6 +59,12 @@ impl Request {
         self.attempt.is_some() || self.call.is_repeatable()
     }
 
+    /// True if an overloaded node may reject the request. It never rejects a retry whose first attempt may have taken
+    /// effect.
+    pub(crate) fn is_new_work(&self) -> bool {
+        self.call.adds_work() && self.repeated_since().is_none()
+    }
+
     /// When the first attempt of the call was sent. None unless an earlier attempt may have taken effect.
     pub(crate) fn repeated_since(&self) -> Option<Time> {
         let attempt = self.attempt.filter(|attempt| attempt.lost > 0)?;

@@ -22,6 +22,7 @@ use crate::{
         overlaps::RunOverlaps,
         stuck::{StuckExtensions, StuckFacts},
     },
+    usage::traffic::{TrafficReport, TrafficRow},
 };
 
 fn released_requests() -> impl Iterator<Item = Vec<u8>> {
@@ -88,6 +89,7 @@ fn golden_shard_request_encoding_is_unchanged() {
             copied_bytes_per_second: 3,
             stored_bytes: 4,
             missing_bytes: [(5, 6)].into(),
+            overloading_namespace: String::new(),
         })])
         .and(
             [
@@ -118,6 +120,19 @@ fn golden_shard_request_encoding_is_unchanged() {
             }],
         }])
         .and([Tagged(StuckExtensions { large_runs: vec![size] })])
+        .and([SentRequest::Node(NodeRequest::Traffic { namespace: Some(NAMESPACE) })])
+        .and([(
+            TrafficReport {
+                workflows: vec![TrafficRow {
+                    namespace: NAMESPACE,
+                    name: "a".into(),
+                    calls: 1,
+                    bytes: 2,
+                }],
+                ..TrafficReport::default()
+            },
+            Tagged(()),
+        )])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-requests");
 }
 

@@ -31,13 +31,13 @@ use crate::{
         members::LeavingReplicas,
         opening::ReplicaServices,
         started_tasks::StartedTasks,
-        turns::call_in_turn,
+        turns::{call_in_turn, forward_in_turn},
     },
     replica::message::{FromResponse, Input, ShardRequest, ShardResponse},
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
-    turns::Turns,
-    usage::load::LoadMeter,
+    turns::{Turns, is_overload_error, overload_error, overloaded_leaders::OverloadedLeaders},
+    usage::{load::LoadMeter, traffic::Traffic},
 };
 
 /// How long other nodes may take to see a change in the set of live nodes that this node has already seen.
@@ -74,6 +74,10 @@ struct ShardsInner {
     opening: tokio::sync::Mutex<()>,
     search_permits: SearchPermits,
     turns: Turns,
+    /// Schedules the new work that this node forwards to other nodes.
+    forwarding_turns: Turns,
+    overloaded_leaders: Mutex<OverloadedLeaders>,
+    traffic: Arc<Traffic>,
 }
 
 impl std::fmt::Debug for Shards {
@@ -83,13 +87,17 @@ impl std::fmt::Debug for Shards {
     }
 }
 
+/// The time until a deadline.
+pub(super) fn time_left(deadline: Time) -> Duration {
+    const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+    // With time skipping, the deadline may be over although the caller has just begun to wait. The
+    // gateway ends the wait then.
+    if can_skip() { TIMEOUT_MAX } else { deadline.since(now()).min(TIMEOUT_MAX) }
+}
+
 /// Converts a wall-clock time to a tokio instant.
 fn instant(time: Time) -> tokio::time::Instant {
-    const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-    // With time skipping, `time` may be over although the caller has just begun to wait. The
-    // gateway ends the wait then.
-    let left = if can_skip() { TIMEOUT_MAX } else { time.since(now()).min(TIMEOUT_MAX) };
-    tokio::time::Instant::now() + left
+    tokio::time::Instant::now() + time_left(time)
 }
 
 /// The tracing span for the part of a call that another node handles.
@@ -131,6 +139,7 @@ impl Shards {
             routes,
             addrs: RwLock::default(),
             turns: services.turns(),
+            forwarding_turns: Turns::for_threads(services.arbiters.len()),
             services,
             checkpoints,
             leaving: LeavingReplicas::default(),
@@ -143,6 +152,8 @@ impl Shards {
             backups: Arc::default(),
             hold_pace: Mutex::default(),
             search_permits: search_permits(),
+            overloaded_leaders: Mutex::default(),
+            traffic: Arc::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -323,6 +334,17 @@ impl Shards {
         &self.inner.turns
     }
 
+    /// The namespace whose new work overloads this node, if any.
+    pub(super) fn overloading(&self) -> Option<NamespaceId> {
+        self.turns().overloading().or_else(|| self.inner.forwarding_turns.overloading())
+    }
+
+    /// The heaviest users of this node in the last minute.
+    #[must_use]
+    pub fn traffic(&self) -> &Arc<Traffic> {
+        &self.inner.traffic
+    }
+
     /// The replicas on this node.
     pub(crate) fn addrs(&self) -> Vec<(ShardId, Addr<ShardActor>)> {
         self.inner.addrs.read().iter().map(|(id, addr)| (*id, addr.clone())).collect()
@@ -351,7 +373,8 @@ impl Shards {
         let addr = addr.ok_or_else(|| self.inner.routes.elsewhere(shard))?;
         let answer = match what {
             ShardRequest::Call(call)
-                if self.turns().record_request(monotonic_time(), call.namespace) =>
+                if self.turns().record_request(monotonic_time(), call.namespace)
+                    || call.is_new_work() =>
             {
                 // Boxed, so that the future of every other call stays small.
                 Box::pin(call_in_turn(self.turns(), &addr, call)).await
@@ -425,7 +448,25 @@ impl Shards {
         };
         let send_to = |node| async move {
             let attempt = *next_attempt.lock();
-            let answer = send(node, attempt).await;
+            let (to, leaders) = ((node, request.namespace), &self.inner.overloaded_leaders);
+            let is_new_work = request.is_new_work() && attempt.is_none_or(|sent| sent.lost == 0);
+            let time_left = is_new_work.then(|| time_left(request.deadline));
+            if time_left.is_some_and(|left| leaders.lock().rejects(monotonic_time(), to, left)) {
+                return Err(overload_error());
+            }
+            let answer = match is_new_work && node != me {
+                // Boxed, so that the future of every other call stays small.
+                true => {
+                    let turns = &self.inner.forwarding_turns;
+                    Box::pin(forward_in_turn(turns, request, send(node, attempt))).await
+                }
+                false => send(node, attempt).await,
+            };
+            if let Some(left) = time_left
+                && answer.as_ref().is_err_and(is_overload_error)
+            {
+                leaders.lock().record(monotonic_time(), to, left);
+            }
             *next_attempt.lock() = attempt.map(|attempt| attempt.after(request, &answer));
             answer
         };

@@ -83,6 +83,9 @@ pub struct ReplicaDetails {
     /// The bytes of log entries that replicas lack, by node, if they are far behind; only a leader knows.
     #[prost(btree_map = "uint64, uint64", tag = "5")]
     pub missing_bytes: BTreeMap<u64, u64>,
+    /// The ID of the namespace whose new work overloads the replica's node; empty if none does.
+    #[prost(string, tag = "6")]
+    pub overloading_namespace: String,
 }
 
 impl ReplicaStatus {
@@ -142,6 +145,11 @@ impl Shards {
         let mut statuses: Vec<ReplicaStatus> =
             statuses.filter_map(|s| ReplicaStatus::new(s, can_write)).collect();
         self.add_copy_details(&mut statuses);
+        if let Some(namespace) = self.overloading() {
+            for status in &mut statuses {
+                status.details.overloading_namespace = namespace.0.to_string();
+            }
+        }
         // For other shards the map is right, and a request would wake them.
         let moving: BTreeSet<ShardId> = self.moves().iter().flat_map(|m| [m.from, m.to]).collect();
         let requests = statuses.iter_mut().filter(|s| s.leader == me && moving.contains(&s.shard));

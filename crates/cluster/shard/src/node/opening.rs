@@ -204,7 +204,7 @@ impl Shards {
         let (log, brokers, tasks) = (log.clone(), brokers.clone(), tasks.clone());
         let (tally, turns) = (options.tally.clone(), self.turns().clone());
         let (routes, checkpoints) = (self.routes().clone(), self.checkpoints().clone());
-        let worker_commands = options.worker_commands.clone();
+        let (worker_commands, traffic) = (options.worker_commands.clone(), self.traffic().clone());
         let load = self.meters().lock().entry(shard.id).or_default().clone();
         let replica_options = ReplicaOptions {
             me: routes.peers().me(),
@@ -227,6 +227,7 @@ impl Shards {
                 cluster: Box::new(tasks),
                 tally,
                 load,
+                traffic,
                 turns,
                 checkpointer: Box::new(move |checkpoint, written| {
                     checkpoints.write(checkpoint, written);

@@ -93,6 +93,10 @@ impl Shards {
                 });
                 respond::<to::DetailedStatuses>(Ok(statuses.collect()))
             }
+            NodeRequest::Traffic { namespace } => {
+                let report = self.traffic().report(everspan_clock::monotonic_time(), namespace);
+                respond::<to::Traffic>(Ok((report, wire::Tagged(()))))
+            }
             NodeRequest::HandOver { shard, to } => {
                 respond::<to::HandOver>(self.hand_over_one(shard, to).await)
             }

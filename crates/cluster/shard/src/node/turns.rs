@@ -1,6 +1,6 @@
-//! Sends a call to a local replica, with fair scheduling between namespaces: see [`crate::turns`].
+//! Sends a call to a local replica or to another node, with fair scheduling between namespaces: see [`crate::turns`].
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use actix::Addr;
 use everspan_clock::monotonic_time;
@@ -10,6 +10,7 @@ use tokio::{sync::oneshot, time::timeout};
 use crate::{
     actors::{Caller, ShardActor},
     call::Request,
+    node::client::time_left,
     replica::{
         attempts::refusal_of_attempt,
         message::{Input, ShardRequest, ShardResponse},
@@ -20,6 +21,9 @@ use crate::{
 /// Longest time that a call counts as in progress for fair scheduling. Calls to a shard that cannot commit must not
 /// hold up those to other shards.
 const TURN_MAX: Duration = Duration::from_millis(50);
+/// Longest time that new work counts as in progress while it waits in a mailbox. A busy thread must slow down
+/// admissions, but a blocked one must not stop them.
+const UNRECEIVED_TURN_MAX: Duration = Duration::from_secs(1);
 
 /// Waits until fair scheduling admits the call, sends it, and waits for its answer. Returns none if the replica is
 /// gone.
@@ -28,7 +32,9 @@ pub(super) async fn call_in_turn(
     addr: &Addr<ShardActor>,
     request: Request,
 ) -> Option<Result<ShardResponse>> {
-    let turn = match turns.take(request.namespace, request.call.encoded_len()).await {
+    let is_new_work = request.is_new_work();
+    let time_left = is_new_work.then(|| time_left(request.deadline));
+    let turn = match turns.take(request.namespace, request.call.encoded_len(), time_left).await {
         Ok(turn) => turn,
         Err(refusal) => return Some(Err(refusal_of_attempt(&request, refusal))),
     };
@@ -42,11 +48,36 @@ pub(super) async fn call_in_turn(
     } else {
         let (sent, times) = (monotonic_time(), Arc::<CallTimes>::default());
         send(TurnTicket::Timed(times.clone()));
-        let early = timeout(TURN_MAX, &mut answer).await;
+        let mut early = timeout(TURN_MAX, &mut answer).await;
+        while early.is_err()
+            && is_new_work
+            && !times.is_received()
+            && monotonic_time() < sent + UNRECEIVED_TURN_MAX
+        {
+            early = timeout(TURN_MAX, &mut answer).await;
+        }
         turn.end(sent, &times);
         if let Ok(answer) = early {
             return answer.ok();
         }
     }
     answer.await.ok()
+}
+
+/// Waits until new work may be forwarded, and then awaits `forward`. Forwarding costs this node about as much as reading
+/// the request, so a flood can overload it although the leaders keep up.
+pub(super) async fn forward_in_turn<T>(
+    turns: &Turns,
+    request: &Request,
+    forward: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let time_left = Some(time_left(request.deadline));
+    let turn = turns.take(request.namespace, request.call.encoded_len(), time_left).await?;
+    let (sent, mut forward) = (monotonic_time(), pin!(forward));
+    let early = timeout(TURN_MAX, &mut forward).await;
+    turn.end_after(Duration::ZERO, monotonic_time().saturating_sub(sent));
+    match early {
+        Ok(answer) => answer,
+        Err(_) => forward.await,
+    }
 }

@@ -157,6 +157,7 @@ impl<D: Driver> Replica<D> {
         let (mut run, mut outcome) =
             started.inspect_err(|panic| self.answer(id, Err((*panic).into())))??;
         self.start_scheduled_task(at, &mut run, &mut outcome);
+        at.driver.record_traffic(at.counted, &run.state.info, true, &outcome.batch);
         self.submit(at, outcome);
         self.load_run(run);
         Ok(())

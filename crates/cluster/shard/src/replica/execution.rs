@@ -198,6 +198,7 @@ impl<D: Driver> Replica<D> {
             matches!(input, RunInput::Call(..) | RunInput::Wake | RunInput::Receive { .. })
                 && self.loaded_run(execution).is_some_and(|loaded| loaded.pending == 0);
         let is_read = reads_own_run(&input);
+        let is_call = matches!(input, RunInput::Call(..) | RunInput::Start { .. });
         if let Some(mut outcome) = self.decide_supervised(at, &mut execution.run, input) {
             if at.driver.has(ReplicaBug::ReleaseAtClose) && !execution.run.state.is_running() {
                 for message in execution.run.state.clone().release_all_permits() {
@@ -207,6 +208,12 @@ impl<D: Driver> Replica<D> {
             if may_start {
                 self.start_scheduled_task(at, &mut execution.run, &mut outcome);
             }
+            at.driver.record_traffic(
+                at.counted,
+                &execution.run.state.info,
+                is_call,
+                &outcome.batch,
+            );
             let has_effects = !outcome.effects.is_empty();
             let overtakes = is_read && has_effects && outcome.batch.is_empty();
             let awaited = overtakes.then(|| self.proposal_before_read(at, execution));
@@ -359,6 +366,7 @@ impl<D: Driver> Replica<D> {
         match replaced {
             Ok((new, mut outcome)) => {
                 run.release_queries(&self.shard, at.now, &mut outcome);
+                at.driver.record_traffic(at.counted, &new.state.info, true, &outcome.batch);
                 self.submit(at, outcome);
                 self.load_run(new);
                 None

@@ -4,6 +4,9 @@
 //! several namespaces are active, a *window* limits the cost of those. The other calls wait here, each namespace in its
 //! own queue. Free capacity goes to the namespace that has the least in progress.
 //!
+//! New work, such as a start, is always limited by a window, and waits behind the other calls of its namespace. So an
+//! overload builds up in a [`NewWorkQueue`], which can reject it, and work in progress still finishes.
+//!
 //! A quiet namespace's request waits behind 48 or more requests of a flood. Lowering `limits.calls_without_turn` can
 //! cost the busy namespace more than half of its peak throughput.
 
@@ -12,6 +15,8 @@ use std::{
     hash::Hash,
     time::Duration,
 };
+
+use super::new_work::{NewWorkQueue, WaitLimits};
 
 /// How long a namespace counts as active after a request.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
@@ -32,6 +37,15 @@ const WIDE_FLOORS: usize = 32;
 /// while a quiet namespace is active, and `QUEUED_WIDE` otherwise.
 const QUEUED_NARROW: u32 = 25;
 const QUEUED_WIDE: u32 = 75;
+/// Mean wait for threads from which the limit on new work of the only active namespace shrinks. Task completions share
+/// that wait.
+const THREAD_WAIT_TARGET: Duration = Duration::from_millis(20);
+/// Mean wait for threads from which any limit shrinks below its usual minimum, down to [`SLOW_FLOORS`]. On a very slow
+/// node, calls would otherwise miss their deadlines after they have been admitted. A CPU quota pauses a node for less.
+const THREAD_WAIT_MAX: Duration = Duration::from_millis(250);
+const SLOW_FLOORS: usize = 8;
+/// While both wait, a namespace's new work goes next after this many of its other calls, so that it cannot starve.
+const OVERTAKES_MAX: usize = 7;
 /// Fewest calls between two adjustments of the limit on calls in progress.
 const SAMPLES_MIN: usize = 16;
 /// Most waiting calls of a namespace.
@@ -43,7 +57,7 @@ pub(super) enum TurnOffer {
     Now,
     /// The call is queued until [`CallTurns::next`] returns its waiter.
     Later,
-    /// The call is refused, since too many calls of its namespace wait.
+    /// The call is refused, since too many calls of its namespace wait, or it would wait too long.
     Refused,
 }
 
@@ -53,38 +67,79 @@ pub(super) struct CallDelay {
     /// The part in which the call or its reply waited for a thread.
     pub(super) queued: Duration,
     pub(super) total: Duration,
+    /// True if the node fell behind in reading its clients' requests meanwhile.
+    pub(super) was_intake_slow: bool,
+}
+
+/// When a limit on calls in progress shrinks.
+#[derive(Clone, Copy, Debug)]
+enum ShrinkRule {
+    /// Calls wait for threads for more than this percentage of their time.
+    QueuedPercent(u32),
+    /// Calls wait longer than [`THREAD_WAIT_TARGET`] for threads.
+    ThreadWait,
 }
 
 /// A limit on the cost of calls in progress. It shrinks while calls wait for threads. Waits for the disk or for other
 /// nodes let it grow, because more calls share those waits at no cost.
+///
+/// It also shrinks while requests wait unread in their connections. A request's timeout starts when it is read, so the
+/// node must keep time for reading, and let the wait happen where it can be measured.
 #[derive(Debug)]
 struct CallWindow {
     size: usize,
     size_min: usize,
-    queued_percent_max: u32,
+    /// The minimum on a very slow node.
+    slow_size_min: usize,
+    rule: ShrinkRule,
     /// The summed delays of the calls since the limit on calls in progress was last adjusted.
     sum: CallDelay,
+    calls: u32,
+    slow_intake_calls: u32,
+    /// The total cost of those calls.
     samples: usize,
 }
 
 impl CallWindow {
-    fn new(size_min: usize, queued_percent_max: u32) -> Self {
-        Self { size: size_min, size_min, queued_percent_max, sum: CallDelay::default(), samples: 0 }
+    fn new(floor: usize, floors: usize, rule: ShrinkRule) -> Self {
+        let (size, slow_size_min) = (floor * floors, floor * floors.min(SLOW_FLOORS));
+        let sum = CallDelay::default();
+        Self {
+            size,
+            size_min: size,
+            slow_size_min,
+            rule,
+            sum,
+            calls: 0,
+            slow_intake_calls: 0,
+            samples: 0,
+        }
     }
 
     fn record(&mut self, delay: CallDelay, cost: usize, has_waiters: bool) {
         self.sum.queued += delay.queued;
         self.sum.total += delay.total;
+        self.calls += 1;
+        self.slow_intake_calls += u32::from(delay.was_intake_slow);
         self.samples += cost;
         if self.samples < self.size.max(SAMPLES_MIN) {
             return;
         }
-        if self.sum.queued * 100 > self.sum.total * self.queued_percent_max {
-            self.size = (self.size - self.size.div_ceil(4)).max(self.size_min);
+        let (thread_wait, smaller) =
+            (self.sum.queued / self.calls, self.size - self.size.div_ceil(4));
+        let is_crowded = match self.rule {
+            ShrinkRule::QueuedPercent(max) => self.sum.queued * 100 > self.sum.total * max,
+            ShrinkRule::ThreadWait => thread_wait > THREAD_WAIT_TARGET,
+        };
+        if thread_wait > THREAD_WAIT_MAX || self.slow_intake_calls * 2 > self.calls {
+            self.size = smaller.max(self.slow_size_min);
+        } else if is_crowded && self.size >= self.size_min {
+            self.size = smaller.max(self.size_min);
         } else if has_waiters {
             self.size += self.size.div_ceil(8);
         }
-        (self.sum, self.samples) = (CallDelay::default(), 0);
+        self.sum = CallDelay::default();
+        (self.calls, self.slow_intake_calls, self.samples) = (0, 0, 0);
     }
 }
 
@@ -93,9 +148,34 @@ impl CallWindow {
 struct CallLane<W> {
     /// The total cost of the namespace's calls in progress. A small call costs 1.
     in_progress: usize,
-    /// Waiting calls with their costs, oldest first.
+    /// Waiting calls other than new work, with their costs, oldest first.
     waiting: VecDeque<(usize, W)>,
+    new_work: NewWorkQueue<W>,
+    /// How many other calls have gone since the last call of `new_work`.
+    overtakes: usize,
     busy_until: Duration,
+}
+
+impl<W> CallLane<W> {
+    fn new() -> Self {
+        let (waiting, new_work) = (VecDeque::new(), NewWorkQueue::new());
+        Self { in_progress: 0, waiting, new_work, overtakes: 0, busy_until: Duration::ZERO }
+    }
+
+    fn waiting_count(&self) -> usize {
+        self.waiting.len() + self.new_work.len()
+    }
+
+    fn pop(&mut self, now: Duration) -> Option<(usize, W)> {
+        if (self.waiting.is_empty() || self.overtakes >= OVERTAKES_MAX)
+            && let Some(call) = self.new_work.pop(now)
+        {
+            self.overtakes = 0;
+            return Some(call);
+        }
+        self.overtakes += 1;
+        self.waiting.pop_front()
+    }
 }
 
 /// Schedules the calls of namespaces `N` on a node. `W` represents a waiting call. A small call has cost 1.
@@ -110,6 +190,8 @@ pub(super) struct CallTurns<N, W> {
     narrow_until: Duration,
     narrow: CallWindow,
     wide: CallWindow,
+    /// Limits the new work of the only active namespace.
+    single: CallWindow,
     in_progress: usize,
     lanes: HashMap<N, CallLane<W>>,
     /// The namespaces with waiting calls. The one that was served last is at the back.
@@ -125,8 +207,9 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
             latest: None,
             shared_until: Duration::ZERO,
             narrow_until: Duration::ZERO,
-            narrow: CallWindow::new(floor, QUEUED_NARROW),
-            wide: CallWindow::new(floor * WIDE_FLOORS, QUEUED_WIDE),
+            narrow: CallWindow::new(floor, 1, ShrinkRule::QueuedPercent(QUEUED_NARROW)),
+            wide: CallWindow::new(floor, WIDE_FLOORS, ShrinkRule::QueuedPercent(QUEUED_WIDE)),
+            single: CallWindow::new(floor, WIDE_FLOORS, ShrinkRule::ThreadWait),
             in_progress: 0,
             lanes: HashMap::new(),
             rotation: VecDeque::new(),
@@ -137,61 +220,80 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
     /// Raises the limit on calls in progress that applies while a quiet namespace is active, so that a busy namespace
     /// still writes large log batches. The quiet one's calls then wait behind one such batch.
     pub(super) fn with_batching(self) -> Self {
-        Self { narrow: CallWindow::new(self.floor * BATCHING_FLOORS, QUEUED_NARROW), ..self }
+        Self { narrow: CallWindow::new(self.floor, BATCHING_FLOORS, self.narrow.rule), ..self }
     }
 
-    /// Records a request. Returns false if its namespace is the only active one, so that calls bypass the scheduler.
+    /// Records a request. Returns false if its namespace is the only active one, so that calls other than new work
+    /// bypass the scheduler.
     pub(super) fn record_request(&mut self, now: Duration, namespace: N) -> bool {
         if let Some((other, until)) = self.latest.replace((namespace, now + ACTIVE_PERIOD))
             && other != namespace
         {
             self.shared_until = until;
         }
-        self.is_shared(now) || !self.rotation.is_empty()
+        self.is_shared(now)
+            || (!self.rotation.is_empty()
+                && self.lanes.get(&namespace).is_some_and(|lane| !lane.waiting.is_empty()))
     }
 
     pub(super) fn is_shared(&self, now: Duration) -> bool {
         now < self.shared_until
     }
 
-    /// Admits, queues or refuses a call. After [`TurnOffer::Now`] or [`Self::next`], the call is in progress until
-    /// [`Self::finish`].
+    /// Admits, queues or refuses a call. New work has `limits`. After [`TurnOffer::Now`] or [`Self::next`], the call is
+    /// in progress until [`Self::finish`]. The waiter of new work is dropped if it has waited too long.
     pub(super) fn arrive(
         &mut self,
         now: Duration,
         namespace: N,
-        cost: usize,
+        (cost, limits): (usize, Option<WaitLimits>),
         waiter: W,
     ) -> TurnOffer {
         if now >= self.sweep_at {
             self.sweep_at = now + ACTIVE_PERIOD;
             self.lanes.retain(|_, lane| {
-                lane.in_progress > 0 || !lane.waiting.is_empty() || now < lane.busy_until
+                lane.in_progress + lane.waiting_count() > 0
+                    || now < lane.busy_until
+                    || lane.new_work.is_rejecting(now)
             });
         }
         let has_room = self.rotation.is_empty() && self.has_room(now);
-        let lane = self.lanes.entry(namespace).or_insert_with(|| CallLane {
-            in_progress: 0,
-            waiting: VecDeque::new(),
-            busy_until: Duration::ZERO,
-        });
-        if lane.in_progress + lane.waiting.len() >= self.floor * BUSY_FLOORS {
+        let lane = self.lanes.entry(namespace).or_insert_with(CallLane::new);
+        let waiting = lane.waiting_count();
+        if lane.in_progress + waiting >= self.floor * BUSY_FLOORS {
             lane.busy_until = now + BUSY_PERIOD;
         } else if now >= lane.busy_until {
             self.narrow_until = now + PROTECTION_PERIOD;
         }
-        if lane.waiting.is_empty() {
-            if has_room || lane.in_progress < self.floor {
-                lane.in_progress += cost;
-                self.in_progress += cost;
-                return TurnOffer::Now;
-            }
-            self.rotation.push_back(namespace);
-        } else if lane.waiting.len() >= WAITING_MAX {
-            return TurnOffer::Refused;
+        if waiting == 0 && (has_room || lane.in_progress < self.floor) {
+            lane.in_progress += cost;
+            self.in_progress += cost;
+            return TurnOffer::Now;
         }
-        lane.waiting.push_back((cost, waiter));
+        match limits {
+            None if lane.waiting.len() >= WAITING_MAX => return TurnOffer::Refused,
+            None => lane.waiting.push_back((cost, waiter)),
+            Some(_) if lane.new_work.len() >= WAITING_MAX => {
+                lane.new_work.record_rejection(now);
+                return TurnOffer::Refused;
+            }
+            Some(limits) => {
+                if !lane.new_work.push(now, cost, limits, waiter) {
+                    return TurnOffer::Refused;
+                }
+            }
+        }
+        if waiting == 0 {
+            self.rotation.push_back(namespace);
+        }
         TurnOffer::Later
+    }
+
+    /// The namespace that overloads the node: of those whose new work keeps being rejected, the one with the most
+    /// waiting.
+    pub(super) fn overloading(&self, now: Duration) -> Option<N> {
+        let overloaded = self.lanes.iter().filter(|(_, lane)| lane.new_work.is_overloaded(now));
+        overloaded.max_by_key(|(_, lane)| lane.new_work.len()).map(|(namespace, _)| *namespace)
     }
 
     /// Records that a call is no longer in progress. Then call [`Self::next`] until it returns nothing.
@@ -207,34 +309,47 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
             lane.in_progress -= cost;
         }
         if let Some(delay) = delay {
-            let window = if now < self.narrow_until { &mut self.narrow } else { &mut self.wide };
-            window.record(delay, cost, !self.rotation.is_empty());
+            let has_waiters = !self.rotation.is_empty();
+            self.window(now).record(delay, cost, has_waiters);
         }
     }
 
     /// A waiting call that may go now, with its namespace and cost.
     pub(super) fn next(&mut self, now: Duration) -> Option<(N, usize, W)> {
-        let in_progress = |namespace| self.lanes.get(namespace).map_or(0, |lane| lane.in_progress);
-        let (least, at) = self.rotation.iter().map(in_progress).zip(0..).min()?;
-        if least >= self.floor && !self.has_room(now) {
-            return None;
+        loop {
+            let in_progress =
+                |namespace| self.lanes.get(namespace).map_or(0, |lane| lane.in_progress);
+            let (least, at) = self.rotation.iter().map(in_progress).zip(0..).min()?;
+            if least >= self.floor && !self.has_room(now) {
+                return None;
+            }
+            let namespace = self.rotation.remove(at)?;
+            let lane = self.lanes.get_mut(&namespace)?;
+            // All calls of the namespace may have waited too long.
+            let Some((cost, waiter)) = lane.pop(now) else { continue };
+            if lane.waiting_count() > 0 {
+                self.rotation.push_back(namespace);
+            }
+            lane.in_progress += cost;
+            self.in_progress += cost;
+            return Some((namespace, cost, waiter));
         }
-        let namespace = self.rotation.remove(at)?;
-        let lane = self.lanes.get_mut(&namespace)?;
-        let (cost, waiter) = lane.waiting.pop_front()?;
-        if !lane.waiting.is_empty() {
-            self.rotation.push_back(namespace);
-        }
-        lane.in_progress += cost;
-        self.in_progress += cost;
-        Some((namespace, cost, waiter))
     }
 
-    fn has_room(&self, now: Duration) -> bool {
-        let window = if now < self.narrow_until { &self.narrow } else { &self.wide };
-        !self.is_shared(now) || self.in_progress < window.size
+    fn window(&mut self, now: Duration) -> &mut CallWindow {
+        match (self.is_shared(now), now < self.narrow_until) {
+            (false, _) => &mut self.single,
+            (true, true) => &mut self.narrow,
+            (true, false) => &mut self.wide,
+        }
+    }
+
+    fn has_room(&mut self, now: Duration) -> bool {
+        self.in_progress < self.window(now).size
     }
 }
 
+#[cfg(test)]
+mod overload_tests;
 #[cfg(test)]
 mod tests;

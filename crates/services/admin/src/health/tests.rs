@@ -28,6 +28,7 @@ fn cluster(count: u64) -> HealthFacts {
         meta_votes: Votes { now: replica.voters, before: BTreeSet::new() },
         has_meta_leader: true,
         rejects_starts: false,
+        overloads: BTreeMap::new(),
         mode: ClusterMode::Primary,
     }
 }
@@ -126,4 +127,12 @@ fn a_standby_is_healthy_and_a_fenced_cluster_is_not() {
     let in_mode = |mode| HealthFacts { mode, ..cluster(3) }.summary();
     assert_eq!(in_mode(ClusterMode::Standby), "healthy");
     assert_eq!(in_mode(ClusterMode::Fenced), "unavailable role:0");
+}
+
+#[test]
+fn overloaded_node_degrades_the_cluster_and_names_the_namespace() {
+    let health = HealthFacts { overloads: [(2, "shop".into())].into(), ..cluster(3) }.assess();
+    let [found] = &health.findings[..] else { panic!("{health:?}") };
+    assert_eq!((&*health.state, &*found.cause, found.node), ("degraded", "overloaded", 2));
+    assert!(found.summary.contains("namespace shop"), "{}", found.summary);
 }

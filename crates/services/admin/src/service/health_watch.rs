@@ -13,6 +13,7 @@ use everspan_peers::{NodeProblem, PeerStatus};
 use everspan_placement::Placement;
 use everspan_replication::Votes;
 use everspan_shard::ReplicaStatus;
+use everspan_types::NamespaceId;
 use prometheus::{IntGaugeVec, register_int_gauge_vec};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -110,7 +111,12 @@ impl AdminService {
         let clock = Some(everspan_clock::machine_offset());
         reports.insert(peers.me(), PeerStatus { clock, ..peers.status() });
         let shards = self.placement.slot_map().by_shard().into_keys();
+        let overload = |(node, statuses): (&u64, &Vec<ReplicaStatus>)| {
+            let id = NamespaceId(statuses.first()?.details.overloading_namespace.parse().ok()?);
+            Some((*node, meta.snapshot().by_id.get(&id)?.name.clone()))
+        };
         let facts = HealthFacts {
+            overloads: replicas.iter().filter_map(overload).collect(),
             members: meta.snapshot().states(initial_members),
             view: peers.view().as_ref().clone(),
             reports,

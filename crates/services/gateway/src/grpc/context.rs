@@ -1,16 +1,17 @@
 //! The context of a call: its deadline, its caller and its client.
 
 use std::{
+    net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use ::http::{HeaderMap, HeaderValue};
+use ::http::{HeaderMap, HeaderValue, header::USER_AGENT};
 use everspan_clock::now;
 use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
 use everspan_types::{Principal, Sdk, Time};
 
-use crate::memory::CallMemory;
+use crate::{flooding::FloodGuard, memory::CallMemory};
 
 /// Timeout of a call without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
@@ -20,6 +21,10 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(10);
 const SDK_TEXT_MAX: usize = 100;
 /// Feature of clients that follow the next run after any closing event that names one.
 pub(crate) const FOLLOWS_NEXT_RUN: &str = "follows-next-run-id";
+
+/// SDKs that always use the Rust core. Their names identify it even behind a proxy that replaces the user agent.
+const CORE_SDKS: [&str; 4] =
+    ["temporal-python", "temporal-dotnet", "temporal-ruby", "temporal-rust"];
 
 /// Context of a call: everything about it except the message.
 #[derive(Clone, Debug)]
@@ -40,6 +45,8 @@ pub(crate) struct CallContext {
     pub(crate) memory: Arc<CallMemory>,
     /// How long the call has waited for memory.
     pub(crate) memory_wait: Duration,
+    /// That of the call's gRPC connection, if it has one.
+    pub(super) flood_guard: Option<Arc<FloodGuard>>,
 }
 
 /// The client's name, version and features, from the call's metadata.
@@ -48,6 +55,9 @@ pub(crate) struct ClientInfo {
     name: Option<HeaderValue>,
     version: Option<HeaderValue>,
     features: Option<HeaderValue>,
+    user_agent: Option<HeaderValue>,
+    /// Where the connection comes from. None for calls over HTTP, and from within the process.
+    pub(super) address: Option<IpAddr>,
 }
 
 impl ClientInfo {
@@ -57,7 +67,26 @@ impl ClientInfo {
             name: value("client-name"),
             version: value("client-version"),
             features: value("supported-features"),
+            user_agent: metadata.get(USER_AGENT).cloned(),
+            address: None,
         }
+    }
+
+    /// True if an SDK sends the call through Temporal's Rust core, whose gRPC library is tonic. The TypeScript SDK does
+    /// so only on a `NativeConnection`.
+    pub(crate) fn uses_rust_core(&self) -> bool {
+        let agent = self.user_agent.as_ref().and_then(|value| value.to_str().ok());
+        let is_sdk =
+            self.name.as_ref().is_some_and(|name| name.as_bytes().starts_with(b"temporal-"));
+        (is_sdk && agent.is_some_and(|agent| agent.contains("tonic/")))
+            || CORE_SDKS.iter().any(|name| self.is_named(name))
+    }
+
+    /// Describes the sender of a request that has no identity.
+    pub(super) fn description(&self) -> String {
+        let name = self.name.as_ref().and_then(|value| value.to_str().ok());
+        let name = name.unwrap_or("unnamed client");
+        self.address.map_or_else(|| name.to_owned(), |address| format!("{name} at {address}"))
     }
 
     /// True if the client supports a feature.
@@ -117,6 +146,28 @@ impl CallContext {
             client: ClientInfo::of(metadata),
             memory,
             memory_wait: Duration::ZERO,
+            flood_guard: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rust_core_is_recognised_by_its_user_agent_whatever_the_sdk() {
+        for (name, agent, expected) in [
+            ("temporal-typescript", "tonic/0.14.2", true),
+            ("temporal-swift", "my-app tonic/0.14.2", true),
+            ("temporal-typescript", "grpc-node-js/1.13.4", false),
+            ("temporal-python", "grpc-go/1.72.0", true),
+            ("everspan", "tonic/0.14.2", false),
+        ] {
+            let mut metadata = HeaderMap::new();
+            metadata.insert("client-name", HeaderValue::from_static(name));
+            metadata.insert(USER_AGENT, HeaderValue::from_static(agent));
+            assert_eq!(ClientInfo::of(&metadata).uses_rust_core(), expected, "{name}, {agent}");
         }
     }
 }

@@ -12,9 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{CallContext, Frontend, shutting_down};
 
-const CORE_CLIENTS: [&str; 4] =
-    ["temporal-python", "temporal-dotnet", "temporal-ruby", "temporal-rust"];
-/// The age at which their long polls end. It leaves three seconds for retries.
+/// The age at which the long polls of the Rust core end. It leaves three seconds for retries.
 const CORE_AGE_MAX: Duration = Duration::from_secs(7);
 /// A shard's own limit on a wait. A caller with a shorter timeout expects to reach that timeout.
 const SHARD_WAIT_MAX: Duration = Duration::from_secs(20);
@@ -25,7 +23,7 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(3);
 pub(super) fn ends_early(cx: &CallContext) -> bool {
     !can_skip()
         && cx.timeout.is_none_or(|timeout| timeout > SHARD_WAIT_MAX)
-        && CORE_CLIENTS.iter().any(|name| cx.client.is_named(name))
+        && cx.client.uses_rust_core()
 }
 
 impl Frontend {

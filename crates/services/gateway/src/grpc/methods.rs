@@ -23,7 +23,8 @@ use futures::{
 use prost::{DecodeError, Message, Name};
 
 use super::{
-    CallContext, Frontend, message::FramedMessage, refusals::RefusalContext, role::RoleDecision,
+    CallContext, Frontend, identities::identity_of, message::FramedMessage,
+    refusals::RefusalContext, role::RoleDecision,
 };
 use crate::{audit::CallSubject, call_tracking, guard, metrics::RpcMetrics};
 
@@ -33,6 +34,8 @@ pub(crate) struct DecodedCall<'f> {
     pub(crate) waits: bool,
     /// Subject for the audit log; empty if there is none.
     pub(crate) about: CallSubject,
+    /// The identity in the request; may be empty.
+    pub(crate) identity: String,
     /// The response.
     pub(crate) answer: Pin<Box<dyn Future<Output = Result<FramedMessage>> + Send + 'f>>,
 }
@@ -71,7 +74,7 @@ where
     F: Future<Output = Result<M>> + Send + 'f,
 {
     let request = R::decode(request)?;
-    let waits = request.waits();
+    let (waits, identity) = (request.waits(), identity_of(&request).to_owned());
     let about = || {
         let (execution, run) = request.execution_ids();
         let namespace = guard::name_of(request.scope()).to_owned();
@@ -83,10 +86,15 @@ where
     };
     let about = if frontend.audit().is_on() { about() } else { CallSubject::default() };
     if let Err(refused) = guard::check(who, R::RPC, request.scope(), frontend.meta()) {
-        return Ok(DecodedCall { waits, about, answer: Box::pin(future::ready(Err(refused))) });
+        return Ok(DecodedCall {
+            waits,
+            about,
+            identity,
+            answer: Box::pin(future::ready(Err(refused))),
+        });
     }
     if let Some(answer) = answer_by_role(frontend, R::RPC, timeout) {
-        return Ok(DecodedCall { waits, about, answer });
+        return Ok(DecodedCall { waits, about, identity, answer });
     }
     call_tracking::record_call(R::RPC, request.task_token());
     let refusal = RefusalContext::of(&request, frontend.meta());
@@ -99,7 +107,7 @@ where
         Some(run) => frontend.explain_archived(run, Box::pin(answer)),
         None => Box::pin(answer),
     };
-    Ok(DecodedCall { waits, about, answer })
+    Ok(DecodedCall { waits, about, identity, answer })
 }
 
 /// The answer of a cluster whose role does not let it serve an RPC.

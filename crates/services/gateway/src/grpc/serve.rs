@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use ::http::Response;
 use bytes::Bytes;
+use everspan_clock::monotonic_time;
 use everspan_rpcs::CallerIdentity;
+use everspan_shard::is_overload_error;
 use everspan_types::{
     Error, Result,
     panics::{Contained, failpoint},
@@ -15,12 +18,16 @@ use tonic::{Code, Status};
 use super::{
     CallContext, Frontend,
     late_values::UnreadableValues,
-    message::FramedMessage,
+    message::{FramedMessage, MessageBody},
     methods::{DecodedCall, Method},
 };
 use crate::{
-    audit::CallSubject, errors, namespace_metrics::NamespaceLabel, observer::AnsweredCall, quotas,
-    spans,
+    audit::CallSubject,
+    errors,
+    flooding::{Flood, FloodGuard},
+    namespace_metrics::NamespaceLabel,
+    observer::AnsweredCall,
+    quotas, spans,
 };
 
 /// Refuses a call before its request is read.
@@ -32,9 +39,29 @@ pub(crate) async fn refuse(
 ) -> Status {
     let status = errors::status(error);
     frontend.audit().begin_rpc(who, method.rpc, CallSubject::default()).end(status.code()).await;
-    method.metrics().record(NamespaceLabel::default(), false, Duration::ZERO, Some(status.code()));
+    method.metrics().record(&NamespaceLabel::default(), false, Duration::ZERO, Some(status.code()));
     tracing::debug!(method = method.rpc.name, %error, "a call was rejected");
     status
+}
+
+/// Returns the rejection of a call if it is part of a flood, and counts it like any other call.
+pub(super) fn reject_flood(
+    frontend: &Frontend,
+    method: &Method,
+    (cx, guard): (&CallContext, &FloodGuard),
+    request: &[u8],
+) -> Option<Response<MessageBody>> {
+    let flood = guard.flood_of(monotonic_time, (method.rpc, cx.deadline.since(cx.now)), request)?;
+    if !cx.who.may(method.rpc.needs, Some(&flood.namespace)) {
+        return None;
+    }
+    let traffic = frontend.shards().traffic();
+    traffic.record_call(monotonic_time(), flood.namespace_id, &flood.client, request.len());
+    flood.label.record_overload_rejection();
+    method.metrics().record(&flood.label, false, Duration::ZERO, Some(Code::ResourceExhausted));
+    let mut response = Response::default();
+    response.headers_mut().clone_from(&flood.response);
+    Some(response)
 }
 
 /// Serves a call of the server itself: without the access check, the limits of its namespace, and its traces in the
@@ -88,25 +115,42 @@ pub(crate) fn serve<'f>(
 pub(super) fn run<'f>(
     frontend: &'f Frontend,
     method: &'f Method,
-    cx: CallContext,
+    mut cx: CallContext,
     request: Bytes,
 ) -> Result<impl Future<Output = Result<FramedMessage, Status>> + Send + use<'f>, Status> {
+    let (flood_guard, timeout) = (cx.flood_guard.take(), cx.deadline.since(cx.now));
     let (wait, now, arrived, who) = (cx.wait(), cx.now, cx.arrived, cx.who.clone());
     let unreadable = UnreadableValues::to(&cx.client);
     let observer = frontend.inner.observer.as_ref().map(|observer| (observer, request.clone()));
     failpoint("rpc", method.rpc.name);
+    let (client, request_bytes) = (cx.client.clone(), request.len());
     let begun = (method.begin)(frontend, cx, request);
     // The same code as tonic's.
-    let DecodedCall { waits, about, answer } =
+    let DecodedCall { waits, about, identity, answer } =
         begun.map_err(|e| Status::internal(e.to_string()))?;
     let entry = frontend.audit().begin_rpc(&who, method.rpc, about);
-    let call = quotas::MeteredCall::new(method.rpc, waits, now);
+    let client = if identity.is_empty() { client.description() } else { identity };
+    let call = quotas::MeteredCall::new(method.rpc, waits, now).sent_by(client, request_bytes);
     Ok(async move {
         let in_flight = method.metrics().begin();
         let (answer, namespace) = {
             let mut metered = std::pin::pin!(quotas::CALL.scope(call, catch_panic(answer)));
             let answer = tokio::time::timeout(wait, metered.as_mut()).await.unwrap_or_else(late);
-            (answer, metered.take_value().map(|call| call.namespace()).unwrap_or_default())
+            let call = metered.take_value();
+            let namespace = call.as_ref().map(quotas::MeteredCall::namespace).unwrap_or_default();
+            match (&flood_guard, &answer) {
+                (Some(guard), Ok(_)) => guard.record_success(method.rpc),
+                (Some(guard), Err(error)) if is_overload_error(error) => {
+                    let flood = || {
+                        let (id, client) = call?.into_sender()?;
+                        let name = frontend.meta().snapshot().by_id.get(&id)?.name.clone();
+                        Some(Flood::new((id, name), namespace.clone(), client))
+                    };
+                    guard.record_rejection(monotonic_time(), (method.rpc, timeout), flood);
+                }
+                _ => {}
+            }
+            (answer, namespace)
         };
         drop(in_flight);
         if frontend.audit().is_on() {
@@ -122,12 +166,15 @@ pub(super) fn run<'f>(
         }
         match answer {
             Ok(message) => {
-                method.metrics().record(namespace, waits, arrived.elapsed(), None);
+                method.metrics().record(&namespace, waits, arrived.elapsed(), None);
                 Ok(unreadable.replace_in(method.response, message))
             }
             Err(error) => {
+                if is_overload_error(&error) {
+                    namespace.record_overload_rejection();
+                }
                 let status = log_failure(method, &error);
-                method.metrics().record(namespace, waits, arrived.elapsed(), Some(status.code()));
+                method.metrics().record(&namespace, waits, arrived.elapsed(), Some(status.code()));
                 Err(status)
             }
         }

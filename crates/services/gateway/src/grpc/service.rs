@@ -14,11 +14,12 @@ use super::{
     CallContext, Frontend,
     message::{self, FramedMessage, MessageBody, RequestBody},
     methods::{self, Method},
-    serve::{late, refuse, serve, serve_own},
+    serve::{late, refuse, reject_flood, serve, serve_own},
 };
 use crate::{
+    connections::ConnectionInfo,
     errors,
-    memory::{CallMemory, LARGE, connection::ConnectionMemory},
+    memory::{CallMemory, LARGE},
 };
 
 /// Serves the RPCs of all services: over gRPC, and to callers within the process as [`Rpcs`]. Cloning is cheap.
@@ -37,7 +38,7 @@ impl Services {
     pub(crate) async fn answer(
         &self,
         method: &'static Method,
-        (who, connection): (CallerIdentity, Arc<ConnectionMemory>),
+        (who, connection): (CallerIdentity, &ConnectionInfo),
         headers: HeaderMap,
         mut body: impl RequestBody,
     ) -> Result<Response<MessageBody>, Status> {
@@ -45,7 +46,7 @@ impl Services {
         if let Err(error) = who.check_stranger(method.rpc) {
             return Err(refuse(frontend, method, &who, &error).await);
         }
-        let memory = match CallMemory::admit(connection, method.rpc) {
+        let memory = match CallMemory::admit(connection.memory().clone(), method.rpc) {
             Ok(memory) => Arc::new(memory),
             Err(refusal) => {
                 Box::pin(message::discard(&mut body)).await;
@@ -53,6 +54,7 @@ impl Services {
             }
         };
         let mut cx = CallContext::with_memory(&headers, who, memory.clone());
+        cx.client.address = connection.address;
         let request = {
             let namespace = headers.get("temporal-namespace").and_then(|name| name.to_str().ok());
             let limit = frontend.request_bytes_max(self.message_bytes_max, namespace);
@@ -60,6 +62,13 @@ impl Services {
             let request = request.or_else(late).map_err(|error| errors::status(&error))?;
             request.map_err(|status| super::sizes::with_remedy(status, limit, namespace))?
         };
+        if let Some(response) =
+            reject_flood(frontend, method, (&cx, &connection.flood_guard), &request)
+        {
+            return Ok(response);
+        }
+        // The audit log needs each decoded request.
+        cx.flood_guard = (!frontend.audit().is_on()).then(|| connection.flood_guard.clone());
         if method.rpc.waits == WaitMode::Always || method.rpc.class == RpcClass::List {
             if request.len() >= LARGE {
                 memory.park_request();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use everspan_types::{Offer, ShardId, Slots, wire::Tagged};
+use everspan_types::{NamespaceId, Offer, ShardId, Slots, wire::Tagged};
 use everspan_visibility::ListPage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -20,6 +20,7 @@ use crate::{
     usage::{
         load::{NodeSizes, ShardLoad},
         totals::{TotalsPage, TotalsPosition},
+        traffic::TrafficReport,
     },
 };
 
@@ -77,4 +78,6 @@ node_requests! {
     /// Asks for the state of the node's replicas like `Statuses`, and also for their progress in copying and catching
     /// up.
     DetailedStatuses {} -> Vec<(ReplicaStatus, Tagged<ReplicaDetails>)>;
+    /// The node's heaviest users in the last minute, of one namespace or of all.
+    Traffic { namespace: Option<NamespaceId> } -> (TrafficReport, Tagged<()>);
 }

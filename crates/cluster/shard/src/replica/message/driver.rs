@@ -2,6 +2,8 @@
 
 use std::{fmt::Debug, time::Duration};
 
+use everspan_execution::state::Info;
+use everspan_storage::Batch;
 use everspan_types::{Error, Offer, Poller, Time};
 use uuid::Uuid;
 
@@ -51,6 +53,10 @@ pub trait Driver {
     fn reserve_poll(&self, _: &Offer) -> Option<(Poller, Self::Caller)> {
         None
     }
+
+    /// Counts a decision of a run for `everspan top`. `now` is the time of the boot-time clock.
+    #[inline]
+    fn record_traffic(&self, _now: Duration, _: &Info, _is_call: bool, _: &Batch) {}
 
     /// True if some calls are traced.
     #[inline]

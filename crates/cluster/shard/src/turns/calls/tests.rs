@@ -11,6 +11,10 @@ fn micros(n: u64) -> Duration {
     Duration::from_micros(n)
 }
 
+pub(super) fn delay(queued: Duration, total: Duration) -> CallDelay {
+    CallDelay { queued, total, was_intake_slow: false }
+}
+
 #[test]
 fn single_active_namespace_bypasses_fair_scheduling() {
     let mut turns = CallTurns::<u8, ()>::new(FLOOR);
@@ -26,10 +30,11 @@ fn only_the_namespace_with_too_many_waiting_calls_is_refused() {
     let mut turns = CallTurns::new(FLOOR);
     turns.record_request(T0, 1);
     turns.record_request(T0, 2);
-    let offers: Vec<_> = (0..=FLOOR + WAITING_MAX).map(|_| turns.arrive(T0, 1, 1, ())).collect();
+    let offers: Vec<_> =
+        (0..=FLOOR + WAITING_MAX).map(|_| turns.arrive(T0, 1, (1, None), ())).collect();
     assert_eq!(offers[FLOOR - 1..=FLOOR], [TurnOffer::Now, TurnOffer::Later]);
     assert_eq!(offers[offers.len() - 2..], [TurnOffer::Later, TurnOffer::Refused]);
-    assert_eq!(turns.arrive(T0, 2, 1, ()), TurnOffer::Now);
+    assert_eq!(turns.arrive(T0, 2, (1, None), ()), TurnOffer::Now);
 }
 
 #[test]
@@ -53,14 +58,14 @@ fn random_calls_keep_order_within_namespace_and_none_starves() {
                 if !turns.record_request(now, namespace) {
                     assert_eq!(number, went[namespace], "seed {seed}: it overtakes");
                     went[namespace] += 1;
-                } else if turns.arrive(now, namespace, cost, number) == TurnOffer::Now {
+                } else if turns.arrive(now, namespace, (cost, None), number) == TurnOffer::Now {
                     assert_eq!(number, went[namespace], "seed {seed}: it overtakes");
                     went[namespace] += 1;
                     running.push((namespace, cost));
                 }
             } else if !running.is_empty() {
                 let (namespace, cost) = running.swap_remove(below(running.len()));
-                let delay = CallDelay { queued: micros(below(60) as u64), total: micros(100) };
+                let delay = delay(micros(below(60) as u64), micros(100));
                 turns.finish(now, namespace, cost, Some(delay));
                 while let Some((namespace, cost, number)) = turns.next(now) {
                     assert_eq!(number, went[namespace], "seed {seed}");
@@ -75,7 +80,7 @@ fn random_calls_keep_order_within_namespace_and_none_starves() {
             assert!(turns.lanes.values().all(is_served), "seed {seed}");
         }
         assert_eq!((went, turns.in_progress), (arrived, 0), "seed {seed}");
-        turns.arrive(now + ACTIVE_PERIOD * 2, 0, 1, 0);
+        turns.arrive(now + ACTIVE_PERIOD * 2, 0, (1, None), 0);
         assert_eq!(turns.lanes.len(), 1, "seed {seed}: idle lanes stay");
     }
 }
@@ -113,13 +118,13 @@ fn latencies(loads: &[ModelLoad], commit: Duration) -> Vec<Vec<Duration>> {
             }
             events.push(Reverse((now + loads[n].pause, n, None)));
             if has_turn {
-                turns.finish(now, n, loads[n].cost, Some(CallDelay { queued, total }));
+                turns.finish(now, n, loads[n].cost, Some(delay(queued, total)));
                 going
                     .extend(std::iter::from_fn(|| turns.next(now)).map(|(n, _, at)| (n, at, true)));
             }
         } else if !turns.record_request(now, n) {
             going.push((n, now, false));
-        } else if turns.arrive(now, n, loads[n].cost, now) == TurnOffer::Now {
+        } else if turns.arrive(now, n, (loads[n].cost, None), now) == TurnOffer::Now {
             going.push((n, now, true));
         }
         for (n, arrived, has_turn) in going {
@@ -163,10 +168,10 @@ fn busy_namespace_keeps_48_calls_in_progress_by_default_beside_a_quiet_one() {
     let mut turns = CallTurns::new(FLOOR).with_batching();
     turns.record_request(T0, 1);
     turns.record_request(T0, 2);
-    (0..1_000).for_each(|_| _ = turns.arrive(T0, 1, 1, ()));
-    let only_queued = Some(CallDelay { queued: WORK, total: WORK });
+    (0..1_000).for_each(|_| _ = turns.arrive(T0, 1, (1, None), ()));
+    let only_queued = Some(delay(WORK, WORK));
     for _ in 0..500 {
-        assert_eq!(turns.arrive(T0, 2, 1, ()), TurnOffer::Now);
+        assert_eq!(turns.arrive(T0, 2, (1, None), ()), TurnOffer::Now);
         turns.finish(T0, 2, 1, only_queued);
         turns.finish(T0, 1, 1, only_queued);
         while turns.next(T0).is_some() {}
