@@ -88,7 +88,7 @@ IN_NAMESPACE = {
     "workflow update execute": "-w w --name u",
 }
 # Without the flag, these cover all namespaces, whatever the variable says.
-IN_ALL_NAMESPACES = {"cluster restore", "import", "limits list"}
+IN_ALL_NAMESPACES = {"cluster restore", "import", "limits list", "top"}
 # These register the namespace, or only inherit the flag.
 IN_NO_NAMESPACE = {
     "archive abandon",
@@ -124,7 +124,7 @@ NEEDS_ACCEPT_LOSS = {
     "recover",
 }
 DESTROYS_NO_WORK = {
-    "": "completions config dev export import man replay server sql stuck test-server",
+    "": "completions config dev export import man replay server sql stuck test-server top",
     "activity": "complete fail",
     "archive": "abandon status take-over undelete",
     "backup": "list new-key reencrypt status take-over verify",

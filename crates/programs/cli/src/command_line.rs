@@ -46,6 +46,7 @@ const HELP_SECTIONS: [(&str, &[&str]); 3] = [
             "namespace",
             "apply",
             "cluster",
+            "top",
             "backup",
             "archive",
             "keys",
@@ -111,6 +112,8 @@ pub(crate) enum Command {
     Apply(Box<crate::namespace_file::ApplyArgs>),
     /// Inspect and manage a running cluster
     Cluster(ClusterArgs),
+    /// Show the heaviest namespaces, workflows and clients, or what fills the disk
+    Top(crate::top::TopArgs),
     /// Inspect and verify backups
     Backup(Box<BackupArgs>),
     /// Manage a namespace's archive of closed workflows

@@ -42,6 +42,7 @@ mod stuck;
 mod task_queue;
 mod temporal;
 mod temporal_only;
+mod top;
 mod workflow;
 
 pub use run::run;

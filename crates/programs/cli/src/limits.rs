@@ -217,7 +217,7 @@ const UNITS: [(&str, u64); 4] =
     [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
 
 /// Formats a size for people, rounded.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let decimal = UNITS.iter().find(|(_, unit)| bytes >= *unit);
     let Some((name, unit)) = decimal else { return format!("{bytes} B") };
     let tenths = bytes.saturating_mul(10) / unit;

@@ -18,6 +18,7 @@ use everspan_sql::{
     CsvWriter, Database, JsonWriter, ResultValue, RowWriter, SqlError, StatementPlan, TableRead,
 };
 
+pub(crate) use self::{load::request_page, progress::LoadProgress};
 use crate::namespace::NamespaceFlag;
 use table::TableWriter;
 

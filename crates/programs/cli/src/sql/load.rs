@@ -98,7 +98,8 @@ async fn request_all<'p>(
     Ok(())
 }
 
-async fn request_page(
+/// Reads a page of a table, and retries for a while if the node is busy or unavailable.
+pub(crate) async fn request_page(
     client: &mut Client,
     request: &ReadTableRequest,
 ) -> Result<TablePage, SqlCommandError> {

@@ -13,19 +13,19 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const ERASE: &str = "\r\x1b[K";
 
 /// Dropping it erases the line.
-pub(super) struct LoadProgress {
+pub(crate) struct LoadProgress {
     began: Instant,
     shown: Option<Instant>,
     is_on: bool,
 }
 
 impl LoadProgress {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         Self { began: Instant::now(), shown: None, is_on: io::stderr().is_terminal() && !is_dumb }
     }
 
-    pub(super) fn show(&mut self, table: &str, rows: usize, is_archived: bool) {
+    pub(crate) fn show(&mut self, table: &str, rows: usize, is_archived: bool) {
         if self.is_on && self.shown.unwrap_or(self.began).elapsed() >= INTERVAL {
             self.shown = Some(Instant::now());
             let source = if is_archived { "archived" } else { "live" };
