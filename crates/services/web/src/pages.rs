@@ -50,6 +50,7 @@ mod sign_in_page;
 mod signal;
 mod start;
 mod stream;
+mod top;
 mod workflow_type;
 
 use actix_web::web;
@@ -66,6 +67,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     codec::mount(config);
     start::mount(config);
     workflow_type::mount(config);
+    top::mount(config);
     // Before the jobs, whose route would take "new" for an ID.
     batch_form::mount(config);
     batches::mount(config);
