@@ -347,7 +347,12 @@ def test_history_larger_than_the_budget_is_reset_within_the_budget(node: harness
     reset = {"workflow_execution": base.execution, "reason": "a fix", "timeout": 120}
     first = {"workflow_task_finish_event_id": points[0], "request_id": "first", **reset}
     assert "exclude signals and updates" in api.refusal("ResetWorkflowExecution", **first)
-    api.call("ResetWorkflowExecution", workflow_task_finish_event_id=points[-1], request_id="last", **reset)
+    api.call(
+        "ResetWorkflowExecution",
+        workflow_task_finish_event_id=points[-1],
+        request_id="last",
+        **reset,
+    )
     described = api.call("DescribeWorkflowExecution", execution=run)
     assert len(described.pending_children) == 119
     assert described.workflow_execution_info.history_size_bytes > base.history_size_bytes * 0.99
