@@ -169,6 +169,8 @@ fn golden() -> Result {
     // The same build as in `test --all`, so that nothing is built twice.
     run(cargo()
         .args(["test", "--workspace", "--tests", "golden_"])
+        // The tests of the comparison itself expect that nothing is written.
+        .args(["--", "--skip", "golden::tests::"])
         .env("EVERSPAN_GOLDEN", "write"))?;
     run(Command::new("git")
         .args(["status", "--short", "--", "crates/*/*/tests/golden/*"])
