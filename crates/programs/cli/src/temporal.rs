@@ -42,6 +42,7 @@ const COMMANDS: &[&[&str]] = &[
     &["replay"],
     &["sql"],
     &["stuck"],
+    &["top"],
     &["worker"],
     &["workflow"],
     &["activity"],

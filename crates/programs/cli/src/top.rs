@@ -11,7 +11,7 @@ use std::{
 use clap::{Args, ValueEnum};
 use everspan_admin_api::{GetClusterTrafficRequest, GetTrafficRequest, Traffic, TrafficRow};
 use everspan_client::{
-    connect::{Client, NodeArgs, user_message},
+    connect::{Client, NodeArgs, connection_failure, user_message},
     output::say,
     terminal::{self, Overflow, TextTable},
 };
@@ -81,17 +81,22 @@ async fn command(args: &TopArgs) -> Result<(), String> {
     let mut trouble = String::new();
     loop {
         keep_heaviest(&mut traffic, args.by, args.limit.into());
-        let text = || format_traffic(&traffic, namespace, terminal::width());
+        let format = |traffic: &Traffic| format_traffic(traffic, namespace, terminal::width());
         if !refreshes {
-            return args.output.show(&traffic, text);
+            return args.output.show(&traffic, || format(&traffic));
         }
-        say(&format!("{CLEAR}{}{trouble}", text()));
+        let screen = fit_height(&traffic, args.limit.into(), terminal::height(), |traffic| {
+            format(traffic) + &trouble
+        });
+        say(&format!("{CLEAR}{screen}"));
         tokio::time::sleep(REFRESH_INTERVAL).await;
         // An overloaded or restarting node must not end the command.
         match read(&mut client, namespace).await {
             Ok(newer) => (traffic, trouble) = (newer, String::new()),
             Err(status) => {
-                trouble = format!("\nOut of date: {}\n", terminal::escape(&explain(status)));
+                // The connection has worked, so it needs no advice about TLS.
+                let why = connection_failure(&status).unwrap_or_else(|| explain(status));
+                trouble = format!("\nOut of date: {}\n", terminal::escape(&why));
             }
         }
     }
@@ -113,11 +118,37 @@ fn explain(status: Status) -> String {
 }
 
 fn keep_heaviest(traffic: &mut Traffic, by: SortColumn, limit: usize) {
-    let Traffic { namespaces, workflow_types, workflows, clients, stored, .. } = traffic;
-    for rows in [namespaces, workflow_types, workflows, clients] {
-        if by == SortColumn::Bytes {
+    if by == SortColumn::Bytes {
+        let Traffic { namespaces, workflow_types, workflows, clients, .. } = traffic;
+        for rows in [namespaces, workflow_types, workflows, clients] {
             rows.sort_by_key(|row| Reverse(row.bytes));
         }
+    }
+    keep_first(traffic, limit);
+}
+
+/// Formats sorted traffic with as many rows per table as fit the terminal: at most `limit`, and at least one.
+fn fit_height(
+    traffic: &Traffic,
+    mut limit: usize,
+    height: Option<usize>,
+    format: impl Fn(&Traffic) -> String,
+) -> String {
+    let mut shown = traffic.clone();
+    loop {
+        let text = format(&shown);
+        // The cursor takes the last line.
+        if limit == 1 || height.is_none_or(|height| text.lines().count() < height) {
+            return text;
+        }
+        limit -= 1;
+        keep_first(&mut shown, limit);
+    }
+}
+
+fn keep_first(traffic: &mut Traffic, limit: usize) {
+    let Traffic { namespaces, workflow_types, workflows, clients, stored, .. } = traffic;
+    for rows in [namespaces, workflow_types, workflows, clients] {
         rows.truncate(limit);
     }
     stored.truncate(limit);
@@ -136,17 +167,14 @@ fn table(mut rows: Vec<Vec<String>>, numbers: usize, width: Option<usize>) -> St
 }
 
 fn format_traffic(traffic: &Traffic, namespace: Option<&str>, width: Option<usize>) -> String {
-    let scope = namespace.map_or("all namespaces".into(), |name| {
-        format!("the namespace {}", terminal::escape(name))
-    });
+    let scope = namespace.map(|name| format!("the namespace {}", terminal::escape(name)));
+    let scope = |otherwise: &str| scope.clone().unwrap_or_else(|| otherwise.to_owned());
     let mut out = match traffic.namespaces.is_empty() {
-        true => format!("No traffic in {scope} in the last minute\n"),
-        false => format!("Traffic in {scope} in the last minute\n"),
+        true => format!("No traffic in {} in the last minute\n", scope("any namespace")),
+        false => format!("Traffic in {} in the last minute\n", scope("all namespaces")),
     };
-    if !traffic.missing_nodes.is_empty() {
-        let nodes: Vec<_> = traffic.missing_nodes.iter().map(u64::to_string).collect();
-        out +=
-            &format!("Not counted: nodes that are down or being upgraded ({})\n", nodes.join(", "));
+    for node in &traffic.missing_nodes {
+        out += &format!("Not counted: node {node}, which is down or runs an earlier release\n");
     }
     let lists = [
         (&traffic.namespaces, "WRITTEN", None),
@@ -178,9 +206,8 @@ fn format_traffic(traffic: &Traffic, namespace: Option<&str>, width: Option<usiz
                 history.namespace.clone(),
             ]
         });
-        out += "\n";
+        out += "\nOpen executions and stored history (--disk shows more)\n";
         out += &table([head].into_iter().chain(rows).collect(), 2, width);
-        out += "--disk shows the stored history by workflow type\n";
     }
     out
 }
@@ -191,6 +218,17 @@ mod tests {
 
     fn row(name: &str, calls: u64, bytes: u64) -> TrafficRow {
         TrafficRow { namespace: "shop".into(), name: name.into(), calls, bytes }
+    }
+
+    #[test]
+    fn tables_lose_their_last_rows_to_fit_a_short_terminal() {
+        let rows: Vec<_> = (0..5).map(|n| row(&format!("order-{n}"), 9 - n, 1)).collect();
+        let traffic = Traffic { workflows: rows.clone(), clients: rows, ..Traffic::default() };
+        let lines = |height| {
+            let text = fit_height(&traffic, 5, height, |shown| format_traffic(shown, None, None));
+            text.lines().count()
+        };
+        assert_eq!([None, Some(16), Some(15), Some(3)].map(lines), [15, 15, 13, 7]);
     }
 
     #[test]
@@ -206,7 +244,7 @@ mod tests {
             format_traffic(&traffic, Some("shop"), None).lines().collect::<Vec<_>>(),
             [
                 "Traffic in the namespace shop in the last minute",
-                "Not counted: nodes that are down or being upgraded (3)",
+                "Not counted: node 3, which is down or runs an earlier release",
                 "",
                 "  CALLS  WRITTEN  NAMESPACE",
                 "  12000   9.5 MB  shop",

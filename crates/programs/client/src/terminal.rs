@@ -50,6 +50,11 @@ pub fn width() -> Option<usize> {
     named.filter(|columns| *columns > 0).or_else(measured).map(|columns| columns.max(COLUMNS_MIN))
 }
 
+/// The number of lines of the terminal. `None` if the output goes to a pipe or a file.
+pub fn height() -> Option<usize> {
+    Term::stdout().size_checked().map(|(lines, _)| usize::from(lines))
+}
+
 /// What happens to a column if its table is too wide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overflow {

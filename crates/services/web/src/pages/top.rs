@@ -179,11 +179,10 @@ fn draw_traffic(traffic: Traffic, tab: TopTab) -> Markup {
         (!row.name.is_empty()).then(|| paths::workflow_type(&row.namespace, &row.name).get())
     });
     let workflows = ranked(workflows, |row| Some(paths::run(&row.namespace, &row.name, "", "")));
-    let missing: Vec<_> = missing_nodes.iter().map(u64::to_string).collect();
     html! {
         div #traffic {
-            @if !missing.is_empty() {
-                section { p.soft { "Not counted: nodes that are down or being upgraded (" (missing.join(", ")) ")" } }
+            @for node in missing_nodes {
+                section { p.soft { "Not counted: node " (node) ", which is down or runs an earlier release" } }
             }
             @if namespaces.is_empty() {
                 section.note {

@@ -61,6 +61,9 @@ pub(super) async fn draw(
     });
     Ok(html! {
         (ranking(["Namespace", "", "Open", "Stored"], namespaces.collect()))
+        @if stored.iter().any(|history| history.namespace != namespace) {
+            section { p.soft { "The tables below cover the namespace " b { (namespace) } ". Select another one above." } }
+        }
         @if scan.runs == 0 && is_whole {
             section.note { p { b { "This namespace stores no workflows" } } }
         } @else if !is_whole {
