@@ -4,7 +4,9 @@
 use everspan_proto::{
     enums::{PendingActivityState, PendingNexusOperationState},
     failure::Failure,
-    workflow::{PendingActivityInfo, PendingNexusOperationInfo},
+    workflow::{
+        PendingActivityInfo, PendingNexusOperationInfo, pending_activity_info::pause_info::PausedBy,
+    },
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 use everspan_types::{
@@ -52,6 +54,8 @@ pub(crate) enum Blocker {
     Activity(FailingActivity),
     /// An activity polls for something by failing with a benign error.
     Polls(FailingActivity),
+    /// An activity that has not failed is paused: its ID, and the sentence that says by whom and why.
+    Paused(String, Sentence),
     /// The workflow's code fails: the headline, and the full stack trace.
     Code(String, String),
     /// A Nexus operation fails, or its endpoint is blocked: its name, and why.
@@ -94,6 +98,7 @@ impl Trouble {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
             Blocker::Permit(wait) => wait.line(),
+            Blocker::Paused(_, line) => line.clone(),
             Blocker::Child(RunName { id, .. }, why) => {
                 Sentence::new("Child ").strong(id).plain(" is stuck: ").and(why.clone())
             }
@@ -106,7 +111,11 @@ pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
         matches!(
             trouble.blocker,
-            Blocker::Workers(_) | Blocker::Polls(_) | Blocker::Child(..) | Blocker::Permit(_)
+            Blocker::Workers(_)
+                | Blocker::Polls(_)
+                | Blocker::Child(..)
+                | Blocker::Permit(_)
+                | Blocker::Paused(..)
         )
     };
     if troubles.iter().all(waits) { "Waiting for" } else { "Recent failures" }
@@ -149,6 +158,29 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
         },
         since: verdict.map_or(scheduled, |group| group.since),
         is_stuck: verdict.is_some(),
+    })
+}
+
+/// Reports a paused activity that has no failure. [`activity`] reports those that have one.
+fn paused_activity(info: &PendingActivityInfo, now: Time) -> Option<Trouble> {
+    if !info.paused || info.last_failure.is_some() {
+        return None;
+    }
+    let pause = info.pause_info.clone().unwrap_or_default();
+    let (author, reason) = match pause.paused_by {
+        Some(PausedBy::Rule(rule)) => (format!("the rule {}", rule.rule_id), rule.reason),
+        Some(PausedBy::Manual(manual)) => (manual.identity, manual.reason),
+        None => Default::default(),
+    };
+    let by = if author.is_empty() { "" } else { " by " };
+    let colon = if reason.is_empty() { "" } else { ": " };
+    let name = info.activity_type.as_ref().map(|t| t.name.as_str()).unwrap_or_default();
+    let line =
+        Sentence::default().strong(name).plain(format!(" is paused{by}{author}{colon}{reason}"));
+    Some(Trouble {
+        blocker: Blocker::Paused(info.activity_id.clone(), line),
+        since: time::read(pause.pause_time.as_ref()).unwrap_or(now),
+        is_stuck: false,
     })
 }
 
@@ -249,6 +281,7 @@ pub(crate) fn troubles(
         found.push(Trouble { blocker, since: now, is_stuck: false });
     }
     found.extend(run.pending_activities.iter().filter_map(|info| activity(info, verdicts, now)));
+    found.extend(run.pending_activities.iter().filter_map(|info| paused_activity(info, now)));
     let operations = run.pending_nexus_operations.iter();
     found.extend(operations.filter_map(|info| operation(info, verdicts, now)));
     // Busy workers explain more than the earlier failures of an activity that is not stuck.

@@ -43,6 +43,13 @@ impl Shown<'_> {
                 Markup::default(),
             ),
             Blocker::Permit(wait) => (wait.line(), wait.hint(), "", Markup::default()),
+            Blocker::Paused(id, line) => {
+                let (to, fields) = (self.page("unpause-activity"), [("activity", id.as_str())]);
+                let resume = may_write
+                    .then(|| form::button("Resume activity", &to, &visit.form_token, &fields));
+                let hint = Sentence::new("It starts no attempt until somebody resumes it");
+                (line.clone(), hint, "", resume.unwrap_or_default())
+            }
             Blocker::Child(child, why) => {
                 let to = paths::run(&child.namespace, &child.id, "", "");
                 let pending =
