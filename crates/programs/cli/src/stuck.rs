@@ -1,17 +1,23 @@
 //! `everspan stuck`: the stuck executions, and their causes.
 
+mod all_namespaces;
+mod descendants;
+
 use std::{process::ExitCode, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{ListStuckRequest, StuckExecutions, StuckGroup};
 
-use everspan_client::connect::{NodeArgs, user_message};
+use everspan_client::connect::{Client, KeyUse, NodeArgs, user_message};
 use everspan_client::terminal::{self, escape};
+use everspan_proto::workflowservice::workflow_service_client::WorkflowServiceClient;
 use everspan_types::{
     remedy::RemedyCommands,
     stuck::{StuckCause, rough},
 };
+use serde::Serialize;
 
+use self::descendants::Descendants;
 use crate::namespace::NamespaceFlag;
 use crate::output::OutputFlags;
 
@@ -34,6 +40,9 @@ pub(crate) struct StuckArgs {
     /// Check only the latest run of this workflow
     #[arg(long, short = 'w', value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) workflow_id: Option<String>,
+    /// Check every namespace that you may read
+    #[arg(long, conflicts_with_all = ["namespace", "workflow_id"])]
+    pub(crate) all_namespaces: bool,
     /// Also print the filter that lists the executions of each cause
     #[arg(long)]
     pub(crate) filters: bool,
@@ -50,7 +59,13 @@ pub(crate) fn run(args: &StuckArgs) -> Result<ExitCode, String> {
 }
 
 async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
-    let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
+    let connection =
+        args.node.connection(false, KeyUse::Released).await.map_err(|e| e.to_string())?;
+    let mut client = Client::new(connection.clone());
+    let workflows = WorkflowServiceClient::new(connection);
+    if args.all_namespaces {
+        return all_namespaces::report(args, &client, workflows).await.map(exit_code);
+    }
     let workflow_id = args.workflow_id.clone().unwrap_or_default();
     let request =
         ListStuckRequest { namespace: args.namespace.name(), workflow_id, ..Default::default() };
@@ -58,12 +73,38 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     if args.workflow_id.is_some() && found.workflow_id.is_empty() {
         return Err("the node runs release 0.5.0 or earlier; omit --workflow-id".into());
     }
-    args.output.show(&found, || {
-        format_causes(&found, &args.namespace.name(), args.filters, terminal::width())
+    let namespace = args.namespace.name();
+    let descendants = match &args.workflow_id {
+        Some(id) => Descendants::check(client, workflows, &namespace, id).await,
+        None => Descendants::default(),
+    };
+    args.output.show(&Report { found: &found, descendants: &descendants }, || {
+        format_causes(&found, &namespace, args.filters, terminal::width())
+            + &descendants.format(output_width(terminal::width()))
             + &advice(&found.groups, args, terminal::width())
     })?;
-    let is_fine = found.groups.is_empty() && !found.is_cut;
-    Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(STUCK) })
+    Ok(exit_code(is_fine(&found)))
+}
+
+/// The JSON output for one namespace or workflow.
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    found: &'a StuckExecutions,
+    #[serde(flatten)]
+    descendants: &'a Descendants,
+}
+
+fn is_fine(found: &StuckExecutions) -> bool {
+    found.groups.is_empty() && !found.is_cut
+}
+
+fn exit_code(is_fine: bool) -> ExitCode {
+    if is_fine { ExitCode::SUCCESS } else { ExitCode::from(STUCK) }
+}
+
+fn output_width(terminal_width: Option<usize>) -> usize {
+    terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN)
 }
 
 /// The causes, each in as many lines as it needs. Then what is not stuck itself.
@@ -73,7 +114,7 @@ fn format_causes(
     has_filters: bool,
     terminal_width: Option<usize>,
 ) -> String {
-    let width = terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
+    let width = output_width(terminal_width);
     let mut out = String::new();
     let mut add = |start: &str, text: &str| out += &wrap_text(start, &escape(text), width);
     let has_estimate = found.groups.iter().any(|group| group.is_estimate);
@@ -143,7 +184,7 @@ pub(crate) fn remedies(
 /// The suggested commands below the causes. Empty if none applies.
 fn advice(groups: &[StuckGroup], args: &StuckArgs, terminal_width: Option<usize>) -> String {
     let (namespace, address_flag) = (args.namespace.name(), args.node.address_flag());
-    let width = terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
+    let width = output_width(terminal_width);
     let (targets, command_width) = match &args.workflow_id {
         // A line break could fall within the ID.
         Some(id) => (vec![RemedyCommands::for_workflow(&namespace, id)], usize::MAX),
