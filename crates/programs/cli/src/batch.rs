@@ -12,10 +12,12 @@ use crate::api_client::{
     self, ApiCommandArgs,
     error::{ClientError, Result},
     flags::not_blank,
+    json::JsonObject,
     printer,
     session::Session,
     text::enum_name,
 };
+use crate::plural::counted_as;
 
 /// Flags of `everspan batch`.
 pub(crate) type BatchArgs = ApiCommandArgs<BatchCommand>;
@@ -116,6 +118,7 @@ async fn describe(
 
 async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
     let (out, found) = (&session.out, describe(session, job).await?);
+    let left = count_still_matching(session, &found).await;
     let fields = [
         ("ID", found.job_id.clone()),
         ("State", state(found.state())),
@@ -129,7 +132,44 @@ async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
         ("Reason", found.reason.clone()),
     ];
     out.card("Batch job", &fields)?;
-    out.json(&out.to_json(&found)?)
+    let mut json = JsonObject::from_object(&out.to_json(&found)?);
+    match left {
+        Ok(0) => {}
+        Ok(count) => {
+            let matching =
+                counted_as(count, "open workflow still matches", "open workflows still match");
+            printer::warn(&format!(
+                "{matching} the filter. A job does not reach workflows that start after it. To hold new ones, run \
+                 `everspan limits concurrency set --workflow-type TYPE --permits 0{}`, then terminate them again",
+                session.target_flags()
+            ));
+            json = json.json("stillMatching", &count.to_string());
+        }
+        Err(error) => {
+            printer::warn(&format!("cannot count the workflows that still match: {error}"))
+        }
+    }
+    out.json(&json.finish())
+}
+
+/// The number of open workflows that match the filter of a completed termination job. Zero for any other job.
+// The server reports the deprecated type for jobs that older clients can start.
+#[allow(deprecated)]
+async fn count_still_matching(
+    session: &Session<'_>,
+    job: &api::DescribeBatchOperationResponse,
+) -> Result<i64> {
+    use BatchOperationType::{Terminate, TerminateWorkflow};
+    let is_termination = matches!(job.operation_type(), Terminate | TerminateWorkflow);
+    if !is_termination || job.state() != BatchOperationState::Completed || job.query.is_empty() {
+        return Ok(0);
+    }
+    let again = api::StartBatchOperationRequest {
+        visibility_query: job.query.clone(),
+        ..Default::default()
+    };
+    let (namespace, query) = (session.namespace(), everspan_rpcs::batch::filter(&again));
+    Ok(session.call(&api::CountWorkflowExecutionsRequest { namespace, query }).await?.count)
 }
 
 async fn terminate(session: &Session<'_>, job: &JobFlag, reason: &str) -> Result<()> {
