@@ -1,4 +1,6 @@
-//! `everspan activity`: ends a pending activity by its ID. Flags are those of `temporal activity`.
+//! `everspan activity`: ends or pauses a pending activity. Flags are those of `temporal activity`.
+
+mod pause;
 
 use clap::{Args, Subcommand};
 use everspan_proto::{
@@ -22,6 +24,16 @@ pub(crate) type ActivityArgs = ApiCommandArgs<ActivityCommand>;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ActivityCommand {
+    #[command(flatten)]
+    End(EndCommand),
+    /// Pause a workflow's activity: it starts no new attempt
+    Pause(pause::PauseFlags),
+    /// Let paused activities continue, in one workflow or in all that match a filter
+    Unpause(pause::UnpauseFlags),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum EndCommand {
     /// Complete a pending activity in place of its worker
     Complete {
         #[command(flatten)]
@@ -58,27 +70,29 @@ pub(crate) struct ActivityFlags {
 
 /// Runs the command.
 pub(crate) fn run(args: &ActivityArgs) -> Result<()> {
-    api_client::run(&args.common, async |session| {
-        end(session, &args.command).await.map_err(|error| explain(error, &args.command))
+    api_client::run(&args.common, async |session| match &args.command {
+        ActivityCommand::End(command) => {
+            end(session, command).await.map_err(|error| explain(error, command))
+        }
+        ActivityCommand::Pause(flags) => pause::pause(session, flags).await,
+        ActivityCommand::Unpause(flags) => pause::unpause(session, flags).await,
     })
 }
 
 /// Adds the causes that the server's text lacks.
-fn explain(error: ClientError, command: &ActivityCommand) -> ClientError {
-    let (ActivityCommand::Complete { target, .. } | ActivityCommand::Fail { target, .. }) = command;
+fn explain(error: ClientError, command: &EndCommand) -> ClientError {
+    let (EndCommand::Complete { target, .. } | EndCommand::Fail { target, .. }) = command;
     let hint = match command {
         _ if !error.has_code(Code::NotFound) => return error,
         _ if target.workflow_id.is_none() => "An activity of a workflow needs --workflow-id",
-        ActivityCommand::Fail { .. } => "An activity can fail only while a worker runs an attempt",
-        ActivityCommand::Complete { .. } => {
-            "`everspan workflow describe` shows the pending activities"
-        }
+        EndCommand::Fail { .. } => "An activity can fail only while a worker runs an attempt",
+        EndCommand::Complete { .. } => "`everspan workflow describe` shows the pending activities",
     };
     ClientError::Outcome(format!("{error}\n{hint}"))
 }
 
-async fn end(session: &Session<'_>, command: &ActivityCommand) -> Result<()> {
-    let (ActivityCommand::Complete { target, .. } | ActivityCommand::Fail { target, .. }) = command;
+async fn end(session: &Session<'_>, command: &EndCommand) -> Result<()> {
+    let (EndCommand::Complete { target, .. } | EndCommand::Fail { target, .. }) = command;
     let (namespace, identity) = (session.namespace(), session.identity());
     let (activity_id, run_id) =
         (target.activity_id.clone(), target.run_id.clone().unwrap_or_default());
@@ -86,7 +100,7 @@ async fn end(session: &Session<'_>, command: &ActivityCommand) -> Result<()> {
     let one = |payload: &Payload| Payloads { payloads: vec![payload.clone()] };
     // These requests have no ID. A repeated one could end a later activity with the same ID.
     let done = match command {
-        ActivityCommand::Complete { result, .. } => {
+        EndCommand::Complete { result, .. } => {
             let request = api::RespondActivityTaskCompletedByIdRequest {
                 namespace,
                 workflow_id,
@@ -99,7 +113,7 @@ async fn end(session: &Session<'_>, command: &ActivityCommand) -> Result<()> {
             session.call_once(&request).await?;
             "Completed"
         }
-        ActivityCommand::Fail { reason, detail, .. } => {
+        EndCommand::Fail { reason, detail, .. } => {
             let reason = reason.as_deref().unwrap_or_default();
             let request = api::RespondActivityTaskFailedByIdRequest {
                 failure: Some(manual_failure(reason, &identity, detail.as_ref().map(one))),

@@ -100,7 +100,7 @@ pub(crate) enum Command {
     Workflow(Box<WorkflowArgs>),
     /// Start workflows at set times
     Schedule(Box<crate::schedule::ScheduleArgs>),
-    /// Complete or fail a pending activity
+    /// Complete, fail, pause or unpause a pending activity
     Activity(Box<crate::activity::ActivityArgs>),
     /// Inspect and stop batch jobs
     Batch(Box<crate::batch::BatchArgs>),

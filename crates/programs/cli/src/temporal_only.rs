@@ -11,16 +11,13 @@ Nexus endpoints, standalone activities and most work on worker deployments need 
 
 /// Ends the help of `everspan workflow`.
 pub(crate) const WORKFLOW_HELP: &str = "\
-Flags have the same names as in `temporal workflow`, and the few that are missing are refused by name. Pause, trace
+Flags have the same names as in `temporal workflow`, and the few that are missing are refused by name. Trace
 and update-with-start need the `temporal` command (https://docs.temporal.io/cli). It works with this server.";
 
 /// A command of both programs, and the subcommands that only `temporal` has.
 const COMMANDS: &[(&str, &str)] = &[
     ("", "env nexus"),
-    (
-        "activity",
-        "cancel count describe execute list pause reset result start terminate unpause update-options",
-    ),
+    ("activity", "cancel count describe execute list reset result start terminate update-options"),
     ("config", "delete delete-profile get list set"),
     ("operator", "namespace nexus"),
     ("operator cluster", "describe list remove system upsert"),
@@ -38,7 +35,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     (
         "workflow",
-        "execute-update-with-start fix-history-json metadata pause start-update-with-start trace unpause update-options",
+        "execute-update-with-start fix-history-json metadata start-update-with-start trace update-options",
     ),
     ("workflow update", "describe result start"),
     ("workflow reset", "with-workflow-update-options"),

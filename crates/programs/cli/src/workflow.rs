@@ -1,6 +1,6 @@
 //! `everspan workflow`: daily work on workflows. Flags and JSON are those of `temporal workflow`.
 
-mod batch;
+pub(crate) mod batch;
 mod changes;
 mod delete;
 mod describe;
@@ -8,6 +8,7 @@ mod erase;
 mod history;
 mod list;
 mod outcome;
+mod pause;
 mod query;
 mod reset;
 mod reset_warnings;
@@ -54,6 +55,10 @@ pub(crate) enum WorkflowCommand {
     Query(query::QueryFlags),
     /// Show a workflow's stack trace
     Stack(query::QueryTarget),
+    /// Pause a workflow: workers get none of its tasks. Its timeouts keep running
+    Pause(pause::PauseFlags),
+    /// Let a paused workflow continue
+    Unpause(pause::PauseFlags),
     /// Request the cancellation of a workflow, or of all that match a filter
     Cancel(changes::CancelFlags),
     /// Terminate a workflow, or all that match a filter
@@ -90,6 +95,8 @@ async fn dispatch(session: &Session<'_>, command: &WorkflowCommand) -> Result<()
         }
         WorkflowCommand::Query(flags) => query::query(session, flags).await,
         WorkflowCommand::Stack(flags) => query::stack(session, flags).await,
+        WorkflowCommand::Pause(flags) => pause::pause(session, flags).await,
+        WorkflowCommand::Unpause(flags) => pause::unpause(session, flags).await,
         WorkflowCommand::Cancel(flags) => changes::cancel(session, flags).await,
         WorkflowCommand::Terminate(flags) => changes::terminate(session, flags).await,
         WorkflowCommand::Reset(flags) => reset::reset(session, flags).await,

@@ -111,9 +111,14 @@ impl TargetFlags {
     }
 
     pub(crate) fn reason(&self) -> String {
-        let given = self.reason.clone().filter(|reason| !reason.is_empty());
-        given.unwrap_or_else(|| format!("Requested from CLI by {}", user()))
+        reason_or_default(self.reason.as_deref())
     }
+}
+
+/// The value of `--reason`, or else a text that names the user.
+pub(crate) fn reason_or_default(given: Option<&str>) -> String {
+    let given = given.filter(|reason| !reason.is_empty());
+    given.map_or_else(|| format!("Requested from CLI by {}", user()), str::to_owned)
 }
 
 #[derive(Debug, Args)]

@@ -22,7 +22,7 @@ const COUNT_TIME_MAX: Duration = Duration::from_secs(10);
 /// Archived runs that one call lists.
 const PAGE_SIZE: i32 = 1_000;
 
-pub(super) async fn start(
+pub(crate) async fn start(
     session: &Session<'_>,
     target: &TargetFlags,
     operation: Operation,
@@ -93,6 +93,9 @@ async fn action(
         Some(Operation::CancellationOperation(_)) => ("Cancel", "open workflow"),
         Some(Operation::TerminationOperation(_)) => ("Terminate", "open workflow"),
         Some(Operation::DeletionOperation(_)) => ("Delete", "run"),
+        Some(Operation::UnpauseActivitiesOperation(_)) => {
+            ("Unpause activities of", "open workflow")
+        }
         _ => ("Reset", "run"),
     };
     match count(session, job, kind).await {

@@ -10,7 +10,10 @@ use everspan_proto::{
     common::WorkflowExecution,
     enums::VersioningBehavior,
     history::{HistoryEvent, history_event::Attributes},
-    workflow::{PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo},
+    workflow::{
+        PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo,
+        pending_activity_info::pause_info::PausedBy,
+    },
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 
@@ -277,10 +280,21 @@ fn print_activity(out: &Printer, activity: &PendingActivityInfo, waiters: &Waite
         0 => activity.attempt.to_string(),
         most => format!("{} of {most}", activity.attempt),
     };
+    let pause = activity.pause_info.as_ref().map(|pause| {
+        let (author, reason) = match &pause.paused_by {
+            Some(PausedBy::Rule(rule)) => (format!("the rule {}", rule.rule_id), &*rule.reason),
+            Some(PausedBy::Manual(manual)) => (manual.identity.clone(), &*manual.reason),
+            None => (String::new(), ""),
+        };
+        let by = if author.is_empty() { "" } else { " by " };
+        let colon = if reason.is_empty() { "" } else { ": " };
+        format!("{}{by}{author}{colon}{reason}", out.time(pause.pause_time))
+    });
     let fields = [
         ("Activity ID", activity.activity_id.clone()),
         ("Type", activity.activity_type.clone().unwrap_or_default().name),
         ("State", text::enum_name(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_")),
+        ("Paused", pause.unwrap_or_default()),
         ("Waits for", waiters.awaited_permit(Some(&activity.activity_id))),
         ("Attempt", attempt),
         ("Scheduled", out.time(activity.scheduled_time)),
