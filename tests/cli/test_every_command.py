@@ -25,6 +25,8 @@ pytestmark = pytest.mark.everspan
 IN_NAMESPACE = {
     "activity complete": "-w w -a a --result 1",
     "activity fail": "-w w -a a",
+    "activity pause": "-w w -a a",
+    "activity unpause": "-w w -a a",
     "apply": "empty.toml",
     "archive attach": "/nowhere -y",
     "archive give-up": "2026-12-31",
@@ -75,6 +77,7 @@ IN_NAMESPACE = {
     "workflow erase": "-w w -y",
     "workflow execute": "--type T -t q",
     "workflow list": "",
+    "workflow pause": "-w w",
     "workflow query": "-w w --name q",
     "workflow reset": "-w w --reason r -t FirstWorkflowTask",
     "workflow result": "-w w",
@@ -85,6 +88,7 @@ IN_NAMESPACE = {
     "workflow stack": "-w w",
     "workflow start": "--type T -t q",
     "workflow terminate": "-w w",
+    "workflow unpause": "-w w",
     "workflow update execute": "-w w --name u",
 }
 # Without the flag, these cover all namespaces, whatever the variable says.
@@ -125,7 +129,7 @@ NEEDS_ACCEPT_LOSS = {
 }
 DESTROYS_NO_WORK = {
     "": "completions config dev export import man replay server sql stuck test-server top",
-    "activity": "complete fail",
+    "activity": "complete fail pause unpause",
     "archive": "abandon status take-over undelete",
     "backup": "list new-key reencrypt status take-over verify",
     "batch": "describe list terminate",
@@ -143,7 +147,8 @@ DESTROYS_NO_WORK = {
     "server": "start-dev",
     "task-queue": "describe",
     "worker deployment": "set-current-version",
-    "workflow": "count describe execute list query result retry show signal-with-start stack start",
+    "workflow": "count describe execute list pause query result retry show signal-with-start stack "
+    "start unpause",
     "workflow update": "execute",
 }
 
@@ -183,6 +188,7 @@ CALLS = [
     "sql select(status)from(workflows)",
     "stuck -n imported",
     "task-queue describe -t q",
+    "top",
     "worker deployment set-current-version --deployment-name d --build-id b -y",
     "workflow list",
 ]
