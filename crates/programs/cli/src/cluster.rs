@@ -307,8 +307,12 @@ fn user_message(status: Status) -> String {
 }
 
 async fn fetch_cluster(client: &mut Client) -> Result<Cluster, String> {
-    let cluster = client.get_cluster(GetClusterRequest::default()).await;
-    cluster.map(tonic::Response::into_inner).map_err(user_message)
+    let client = &*client;
+    let read = || async move { client.clone().get_cluster(GetClusterRequest::default()).await };
+    crate::reconnect::retry_if_closed(read)
+        .await
+        .map(tonic::Response::into_inner)
+        .map_err(user_message)
 }
 
 /// Waits until a node has joined and nothing moves any more, and shows the progress.

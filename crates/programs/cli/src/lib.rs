@@ -26,6 +26,7 @@ mod notify;
 mod output;
 mod plural;
 mod profile;
+mod reconnect;
 #[cfg(test)]
 mod reference;
 mod replay;

@@ -7,7 +7,7 @@ use everspan_client::{connect::Client, output::say};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{ClusterArgs, fetch_cluster, tables::list, user_message};
-use crate::plural::pluralize;
+use crate::{plural::pluralize, reconnect::retry_if_closed};
 
 /// Shards that are compared at a time. Each page mostly waits for the followers to apply a commit.
 const CONCURRENT_SHARDS: usize = 12;
@@ -65,13 +65,14 @@ pub(super) async fn verify_replicas(
     }
 }
 
-async fn compare(mut client: Client, shard: u32) -> Result<ReplicaComparison, String> {
+async fn compare(client: Client, shard: u32) -> Result<ReplicaComparison, String> {
     let mut compared = ReplicaComparison { shard, ..ReplicaComparison::default() };
     let mut from = Vec::new();
     loop {
         let skipped = compared.silent.iter().copied().collect();
         let request = VerifyRowsRequest { shard, from, skipped };
-        let page = client.verify_rows(request).await.map_err(user_message)?.into_inner();
+        let read = || async { client.clone().verify_rows(request.clone()).await };
+        let page = retry_if_closed(read).await.map_err(user_message)?.into_inner();
         compared.rows += page.rows;
         compared.same.extend(page.same);
         compared.differ.extend(page.differ);

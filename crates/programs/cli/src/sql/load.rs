@@ -12,6 +12,7 @@ use everspan_sql::{Database, ReceivedRows, StatementPlan, TableRead};
 use tonic::{Code, Status};
 
 use super::{SqlArgs, SqlCommandError, progress::LoadProgress};
+use crate::reconnect::retry_if_closed;
 
 /// How long a page is requested again while the node refuses for now, and the pause between two requests.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,7 +106,8 @@ pub(crate) async fn request_page(
 ) -> Result<TablePage, SqlCommandError> {
     let began = Instant::now();
     loop {
-        let reply = tokio::time::timeout(ANSWER_TIMEOUT, client.read_table(request.clone())).await;
+        let read = || async { client.clone().read_table(request.clone()).await };
+        let reply = tokio::time::timeout(ANSWER_TIMEOUT, retry_if_closed(read)).await;
         let late = |_| Err(Status::deadline_exceeded("the node does not respond"));
         let status = match reply.unwrap_or_else(late) {
             Ok(page) => return Ok(page.into_inner()),
