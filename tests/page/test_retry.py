@@ -508,6 +508,24 @@ def test_warnings_of_what_a_retry_ignores(shown: Process, shop: Shop) -> None:
         assert found == [workflow_id] * (workflow_id != "plain"), text
 
 
+def test_compensated_runs_are_retried_together_from_a_chosen_step(shop: Shop, tab: Page) -> None:
+    charge = do("charge", error="provider down")
+    saga = [do("quote"), do("reserve"), ["catch", [charge]], ["if_caught", [do("release")]]]
+    names = ["saga-1", "saga-2"]
+    for name in names:
+        start(shop, name, [*saga, ["throw", "same"]])
+        closed(shop, name)
+    tab.goto(f"{LIST}?query=saga-&state=failed")
+    tab.get_by_role("link", name="Retry from the point of failure").click()
+    expect(tab.locator("#warned li")).to_have_count(2)
+    form_field(tab, "Go back to").select_option("reserve")
+    expect(tab.get_by_role("heading", name="2 workflows from the first reserve")).to_be_visible()
+    REPAIRED.update(names)
+    press(tab, "Retry 2 workflows")
+    assert [closed(shop, name) for name in names] == [Status.COMPLETED] * 2
+    assert RAN["saga-1"] == ["quote", "reserve", "charge", "release", "reserve", "charge"]
+
+
 def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page, codec: object) -> None:
     """Each run goes back to its own step. Skipped runs say why, and the form is idempotent."""
 

@@ -13,9 +13,9 @@ use everspan_proto::{enums::ParentClosePolicy, workflow::PendingActivityInfo};
 use everspan_types::Time;
 
 pub use self::{
-    retry::{FailedStep, RetryPlan, is_failed},
+    retry::{FailedStep, RetryPlan, is_failed, is_retryable, retryable_statuses},
     target::{ResetTargetError, build_point},
-    warning::{ResetWarning, WarningSubject},
+    warning::{ResetWarning, UNDONE_STEPS_ADVICE, WarningSubject},
 };
 pub use crate::task_search::TaskSearch;
 use crate::{

@@ -8,6 +8,7 @@ mod waiting;
 use std::{collections::HashSet, time::Duration};
 
 use clap::{ArgGroup, Args};
+use everspan_history::reset::{UNDONE_STEPS_ADVICE, retryable_statuses};
 use everspan_proto::{common::WorkflowExecution, workflowservice as api};
 use everspan_types::retry_now;
 use futures::{StreamExt, stream};
@@ -47,6 +48,10 @@ pub(crate) struct RetryFlags {
     /// Retry all failed and timed-out workflows that match this filter, or with --now all running ones
     #[arg(long, short = 'q', value_name = "FILTER", value_parser = not_blank)]
     query: Option<String>,
+    /// Go back to the first activity or child workflow of this type, instead of the step that failed. Use it for
+    /// workflows that undid earlier steps after the failure
+    #[arg(long, value_name = "NAME", value_parser = not_blank, conflicts_with = "now")]
+    from_step: Option<String>,
     /// Also retry workflows with a warning, such as an activity that would run twice
     #[arg(long, conflicts_with = "now")]
     include_warned: bool,
@@ -80,11 +85,15 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
     let lost =
         if flags.now { Some(LostWorkers::find(session, &flags.worker).await?) } else { None };
     let (mut entries, is_cut) = match &flags.query {
-        Some(query) => plan_all(session, query, lost.as_ref()).await?,
+        Some(query) => plan_all(session, flags, query, lost.as_ref()).await?,
         None => (plan_one(session, flags, lost.as_ref()).await?, false),
     };
     for entry in entries.iter_mut().filter(|e| !e.warnings.is_empty() && !flags.include_warned) {
-        entry.skip("it has a warning; --include-warned retries it");
+        let is_compensated = entry.warnings.iter().any(|text| text.ends_with(UNDONE_STEPS_ADVICE));
+        entry.skip(match is_compensated {
+            true => "it has a warning; --from-step goes back further, and --include-warned retries it as it is",
+            false => "it has a warning; --include-warned retries it",
+        });
     }
     let planned = entries.iter().filter(|entry| entry.status == RetryStatus::Planned);
     let restarted: HashSet<_> =
@@ -125,10 +134,13 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
 /// The retries that a run needs: of its pending tasks with `--now`, or else of its failed step.
 async fn plan(
     session: &Session<'_>,
+    flags: &RetryFlags,
     run: &WorkflowExecution,
     lost: Option<&LostWorkers>,
 ) -> Result<Vec<RetryEntry>> {
-    let Some(lost) = lost else { return failed::plan(session, run).await.map(Vec::from_iter) };
+    let Some(lost) = lost else {
+        return failed::plan(session, run, flags.from_step.as_deref()).await.map(Vec::from_iter);
+    };
     let described = session.describe(run).await?;
     let open =
         described.workflow_execution_info.as_ref().filter(|info| session::is_open(info.status()));
@@ -149,7 +161,7 @@ async fn plan_one(
         workflow_id: flags.workflow_id.clone().unwrap_or_default(),
         run_id: flags.run_id.clone().unwrap_or_default(),
     };
-    let entries = plan(session, &run, lost).await?;
+    let entries = plan(session, flags, &run, lost).await?;
     let why: &str = match lost {
         _ if !entries.is_empty() => return Ok(entries),
         Some(lost) => &attempts::why_none(session, &run, lost).await?,
@@ -164,6 +176,7 @@ async fn plan_one(
 /// The retries of a filter, and whether it has more.
 async fn plan_all(
     session: &Session<'_>,
+    flags: &RetryFlags,
     query: &str,
     lost: Option<&LostWorkers>,
 ) -> Result<(Vec<RetryEntry>, bool)> {
@@ -175,13 +188,14 @@ async fn plan_all(
     };
     // The user's own filter goes first, so that an error points into it.
     session.call(&request).await?;
-    request.query = format!("({query}) AND {}", lost.map_or(failed::statuses(query), |_| RUNNING));
+    request.query =
+        format!("({query}) AND {}", lost.map_or(retryable_statuses(query), |_| RUNNING));
     request.page_size = PAGE_SIZE;
     let (mut entries, mut planned) = (Vec::new(), HashSet::new());
     loop {
         let page = session.call(&request).await?;
         let runs = stream::iter(page.executions.into_iter().filter_map(|info| info.execution));
-        let plans = runs.map(|run| async move { (plan(session, &run, lost).await, run) });
+        let plans = runs.map(|run| async move { (plan(session, flags, &run, lost).await, run) });
         let mut plans = plans.buffered(AT_ONCE);
         while let Some((found, run)) = plans.next().await {
             let found = match found {

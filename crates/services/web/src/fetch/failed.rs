@@ -2,7 +2,12 @@
 
 use std::collections::HashMap;
 
-use everspan_types::failure::{FailureRecord, WITH_RECORDS};
+use everspan_history::reset::retryable_statuses;
+use everspan_proto::history::history_event::Attributes;
+use everspan_types::{
+    failure::{FailureRecord, WITH_RECORDS},
+    size_limits::is_size_termination,
+};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -12,7 +17,6 @@ use super::{
     reset::{latest_run, run_id},
 };
 use crate::{
-    filter::{Search, StateChoice},
     listing::{ExecutionKind, Listed},
     run::{RunName, cause::FailureCause},
     visit::Visit,
@@ -58,22 +62,30 @@ async fn cause(
         _ => return Ok(None),
     }
     if record.is_none() {
-        // It closed under an earlier release.
-        record = reader::latest(visit, run, 1).await?.first().and_then(FailureRecord::of_close);
+        // It closed under an earlier release, or was terminated.
+        record =
+            reader::latest(visit, run, 1).await?.first().and_then(|last| match &last.attributes {
+                Some(Attributes::WorkflowExecutionTerminatedEventAttributes(end)) => {
+                    is_size_termination(last).then(|| FailureRecord::of_exceeded_limit(&end.reason))
+                }
+                _ => FailureRecord::of_close(last),
+            });
     }
     Ok(record.map(|record| FailureCause { workflow_type, record }))
 }
 
 impl FailureScan {
-    /// Lists the latest `count` runs of a filter that failed or timed out.
+    /// Lists the latest `count` runs of a filter that can be retried, as `everspan workflow retry` selects them.
     pub(crate) async fn list(
         visit: &Visit,
         (namespace, filter): (&str, &str),
         count: usize,
     ) -> Result<Self, Status> {
-        let filter =
-            Search { state: StateChoice::Failed, ..Search::default() }.whole(filter, visit.now);
-        let filter = format!("{filter} AND {WITH_RECORDS}");
+        let statuses = format!("{} AND {WITH_RECORDS}", retryable_statuses(filter));
+        let filter = match filter.trim() {
+            "" => statuses,
+            filter => format!("({filter}) AND {statuses}"),
+        };
         let found =
             lists::recent(visit, ExecutionKind::Workflow, (namespace, &filter), count).await?;
         Ok(Self { is_cut: !found.next.is_empty(), listed: found.rows, ..Self::default() })

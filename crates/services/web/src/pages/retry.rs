@@ -54,6 +54,10 @@ const CAUSES_MAX: usize = 100;
 const RUNS_MAX: usize = 500;
 /// Most characters of a run's warnings that are repeated on the result page.
 const WARNINGS_MAX: usize = 300;
+/// Most steps in the choice of where to go back to.
+const STEPS_MAX: usize = 100;
+/// ID of the form that previews the retry from another step.
+const STEP_FORM: &str = "step";
 /// Time limit for reading the causes, and again for reading the histories.
 const READ_MAX: Duration = Duration::from_secs(10);
 
@@ -68,6 +72,8 @@ struct RetryParameters {
     query: String,
     /// The key of the failure cause whose runs are to be retried. If it is empty, the page lists the causes.
     cause: String,
+    /// The name of the step to go back to. If it is empty, each run goes back to its failure.
+    from: String,
 }
 
 /// A run that the retry form lists: its workflow ID, its run ID, the event to reset to, and the reset's warnings.
@@ -82,6 +88,8 @@ struct PlannedRetry {
     /// True if the failed step runs again with its original input and options.
     keeps_input: bool,
     restarted_children: Vec<String>,
+    /// The steps that the run can go back to.
+    step_names: Vec<String>,
 }
 
 impl PlannedRetry {
@@ -119,7 +127,7 @@ async fn screen(
     let mut scan = FailureScan::list(visit, (namespace, &params.query), SCANNED_MAX).await?;
     scan.read_until(visit, namespace, Instant::now() + READ_MAX).await;
     if let Some(group) = scan.groups.iter().find(|group| group.key == params.cause) {
-        return Ok(confirmation_page(visit, (namespace, &params.query), &scan, group).await);
+        return Ok(confirmation_page(visit, namespace, params, &scan, group).await);
     }
     let main = html! {
         div.head {
@@ -141,8 +149,8 @@ async fn screen(
     Ok(Screen::new("Failed workflows by cause", SidebarEntry::Executions, main))
 }
 
-/// Plans the retry of one run. `None` if it has no point to reset to.
-async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Status> {
+/// Plans the retry of one run. `None` if it has no point to reset to, or no step `from`.
+async fn plan(visit: &Visit, run: &RunName, from: &str) -> Result<Option<PlannedRetry>, Status> {
     let described = watch::describe(visit, run).await?;
     let info = described.workflow_execution_info.unwrap_or_default();
     let pending = &described.pending_activities;
@@ -152,6 +160,11 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
     let base =
         ResetBase { steps: &steps, is_open: false, children: &children, pending, now: visit.now };
     let Some(plan) = last.and_then(|last| RetryPlan::new(&base, &last)) else { return Ok(None) };
+    let step_names = plan.step_names(&base).into_iter().map(str::to_owned).collect();
+    let Some(plan) = (if from.is_empty() { Some(plan) } else { plan.going_back_to(&base, from) })
+    else {
+        return Ok(None);
+    };
     let preview = ResetPreview {
         effects: base.effects_by_type(plan.point, plan.failed.step()),
         warnings: sentences(run, plan.warnings(&base, &info)),
@@ -162,6 +175,7 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
         is_code: matches!(plan.failed, FailedStep::Code),
         restarted_children: plan.restarted_children(&base),
         keeps_input: plan.kept_input().is_some(),
+        step_names,
     }))
 }
 
@@ -186,18 +200,43 @@ fn member(to: &str, id: &str, remark: &Sentence) -> Markup {
     html! { li { a.link href=(to) { (id) } @if !remark.is_empty() { " " span.soft { (remark) } } } }
 }
 
+/// Draws the choice of the step to go back to. Its controls belong to the form [`STEP_FORM`], which reloads the page.
+fn step_choice<'p>(plans: impl Iterator<Item = &'p PlannedRetry>, chosen: &str) -> Markup {
+    let mut seen = HashSet::new();
+    let names = plans.flat_map(|plan| &plan.step_names).map(String::as_str).chain([chosen]);
+    let names: Vec<&str> =
+        names.filter(|name| !name.is_empty() && seen.insert(*name)).take(STEPS_MAX).collect();
+    html! {
+        @if !names.is_empty() {
+            label for="from" { "Go back to" }
+            div.step-choice {
+                span.choice {
+                    select.field #from name="from" form=(STEP_FORM) {
+                        option value="" { "The point of failure" }
+                        @for name in names { option value=(name) selected[name == chosen] { "The first " (name) } }
+                    }
+                }
+                noscript { button.button form=(STEP_FORM) { "Preview before you retry" } }
+            }
+        }
+    }
+}
+
 async fn confirmation_page(
     visit: &Visit,
-    (namespace, filter): (&str, &str),
+    namespace: &str,
+    RetryParameters { query: filter, cause, from }: &RetryParameters,
     scan: &FailureScan,
     group: &FailureGroup,
 ) -> Screen {
     let runs = stream::iter(group.runs.iter().take(RUNS_MAX));
-    let plans = runs.map(|run| async move { (run, plan(visit, run).await) }).buffered(AT_ONCE);
+    let plans =
+        runs.map(|run| async move { (run, plan(visit, run, from).await) }).buffered(AT_ONCE);
     let plans: Vec<_> = plans.take_until(sleep(READ_MAX)).collect().await;
     let remaining = group.runs.len() - plans.len();
     let (mut ready, mut warned, mut unfit) = (Vec::new(), Vec::new(), Vec::new());
     let planned = plans.iter().filter_map(|(_, plan)| plan.as_ref().ok()?.as_ref());
+    let choice = step_choice(planned.clone(), from);
     let restarted: HashSet<_> = planned.flat_map(|plan| plan.restarted_children.clone()).collect();
     for (run, plan) in plans {
         match plan {
@@ -206,6 +245,9 @@ async fn confirmation_page(
             }
             Ok(Some(plan)) if plan.preview.warnings.is_empty() => ready.push((run, plan)),
             Ok(Some(plan)) => warned.push((run, plan)),
+            Ok(None) if !from.is_empty() => {
+                unfit.push((run, format!("It has no step {from} up to its failure.")))
+            }
             Ok(None) => unfit.push((run, "It has no workflow task to go back to.".to_owned())),
             Err(status) => {
                 unfit.push((run, format!("It could not be read: {}.", problem::words(&status))))
@@ -224,13 +266,22 @@ async fn confirmation_page(
     let preview = |run: &RunName| paths::run(namespace, &run.id, &run.run, "reset");
     let count = if ready.is_empty() { warned.len() } else { ready.len() };
     let list = failed_list(namespace, filter);
+    let to = Address::within(namespace, &["retry"]).get();
+    let point =
+        if from.is_empty() { "the point of failure".into() } else { format!("the first {from}") };
     let confirmation = ConfirmationForm {
-        back: html! { p { a.link href=(list) { "Executions" } } },
-        title: &format!("Retry {} from the point of failure?", text::many(count, "workflow")),
+        back: html! {
+            p { a.link href=(list) { "Executions" } }
+            form id=(STEP_FORM) action=(to) data-auto hidden {
+                input type="hidden" name="query" value=(filter);
+                input type="hidden" name="cause" value=(cause);
+            }
+        },
+        title: &format!("Retry {} from {point}?", text::many(count, "workflow")),
         text: html! {
             p.soft { (group.cause.line()) }
             p {
-                "Each workflow continues in a new run, which copies the history up to the point of failure."
+                "Each workflow continues in a new run, which copies the history up to " (point) "."
                 @if ready.iter().any(|(_, plan)| plan.is_code) {
                     " Where the workflow's own code failed, it fails again unless you have changed it."
                 }
@@ -240,6 +291,7 @@ async fn confirmation_page(
                         and options, to keep the work that ran in parallel."
                 }
             }
+            (choice)
             @if !ready.is_empty() {
                 (effects(&total_effects(ready.iter().map(|(_, plan)| &plan.preview))))
                 details {
@@ -266,7 +318,7 @@ async fn confirmation_page(
             @if !gaps.is_empty() { p."soft small hint" { (gaps.join(" ")) } }
         },
         refused: "",
-        to: &Address::within(namespace, &["retry"]).get(),
+        to: &to,
         fields: html! {
             (hidden_json_field("runs", &targets(&ready)))
             (hidden_json_field("warned", &targets(&warned)))
@@ -304,7 +356,10 @@ async fn retry_one(
 ) -> Result<RetryOutcome, Status> {
     let skipped = |why: &str| Ok(RetryOutcome::Skipped(why.to_owned()));
     let described = watch::describe(visit, run).await?;
-    if !reset::is_failed(described.workflow_execution_info.unwrap_or_default().status()) {
+    let status = described.workflow_execution_info.unwrap_or_default().status();
+    let last =
+        if reset::is_failed(status) { Vec::new() } else { reader::latest(visit, run, 1).await? };
+    if !reset::is_retryable(status, last.first()) {
         return skipped("It has not failed.");
     }
     if described.workflow_extended_info.is_some_and(|info| !info.reset_run_id.is_empty()) {

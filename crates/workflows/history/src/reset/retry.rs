@@ -11,7 +11,9 @@ use everspan_proto::{
 };
 use everspan_types::{STREAM_POLL, size_limits::is_size_termination};
 
-use super::{ResetBase, ResetEffect, ResetWarning, WarningSubject, ends_with_parent};
+use super::{
+    ResetBase, ResetEffect, ResetWarning, WarningSubject, ends_with_parent, warning::AFTER_FAILURE,
+};
 use crate::{
     failure,
     fold::RunSteps,
@@ -41,11 +43,32 @@ pub struct RetryPlan<'l> {
     pub point: i64,
     /// A child that ended with the run. The point is before it, or the new run would find it terminated.
     pub restarted_child: Option<&'l RunStep>,
+    /// True if the user has chosen to go back to a step before the one that failed.
+    pub is_from_earlier_step: bool,
 }
 
 /// True for the statuses of runs that can be retried.
 pub fn is_failed(status: Status) -> bool {
     matches!(status, Status::Failed | Status::TimedOut)
+}
+
+/// True if a run with this status and last event can be retried.
+pub fn is_retryable(status: Status, last: Option<&HistoryEvent>) -> bool {
+    is_failed(status) || (status == Status::Terminated && last.is_some_and(is_size_termination))
+}
+
+/// The condition for the runs that a filter may retry. Most terminations were intended, so those count only if the
+/// filter names them.
+pub fn retryable_statuses(filter: &str) -> &'static str {
+    match filter.contains("Terminated") {
+        true => "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')",
+        false => "ExecutionStatus IN ('Failed', 'TimedOut')",
+    }
+}
+
+/// The name by which a retry can start from a step: the type of an activity or a child, or else the step's name.
+fn step_name(step: &RunStep) -> &str {
+    step.type_name.as_ref().unwrap_or(&step.name)
 }
 
 impl<'l> FailedStep<'l> {
@@ -137,6 +160,11 @@ impl<'l> RetryPlan<'l> {
             Some(step) => best_point(base, step)?,
             None => reset::point(steps, None)?,
         };
+        Self::at(base, failed, point)
+    }
+
+    fn at(base: &ResetBase<'l>, failed: FailedStep<'l>, point: i64) -> Option<Self> {
+        let steps = base.steps;
         let has_ended =
             |step: &&RunStep| base.effect(step, point, None) == Some(ResetEffect::EndedSince);
         let restarted_child =
@@ -145,7 +173,29 @@ impl<'l> RetryPlan<'l> {
             Some(child) => reset::point(steps, Some(child.first))?,
             None => point,
         };
-        Some(Self { failed, point, restarted_child })
+        Some(Self { failed, point, restarted_child, is_from_earlier_step: false })
+    }
+
+    /// The steps that a retry can start from: all up to the failed one, except timers and messages.
+    fn starting_steps(&self, base: &ResetBase<'l>) -> impl Iterator<Item = &'l RunStep> + use<'l> {
+        let last = self.failed.step().map_or(i64::MAX, |failed| failed.first);
+        let steps = base.steps.all.iter().filter(move |step| step.first <= last);
+        steps.filter(|step| !step.is_message() && step.kind != StepKind::Timer)
+    }
+
+    /// The names that [`Self::going_back_to`] accepts, in the order of the history.
+    pub fn step_names(&self, base: &ResetBase<'l>) -> Vec<&'l str> {
+        let mut seen = std::collections::HashSet::new();
+        self.starting_steps(base).map(step_name).filter(|name| seen.insert(*name)).collect()
+    }
+
+    /// This retry, but from the start of the first step with this name. None if there is none up to the failure.
+    pub fn going_back_to(&self, base: &ResetBase<'l>, name: &str) -> Option<Self> {
+        let step = self.starting_steps(base).find(|step| step_name(step) == name)?;
+        let point = reset::point(base.steps, Some(step.first))?.min(self.point);
+        let is_from_earlier_step =
+            self.failed.step().is_none_or(|failed| step.first < failed.first);
+        Some(Self { is_from_earlier_step, ..Self::at(base, self.failed, point)? })
     }
 
     /// The workflow IDs of the children that the retry starts again. A retry of one of them would take its ID.
@@ -165,6 +215,17 @@ impl<'l> RetryPlan<'l> {
             step,
             " runs with its old input and options. If you changed those, go back to its start.",
         ))
+    }
+
+    /// Names the steps that do not run again although the user has gone back, in case the workflow undid them too.
+    pub fn kept_steps(&self, base: &ResetBase<'_>) -> Option<ResetWarning> {
+        let mut effects = self.is_from_earlier_step.then(|| base.effects(self.point, None))?;
+        let subject = WarningSubject::Steps(effects.remove(&ResetEffect::KeepsResult)?);
+        Some(ResetWarning {
+            before: "These do not run again, even if they were undone: ",
+            subject,
+            after: ".",
+        })
     }
 
     /// Names the longest timer that waits its whole time again.
@@ -203,11 +264,16 @@ impl<'l> RetryPlan<'l> {
         info: &WorkflowExecutionInfo,
     ) -> Vec<ResetWarning> {
         let mut warnings = base.warnings(self.point, self.failed.step());
-        if let FailedStep::Likely(step) = self.failed {
+        if self.is_from_earlier_step {
+            // The user has decided which steps were undone and must run again.
+            warnings.retain(|warning| warning.before != AFTER_FAILURE);
+        } else if let FailedStep::Likely(step) = self.failed {
             let before = "Its error names no step. It would go back to the last that failed: ";
             warnings.push(ResetWarning::of_step(before, step, "."));
         }
-        warnings.extend(self.repetition_warnings(base));
+        if !self.is_from_earlier_step || self.restarted_child.is_some() {
+            warnings.extend(self.repetition_warnings(base));
+        }
         warnings.extend(base.origin_warnings(info));
         warnings
     }

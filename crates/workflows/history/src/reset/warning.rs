@@ -13,6 +13,11 @@ use crate::step::{RunStep, StepEnd, StepKind, StepOutcome};
 
 /// Most names in the text of a warning.
 const NAMES_MAX: usize = 8;
+/// Begins the warning about steps that may have undone earlier ones.
+pub(super) const AFTER_FAILURE: &str = "After the failure, the workflow ran ";
+/// Ends that warning if the reset keeps the results of earlier steps.
+pub const UNDONE_STEPS_ADVICE: &str =
+    ". If that undid earlier steps, go back to the first of them.";
 /// The search attribute of runs that a schedule started.
 const SCHEDULED_BY: &str = "TemporalScheduledById";
 
@@ -116,14 +121,12 @@ impl ResetBase<'_> {
                 ", so the new run fails again unless its code has changed.",
             ),
         );
+        let keeps_work = with_effect(E::KeepsResult).any(|step| step.kind != StepKind::Timer);
         warn(
             &[E::FollowedFailure],
             // A step that timed out, or that is still open, may have taken effect too.
             &|step| step.kind != StepKind::Timer,
-            (
-                "After the failure, the workflow ran ",
-                ". If that undid earlier steps, go back to the first of them.",
-            ),
+            (AFTER_FAILURE, if keeps_work { UNDONE_STEPS_ADVICE } else { "." }),
         );
         let untaken = self.pending.iter().filter(|a| {
             a.last_started_time.is_none() && a.last_worker_identity.is_empty() && a.attempt <= 1

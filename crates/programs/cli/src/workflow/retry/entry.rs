@@ -22,6 +22,9 @@ pub(super) struct RetryEntry {
     pub(super) status: RetryStatus,
     pub(super) step: Option<String>,
     pub(super) error: Option<String>,
+    /// The earlier step that the user chose to go back to.
+    #[serde(skip)]
+    pub(super) from_step: Option<String>,
     /// The event to reset to.
     pub(super) event_id: Option<i64>,
     pub(super) new_run_id: Option<String>,
@@ -67,6 +70,7 @@ impl RetryEntry {
         let mut head = format!("{verb} {}", self.workflow_id);
         head.extend(self.step.iter().map(|step| format!(" at {step}")));
         head.extend(self.error.iter().map(|error| format!(" ({error})")));
+        head.extend(self.from_step.iter().map(|step| format!(" from {step}")));
         head.extend(self.new_run_id.iter().map(|run_id| format!(" as run {run_id}")));
         head.extend(self.skip_reason.iter().map(|reason| format!(": {reason}")));
         let remarks = self.warnings.iter().chain(&self.note).map(|remark| format!("  {remark}"));

@@ -6,20 +6,10 @@ use everspan_history::reset::{self, FailedStep, ResetBase, RetryPlan};
 use everspan_proto::{
     common::WorkflowExecution, enums::WorkflowExecutionStatus, workflowservice as api,
 };
-use everspan_types::{failure::FailureRecord, reset_guard, size_limits::is_size_termination};
+use everspan_types::{failure::FailureRecord, reset_guard};
 
 use super::entry::{RetryEntry, RetryStatus};
 use crate::workflow::{error::Result, history, session::Session};
-
-/// The runs that a filter may retry. Most terminations were intended, so those count only if the filter names them.
-pub(super) fn statuses(filter: &str) -> &'static str {
-    match filter.contains("Terminated") {
-        true => {
-            "(ExecutionStatus = 'Failed' OR ExecutionStatus = 'TimedOut' OR ExecutionStatus = 'Terminated')"
-        }
-        false => "(ExecutionStatus = 'Failed' OR ExecutionStatus = 'TimedOut')",
-    }
-}
 
 /// A reset would terminate a later run.
 async fn is_latest(session: &Session<'_>, run: &WorkflowExecution) -> Result<bool> {
@@ -31,14 +21,17 @@ async fn is_latest(session: &Session<'_>, run: &WorkflowExecution) -> Result<boo
 pub(super) async fn plan(
     session: &Session<'_>,
     run: &WorkflowExecution,
+    from_step: Option<&str>,
 ) -> Result<Option<RetryEntry>> {
     let described = session.describe(run).await?;
     let info = described.workflow_execution_info.unwrap_or_default();
     let run = info.execution.as_ref().unwrap_or(run);
     let was_reset = described.workflow_extended_info.is_some_and(|i| !i.reset_run_id.is_empty());
-    let has_failed = reset::is_failed(info.status())
-        || (info.status() == WorkflowExecutionStatus::Terminated
-            && is_size_termination(&history::close_event(session, run).await?));
+    let close_event = match info.status() {
+        WorkflowExecutionStatus::Terminated => Some(history::close_event(session, run).await?),
+        _ => None,
+    };
+    let has_failed = reset::is_retryable(info.status(), close_event.as_ref());
     if !has_failed || was_reset || !is_latest(session, run).await? {
         return Ok(None);
     }
@@ -56,8 +49,15 @@ pub(super) async fn plan(
         entry.skip("it has no workflow task to go back to");
         return Ok(Some(entry));
     };
+    let Some(plan) = from_step.map_or(Some(plan), |name| plan.going_back_to(&base, name)) else {
+        let (name, known) = (from_step.unwrap_or_default(), plan.step_names(&base));
+        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        entry.skip(&format!("it has no step {name} up to its failure. Its steps: {known}"));
+        return Ok(Some(entry));
+    };
     Ok(Some(RetryEntry {
         step: plan.failed.step().map(|step| step.name.to_string()),
+        from_step: from_step.map(str::to_owned),
         event_id: Some(plan.point),
         warnings: plan.warnings(&base, &info).iter().map(ToString::to_string).collect(),
         restarted_children: plan.restarted_children(&base),
@@ -68,7 +68,12 @@ pub(super) async fn plan(
 
 fn note(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<String> {
     let timer = plan.restarted_timer(base).map(|remark| remark.to_string());
-    note_on_code(base, plan).into_iter().chain(timer).reduce(|one, other| one + " " + &other)
+    let kept = plan.kept_steps(base).map(|remark| remark.to_string());
+    note_on_code(base, plan)
+        .into_iter()
+        .chain(timer)
+        .chain(kept)
+        .reduce(|one, other| one + " " + &other)
 }
 
 fn note_on_code(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<String> {
