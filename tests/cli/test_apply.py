@@ -69,7 +69,7 @@ def shop(node: Process, name: str, tmp_path: pathlib.Path) -> Namespace:
 
 def test_the_guide(shop: Namespace) -> None:
     assert "create schedule nightly\n  + cron" in shop.apply(GUIDE, "--dry-run", code=3)
-    assert "Make 6 changes in the namespace" in shop.apply(GUIDE, "--prune", code=1)
+    assert "Make 7 changes in the namespace" in shop.apply(GUIDE, "--prune", code=1)
     assert "OPS_WEBHOOK_URL" in shop.apply(GUIDE, variables={}, code=1)
     shop.run("namespace", "describe", code=1)
     assert "signing secret" in shop.apply(GUIDE)
@@ -80,6 +80,17 @@ def test_the_guide(shop: Namespace) -> None:
     assert "matches the file" in shop.apply(exported, "--prune")
     changed = shop.apply(GUIDE.replace("permits = 1\n", "permits = 2\n"))
     assert "  - permits = 1\n  + permits = 2\nMade 1 change" in changed
+
+
+def test_task_queue_setting_is_kept_unless_pruned_or_disabled(shop: Namespace) -> None:
+    enabled = "[task_queues.render]\nretry_lost_activities = true\n"
+    for text, flags in [('description = "a"', ["--prune"]), (enabled.replace("true", "false"), [])]:
+        assert "+ retry_lost_activities = true" in shop.apply(enabled)
+        shop.apply('description = "a"')
+        assert enabled in shop.export()
+        shop.apply(text, "--yes", *flags)
+        assert "task_queues" not in shop.export()
+    assert "unknown key" in shop.apply("[task_queues.render]\nretry = true", code=1)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -128,7 +139,7 @@ def test_only_pruning_deletes(shop: Namespace) -> None:
     assert "acme =" not in shop.export()
     shop.run("workflow", "start", "--type", "T", "-t", "q", "--search-attribute", 'Customer="a"')
     pruned = shop.apply("", "--prune", "--yes")
-    assert pruned.count("delete ") == 5 and "make Customer unsearchable in 1 run" in pruned
+    assert pruned.count("delete ") == 6 and "make Customer unsearchable in 1 run" in pruned
     assert shop.export() == f'namespace = "{shop.name}"\nretention = "30d"\n'
 
 

@@ -251,6 +251,37 @@ def test_a_tenant_has_only_its_own_limits(node: Process) -> None:
     )
 
 
+def test_incident_commands_need_a_role_in_their_namespace(node: Process) -> None:
+    def key_of(role: str) -> str:
+        return run(node, "keys", "create", "--role", role, "--namespace", "other").stdout.strip()
+
+    reader, writer, work = key_of("read"), key_of("write"), {"scope": {"activity_type": "charge"}}
+    calls = [
+        ("PauseWork", work),
+        ("ResumeWork", work),
+        ("UpdateTaskQueue", {"task_queue": "render", "retry_lost_activities": False}),
+        ("ListTaskQueueSettings", {}),
+        ("DescribeBatchJob", {"job_id": "none"}),
+        ("UpdateBatchJob", {"job_id": "none", "per_second": 50}),
+        ("UpdateBatchJob", {"job_id": "none", "per_second": 51}),
+    ]
+
+    def status(namespace: str, key: str, method: str, fields: dict[str, object]) -> int:
+        try:
+            Limits(node.http, namespace, key).call(method, **fields)
+        except Refused as refusal:
+            return refusal.status
+        return 200
+
+    for namespace, key, expected in [
+        ("default", writer, [403] * 7),
+        ("other", reader, [403, 403, 403, 200, 404, 403, 403]),
+        ("other", writer, [200, 200, 200, 200, 404, 404, 403]),
+        ("other", ADMIN_KEY, [200, 200, 200, 200, 404, 404, 404]),
+    ]:
+        assert [status(namespace, key, *call) for call in calls] == expected
+
+
 def test_the_configuration_creates_what_is_missing(node: Process) -> None:
     """The restart also writes out the audit log."""
     scope = {"task_queue": "declared", "by_fairness_key": True}

@@ -156,3 +156,24 @@ def test_finished_termination_job_counts_the_workflows_that_still_match(node, ap
     api.start("after")
     assert "1 open workflow still matches" in run(node, api, *job).stderr
     assert json.loads(run(node, api, *job, "--json").stdout)["stillMatching"] == 1
+
+
+def test_running_job_takes_a_higher_rate_and_counts_closed_workflows(node, api) -> None:
+    names = [f"order-{number}" for number in range(6)]
+    for name in names:
+        api.start(name)
+    started = run(node, api, "workflow", "terminate", "-q", ALL, "--rps", "0.001", "-y", "--json")
+    job = ("--job-id", json.loads(started.stdout)["batchJobId"])
+
+    def described() -> str:
+        return one_line(run(node, api, "batch", "describe", *job).stdout)
+
+    until(lambda: "Done 1 of 6" in described(), described)
+    still_open = [name for name in names if describe(api, name).workflow_execution_info.status == 1]
+    for name in still_open[:2]:
+        api.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": name})
+    assert "above 0" in run(node, api, "batch", "update", *job, "--rps", "0", code=1).stderr
+    run(node, api, "batch", "update", *job, "--rps", "500")
+    until(lambda: "Completed" in described(), described)
+    assert "Done 6 of 6 Already closed 2" in described()
+    assert "already ended" in run(node, api, "batch", "update", *job, "--rps", "5", code=1).stderr

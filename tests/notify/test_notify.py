@@ -275,6 +275,22 @@ async def test_a_stuck_cause_is_one_event_through_a_restart(node: Process, shop:
     assert (causes(every), causes(some)) == ([*first, new], [("no_worker", "mail", 1), new])
 
 
+async def test_stopped_schedule_is_reported_but_a_pause_is_not(node: Process, shop: str) -> None:
+    def run(*words: str) -> None:
+        done = run_everspan(*words, "--address", node.address, "-n", shop)
+        assert done.returncode == 0, done.stderr
+
+    def causes() -> list[tuple[str, str]]:
+        return [(data["cause"], data["subject"]) for data in receiver.events("workflow.stuck")]
+
+    with Receiver() as receiver:
+        subscribe(node.address, receiver, "-n", shop, "--on=stuck")
+        run("pause", "--workflow-type", "Invoices")
+        flags = ("--pause-on-failure", "--type", "Invoices", "-t", "q", "--run-timeout", "1s")
+        run("schedule", "create", "-s", "billing", "--interval", "1s", *flags)
+        becomes(causes, [("schedule_stopped", "billing")])
+
+
 async def test_a_dead_receiver_stalls_nothing_and_learns_of_its_gap(tmp_path: pathlib.Path) -> None:
     own = process(tmp_path, arguments=["--namespace", "other"])
     own.environment = ALLOW_LOOPBACK | {

@@ -367,7 +367,8 @@ def test_the_output_fits_the_terminal(three: nodes.Cluster, columns: str) -> Non
         assert code == 3 and "\x1b" not in output
         lines = set(output.splitlines())
         if not columns.isdigit():
-            filters = {f"  {group['filter']}" for group in listing(three.nodes[2])["groups"]}
+            found = listing(three.nodes[2])
+            filters = {f"  {group['filter']}" for group in found["groups"] + found["warnings"]}
             assert filters <= lines, "a pipe gets each filter on one line"
             lines -= filters
         assert max(map(len, lines)) <= (60 if columns == "60" else 80), output

@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 46] = [
+const SHOWN: [&str; 47] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -32,6 +32,7 @@ const SHOWN: [&str; 46] = [
     "GateMember",
     "HealthFinding",
     "KnownDrill",
+    "LimitPause",
     "Limits",
     "NamespaceDeletion",
     "NamespaceLimits",
@@ -60,7 +61,7 @@ const SHOWN: [&str; 46] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 54] = [
+const NEEDS: [(&str, &str); 60] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -113,6 +114,12 @@ const NEEDS: [(&str, &str); 54] = [
     ("UndeleteRuns", "Credentials"),
     ("RemoveConcurrencyLimit", "Credentials"),
     ("SetConcurrencyLimit", "Credentials"),
+    ("PauseWork", "Credentials"),
+    ("ResumeWork", "Credentials"),
+    ("UpdateTaskQueue", "Credentials"),
+    ("ListTaskQueueSettings", "Credentials"),
+    ("UpdateBatchJob", "Credentials"),
+    ("DescribeBatchJob", "Credentials"),
     ("AddSubscription", "Credentials"),
     ("ListSubscriptions", "Credentials"),
     ("RemoveSubscription", "Credentials"),
@@ -168,6 +175,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for field in ["warnings", "attempt_errors", "timers"] {
         let unless_empty = "#[serde(skip_serializing_if = \"Vec::is_empty\")]";
         config.field_attribute(format!("{PACKAGE}.StuckExecutions.{field}"), unless_empty);
+    }
+    for (field, is_absent) in [
+        ("ConcurrencyLimit.pause", "Option::is_none"),
+        ("StuckGroup.identity", "String::is_empty"),
+        ("StuckGroup.resume_scope", "Option::is_none"),
+        ("StuckGroup.unretried_queue", "String::is_empty"),
+    ] {
+        let unless_absent = format!("#[serde(skip_serializing_if = \"{is_absent}\")]");
+        config.field_attribute(format!("{PACKAGE}.{field}"), unless_absent);
     }
     tonic_prost_build::configure().compile_fds_with_config(set, config)?;
     let code = PathBuf::from(env::var("OUT_DIR")?).join("everspan.admin.v1.rs");

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use everspan_proto::workflowservice as api;
 use everspan_storage::Batch;
-use everspan_types::{NamespaceId, Principal, Result, ShardId, SlotMove, Time, wire};
+use everspan_types::{NamespaceId, Principal, Result, ShardId, SlotMove, Time, wire, wire::Tagged};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
+    BatchUpdates, QueueOptions,
     namespace::AttributeTypes,
     queue_config::QueueName,
     state::{
@@ -163,6 +164,10 @@ pub enum Change {
     /// Lets a node that `set-nodes` excluded join at its own request, once a minute has passed: see
     /// [`Meta::admit_late`].
     AdmitLate(u64, Time),
+    /// Replaces the options of a task queue that Temporal's API lacks: see [`Meta::set_queue_options`].
+    SetQueueOptions(QueueName, Tagged<QueueOptions>),
+    /// Changes the rate or the counts of a batch job: see [`Meta::update_batch`].
+    UpdateBatch(BatchName, Uuid, Tagged<BatchUpdates>),
 }
 
 impl Change {
@@ -300,6 +305,10 @@ impl Change {
             Change::CreateApiKey(key) => meta.create_api_key(key),
             Change::RevokeApiKey(id) => meta.revoke_api_key(&id),
             Change::SetLimits(namespace, changes) => meta.set_limits(namespace, &changes),
+            Change::SetQueueOptions(queue, Tagged(options)) => {
+                meta.set_queue_options(queue, options)
+            }
+            Change::UpdateBatch(name, id, Tagged(new)) => meta.update_batch(&name, id, &new),
             Change::ChangeConcurrency(id, change) => meta.change_concurrency(id, &change),
             Change::ActivateConcurrencyLimit(id, number) => {
                 Ok(meta.activate_concurrency_limit(id, number))

@@ -291,3 +291,33 @@ fn erasure_changes(namespace: everspan_types::NamespaceId) -> [crate::ArchiveCha
         ArchiveChange::Attach { location, retention, former: vec![namespace] },
     ]
 }
+
+#[test]
+fn golden_incident_request_encoding_is_unchanged() {
+    use everspan_types::{
+        concurrency::{ConcurrencyScope, StartRate},
+        wire::Tagged,
+    };
+
+    use crate::{BatchUpdates, ConcurrencyAction, ConcurrencyChange, PauseAction, QueueOptions};
+    let (uuid, rate) = (Uuid::from_u128(1), StartRate { starts: 50, period_ms: 1_000 });
+    let namespace = NamespaceId(uuid);
+    let pause = |action| {
+        let scope = ConcurrencyScope::ActivityType { activity_type: "charge".into() };
+        let action = ConcurrencyAction::Pause(action, Tagged(()));
+        let change = ConcurrencyChange::new(Time::from_millis(9), scope, action);
+        Change::ChangeConcurrency(namespace, Box::new(change))
+    };
+    let options = Tagged(QueueOptions { retries_lost_activities: true });
+    let updates = Tagged(BatchUpdates { per_second: Some(2.5), already_closed: 3 });
+    let changes = [
+        pause(PauseAction::Pause),
+        pause(PauseAction::Resume(Some(rate))),
+        pause(PauseAction::FinishResume),
+        Change::SetQueueOptions(QueueName::of_activities(namespace, "render"), options),
+        Change::UpdateBatch(BatchName { namespace, job_id: "job".into() }, uuid, updates),
+    ];
+    MessageSamples::default()
+        .and(changes.map(MetaPeerRequest::Change))
+        .check(env!("CARGO_MANIFEST_DIR"), "meta-incident-requests");
+}

@@ -7,6 +7,7 @@ mod cluster;
 mod concurrency;
 mod elections;
 mod incarnations;
+mod incidents;
 mod limits;
 mod registry;
 mod role;

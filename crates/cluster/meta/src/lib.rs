@@ -35,7 +35,7 @@ pub use group::GROUP;
 pub use handle::MetaHandle;
 pub use leader_rounds::LeaderRounds;
 pub use namespace::{AttributeTypes, CLUSTER, Namespace, NamespaceLifecycle};
-pub use queue_config::{QueueConfig, QueueName, RateLimit};
+pub use queue_config::{QueueConfig, QueueName, QueueOptions, RateLimit};
 pub use shared_map::SharedMap;
 pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};
 pub use state::{
@@ -48,10 +48,11 @@ pub use state::{
         BatchCursor, BatchFailure, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState,
         BatchTarget,
     },
+    batch_updates::BatchUpdates,
     claim::{BeatId, BlockCause, StoreBlock, StoreClaim, StoreName},
     concurrency::{
         CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange,
-        LimitSettings,
+        LimitSettings, PauseAction,
     },
     copysets::Copysets,
     deployment::{

@@ -24,6 +24,12 @@ pub struct QueueName {
 }
 
 impl QueueName {
+    /// The activity queue with this name.
+    #[must_use]
+    pub fn of_activities(namespace: NamespaceId, name: &str) -> Self {
+        Self { namespace, kind: TaskQueueType::Activity as i32, name: name.to_owned() }
+    }
+
     /// The scope of the concurrency limit that covers this whole task queue. `None` unless it is an activity queue.
     pub(crate) fn concurrency_scope(&self) -> Option<ConcurrencyScope> {
         let scope = || ConcurrencyScope::Activities { task_queue: self.name.clone() };
@@ -78,13 +84,26 @@ pub struct QueueConfig {
     /// The default rate limit of each fairness key.
     pub fairness_keys_rate_limit: Option<RateLimit>,
     pub weights: BTreeMap<String, f32>,
+    /// The meta group stores these next to the other fields.
+    #[serde(skip)]
+    pub options: QueueOptions,
+}
+
+/// The settings of a task queue that Temporal's API lacks. They are stored. Give a new field the next tag.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct QueueOptions {
+    /// True if the server retries the activity attempts of lost workers without waiting for their timeout.
+    #[prost(bool, tag = "1")]
+    pub retries_lost_activities: bool,
 }
 
 impl QueueConfig {
     /// True if it has no effect, and at most records who removed a limit.
     pub(crate) fn is_cleared(&self) -> bool {
         let mut limits = self.rate_limit.iter().chain(&self.fairness_keys_rate_limit);
-        self.weights.is_empty() && limits.all(|limit| limit.per_second.is_none())
+        self.weights.is_empty()
+            && self.options == QueueOptions::default()
+            && limits.all(|limit| limit.per_second.is_none())
     }
 
     /// The configuration in the API's form, without the concurrency limit: see [`crate::Snapshot::queue_config`].

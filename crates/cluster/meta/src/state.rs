@@ -10,6 +10,7 @@ pub(crate) mod backup;
 pub(crate) mod batch;
 mod batch_failures;
 mod batch_seen;
+pub(crate) mod batch_updates;
 pub(crate) mod claim;
 pub(crate) mod concurrency;
 pub(crate) mod copysets;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use everspan_meta::{
     CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange, Meta,
-    rows_as_of_a_cut,
+    PauseAction, rows_as_of_a_cut,
 };
 use everspan_proto::{common::Payload, enums::IndexedValueType, workflowservice as api};
 use everspan_storage::Batch;
@@ -18,6 +18,7 @@ use everspan_types::{
         LimitStatus, PermitCount, StartRate, gate_key,
     },
     golden::{RecordKind, Rows},
+    wire::Tagged,
 };
 use uuid::Uuid;
 
@@ -316,4 +317,98 @@ fn limit_activated_during_a_backup_recounts_running_work_after_restore() {
     let limits = restored.snapshot().concurrency_limits_of(NAMESPACE);
     let active: Vec<bool> = limits.map(|limit| limit.state == ConcurrencyState::Active).collect();
     assert_eq!(active, [true, false, false]);
+}
+
+fn mail() -> Scope {
+    Scope::Activities { task_queue: "mail".into() }
+}
+
+impl Stored {
+    fn pause_action(&mut self, action: PauseAction) {
+        self.change(mail(), ConcurrencyAction::Pause(action, Tagged(()))).unwrap();
+    }
+
+    /// The permits and rates that hold for the queue's activities. None without a limit.
+    fn in_force(&self) -> Option<String> {
+        let limit = self.meta.snapshot().concurrency_limit(NAMESPACE, &mail())?;
+        Some(format!("{}, {}", limit.permits_of(""), limit.rates_of("")))
+    }
+}
+
+#[test]
+fn pause_keeps_the_settings_of_its_limit_and_survives_their_changes() {
+    let mut stored = Stored::new();
+    stored.change(mail(), configure_action(Some(RATE), false)).unwrap();
+    stored.pause_action(PauseAction::Pause);
+    stored.set(mail(), 7).unwrap();
+    assert_eq!(stored.in_force().unwrap(), "0, 100/1m");
+    stored.pause_action(PauseAction::Resume(Some("5/s".parse().unwrap())));
+    assert_eq!(stored.in_force().unwrap(), "7, 5/1s + 100/1m");
+    stored.pause_action(PauseAction::Resume(Some("500/m".parse().unwrap())));
+    assert_eq!(stored.in_force().unwrap(), "7, 100/1m");
+    stored.pause_action(PauseAction::FinishResume);
+    let (_, row) = stored.rows.iter().find(|(key, _)| key.starts_with(b"zl")).unwrap();
+    assert_eq!(row[0], 2, "the row has the version of release 0.6.0 again");
+}
+
+#[test]
+fn removing_a_paused_limit_keeps_its_pause_until_the_resume() {
+    let mut stored = Stored::new();
+    stored.set(mail(), 7).unwrap();
+    stored.pause_action(PauseAction::Pause);
+    stored.change(mail(), ConcurrencyAction::Remove).unwrap();
+    assert_eq!(stored.in_force().unwrap(), "0, unlimited");
+    stored.pause_action(PauseAction::Resume(None));
+    assert_eq!(stored.in_force(), None);
+}
+
+#[test]
+fn late_end_of_a_resume_does_not_end_a_new_pause() {
+    let mut stored = Stored::new();
+    stored.pause_action(PauseAction::Resume(Some(RATE)));
+    assert_eq!(stored.in_force(), None);
+    for action in [PauseAction::Pause, PauseAction::Resume(Some(RATE)), PauseAction::Pause] {
+        stored.pause_action(action);
+    }
+    stored.pause_action(PauseAction::FinishResume);
+    assert_eq!(stored.in_force().unwrap(), "0, unlimited");
+}
+
+#[test]
+fn golden_paused_limit_encoding_is_unchanged() {
+    let mut stored = Stored::new();
+    stored.set(mail(), 7).unwrap();
+    let action = ConcurrencyAction::Pause(PauseAction::Pause, Tagged(()));
+    let (reason, identity) = ("outage".into(), "cli".into());
+    let change = ConcurrencyChange { scope: mail(), action, reason, identity, time: NOW };
+    stored.apply(|meta| meta.change_concurrency(NAMESPACE, &change)).unwrap();
+    stored.pause_action(PauseAction::Resume(Some(RATE)));
+    check_golden(&stored, "meta-paused-limit");
+}
+
+#[test]
+fn golden_queue_options_and_batch_updates_encoding_is_unchanged() {
+    use everspan_meta::{BatchName, BatchOrder, BatchUpdates, QueueName, QueueOptions};
+    let (mut stored, id) = (Stored::new(), Uuid::from_u128(3));
+    let (queue, job) = (
+        QueueName::of_activities(NAMESPACE, "render"),
+        BatchName { namespace: NAMESPACE, job_id: "job".into() },
+    );
+    let order = BatchOrder { id, start_time: NOW, request: Box::default() };
+    let updates = BatchUpdates { per_second: Some(2.5), already_closed: 3 };
+    let options = QueueOptions { retries_lost_activities: true };
+    stored.apply(|meta| meta.set_queue_options(queue, options)).unwrap();
+    stored.apply(|meta| meta.start_batch(job.clone(), order, 1)).unwrap();
+    stored.apply(|meta| meta.update_batch(&job, id, &updates)).unwrap();
+    let own = stored.rows.iter().filter(|(key, _)| b"oqz".contains(&key[0]));
+    let rows: Rows = own.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
+    let kind =
+        RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name: "meta-options", version: 2 };
+    kind.check(&(true, updates), &rows, |rows| {
+        let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        let meta = Meta::load(&rows)?;
+        let snapshot = meta.snapshot();
+        let retries = snapshot.retries_lost_activities(NAMESPACE, "render");
+        Ok::<_, everspan_types::EnvelopeError>((retries, snapshot.batches[&job].updates))
+    });
 }

@@ -159,7 +159,9 @@ pub use store::{
 };
 pub use summaries::{
     Summaries,
+    instances::{InstanceRuns, LostAttempt, LostAttemptsQuery},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
+    paused::{PausedKind, PausedRuns},
     queue_totals::{BacklogReport, QueueBacklog, TASKS_READ, WaitingRuns},
     stuck::{ErrorRuns, FailingRuns, StuckFacts, StuckReport, WorkerRuns},
     usage::Ledger,

@@ -1,7 +1,9 @@
 //! A leader's aggregates over its runs: usage, open runs, waiting tasks and stuck runs.
 
 pub(crate) mod backlog;
+pub(crate) mod instances;
 pub(crate) mod overlaps;
+pub(crate) mod paused;
 pub(crate) mod queue_totals;
 mod run_groups;
 pub(crate) mod stuck;

@@ -1,6 +1,7 @@
 //! `everspan batch`: the jobs that commands with `--query` start. Flags are those of `temporal batch`.
 
 use clap::{Args, Subcommand};
+use everspan_admin_api::{BatchJobDetails, DescribeBatchJobRequest, UpdateBatchJobRequest};
 use everspan_client::terminal::Overflow;
 use everspan_proto::{
     batch::BatchOperationInfo,
@@ -32,6 +33,15 @@ pub(crate) enum BatchCommand {
     },
     /// Show the progress of a batch job
     Describe(JobFlag),
+    /// Change the rate of a running batch job
+    Update {
+        #[command(flatten)]
+        job: JobFlag,
+        /// Workflows per second. More than the server's limits.batch_executions_per_second_max needs the role admin in
+        /// all namespaces
+        #[arg(long, value_name = "N")]
+        rps: f64,
+    },
     /// Stop a batch job. What it has done stays done
     Terminate {
         #[command(flatten)]
@@ -55,6 +65,7 @@ pub(crate) fn run(args: &BatchArgs) -> Result<()> {
         BatchCommand::List { limit: 0 } => list(session, usize::MAX).await,
         BatchCommand::List { limit } => list(session, *limit).await,
         BatchCommand::Describe(job) => print(session, job).await,
+        BatchCommand::Update { job, rps } => update(session, job, *rps).await,
         BatchCommand::Terminate { job, reason } => terminate(session, job, reason).await,
     })
 }
@@ -119,12 +130,20 @@ async fn describe(
 async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
     let (out, found) = (&session.out, describe(session, job).await?);
     let left = count_still_matching(session, &found).await;
+    let details = details(session, job).await;
+    let closed = details.map_or(0, |details| details.already_closed);
+    let rate = details.filter(|_| found.state() == BatchOperationState::Running);
     let fields = [
         ("ID", found.job_id.clone()),
         ("State", state(found.state())),
         ("Operation", operation(found.operation_type())),
         ("Filter", found.query.clone()),
         ("Done", format!("{} of {}", found.complete_operation_count, found.total_operation_count)),
+        (
+            "Already closed",
+            if closed > 0 { format!("{closed} of those done") } else { String::new() },
+        ),
+        ("Rate", rate.map(|job| format!("{} per second", job.per_second)).unwrap_or_default()),
         ("Failed", found.failure_operation_count.to_string()),
         ("Started", out.time(found.start_time)),
         ("Closed", out.time(found.close_time)),
@@ -133,6 +152,9 @@ async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
     ];
     out.card("Batch job", &fields)?;
     let mut json = JsonObject::from_object(&out.to_json(&found)?);
+    if closed > 0 {
+        json = json.json("alreadyClosed", &closed.to_string());
+    }
     match left {
         Ok(0) => {}
         Ok(count) => {
@@ -140,7 +162,7 @@ async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
                 counted_as(count, "open workflow still matches", "open workflows still match");
             printer::warn(&format!(
                 "{matching} the filter. A job does not reach workflows that start after it. To hold new ones, run \
-                 `everspan limits concurrency set --workflow-type TYPE --permits 0{}`, then terminate them again",
+                 `everspan pause --workflow-type TYPE{}`, then terminate them again",
                 session.target_flags()
             ));
             json = json.json("stillMatching", &count.to_string());
@@ -150,6 +172,20 @@ async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
         }
     }
     out.json(&json.finish())
+}
+
+/// None from other servers and earlier releases.
+async fn details(session: &Session<'_>, job: &JobFlag) -> Option<BatchJobDetails> {
+    let (namespace, job_id) = (session.namespace(), job.job_id.clone());
+    let request = session.with_headers(DescribeBatchJobRequest { namespace, job_id });
+    Some(session.admin().await.ok()?.describe_batch_job(request).await.ok()?.into_inner())
+}
+
+async fn update(session: &Session<'_>, job: &JobFlag, per_second: f64) -> Result<()> {
+    let (namespace, job_id) = (session.namespace(), job.job_id.clone());
+    let request = session.with_headers(UpdateBatchJobRequest { namespace, job_id, per_second });
+    session.admin().await?.update_batch_job(request).await.map_err(ClientError::Call)?;
+    print(session, job).await
 }
 
 /// The number of open workflows that match the filter of a completed termination job. Zero for any other job.

@@ -34,6 +34,8 @@ const HELP_SECTIONS: [(&str, &[&str]); 3] = [
             "batch",
             "task-queue",
             "stuck",
+            "pause",
+            "resume",
             "sql",
             "replay",
             "import",
@@ -102,9 +104,9 @@ pub(crate) enum Command {
     Schedule(Box<crate::schedule::ScheduleArgs>),
     /// Complete, fail, pause or unpause a pending activity
     Activity(Box<crate::activity::ActivityArgs>),
-    /// Inspect and stop batch jobs
+    /// Inspect, speed up and stop batch jobs
     Batch(Box<crate::batch::BatchArgs>),
-    /// Inspect a task queue
+    /// Inspect and configure a task queue
     TaskQueue(Box<crate::task_queue::TaskQueueArgs>),
     /// Manage namespaces
     Namespace(Box<crate::namespace_command::ManageNamespacesArgs>),
@@ -132,6 +134,10 @@ pub(crate) enum Command {
     Sql(Box<SqlArgs>),
     /// Show stuck executions and their causes. Exits with 3 if there are any
     Stuck(StuckArgs),
+    /// Hold all activities of a type or task queue, or all new workflows of a type
+    Pause(Box<crate::pause::PauseArgs>),
+    /// Release paused work, at once or at a rate
+    Resume(Box<crate::pause::ResumeArgs>),
     /// Send webhooks or Slack messages when workflows fail, time out, get stuck or complete
     Notify(Box<crate::notify::NotifyArgs>),
     /// Manage search attributes, and check a server's health

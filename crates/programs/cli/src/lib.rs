@@ -24,6 +24,7 @@ mod namespace_command;
 mod namespace_file;
 mod notify;
 mod output;
+mod pause;
 mod plural;
 mod profile;
 mod reconnect;

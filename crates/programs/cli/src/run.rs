@@ -52,6 +52,8 @@ pub fn run() -> ExitCode {
         Command::Activity(args) => crate::activity::run(&args).map_err(CommandError::Client),
         Command::Batch(args) => crate::batch::run(&args).map_err(CommandError::Client),
         Command::TaskQueue(args) => crate::task_queue::run(&args).map_err(CommandError::Client),
+        Command::Pause(args) => crate::pause::pause(&args).map_err(CommandError::Client),
+        Command::Resume(args) => crate::pause::resume(&args).map_err(CommandError::Client),
         Command::Cluster(args) => match cluster::run(&args) {
             Ok(code) => return code,
             Err(error) => Err(CommandError::Message(error)),

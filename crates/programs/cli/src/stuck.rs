@@ -3,7 +3,7 @@
 mod all_namespaces;
 mod descendants;
 
-use std::{process::ExitCode, time::Duration};
+use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{ListStuckRequest, StuckExecutions, StuckGroup};
@@ -12,7 +12,8 @@ use everspan_client::connect::{Client, KeyUse, NodeArgs, user_message};
 use everspan_client::terminal::{self, escape};
 use everspan_proto::workflowservice::workflow_service_client::WorkflowServiceClient;
 use everspan_types::{
-    remedy::RemedyCommands,
+    concurrency::ConcurrencyScope,
+    remedy::{RemedyCommands, flag, namespace_flag, pause_command, retry_lost_command},
     stuck::{StuckCause, rough},
 };
 use serde::Serialize;
@@ -81,7 +82,7 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     args.output.show(&Report { found: &found, descendants: &descendants }, || {
         format_causes(&found, &namespace, args.filters, terminal::width())
             + &descendants.format(output_width(terminal::width()))
-            + &advice(&found.groups, args, terminal::width())
+            + &advice(&found, args, terminal::width())
     })?;
     Ok(exit_code(is_fine(&found)))
 }
@@ -148,7 +149,7 @@ fn format_causes(
         add("Warning: ", &schedule.message);
     }
     for warning in &found.warnings {
-        add("Warning: ", &warning.message);
+        add("Warning: ", &warning_text(warning));
     }
     for delay in &found.delays {
         add("Not stuck: ", &delay.message);
@@ -156,12 +157,60 @@ fn format_causes(
     if found.is_cut {
         add("", CUT);
     }
-    for group in found.groups.iter().filter(|group| has_filters && !group.filter.is_empty()) {
+    let listed = found.groups.iter().chain(&found.warnings);
+    for group in listed.filter(|group| has_filters && !group.filter.is_empty()) {
         out += &format!("\n{}", wrap_text("", &escape(&sentence(group)), width));
         // A script gets each filter on one line.
         out += &filter_lines(&escape(&group.filter), terminal_width.map_or(usize::MAX, |_| width));
     }
     out
+}
+
+/// A warning's sentence. That about paused work also has its count and age.
+fn warning_text(group: &StuckGroup) -> String {
+    let age = rough(Duration::from_secs(group.seconds));
+    if group.cause == StuckCause::ScheduleStopped.name() {
+        return format!("{} ({age} ago)", group.message);
+    }
+    if !StuckCause::PAUSES.iter().any(|cause| cause.name() == group.cause) {
+        return group.message.clone();
+    }
+    let count =
+        if group.is_estimate { "an unknown number".into() } else { group.count.to_string() };
+    format!("{} ({count} waiting, paused {age} ago)", group.message)
+}
+
+/// The commands for whole types, task queues and schedules that help with these causes, each with its label.
+fn incident_commands(found: &StuckExecutions, namespace: &str) -> Vec<(&'static str, String)> {
+    let is = |group: &StuckGroup, cause: StuckCause| group.cause == cause.name();
+    let held =
+        || found.warnings.iter().chain(&found.delays).filter(|one| !is(one, StuckCause::Resuming));
+    let paused: BTreeSet<_> =
+        held().filter_map(|one| one.resume_scope.as_ref()?.read().ok()).collect();
+    let failing = found.groups.iter().filter(|group| is(group, StuckCause::ActivityFails));
+    let failing =
+        failing.map(|one| ConcurrencyScope::ActivityType { activity_type: one.subject.clone() });
+    let pause =
+        failing.filter(|scope| !paused.contains(scope) && found.workflow_id.is_empty()).take(1);
+    let mut all: Vec<_> = pause
+        .filter_map(|scope| Some(("In an outage", pause_command("pause", namespace, &scope)?)))
+        .collect();
+    all.extend(
+        paused
+            .iter()
+            .filter_map(|scope| Some(("To resume", pause_command("resume", namespace, scope)?))),
+    );
+    for group in held().filter(|group| is(group, StuckCause::ScheduleStopped)) {
+        let flags = format!("{} {}", namespace_flag(namespace), flag("-s", &group.subject));
+        all.push(("To resume", format!("everspan schedule toggle{flags} --unpause")));
+    }
+    let queues =
+        found.groups.iter().map(|group| &group.unretried_queue).filter(|name| !name.is_empty());
+    let queues: BTreeSet<_> = queues.collect();
+    all.extend(
+        queues.into_iter().map(|name| ("Automatically", retry_lost_command(namespace, name))),
+    );
+    all
 }
 
 /// The commands that help with these causes, each with its label.
@@ -182,7 +231,7 @@ pub(crate) fn remedies(
 }
 
 /// The suggested commands below the causes. Empty if none applies.
-fn advice(groups: &[StuckGroup], args: &StuckArgs, terminal_width: Option<usize>) -> String {
+fn advice(found: &StuckExecutions, args: &StuckArgs, terminal_width: Option<usize>) -> String {
     let (namespace, address_flag) = (args.namespace.name(), args.node.address_flag());
     let width = output_width(terminal_width);
     let (targets, command_width) = match &args.workflow_id {
@@ -196,7 +245,16 @@ fn advice(groups: &[StuckGroup], args: &StuckArgs, terminal_width: Option<usize>
     let targets: Vec<_> =
         targets.into_iter().map(|target| target.with_server_flags(&address_flag)).collect();
     let (mut out, mut previous) = (String::new(), "");
-    for (label, command) in remedies(groups, &targets) {
+    let remedies = remedies(&found.groups, &targets);
+    let has_filter = !remedies.is_empty() && args.workflow_id.is_none();
+    let remedies = remedies.into_iter().map(|(label, command)| (label, command, command_width));
+    let others = incident_commands(found, &namespace).into_iter().map(|(label, command)| {
+        // A line break must not fall within a name.
+        let fits = |word: &str| label.len() + columns(word) + 4 <= width;
+        let may_wrap = !command.contains(['"', '\'']) && command.split(' ').all(fits);
+        (label, command + &address_flag, if may_wrap { width - 2 } else { usize::MAX })
+    });
+    for (label, command, command_width) in remedies.chain(others) {
         let start =
             if label == previous { " ".repeat(label.len() + 2) } else { format!("{label}: ") };
         // With backslashes, a copy of several lines is still one command.
@@ -208,7 +266,7 @@ fn advice(groups: &[StuckGroup], args: &StuckArgs, terminal_width: Option<usize>
     if out.is_empty() {
         return out;
     }
-    if args.workflow_id.is_none() && !args.filters {
+    if has_filter && !args.filters {
         out += &wrap_text("", "--filters prints the FILTER of each cause", width);
     }
     format!("\n{out}")

@@ -1,4 +1,6 @@
-//! `everspan task-queue`. Flags are those of `temporal task-queue`.
+//! `everspan task-queue`. The flags of `describe` are those of `temporal task-queue`.
+
+mod settings;
 
 use clap::{Args, Subcommand, ValueEnum};
 use everspan_client::terminal::Overflow;
@@ -17,6 +19,8 @@ pub(crate) type TaskQueueArgs = ApiCommandArgs<TaskQueueCommand>;
 pub(crate) enum TaskQueueCommand {
     /// Show a task queue's backlog and workers
     Describe(DescribeFlags),
+    /// Change a task queue's settings
+    Update(settings::UpdateFlags),
 }
 
 #[derive(Debug, Args)]
@@ -41,10 +45,17 @@ type Descriptions = Vec<(String, api::DescribeTaskQueueResponse)>;
 
 /// Runs the command.
 pub(crate) fn run(args: &TaskQueueArgs) -> Result<()> {
-    let TaskQueueCommand::Describe(flags) = &args.command;
     api_client::run(&args.common, async |session| {
+        let flags = match &args.command {
+            TaskQueueCommand::Describe(flags) => flags,
+            TaskQueueCommand::Update(flags) => return settings::update(session, flags).await,
+        };
         let (out, found) = (&session.out, describe(session, flags).await?);
-        if out.is_json() { print_json(out, &found) } else { print_tables(out, &found) }
+        if out.is_json() {
+            return print_json(out, &found);
+        }
+        print_tables(out, &found)?;
+        settings::print(session, &flags.task_queue).await
     })
 }
 

@@ -42,6 +42,8 @@ const COMMANDS: &[&[&str]] = &[
     &["replay"],
     &["sql"],
     &["stuck"],
+    &["pause"],
+    &["resume"],
     &["top"],
     &["worker"],
     &["workflow"],

@@ -16,7 +16,14 @@ const ROLES: [(Needs, &str); 7] = [
 ];
 
 /// The admin methods that need `write` in their request's namespace. The others there need `read`.
-const CHANGES_IN_NAMESPACE: &[&str] = &["RemoveConcurrencyLimit", "SetConcurrencyLimit"];
+const CHANGES_IN_NAMESPACE: &[&str] = &[
+    "PauseWork",
+    "RemoveConcurrencyLimit",
+    "ResumeWork",
+    "SetConcurrencyLimit",
+    "UpdateBatchJob",
+    "UpdateTaskQueue",
+];
 /// Those that need `admin` there.
 const ADMINISTERS_NAMESPACE: &[&str] = &[
     "AddSubscription",

@@ -15,6 +15,7 @@ macro_rules! call {
 mod archive;
 mod archive_owner;
 mod backup_status;
+mod batch_jobs;
 mod cluster_status;
 mod concurrency;
 mod deletions;
@@ -23,11 +24,13 @@ mod health_watch;
 mod import;
 mod keys;
 mod limits;
+mod pause;
 mod promotion;
 mod restore;
 mod splits;
 mod stuck;
 mod subscriptions;
+mod task_queues;
 mod traffic;
 mod worker_faults;
 
@@ -308,6 +311,48 @@ impl Admin for AdminService {
         request: Request<everspan_admin_api::DescribeConcurrencyLimitRequest>,
     ) -> Result<Response<everspan_admin_api::ConcurrencyLimitDescription>, Status> {
         concurrency::describe(self, request).await
+    }
+
+    async fn pause_work(
+        &self,
+        request: Request<everspan_admin_api::PauseWorkRequest>,
+    ) -> Result<Response<everspan_admin_api::PausedWork>, Status> {
+        pause::pause(self, &request).await.map(Response::new)
+    }
+
+    async fn resume_work(
+        &self,
+        request: Request<everspan_admin_api::ResumeWorkRequest>,
+    ) -> Result<Response<everspan_admin_api::PausedWork>, Status> {
+        pause::resume(self, &request).await.map(Response::new)
+    }
+
+    async fn update_task_queue(
+        &self,
+        request: Request<everspan_admin_api::UpdateTaskQueueRequest>,
+    ) -> Result<Response<everspan_admin_api::TaskQueueSettings>, Status> {
+        task_queues::update(self, &request).await.map(Response::new)
+    }
+
+    async fn list_task_queue_settings(
+        &self,
+        request: Request<everspan_admin_api::ListTaskQueueSettingsRequest>,
+    ) -> Result<Response<everspan_admin_api::TaskQueueSettingsList>, Status> {
+        task_queues::list(self, &request).await.map(Response::new)
+    }
+
+    async fn update_batch_job(
+        &self,
+        request: Request<everspan_admin_api::UpdateBatchJobRequest>,
+    ) -> Result<Response<everspan_admin_api::BatchJobDetails>, Status> {
+        batch_jobs::update(self, &request).await.map(Response::new)
+    }
+
+    async fn describe_batch_job(
+        &self,
+        request: Request<everspan_admin_api::DescribeBatchJobRequest>,
+    ) -> Result<Response<everspan_admin_api::BatchJobDetails>, Status> {
+        batch_jobs::describe(self, &request).await.map(Response::new)
     }
 
     async fn add_subscription(

@@ -1,5 +1,6 @@
 //! Collects the facts about stuck executions from the shards, the brokers and the other nodes.
 
+mod instances;
 mod limits;
 mod waiters;
 
@@ -26,6 +27,8 @@ use tokio::time::Instant;
 
 use crate::{
     connection_loss::ConnectionLoss,
+    instances::{InstanceReport, PollGuard, WorkerInstances},
+    lost_instances, paused,
     presence::WorkerPresence,
     sightings::{NodeSightings, SharedPolls, Sightings},
     verdict::{NamespaceFacts, Verdicts, WorkerFacts, by_namespace},
@@ -47,6 +50,14 @@ type LatestVerdicts = tokio::sync::Mutex<Option<(Instant, Arc<Verdicts>)>>;
 pub trait PeerSightings: std::fmt::Debug + Send + Sync {
     /// One entry for each other node, `None` if it does not respond. `None` altogether while nodes cannot be asked.
     fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Option<Vec<Option<NodeSightings>>>>;
+
+    /// Sends this node's report on some worker processes to each other node, and returns theirs. `None` stands for a
+    /// node that does not respond or cannot be asked.
+    fn exchange_instances(
+        &self,
+        namespace: NamespaceId,
+        own: InstanceReport,
+    ) -> BoxFuture<'_, Vec<Option<InstanceReport>>>;
 }
 
 /// One node's service for finding stuck executions.
@@ -58,6 +69,7 @@ pub struct Diagnosis {
     limits: Arc<Limits>,
     peers: Box<dyn PeerSightings>,
     sightings: Mutex<Sightings>,
+    instances: Mutex<WorkerInstances>,
     verdicts: Mutex<HashMap<NamespaceId, Arc<LatestVerdicts>>>,
 }
 
@@ -65,6 +77,7 @@ pub struct Diagnosis {
 pub struct OpenPoll {
     polls: Option<SharedPolls>,
     has_task: bool,
+    _instance: Option<PollGuard>,
 }
 
 impl OpenPoll {
@@ -102,7 +115,17 @@ impl Diagnosis {
         peers: Box<dyn PeerSightings>,
     ) -> Self {
         let sightings = Mutex::new(Sightings::new(now()));
-        Self { shards, brokers, meta, limits, peers, sightings, verdicts: Mutex::default() }
+        let instances = Mutex::new(WorkerInstances::new(unskipped_time()));
+        Self {
+            shards,
+            brokers,
+            meta,
+            limits,
+            peers,
+            sightings,
+            instances,
+            verdicts: Mutex::default(),
+        }
     }
 
     /// What this node has seen of workers.
@@ -111,12 +134,15 @@ impl Diagnosis {
         self.sightings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the start of a poll. `queue` is none for a sticky queue, which says nothing about the others.
-    pub fn begin_poll(&self, queue: Option<&QueueKey>, poller: &Poller) -> OpenPoll {
-        let polls = queue.and_then(|queue| {
-            self.sightings().begin_poll(now(), queue, poller, ConnectionLoss::current())
-        });
-        OpenPoll { polls, has_task: false }
+    /// Records the start of a poll. One for a sticky queue says nothing about the other queues.
+    pub fn begin_poll(&self, queue: &QueueKey, is_sticky: bool, poller: &Poller) -> OpenPoll {
+        let begin = || self.sightings().begin_poll(now(), queue, poller, ConnectionLoss::current());
+        let key = &poller.worker_instance_key;
+        OpenPoll {
+            polls: if is_sticky { None } else { begin() },
+            has_task: false,
+            _instance: self.instances().begin_poll(unskipped_time(), queue.namespace, key),
+        }
     }
 
     /// The stuck executions of a namespace. Costs a request to each shard, which reads no executions for it. Late tasks
@@ -137,8 +163,10 @@ impl Diagnosis {
         let blocked =
             schedules.into_iter().map(|schedule| self.blocked_schedule(id, schedule, &verdicts));
         let schedules = join_all(blocked).await.into_iter().flatten().collect();
-        let warnings = self.size_warnings(namespace, &large_runs);
-        let mut listing = StuckListing { schedules, warnings, ..verdicts.listing };
+        let mut listing = StuckListing { schedules, ..verdicts.listing };
+        listing.warnings.extend(self.size_warnings(namespace, &large_runs));
+        let paused_limits = self.paused_limits(id, unled.is_empty()).await;
+        listing.paused.splice(..0, paused_limits);
         // Requests about gates would wait for a missing leader.
         if unled.is_empty() {
             let limit_verdicts = self.judge_limits(id).await;
@@ -186,7 +214,11 @@ impl Diagnosis {
         if run.attempts.is_empty() && run.waiting.is_empty() {
             return Ok(Verdicts::default().of_run(run));
         }
-        Ok(self.recent_verdicts(namespace).await?.of_run(run))
+        let mut verdicts = self.recent_verdicts(namespace).await?.of_run(run);
+        for verdict in &mut verdicts {
+            self.omit_retrying_queue(namespace, &mut verdict.group);
+        }
+        Ok(verdicts)
     }
 
     /// What the description of a workflow lacks; empty if there is no such run, or while older nodes cannot say.
@@ -288,14 +320,53 @@ impl Diagnosis {
     }
 
     /// Judges the facts of a namespace. Requests only as much about its workers as these facts need.
-    pub async fn judge(&self, namespace: NamespaceId, facts: NamespaceFacts) -> Verdicts {
+    pub async fn judge(&self, namespace: NamespaceId, mut facts: NamespaceFacts) -> Verdicts {
         let is_late = !facts.late.is_empty();
         let needs_workers = is_late || !facts.workers.is_empty();
-        let (nodes, polled) = futures::join!(
+        let (reports, nodes, polled) = futures::join!(
+            self.instance_reports(namespace, &facts.instances),
             async { if needs_workers { self.all_sightings(namespace).await } else { Vec::new() } },
             async { if is_late { self.brokers.polled_queues(namespace).await.ok() } else { None } },
         );
-        self.judge_with(facts, &nodes, polled.as_deref())
+        let workers = nodes.iter().flatten().flat_map(|node| &node.workers);
+        let beating =
+            workers.filter(|one| one.heartbeat.is_some()).map(|one| one.identity.as_str());
+        let lost = lost_instances::judge(now(), &facts.instances, &reports, &beating.collect());
+        facts.lost_workers = lost_instances::by_identity(&facts.instances, &lost);
+        let mut verdicts = self.judge_with(facts, &nodes, polled.as_deref());
+        for group in &mut verdicts.listing.groups {
+            self.omit_retrying_queue(namespace, group);
+        }
+        verdicts
+    }
+
+    fn omit_retrying_queue(&self, namespace: NamespaceId, group: &mut StuckGroup) {
+        if self.meta.snapshot().retries_lost_activities(namespace, &group.unretried_queue) {
+            group.unretried_queue.clear();
+        }
+    }
+
+    /// The paused and resuming limits of a namespace. Their queues are counted only if `has_leaders`, since requests
+    /// would wait for a missing leader.
+    pub async fn paused_limits(
+        &self,
+        namespace: NamespaceId,
+        has_leaders: bool,
+    ) -> Vec<StuckGroup> {
+        let snapshot = self.meta.snapshot();
+        let limits =
+            snapshot.concurrency_limits_of(namespace).filter(|limit| limit.pause.is_some());
+        let limits: Vec<_> = limits.cloned().collect();
+        let groups = limits.into_iter().map(|limit| async move {
+            let totals = match has_leaders {
+                true => self.shards.busiest_gates(namespace, limit.number, 0).await.ok(),
+                false => None,
+            };
+            let group =
+                paused::of_limit(&limit, totals.as_ref().map_or(0, |all| all.waiter_count))?;
+            Some(StuckGroup { is_estimate: totals.is_none(), ..group })
+        });
+        join_all(groups).await.into_iter().flatten().collect()
     }
 
     /// Like [`Self::judge`], for a caller that has the facts about the workers.

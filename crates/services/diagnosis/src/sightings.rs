@@ -11,7 +11,7 @@ use std::{
 };
 
 use everspan_proto::{enums::WorkerStatus, worker::WorkerHeartbeat};
-use everspan_types::{NamespaceId, Poller, QueueKey, TaskKind, Time};
+use everspan_types::{NamespaceId, Poller, QueueKey, TaskKind, Time, plain_queue};
 use serde::{Deserialize, Serialize};
 
 use crate::connection_loss::ConnectionLoss;
@@ -46,6 +46,16 @@ pub struct WorkerSighting {
     pub heartbeat: Option<Time>,
     /// By kind, and by the name of the queue with its version.
     pub polls: Vec<(TaskKind, String, PollState)>,
+}
+
+impl WorkerSighting {
+    /// True if the worker has lately polled this task queue for activities, in any version.
+    pub(crate) fn takes_activities(&self, now: Time, task_queue: &str) -> bool {
+        self.polls.iter().any(|(kind, queue, poll)| {
+            let is_recent = poll.open > 0 || now.since(poll.changed) < POLL_MAX;
+            *kind == TaskKind::Activity && plain_queue(queue) == task_queue && is_recent
+        })
+    }
 }
 
 /// What a node saw of the workers of one namespace. Since [`everspan_types::wire::VERDICTS`].

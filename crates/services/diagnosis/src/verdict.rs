@@ -12,16 +12,21 @@ use std::{
 
 use everspan_broker::PolledQueue;
 use everspan_execution::{FailingPart, LongAttempt, RunBlockers, state::failing};
-use everspan_shard::{ErrorRuns, FailingRuns, StuckFacts, TASKS_READ, WorkerRuns};
+use everspan_shard::{
+    ErrorRuns, FailingRuns, InstanceRuns, PausedRuns, StuckFacts, TASKS_READ, WorkerRuns,
+};
 use everspan_types::{
     FairShare, NamespaceId, QueueKey, RESERVED_QUEUE, TaskKind, Time, UNVERSIONED, Version,
     filter::quote,
     plain_queue,
     stuck::{RunVerdict, StuckCause, StuckGroup, StuckListing, tasks_name},
 };
+use uuid::Uuid;
 
 use super::{
     errors,
+    lost_instances::LostWorker,
+    paused,
     presence::WorkerPresence,
     problems::{cause_of, of_running, problem},
     sightings::POLL_MAX,
@@ -57,6 +62,11 @@ pub struct NamespaceFacts {
     /// The oldest first.
     pub(crate) late: Vec<LateQueue>,
     pub(crate) workers: Vec<WorkerRuns>,
+    /// The attempts of `workers`, by worker process.
+    pub(crate) instances: Vec<InstanceRuns>,
+    /// The identities with lost processes, if the caller has judged `instances`.
+    pub(crate) lost_workers: HashMap<String, LostWorker>,
+    paused: Vec<PausedRuns>,
     shared: Vec<SharedRuns>,
     /// True if a shard has not reported which runs count several times.
     lacks_shared: bool,
@@ -92,6 +102,13 @@ pub fn by_namespace<'a>(
         }
         for worker in &facts.workers {
             all.entry(worker.namespace).or_default().workers.push(worker.clone());
+        }
+        let namespace_of = |raw: &[u8]| NamespaceId(Uuid::from_slice(raw).unwrap_or_default());
+        for runs in &facts.extensions.0.instances {
+            all.entry(namespace_of(&runs.namespace)).or_default().instances.push(runs.clone());
+        }
+        for runs in &facts.extensions.0.paused {
+            all.entry(namespace_of(&runs.namespace)).or_default().paused.push(runs.clone());
         }
         for namespace in &facts.cut {
             all.entry(*namespace).or_default().is_cut = true;
@@ -142,6 +159,8 @@ pub struct Verdicts {
     /// The queues that lack workers, or whose workers are busy.
     pub queues: BTreeMap<QueueKey, StuckGroup>,
     pub presence: WorkerPresence,
+    /// The identities whose earlier process is lost.
+    pub lost_workers: HashMap<String, LostWorker>,
 }
 
 impl Verdicts {
@@ -159,8 +178,17 @@ impl Verdicts {
         let presence = workers.presence;
         let failing = facts.failing.into_iter();
         let failing = failing.map(|f| fails((f.part, f.name), f.detail, f.runs, f.since));
-        let gone =
-            facts.workers.iter().filter_map(|w| gone_worker_verdict(&presence, &w.attempt, w.runs));
+        let lost_workers = facts.lost_workers;
+        let mut counted = BTreeSet::new();
+        let gone = facts.workers.iter().filter_map(|WorkerRuns { attempt, runs, .. }| {
+            if let Some(since) = presence.gone_since(&attempt.worker) {
+                return Some(gone_worker_verdict(attempt, *runs, since));
+            }
+            // Another process has taken over the identity. The sum of all shards counts once.
+            let lost = lost_workers.get(&attempt.worker)?;
+            let runs = if counted.insert(&attempt.worker) { lost.runs } else { 0 };
+            Some(gone_worker_verdict(attempt, runs, lost.last_sign))
+        });
         let all = merge_by_cause(failing.chain(gone).chain(queues.values().cloned()));
         let (groups, delays): (Vec<_>, _) =
             all.into_iter().partition(|group| group.cause.is_stuck());
@@ -176,25 +204,34 @@ impl Verdicts {
         let StuckTotals { all: total, by_cause } = StuckTotals::new(&groups, &facts.shared, cause);
         let is_estimate = groups.iter().any(|group| group.is_estimate)
             || (facts.lacks_shared && groups.len() > 1);
+        let (warnings, paused) = paused::of_runs(facts.paused)
+            .into_iter()
+            .partition(|group| group.cause == StuckCause::ScheduleStopped);
         let listing = StuckListing {
             groups: errors::split(groups, facts.errors),
             total,
             is_estimate,
             delays,
             schedules: Vec::new(),
-            warnings: Vec::new(),
+            warnings,
+            paused,
             is_cut: facts.is_cut,
             unjudged_workers: presence.unjudged.iter().map(|worker| of_worker(worker)).collect(),
         };
-        Self { listing, by_cause, queues, presence }
+        Self { listing, by_cause, queues, presence, lost_workers }
     }
 
     /// The reasons why one run does not go on. Those that make it stuck come first, the oldest of them first.
     pub(crate) fn of_run(&self, run: RunBlockers) -> Vec<RunVerdict> {
-        let gone = run
-            .attempts
-            .iter()
-            .filter_map(|attempt| gone_worker_verdict(&self.presence, attempt, 1));
+        let gone = run.attempts.iter().filter_map(|attempt| {
+            let lost = self.lost_workers.get(&attempt.worker).map(|lost| lost.last_sign);
+            let lost = lost.filter(|last_sign| attempt.last_sign <= *last_sign);
+            Some(gone_worker_verdict(
+                attempt,
+                1,
+                self.presence.gone_since(&attempt.worker).or(lost)?,
+            ))
+        });
         let waiting = run.waiting.iter().filter_map(|(queue, since)| {
             Some(StuckGroup { since: *since, ..self.queues.get(queue)?.clone() })
         });
@@ -323,22 +360,19 @@ fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -
     StuckGroup { cause, subject, detail, count, since, filter, ..StuckGroup::default() }
 }
 
-/// The verdict on the attempts of a worker that is gone.
-fn gone_worker_verdict(
-    presence: &WorkerPresence,
-    attempt: &LongAttempt,
-    count: u64,
-) -> Option<StuckGroup> {
-    Some(StuckGroup {
-        since: presence.gone_since(&attempt.worker)?,
+/// The verdict on the attempts of a worker whose last sign of life was at `since`.
+fn gone_worker_verdict(attempt: &LongAttempt, count: u64, since: Time) -> StuckGroup {
+    StuckGroup {
+        since,
         cause: StuckCause::WorkerGone,
         subject: attempt.worker.clone(),
         detail: attempt.activity_type.clone(),
         count,
         filter: of_worker(&attempt.worker),
         deadline: Some(attempt.deadline),
+        unretried_queue: plain_queue(&attempt.queue).to_owned(),
         ..StuckGroup::default()
-    })
+    }
 }
 
 /// Sums up the groups that have the same cause. The largest come first.

@@ -18,6 +18,7 @@ mod identities;
 mod large_resets;
 mod late_values;
 mod long_polls;
+mod lost_activities;
 mod measure;
 mod message;
 mod methods;

@@ -231,6 +231,24 @@ pub(crate) fn stuck(series: Vec<(&str, &str, u64)>) -> Option<MetricFamily> {
     gauge(("everspan_stuck_executions", help), ["namespace", "cause"], by_namespace(series))
 }
 
+/// Paused executions by namespace and cause, each with their number and the time of the earliest pause.
+pub(crate) fn paused(
+    series: &[(&str, &str, (u64, Time))],
+) -> impl Iterator<Item = MetricFamily> + use<> {
+    let family = |name_and_help, value: fn((u64, Time)) -> u64| {
+        let series = series.iter().map(|(namespace, cause, all)| (*namespace, *cause, value(*all)));
+        gauge(name_and_help, ["namespace", "cause"], by_namespace(series.collect()))
+    };
+    let help = "Paused executions and stopped schedules of the whole cluster, on the node that leads the \
+                metadata Raft group";
+    let counts = family(("everspan_paused_executions", help), |(count, _)| count);
+    let help = "When the earliest of those pauses began";
+    let times = family(("everspan_paused_timestamp_seconds", help), |(_, since)| {
+        since.since(Time::ZERO).as_secs()
+    });
+    counts.into_iter().chain(times)
+}
+
 /// Holders and waiters by namespace.
 pub(crate) fn permits(series: Vec<(&str, &str, u64)>) -> Option<MetricFamily> {
     let help = "Running and queued work under the concurrency limits on this node's shards";

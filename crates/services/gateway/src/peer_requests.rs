@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everspan_diagnosis::{PeerSightings, sightings::NodeSightings};
+use everspan_diagnosis::{PeerSightings, instances::InstanceReport, sightings::NodeSightings};
 use everspan_peers::{Peers, Topic};
-use everspan_types::{NamespaceId, RunId, wire};
+use everspan_types::{
+    NamespaceId, RunId,
+    wire::{self, Tagged},
+};
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +20,9 @@ pub(crate) enum FrontendRequest {
     Calls(NexusCallRequest),
     /// What the node saw of a namespace's workers: `NodeSightings`. Since [`everspan_types::wire::VERDICTS`].
     Sightings(NamespaceId),
+    /// What the sender saw of some worker processes. The response is the node's own report on them. Since
+    /// [`everspan_types::wire::WORKER_INSTANCES`].
+    Instances(NamespaceId, Tagged<InstanceReport>),
 }
 
 /// Requests about waiting Nexus calls. Used since protocol 4: see [`everspan_types::wire::OUTBOUND`].
@@ -53,6 +59,23 @@ impl PeerSightings for OtherFrontends {
             Some(join_all(responses).await)
         })
     }
+
+    fn exchange_instances(
+        &self,
+        namespace: NamespaceId,
+        own: InstanceReport,
+    ) -> BoxFuture<'_, Vec<Option<InstanceReport>>> {
+        let peers = &self.0;
+        let request = wire::to_bytes(&FrontendRequest::Instances(namespace, Tagged(own)));
+        let others: Vec<u64> = peers.view().nodes().filter(|node| *node != peers.me()).collect();
+        Box::pin(join_all(others.into_iter().map(|node| {
+            let request = peers.may_send(wire::WORKER_INSTANCES).then(|| request.clone());
+            async move {
+                let response = peers.request(node, Topic::Frontend, request?, SIGHTINGS_WAIT).await;
+                wire::from_bytes(&response.ok()?).ok().map(|Tagged(report)| report)
+            }
+        })))
+    }
 }
 
 #[cfg(test)]
@@ -66,6 +89,14 @@ mod tests {
     fn golden_frontend_request_encoding_is_unchanged() {
         let namespace = NamespaceId(uuid::Uuid::from_u128(1));
         let (id, raw) = (RunId(uuid::Uuid::from_u128(2)), Bytes::from_static(b"message"));
+        let seen = everspan_diagnosis::instances::InstanceSighting {
+            instance: 1,
+            is_polling: true,
+            silent_ms: 2,
+            interval_ms: 3,
+            may_drain_silently: true,
+        };
+        let report = InstanceReport { undisturbed_ms: 4, instances: vec![seen] };
         MessageSamples::default()
             .and([FrontendRequest::Heartbeats(namespace, vec![Bytes::from_static(b"heartbeat")])])
             .and([
@@ -74,6 +105,7 @@ mod tests {
                 FrontendRequest::Calls(NexusCallRequest::Failed(id, raw)),
             ])
             .and([FrontendRequest::Sightings(namespace)])
+            .and([FrontendRequest::Instances(namespace, Tagged(report))])
             .check(env!("CARGO_MANIFEST_DIR"), "frontend-questions");
     }
 

@@ -21,12 +21,21 @@ mod seen;
 mod standalone;
 mod targets;
 
-use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_meta::{
-    BatchCursor, BatchFailure, BatchJob, BatchName, BatchOrder, LeaderRounds, MetaHandle,
+    BatchCursor, BatchFailure, BatchJob, BatchName, BatchOrder, BatchUpdates, LeaderRounds,
+    MetaHandle,
 };
 use everspan_rpcs::Rpcs;
 use everspan_shard::Shards;
@@ -37,7 +46,7 @@ use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 
 use self::{
-    attempt::outcome,
+    attempt::{outcome, was_closed},
     job::{ATTEMPTS_MAX, AttemptOutcome, Job, JobStep, Pace},
     operation::operate,
     seen::SeenWorkflows,
@@ -189,14 +198,26 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         }
     }
 
+    /// Stores how many executions had already closed, if that has changed. The next save repeats a failed attempt.
+    async fn save_closed_count(&self, name: &BatchName, order: &BatchOrder, already_closed: u64) {
+        let stored = self.meta.snapshot().batches.get(name).map(|job| job.updates.already_closed);
+        let new = BatchUpdates { per_second: None, already_closed };
+        if stored.is_some_and(|stored| stored < already_closed)
+            && let Err(error) = self.meta.update_batch(name.clone(), order.id, new).await
+        {
+            debug!(job_id = name.job_id, %error, "cannot store a batch operation's count of closed runs");
+        }
+    }
+
     /// Runs a job until it ends or moves to another node.
     async fn run_job(self, name: BatchName, known: BatchJob) -> BatchName {
         let mut seen = SeenWorkflows::of(&known);
         let mut failures = known.failures.to_vec();
-        let BatchJob { order, progress, creator, .. } = known;
-        let most = self.limits.batch_executions_per_second_max as f64;
+        let most = self.limits.batch_executions_per_second_max;
+        let per_second = known.per_second(most);
+        let BatchJob { order, progress, creator, updates, .. } = known;
+        let already_closed = Arc::new(AtomicU64::new(updates.already_closed));
         let requested = f64::from(order.request.max_operations_per_second);
-        let per_second = if requested > 0.0 { requested.min(most) } else { most };
         let at_once = self.limits.batch_executions_at_once_max;
         // A store may be gone for a day. The job must not complete while the archive keeps its runs.
         let attempts_max = if self.erases(&name, &order) { u32::MAX } else { ATTEMPTS_MAX };
@@ -205,7 +226,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let mut calls: JoinSet<AttemptReport> = JoinSet::new();
         let job_id = name.job_id.as_str();
         info!(job_id, done = progress.done, "a batch operation starts or continues");
-        if requested > most {
+        if requested > per_second && updates.per_second.is_none() {
             warn!(
                 job_id,
                 requested,
@@ -219,7 +240,11 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             }
             let changed = self.meta.changed();
             match self.state_of(&name, &order) {
-                JobState::Active => {}
+                JobState::Active => {
+                    if let Some(known) = self.meta.snapshot().batches.get(&name) {
+                        job.set_rate(now(), known.per_second(most));
+                    }
+                }
                 JobState::Stopped => job.stop(),
                 JobState::Gone => return name,
             }
@@ -247,6 +272,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     }
                 },
                 JobStep::Save(progress) => {
+                    self.save_closed_count(&name, &order, already_closed.load(Relaxed)).await;
                     match self
                         .meta
                         .record_batch_progress(&name, order.id, progress, &failures)
@@ -265,13 +291,16 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     let (rpcs, order) = (self.rpcs.clone(), order.clone());
                     let (meta, namespace, creator) =
                         (self.meta.clone(), name.namespace, creator.clone());
+                    let already_closed = already_closed.clone();
                     calls.spawn(async move {
                         let answer = operate(&rpcs, &order, creator, &target).await;
                         if !meta.snapshot().mode_of(namespace).rules().advances {
                             // The call may have been refused for that. It is repeated after a restore.
                             return (id, AttemptOutcome::Later, None);
                         }
-                        if let Err(error) = &answer {
+                        if was_closed(&order, &answer) {
+                            already_closed.fetch_add(1, Relaxed);
+                        } else if let Err(error) = &answer {
                             let (workflow_id, job_id) =
                                 (&target.workflow_id, &order.request.job_id);
                             let error = error.message();

@@ -4,7 +4,7 @@
 //! - batch operations, which apply one operation to many executions;
 //! - the removal of deleted namespaces, and the restore of soft-deleted ones;
 //! - the repetition of erasures after a restore;
-//! - the activation of new concurrency limits;
+//! - the activation of new concurrency limits, and the end of their pauses;
 //! - the check which worker versions still have runs of their own;
 //! - the server's own Nexus worker: it sends callbacks and operations to addresses outside the cluster, and answers
 //!   the operations of the system endpoint.
@@ -27,6 +27,7 @@ mod metrics;
 mod nexus;
 mod reclaim;
 mod restores;
+mod resumes;
 #[cfg(test)]
 mod testing;
 
@@ -102,6 +103,8 @@ impl Jobs {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(activation));
         let holds = concurrency::expire_holds(meta.clone());
         tokio::spawn(stopping.clone().run_until_cancelled_owned(holds));
+        let resumes = resumes::finish(meta.clone(), shards.clone(), resumes::quiet_period(&limits));
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(resumes));
         tokio::spawn(concurrency::notify_shards(meta.clone(), shards.clone()));
         let worker = NexusWorker {
             rpcs,

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use everspan_proto::{
-    batch::batch_operation_unpause_activities,
+    batch::{BatchOperationUnpauseActivities, batch_operation_unpause_activities},
     common::{Execution, WorkflowExecution},
     enums::ExecutionType,
     workflowservice::{
         self as api, StartBatchOperationRequest, start_batch_operation_request::Operation,
     },
 };
-use everspan_types::filter::quote;
+use everspan_types::{concurrency::StartRate, filter::quote};
 use futures::{StreamExt, stream};
 
 /// Most closed runs that are checked before a reset, and how many at once.
@@ -73,6 +73,37 @@ pub fn filter(request: &StartBatchOperationRequest) -> String {
         ) => query,
         _ => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
     }
+}
+
+/// The request for a job that unpauses all paused activities of a type, at up to `rate`.
+#[must_use]
+pub fn unpause_all(
+    (namespace, job_id): (String, String),
+    activity_type: &str,
+    identity: String,
+    rate: Option<StartRate>,
+) -> StartBatchOperationRequest {
+    let activity = Some(batch_operation_unpause_activities::Activity::Type(activity_type.into()));
+    let unpause = BatchOperationUnpauseActivities { identity, activity, ..Default::default() };
+    let per_second = rate.map(|rate| rate.starts as f32 / rate.period().as_secs_f32());
+    StartBatchOperationRequest {
+        namespace,
+        job_id,
+        visibility_query: "ExecutionStatus IN ('Running', 'Paused')".into(),
+        reason: format!("Resume the activities of type {activity_type}"),
+        max_operations_per_second: per_second.unwrap_or_default(),
+        operation: Some(Operation::UnpauseActivitiesOperation(unpause)),
+        ..Default::default()
+    }
+}
+
+/// Why the activities that a rule has paused are not unpaused while it exists.
+#[must_use]
+pub fn rule_exists_text(rule_id: &str) -> String {
+    format!(
+        "the rule {rule_id} has paused some of these activities, and would pause them again. Delete it on the web \
+         UI's Rules page, and resume again"
+    )
 }
 
 /// The matches of a filter that later runs have replaced. A job does not reset them.

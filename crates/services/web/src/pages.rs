@@ -31,6 +31,7 @@ mod namespaces;
 mod notifications;
 mod openid;
 mod operation;
+mod pause;
 mod progress;
 mod query;
 mod queue;
@@ -78,6 +79,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     rules::mount(config);
     notifications::mount(config);
     concurrency::mount(config);
+    pause::mount(config);
     keys::mount(config);
     schedules::mount(config);
     schedule_form::mount(config);

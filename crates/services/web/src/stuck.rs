@@ -2,6 +2,7 @@
 
 use everspan_types::{
     Time,
+    concurrency::ConcurrencyScope,
     stuck::{BlockedSchedule, StuckCause, StuckGroup, StuckListing},
 };
 use maud::{Markup, html};
@@ -24,21 +25,28 @@ pub(crate) fn line(group: &StuckGroup, now: Time) -> Sentence {
     Sentence::new(before).strong(&group.subject).plain(after)
 }
 
-/// Describes why a group of executions is stuck like [`line()`], but links to the task queue if it lacks workers.
+/// Describes why a group of executions is stuck like [`line()`], but links to a task queue that lacks workers, and to a
+/// stopped schedule.
 pub(crate) fn line_with_link(namespace: &str, group: &StuckGroup, now: Time) -> Sentence {
-    if !matches!(group.cause, StuckCause::NoWorker | StuckCause::WorkersBusy) {
-        return line(group, now);
-    }
+    let list = match group.cause {
+        StuckCause::NoWorker | StuckCause::WorkersBusy => "queues",
+        StuckCause::ScheduleStopped => "schedules",
+        _ => return line(group, now),
+    };
     let (before, after) = group.words(now);
-    let to = Address::within(namespace, &["queues", &group.subject]).get();
+    let to = Address::within(namespace, &[list, &group.subject]).get();
     Sentence::new(before).link(&group.subject, to).plain(after)
 }
 
 /// Suggests a fix for a group of stuck or delayed executions, such as starting a worker.
 pub(crate) fn hint(group: &StuckGroup) -> Sentence {
     Sentence::new(match group.cause {
+        StuckCause::WorkerGone if group.unretried_queue.is_empty() => {
+            "Its task queue retries the attempts of a worker that has missed two heartbeats, except last attempts"
+        }
         StuckCause::WorkerGone => {
-            "Without a heartbeat timeout, only that timeout ends the attempt of a lost worker"
+            "Without a heartbeat timeout, only that timeout ends the attempt of a lost worker, unless its task queue \
+             retries lost activities"
         }
         StuckCause::ServerError => "Report it with the server's log. The server keeps retrying",
         StuckCause::UpdatesBlocked => {
@@ -60,7 +68,7 @@ fn about(count: u64, is_estimate: bool) -> String {
 }
 
 /// Draws one entry of the list of reasons why executions are stuck, with its count, age and link.
-fn item(mark: Mark, line: &Sentence, figures: (&str, Time, Time), to: (&str, &str)) -> Markup {
+fn item(mark: Mark, line: &Markup, figures: (&str, Time, Time), to: (&str, &str)) -> Markup {
     let ((count, since, now), (address, label)) = (figures, to);
     html! {
         li {
@@ -75,12 +83,29 @@ fn item(mark: Mark, line: &Sentence, figures: (&str, Time, Time), to: (&str, &st
     }
 }
 
-fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
-    let mark = if group.cause.is_stuck() || group.cause == StuckCause::NearLimit {
-        Mark::Stuck
-    } else {
-        Mark::Waits
+/// Draws the button that leads to the form `verb`, which is `pause` or `resume`.
+pub(crate) fn pause_button(namespace: &str, verb: &str, scope: &ConcurrencyScope) -> Markup {
+    let Some((flag, name)) = scope.pause_flag() else { return Markup::default() };
+    let work = format!("{}={name}", flag.trim_start_matches('-'));
+    let (to, label) = (Address::within(namespace, &[verb, &work]).get(), text::capital(verb));
+    html! { a.button href=(to) aria-label=(format!("{label} the {scope}")) { (label) "…" } }
+}
+
+/// The button that pauses or resumes a group's work. `paused` has the work that is paused already.
+fn group_button(namespace: &str, group: &StuckGroup, paused: &[StuckGroup]) -> Option<Markup> {
+    if let Some(scope) = &group.resume_scope {
+        return Some(pause_button(namespace, "resume", scope));
+    }
+    let scope = group.pause_scope()?;
+    let is_held = |one: &StuckGroup| {
+        one.cause == StuckCause::Paused && one.resume_scope.as_ref() == Some(&scope)
     };
+    (!paused.iter().any(is_held)).then(|| pause_button(namespace, "pause", &scope))
+}
+
+fn group_item(namespace: &str, group: &StuckGroup, button: Option<Markup>, now: Time) -> Markup {
+    let needs_person = matches!(group.cause, StuckCause::NearLimit | StuckCause::ScheduleStopped);
+    let mark = if group.cause.is_stuck() || needs_person { Mark::Stuck } else { Mark::Waits };
     // The title stays while the list is open, so it has no figure that changes.
     let title = match group.cause {
         StuckCause::WorkersBusy => format!("Waiting in queue {}", group.subject),
@@ -90,7 +115,8 @@ fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
     let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
     let count = about(group.count, group.is_estimate);
     let (to, label) = (to.with("title", &title).get(), format!("Show these {count}"));
-    item(mark, &line_with_link(namespace, group, now), (&count, group.since, now), (&to, &label))
+    let line = html! { (line_with_link(namespace, group, now)) @if let Some(button) = button { " " (button) } };
+    item(mark, &line, (&count, group.since, now), (&to, &label))
 }
 
 /// Draws the list entry for a blocked schedule. It links to the workflow that blocks it.
@@ -101,7 +127,12 @@ pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Tim
     let line = line.plain(blocked.words()).strong(workflow_id);
     let to = paths::run(namespace, workflow_id, &blocked.run_id, "");
     let label = format!("See {workflow_id}");
-    item(Mark::Stuck, &line, (&text::number(blocked.skipped), blocked.since, now), (&to, &label))
+    item(
+        Mark::Stuck,
+        &html! { (line) },
+        (&text::number(blocked.skipped), blocked.since, now),
+        (&to, &label),
+    )
 }
 
 /// Draws a list of causes, with all but the first few collapsed.
@@ -120,10 +151,20 @@ pub(crate) fn collapsible_list(items: &[Markup]) -> Markup {
     }
 }
 
-/// Draws the stuck executions by cause, then the schedules that they block, then the executions that are only delayed.
-pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Markup {
-    let StuckListing { groups, total, is_estimate, delays, schedules, warnings, is_cut, .. } =
-        stuck;
+/// Draws the stuck executions by cause, the schedules that they block, the executions that are only delayed, and then
+/// the paused work.
+pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, may_write: bool, now: Time) -> Markup {
+    let StuckListing {
+        groups,
+        total,
+        is_estimate,
+        delays,
+        schedules,
+        warnings,
+        paused,
+        is_cut,
+        ..
+    } = stuck;
     let counted: Vec<&StuckGroup> = groups.iter().filter(|group| group.count > 0).collect();
     let count = text::capital(&about(*total, *is_estimate));
     let for_reasons = match counted.len() {
@@ -131,7 +172,11 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
         n => format!("for {} reasons", text::word(n)),
     };
     let unled = groups.iter().filter(|group| group.cause == StuckCause::NoLeader).count();
-    let of_group = |group| group_item(namespace, group, now);
+    let of_group = |group| {
+        let button = group_button(namespace, group, paused).filter(|_| may_write);
+        group_item(namespace, group, button, now)
+    };
+    let held: Vec<Markup> = paused.iter().take(LINES_MAX).map(of_group).collect();
     let items = counted.iter().copied().take(LINES_MAX).map(of_group);
     let items = items.chain(schedules.iter().map(|one| schedule_item(namespace, one, now)));
     let items = items.chain(warnings.iter().map(of_group));
@@ -148,6 +193,7 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
             @if counted.len() > LINES_MAX {
                 p.soft { "And " (text::many(counted.len() - LINES_MAX, "smaller cause")) }
             }
+            @if !held.is_empty() { div.paused { h2.why { "Paused" } (collapsible_list(&held)) } }
             @if unled > 0 {
                 p.soft { "More may be stuck: no leader is responding for " (text::many(unled, "shard")) }
             }
@@ -211,7 +257,7 @@ mod tests {
 
     fn reasons_html(groups: Vec<StuckGroup>, is_cut: bool) -> String {
         let listing = StuckListing { is_cut, ..listing(groups) };
-        reasons("shop", &listing, Time::from_millis(4_270_000)).into_string()
+        reasons("shop", &listing, false, Time::from_millis(4_270_000)).into_string()
     }
 
     #[test]

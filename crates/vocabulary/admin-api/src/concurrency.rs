@@ -71,6 +71,19 @@ impl ConcurrencyLimit {
             .into()
     }
 
+    /// As in "paused by ada: outage" or "resuming at 50 starts per 1s". None without a pause.
+    #[must_use]
+    pub fn pause_text(&self) -> Option<String> {
+        let pause = self.pause.as_ref()?;
+        if let Some(rate) = pause.resume_rate {
+            return Some(format!("resuming at {}", Rate::from(rate).in_words()));
+        }
+        let part = |start: &str, text: &str| {
+            if text.is_empty() { String::new() } else { format!("{start}{text}") }
+        };
+        Some(format!("paused{}{}", part(" by ", &pause.identity), part(": ", &pause.reason)))
+    }
+
     /// True if the limit or one of its keys has a rate.
     #[must_use]
     pub fn has_rates(&self) -> bool {

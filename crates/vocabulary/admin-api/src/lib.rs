@@ -39,6 +39,12 @@ pub const JSON_METHODS: &[&str] = &[
     "everspan.admin.v1.Admin/ListConcurrencyLimits",
     "everspan.admin.v1.Admin/RemoveConcurrencyLimit",
     "everspan.admin.v1.Admin/SetConcurrencyLimit",
+    "everspan.admin.v1.Admin/PauseWork",
+    "everspan.admin.v1.Admin/ResumeWork",
+    "everspan.admin.v1.Admin/UpdateTaskQueue",
+    "everspan.admin.v1.Admin/ListTaskQueueSettings",
+    "everspan.admin.v1.Admin/UpdateBatchJob",
+    "everspan.admin.v1.Admin/DescribeBatchJob",
     "everspan.admin.v1.Admin/AddSubscription",
     "everspan.admin.v1.Admin/ListSubscriptions",
     "everspan.admin.v1.Admin/RemoveSubscription",
@@ -117,6 +123,11 @@ pub use v1::{
     import_run_request::Step as ImportStep,
 };
 pub use v1::{BackupStatus, GetBackupStatusRequest, TakeOverBackupRequest};
+pub use v1::{
+    BatchJobDetails, DescribeBatchJobRequest, LimitPause, ListTaskQueueSettingsRequest,
+    PauseWorkRequest, PausedWork, ResumeWorkRequest, TaskQueueSettings, TaskQueueSettingsList,
+    UpdateBatchJobRequest, UpdateTaskQueueRequest,
+};
 pub use v1::{CheckRunIdsRequest, CheckedRunIds};
 pub use v1::{
     ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyLimitList, ConcurrencyOverride,

@@ -24,7 +24,7 @@
 //! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
 //! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`]; [`CHAINED_HISTORIES`]; [`NAMESPACE_SIZES`]; [`ATTEMPT_ERRORS`]; [`EARLY_OFFERS`] |
-//! | 17 | [`SEGMENTS`]; [`TRAFFIC`] |
+//! | 17 | [`SEGMENTS`]; [`TRAFFIC`]; [`PAUSES`]; [`WORKER_INSTANCES`]; [`BATCH_UPDATES`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -214,6 +214,13 @@ pub const EARLY_OFFERS: u8 = 16;
 pub const SEGMENTS: u8 = 17;
 /// First protocol in which a node can be asked for its heaviest namespaces, workflows and clients.
 pub const TRAFFIC: u8 = 17;
+/// First protocol in which a concurrency limit may be paused.
+pub const PAUSES: u8 = 17;
+/// First protocol in which nodes report the signs of life of worker instances, and a task queue may retry the
+/// activities of lost ones.
+pub const WORKER_INSTANCES: u8 = 17;
+/// First protocol in which a running batch job can get another rate, and counts the runs that had already closed.
+pub const BATCH_UPDATES: u8 = 17;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

@@ -3,6 +3,7 @@
 //! The gates that an execution needs follow from the scopes of the limits alone, never from their permit counts. So a
 //! key without a limit also passes its gate, which grants at once. A later limit on that key then counts what runs.
 
+mod pause;
 mod rate;
 
 use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
@@ -12,7 +13,10 @@ use everspan_proto::common::Payload;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-pub use self::rate::{StartRate, StartRates};
+pub use self::{
+    pause::LimitPause,
+    rate::{StartRate, StartRates},
+};
 use crate::error::{Error, Result};
 
 /// Longest key of a gate, in bytes. Stored: never changes.
@@ -100,6 +104,27 @@ impl ConcurrencyScope {
             self,
             Self::Activities { .. } | Self::Workflows { .. } | Self::ActivityType { .. }
         )
+    }
+
+    /// True if some work may count under both scopes.
+    #[must_use]
+    pub fn may_overlap(&self, other: &Self) -> bool {
+        let differ = |name: fn(&Self) -> Option<&str>| {
+            name(self).zip(name(other)).is_some_and(|(a, b)| a != b)
+        };
+        self.counts_activities() == other.counts_activities()
+            && ![Self::task_queue, Self::activity_type, Self::workflow_type].into_iter().any(differ)
+    }
+
+    /// The flag of `everspan pause` and `resume` that names this scope, with its value. None if it has keys.
+    #[must_use]
+    pub fn pause_flag(&self) -> Option<(&'static str, &str)> {
+        match self {
+            Self::Activities { task_queue } => Some(("--task-queue", task_queue)),
+            Self::ActivityType { activity_type } => Some(("--activity-type", activity_type)),
+            Self::Workflows { workflow_type } => Some(("--workflow-type", workflow_type)),
+            _ => None,
+        }
     }
 
     /// True if the limit counts activities. Otherwise it counts workflows.
@@ -307,6 +332,9 @@ pub struct ConcurrencyLimit {
     /// True if a new run replaces the runs of its key that have not begun. Only for limits on workflows.
     #[serde(skip)]
     pub keeps_newest: bool,
+    /// Only for limits without keys. A limit may exist for its pause alone: see [`Self::has_settings`].
+    #[serde(skip)]
+    pub pause: Option<LimitPause>,
 }
 
 impl ConcurrencyLimit {
@@ -326,6 +354,7 @@ impl ConcurrencyLimit {
             rates: StartRates::default(),
             rate_overrides: BTreeMap::new(),
             keeps_newest: false,
+            pause: None,
         }
     }
 
@@ -335,16 +364,38 @@ impl ConcurrencyLimit {
         self.reason == HOLD_REASON
     }
 
-    /// The permits of the gate with this key, whatever the limit's state.
+    /// True if the limit restricts anything, apart from its pause.
+    #[must_use]
+    pub fn has_settings(&self) -> bool {
+        self.permits != PermitCount::Unlimited
+            || self.override_count() > 0
+            || !self.rates.is_empty()
+            || self.keeps_newest
+    }
+
+    /// True while a pause holds all work.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.pause.as_ref().is_some_and(|pause| pause.resume_rate().is_none())
+    }
+
+    /// The permits of the gate with this key, whether the limit is counting or active. Zero while it is paused.
     #[must_use]
     pub fn permits_of(&self, key: &str) -> PermitCount {
+        if self.is_paused() {
+            return PermitCount::AtMost(0);
+        }
         self.overrides.get(key).copied().unwrap_or(self.permits)
     }
 
-    /// The rates of the gate with this key.
+    /// The rates of the gate with this key, including the one at which paused work resumes.
     #[must_use]
-    pub fn rates_of(&self, key: &str) -> &StartRates {
-        self.rate_overrides.get(key).unwrap_or(&self.rates)
+    pub fn rates_of(&self, key: &str) -> StartRates {
+        let own = self.rate_overrides.get(key).unwrap_or(&self.rates).clone();
+        match self.pause.as_ref().and_then(LimitPause::resume_rate) {
+            Some(rate) => own.and(rate),
+            None => own,
+        }
     }
 
     /// The number of keys that have their own permits or rates.

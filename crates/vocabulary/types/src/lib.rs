@@ -34,6 +34,7 @@ mod usage;
 mod version;
 #[cfg(test)]
 mod wire_tests;
+pub mod worker_instance;
 
 /// Target of the spans that make traces. The log's filter switches them off where there are no traces.
 pub const TRACE_TARGET: &str = "everspan_trace";

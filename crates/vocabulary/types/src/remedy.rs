@@ -1,5 +1,7 @@
 //! The commands that the CLI and the web UI suggest for stuck workflows.
 
+use crate::concurrency::ConcurrencyScope;
+
 /// The commands for one workflow or one filter, quoted for a POSIX shell.
 #[derive(Clone, Debug)]
 pub struct RemedyCommands {
@@ -40,6 +42,20 @@ impl RemedyCommands {
     pub fn retry(&self) -> String {
         format!("everspan workflow retry --now{}", self.flags)
     }
+}
+
+/// The command `pause` or `resume` for a scope. None if the scope has keys.
+#[must_use]
+pub fn pause_command(verb: &str, namespace: &str, scope: &ConcurrencyScope) -> Option<String> {
+    let (name, value) = scope.pause_flag()?;
+    Some(format!("everspan {verb}{} {}", namespace_flag(namespace), flag(name, value)))
+}
+
+/// The command that makes a task queue retry the activities of lost workers.
+#[must_use]
+pub fn retry_lost_command(namespace: &str, task_queue: &str) -> String {
+    let (namespace, queue) = (namespace_flag(namespace), flag("--task-queue", task_queue));
+    format!("everspan task-queue update{namespace} {queue} --retry-lost-activities")
 }
 
 /// What a suggested command must append to select a namespace. Empty for `default`.

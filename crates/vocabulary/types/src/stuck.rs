@@ -3,10 +3,16 @@
 
 use std::time::Duration;
 
-use crate::{Limits, TaskKind, Time, UNVERSIONED, filter::quote, run_report::RunSize};
+use crate::{
+    Limits, TaskKind, Time, UNVERSIONED, concurrency::ConcurrencyScope, filter::quote,
+    run_report::RunSize,
+};
 
 /// The detail of the line that sums up the rarer errors of a step.
 pub const OTHER_ERRORS: &str = "other errors";
+
+/// Begins the author of a pause that a workflow rule made. The rule's ID follows.
+pub const PAUSED_BY_RULE: &str = "the rule ";
 
 /// Why executions do not go on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +46,16 @@ pub enum StuckCause {
     ServerError,
     /// The history of the workflow whose ID is the subject will soon reach a limit. It is not stuck.
     NearLimit,
+    /// `everspan pause` holds the work that the subject describes. It is not stuck.
+    Paused,
+    /// The backlog of the work that the subject describes is being released at a rate. It is not stuck.
+    Resuming,
+    /// A workflow rule or an operator has paused activities of the type that the subject names. They are not stuck.
+    ActivitiesPaused,
+    /// An operator has paused workflows of the type that the subject names. They are not stuck.
+    WorkflowsPaused,
+    /// The schedule whose ID is the subject has paused itself after a failed run. It is not stuck.
+    ScheduleStopped,
 }
 
 impl StuckCause {
@@ -61,14 +77,34 @@ impl StuckCause {
             Self::RateLimited => "rate_limited",
             Self::ServerError => "server_error",
             Self::NearLimit => "near_limit",
+            Self::Paused => "paused",
+            Self::Resuming => "resuming",
+            Self::ActivitiesPaused => "activities_paused",
+            Self::WorkflowsPaused => "workflows_paused",
+            Self::ScheduleStopped => "schedule_stopped",
         }
     }
 
     /// True if somebody has to act.
     #[must_use]
     pub fn is_stuck(self) -> bool {
-        !matches!(self, Self::WorkersBusy | Self::PermitsHeld | Self::RateLimited | Self::NearLimit)
+        use StuckCause::{NearLimit, PermitsHeld, RateLimited, ScheduleStopped, WorkersBusy};
+        !self.is_pause()
+            && !matches!(
+                self,
+                WorkersBusy | PermitsHeld | RateLimited | NearLimit | ScheduleStopped
+            )
     }
+
+    /// True if somebody has paused the executions.
+    #[must_use]
+    pub fn is_pause(self) -> bool {
+        Self::PAUSES.contains(&self)
+    }
+
+    /// The causes of work that somebody has paused.
+    pub const PAUSES: [Self; 4] =
+        [Self::Paused, Self::Resuming, Self::ActivitiesPaused, Self::WorkflowsPaused];
 }
 
 /// Executions that do not go on for one cause.
@@ -97,6 +133,12 @@ pub struct StuckGroup {
     pub workers: u64,
     /// Number of tasks that wait for them.
     pub tasks: u64,
+    /// Who paused the executions. `detail` has the reason.
+    pub identity: String,
+    /// What `everspan resume` must name to free the paused executions.
+    pub resume_scope: Option<ConcurrencyScope>,
+    /// The task queue of a worker that is gone, unless that queue retries lost activities.
+    pub unretried_queue: String,
 }
 
 /// One reason why a single execution does not go on.
@@ -135,8 +177,11 @@ pub struct StuckListing {
     pub delays: Vec<StuckGroup>,
     /// Those with most skipped starts first.
     pub schedules: Vec<BlockedSchedule>,
-    /// Runs that are near a limit of their history, one in each group. The nearest first.
+    /// Schedules that a failure has stopped, then runs that are near a limit of their history, the nearest first. Each
+    /// group has one.
     pub warnings: Vec<StuckGroup>,
+    /// Work that somebody has paused.
+    pub paused: Vec<StuckGroup>,
     /// True if more may be stuck: a check failed, or there are more queues or causes than the server looks at.
     pub is_cut: bool,
     /// The filters of the `worker_gone` lines that may be missing, since a node is away or has just started.
@@ -192,7 +237,21 @@ impl StuckGroup {
         let detail =
             if self.detail.is_empty() { String::new() } else { format!(": {}", self.detail) };
         let fails = |before: &str| (before.to_owned(), format!(" fails{detail}"));
+        let paused = |before: &str| {
+            let by = if self.identity.is_empty() { "" } else { " by " };
+            (before.to_owned(), format!(" are paused{by}{}{detail}", self.identity))
+        };
         match self.cause {
+            StuckCause::Paused => paused("The "),
+            StuckCause::ActivitiesPaused => paused("Activities of type "),
+            StuckCause::WorkflowsPaused => paused("Workflows of type "),
+            StuckCause::Resuming => {
+                ("The ".to_owned(), format!(" are resuming at {} after a pause", self.detail))
+            }
+            StuckCause::ScheduleStopped => (
+                "Schedule ".to_owned(),
+                format!(" has paused itself after a failed run, and starts nothing{detail}"),
+            ),
             StuckCause::NoWorker => {
                 let worker = match self.version.as_str() {
                     "" => "worker".to_owned(),
@@ -248,12 +307,40 @@ impl StuckGroup {
         }
     }
 
+    /// What `everspan pause` must name to hold further work with this cause.
+    #[must_use]
+    pub fn pause_scope(&self) -> Option<ConcurrencyScope> {
+        let name = self.subject.clone();
+        match (self.cause, self.kind) {
+            (StuckCause::ActivityFails, _) => {
+                Some(ConcurrencyScope::ActivityType { activity_type: name })
+            }
+            (StuckCause::CodeFails, _) => Some(ConcurrencyScope::Workflows { workflow_type: name }),
+            (StuckCause::NoWorker, Some(TaskKind::Activity)) => {
+                Some(ConcurrencyScope::Activities { task_queue: name })
+            }
+            _ => None,
+        }
+    }
+
     /// The cause in one sentence.
     #[must_use]
     pub fn sentence(&self, now: Time) -> String {
         let (before, after) = self.words(now);
         format!("{before}{}{after}", self.subject)
     }
+}
+
+/// Begins the notes of a schedule that has paused itself after a failed run.
+pub const PAUSED_BY_FAILURE: &str = "paused due to workflow failure: ";
+/// The same after a run that timed out.
+pub const PAUSED_BY_TIMEOUT: &str = "paused due to workflow timeout: ";
+
+/// The run and its error, if a paused schedule with these notes has paused itself.
+#[must_use]
+pub fn stopping_failure(notes: &str) -> Option<String> {
+    let timed_out = || Some(format!("{} timed out", notes.strip_prefix(PAUSED_BY_TIMEOUT)?));
+    notes.strip_prefix(PAUSED_BY_FAILURE).map(str::to_owned).or_else(timed_out)
 }
 
 impl BlockedSchedule {

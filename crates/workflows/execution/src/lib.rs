@@ -96,8 +96,9 @@ pub use standalone_id::UNDO_LEASE_ID;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;
 pub use stuck::{
-    FailingPart, LongAttempt, RunBlockers, RunDependency, SkippingSchedule, StuckReason,
-    long_attempts, skipping_schedule, stuck_errors, stuck_reasons,
+    FailingPart, InstanceAttempt, LongAttempt, RunBlockers, RunDependency, SkippingSchedule,
+    StuckReason, instance_attempts, long_attempts, skipping_schedule, stopped_schedule,
+    stuck_errors, stuck_reasons,
 };
 pub use timers::next_deadline;
 pub use transaction::{

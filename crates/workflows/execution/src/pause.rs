@@ -21,7 +21,7 @@ use crate::{
     requests::RequestKind,
     state::{
         State,
-        pause::{ATTRIBUTE, Pause},
+        pause::{ACTIVITY_TYPE, ATTRIBUTE, Pause},
     },
     transaction::{SERVER_IDENTITY, Transaction},
 };
@@ -150,6 +150,6 @@ fn paused_things(state: &State) -> Vec<String> {
         .filter(|a| a.paused.is_some())
         .map(|a| a.activity_type.as_str())
         .collect();
-    names.extend(types.into_iter().map(|name| format!("property:activityType={name}")));
+    names.extend(types.into_iter().map(|name| format!("{ACTIVITY_TYPE}{name}")));
     names
 }

@@ -7,13 +7,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use everspan_types::{QueueKey, RunId, Time};
+use everspan_types::{
+    QueueKey, RunId, Time, stuck::stopping_failure, worker_instance::WorkerInstance,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     gate::GateId,
     schedule,
-    state::{State, failing, permits::WORKFLOW, problems, streak::summary},
+    state::{Activity, State, failing, permits::WORKFLOW, problems, streak::summary},
     transaction::waiting_tasks,
 };
 
@@ -227,6 +229,40 @@ fn failing_code(state: &State) -> Option<StuckReason> {
 /// attempt.
 #[must_use]
 pub fn long_attempts(state: &State) -> Vec<LongAttempt> {
+    long_activities(state).into_iter().map(|(_, attempt)| attempt).collect()
+}
+
+/// A [`LongAttempt`], with what is needed to tell whether its worker process is lost, and to retry it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct InstanceAttempt {
+    /// None if the worker sent no instance key.
+    pub instance: Option<WorkerInstance>,
+    pub activity_id: String,
+    /// When the attempt started, by the run's clock.
+    pub started: Time,
+    /// False for the last attempt, and for others that must be left to their timeout.
+    pub is_retryable: bool,
+    pub attempt: LongAttempt,
+}
+
+/// The same attempts as [`long_attempts`].
+#[must_use]
+pub fn instance_attempts(state: &State) -> Vec<InstanceAttempt> {
+    let attempts = long_activities(state).into_iter().filter_map(|(activity, attempt)| {
+        let started = activity.started.as_ref()?;
+        let is_last = (1..=activity.attempt).contains(&activity.retry.maximum_attempts);
+        Some(InstanceAttempt {
+            instance: WorkerInstance::of_request_id(&started.request_id),
+            activity_id: activity.activity_id.clone(),
+            started: started.time,
+            is_retryable: !is_last && activity.lost_attempt_blocker().is_none(),
+            attempt,
+        })
+    });
+    attempts.collect()
+}
+
+fn long_activities(state: &State) -> Vec<(&Activity, LongAttempt)> {
     if !state.has_problem(failing::LONG_ATTEMPTS) || !state.is_active() {
         return Vec::new();
     }
@@ -237,13 +273,14 @@ pub fn long_attempts(state: &State) -> Vec<LongAttempt> {
         let check = || state.has_problem(&format!("{}{worker}", failing::WORKER));
         is_named.entry(worker).or_insert_with(check).then_some(())?;
         let last_sign = started.time.max(activity.last_heartbeat_time.unwrap_or_default());
-        Some(LongAttempt {
+        let attempt = LongAttempt {
             worker: worker.clone(),
             queue: started.version().map_or_else(|| queue.clone(), |version| version.queue(queue)),
             activity_type: activity.activity_type.clone(),
             last_sign: state.wall_clock(last_sign),
             deadline: state.wall_clock(activity.timeouts(false).map(|(at, _)| at).min()?),
-        })
+        };
+        Some((activity, attempt))
     });
     attempts.collect()
 }
@@ -259,4 +296,12 @@ pub fn skipping_schedule(state: &State) -> Option<SkippingSchedule> {
         since: streak.since,
         workflow_id: running.workflow_id.clone(),
     })
+}
+
+/// The start of a schedule's latest run and the failure, if the schedule has paused itself after one.
+#[must_use]
+pub fn stopped_schedule(state: &State) -> Option<(Time, String)> {
+    let progress = &state.schedule.as_ref()?.progress;
+    let failure = stopping_failure(&progress.state.notes).filter(|_| progress.state.paused)?;
+    Some((progress.recent.last().map_or(state.info.start_time, |action| action.started), failure))
 }

@@ -60,6 +60,22 @@ impl Query {
         Query::read(text, FilterReader::new(custom, None))
     }
 
+    /// Matches the running workflows whose predefined keyword list `attribute` has a value with this prefix. An index
+    /// serves that, but the filter language has no `STARTS_WITH` for lists.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if there is no such attribute.
+    pub fn running_with_prefix(attribute: &str, prefix: &str) -> Result<Query> {
+        let text = format!("{attribute} = '' AND ExecutionStatus = 'Running'");
+        let mut query = Query::parse(&text, &|_| None)?;
+        if let Some(Expr::And(all)) = &mut query.filter
+            && let Some(Expr::Test(test)) = all.first_mut()
+        {
+            test.op = Op::StartsWith(prefix.to_owned());
+        }
+        Ok(query)
+    }
+
     /// Like [`Self::parse`], with `now` for `NOW()`.
     ///
     /// # Errors

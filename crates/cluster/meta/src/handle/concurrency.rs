@@ -90,6 +90,9 @@ impl MetaHandle {
         if matches!(change.action, ConcurrencyAction::Change(_)) && !self.supports_several_rates() {
             return Err(Error::Unimplemented(SEVERAL_RATES_UNSUPPORTED.into()));
         }
+        if matches!(change.action, ConcurrencyAction::Pause(..)) {
+            self.check_supported(wire::PAUSES, "pausing work")?;
+        }
         self.change(Change::ChangeConcurrency(id, Box::new(change))).await
     }
 

@@ -24,6 +24,8 @@ fn is_repeatable(change: &Change) -> bool {
                 | RestoreNamespace(..)
                 | AddAttributes(..)
                 | ConfigureQueue { .. }
+                | SetQueueOptions(..)
+                | UpdateBatch(..)
                 | SetLimits(..)
                 | ChangeConcurrency(..)
                 | CreateApiKey(_)

@@ -53,6 +53,7 @@ pub fn rows_as_of_a_cut(
 fn job_of_progress(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[PROGRESS])
         .or_else(|| key.strip_prefix(super::batch_failures::FAILURES))
+        .or_else(|| key.strip_prefix(super::batch_updates::UPDATES))
         .or_else(|| super::batch_seen::job_in(key))
 }
 

@@ -19,7 +19,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Meta, VERSION};
+use super::{Meta, VERSION, batch_updates::BatchUpdates};
 use crate::shared_map::SharedMap;
 
 /// Maximum number of batch jobs in all namespaces together, including ended ones.
@@ -122,6 +122,7 @@ pub struct BatchJob {
     pub creator: Option<Arc<Principal>>,
     /// The first executions for which the job failed, with the reasons.
     pub failures: Arc<[BatchFailure]>,
+    pub updates: BatchUpdates,
     /// Hashes of the workflow IDs that the job has found, by page of its search results. See [`Self::seen_workflows`].
     pub(super) seen: SharedMap<u32, Vec<u64>>,
 }
@@ -129,7 +130,14 @@ pub struct BatchJob {
 impl BatchJob {
     fn new(order: BatchOrder) -> Self {
         let (order, seen) = (Arc::new(order), SharedMap::default());
-        Self { order, progress: Arc::default(), creator: None, failures: Arc::default(), seen }
+        Self {
+            order,
+            progress: Arc::default(),
+            creator: None,
+            failures: Arc::default(),
+            updates: BatchUpdates::default(),
+            seen,
+        }
     }
 
     /// True if the job is running.
@@ -335,6 +343,7 @@ impl Meta {
     fn forget_batch(&mut self, name: &BatchName, batch: &mut Batch) {
         self.forget_batch_seen(name, batch);
         self.forget_batch_failures(name, batch);
+        self.forget_batch_updates(name, batch);
         if self.snapshot.batches.remove(name).is_some_and(|job| job.creator.is_some()) {
             batch.delete(creator_row(name));
         }

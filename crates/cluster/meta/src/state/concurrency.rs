@@ -3,6 +3,8 @@
 //! Each limit has a row. Another row has the namespace's counters, and outlives the limits, so that no number is
 //! used twice.
 
+mod pause;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
@@ -13,12 +15,14 @@ use everspan_types::{
     Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, KnownLimits,
-        PermitCount, StartRate, StartRates, gate_key,
+        LimitPause, PermitCount, StartRate, StartRates, gate_key,
     },
     decode, encode,
+    wire::Tagged,
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::pause::PauseAction;
 use super::{Meta, Snapshot, VERSION};
 use crate::{namespace::Namespace, queue_config::QueueName};
 
@@ -44,6 +48,15 @@ pub(crate) const LIMIT: &[u8] = b"zl";
 const RATE_VERSION: u8 = 2;
 /// Format version of a stored concurrency limit that has several start rates, or rates for individual keys.
 const SEVERAL_RATES_VERSION: u8 = 3;
+/// Format version of a stored concurrency limit that has [`LimitExtensions`].
+const EXTENDED_VERSION: u8 = 4;
+
+/// The part of a stored concurrency limit that may gain fields. Give a new field the next tag.
+#[derive(Clone, PartialEq, prost::Message)]
+struct LimitExtensions {
+    #[prost(message, optional, tag = "1")]
+    pause: Option<LimitPause>,
+}
 
 /// A user's operation that sets or removes a concurrency limit. It is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +70,7 @@ pub enum ConcurrencyAction {
         /// default.
         overrides: Vec<(String, Option<PermitCount>)>,
     },
-    /// Removes the limit, if there is one.
+    /// Removes the limit, if there is one. A paused limit loses only its settings.
     Remove,
     /// Creates or changes the limit like `Set`, and can also set a start rate and `keeps_newest`. Needs protocol 15.
     /// Absent fields keep their values.
@@ -71,6 +84,8 @@ pub enum ConcurrencyAction {
     /// Creates or changes the limit like `Configure`, and can also set several start rates, or rates for individual
     /// keys. Needs protocol 16.
     Change(LimitSettings),
+    /// Pauses or resumes the work that the limit counts. Needs protocol 17.
+    Pause(PauseAction, Tagged<()>),
 }
 
 /// New settings of a concurrency limit. Absent ones keep their values.
@@ -99,7 +114,7 @@ impl From<LimitSettings> for ConcurrencyAction {
 }
 
 impl ConcurrencyAction {
-    /// The settings that this action changes. `None` for [`Self::Remove`].
+    /// The settings that this action changes. `None` for [`Self::Remove`] and [`Self::Pause`].
     #[must_use]
     pub fn into_settings(self) -> Option<LimitSettings> {
         let unchanged = LimitSettings::default();
@@ -112,7 +127,7 @@ impl ConcurrencyAction {
                 Some(LimitSettings { permits, overrides, rates, keeps_newest, ..unchanged })
             }
             Self::Change(settings) => Some(settings),
-            Self::Remove => None,
+            Self::Remove | Self::Pause(..) => None,
         }
     }
 
@@ -198,8 +213,14 @@ fn limit_row(namespace: NamespaceId, number: u64) -> Vec<u8> {
 }
 
 fn encode_limit(namespace: NamespaceId, limit: &ConcurrencyLimit) -> Vec<u8> {
-    let ConcurrencyLimit { rates, rate_overrides, keeps_newest, .. } = limit;
-    if rates.len() > 1 || !rate_overrides.is_empty() {
+    let ConcurrencyLimit { rates, rate_overrides, keeps_newest, pause, .. } = limit;
+    if pause.is_some() {
+        let extensions = Tagged(LimitExtensions { pause: pause.clone() });
+        encode(
+            EXTENDED_VERSION,
+            &(namespace, limit, rates, rate_overrides, keeps_newest, extensions),
+        )
+    } else if rates.len() > 1 || !rate_overrides.is_empty() {
         encode(SEVERAL_RATES_VERSION, &(namespace, limit, rates, rate_overrides, keeps_newest))
     } else if !rates.is_empty() || *keeps_newest || limit.scope.activity_type().is_some() {
         encode(RATE_VERSION, &(namespace, limit, rates.first(), keeps_newest))
@@ -216,6 +237,13 @@ fn decode_limit(value: &[u8]) -> Result<(NamespaceId, ConcurrencyLimit), Envelop
         let (namespace, limit, rate, keeps_newest): (_, _, Option<StartRate>, _) =
             decode(RATE_VERSION, value)?;
         return Ok((namespace, ConcurrencyLimit { rates: rate.into(), keeps_newest, ..limit }));
+    }
+    if value.first() == Some(&EXTENDED_VERSION) {
+        let (namespace, limit, rates, rate_overrides, keeps_newest, extensions) =
+            decode(EXTENDED_VERSION, value)?;
+        let Tagged(LimitExtensions { pause }) = extensions;
+        let limit = ConcurrencyLimit { rates, rate_overrides, keeps_newest, pause, ..limit };
+        return Ok((namespace, limit));
     }
     let (namespace, limit, rates, rate_overrides, keeps_newest) =
         decode(SEVERAL_RATES_VERSION, value)?;
@@ -372,8 +400,19 @@ impl Meta {
         let namespace = namespace.filter(|_| self.snapshot.mode_of(id).rules().exists);
         let namespace = namespace.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
         let old = self.snapshot.concurrency_limit(id, &change.scope).cloned();
+        if let ConcurrencyAction::Pause(action, _) = change.action {
+            let limit = match (old, action) {
+                (Some(old), _) => (*old).clone(),
+                (None, PauseAction::Pause) => {
+                    self.new_concurrency_limit(namespace, &change.scope)?
+                }
+                (None, _) => return Ok(Batch::default()),
+            };
+            return self.change_pause(id, limit, action, change);
+        }
         let Some(settings) = change.action.clone().into_settings() else {
-            let removed = old.map(|old| self.put_concurrency_limit(id, old.number, None));
+            let removed =
+                old.map(|old| self.put_concurrency_limit(id, old.number, pause::only_pause(&old)));
             return Ok(removed.unwrap_or_default());
         };
         let LimitSettings { permits, overrides, rates, rate_overrides, keeps_newest } = settings;
@@ -397,10 +436,7 @@ impl Meta {
             checked_permits(*permits)
         })?;
         set_overrides(&new.scope, &mut new.rate_overrides, &rate_overrides, checked_rates)?;
-        let has_effect = new.permits != PermitCount::Unlimited
-            || new.override_count() > 0
-            || !new.rates.is_empty()
-            || new.keeps_newest;
+        let has_effect = new.has_settings();
         if old.is_none() && permits.is_none() && !has_effect {
             return Err(Error::not_found(format!(
                 "there is no concurrency limit on {}",

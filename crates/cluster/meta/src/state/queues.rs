@@ -4,13 +4,17 @@ use std::sync::Arc;
 
 use everspan_proto::{taskqueue, workflowservice as api};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, Time, encode};
+use everspan_types::{
+    EnvelopeError, Error, NamespaceId, Result, Time, decode, encode, wire::Tagged,
+};
 
 use super::{Meta, Snapshot, VERSION, concurrency};
-use crate::queue_config::{self, QueueName};
+use crate::queue_config::{self, QueueConfig, QueueName, QueueOptions};
 
 /// Maximum number of task queues with a configuration of their own.
 const QUEUE_CONFIGS_MAX: usize = 10_000;
+/// Format version of a stored configuration that has [`QueueOptions`]. Others are stored as release 0.7.0 stores them.
+const OPTIONS_VERSION: u8 = 2;
 
 pub(crate) fn queue_row(queue: &QueueName) -> Vec<u8> {
     let mut key = vec![b'q'];
@@ -21,6 +25,19 @@ pub(crate) fn queue_row(queue: &QueueName) -> Vec<u8> {
 }
 
 impl Snapshot {
+    /// True if the activity queue with this name retries the attempts of lost workers.
+    #[must_use]
+    pub fn retries_lost_activities(&self, namespace: NamespaceId, queue: &str) -> bool {
+        let config = self.queue_configs.get(&QueueName::of_activities(namespace, queue));
+        config.is_some_and(|config| config.options.retries_lost_activities)
+    }
+
+    /// The task queues of all namespaces that retry the attempts of lost workers.
+    pub fn retrying_queues(&self) -> impl Iterator<Item = &QueueName> {
+        let all = self.queue_configs.iter();
+        all.filter(|(_, config)| config.options.retries_lost_activities).map(|(queue, _)| queue)
+    }
+
     /// The configuration of a task queue in the API's form. None if it has none.
     #[must_use]
     pub fn queue_config(&self, queue: &QueueName) -> Option<taskqueue::TaskQueueConfig> {
@@ -48,29 +65,80 @@ impl Meta {
         id_length_max: usize,
     ) -> Result<Batch> {
         queue_config::check(r, id_length_max)?;
-        let configs = &self.snapshot.queue_configs;
-        let mut replaced = None;
-        if configs.len() >= QUEUE_CONFIGS_MAX && !configs.contains_key(&queue) {
-            let Some((cleared, _)) = configs.iter().find(|(_, config)| config.is_cleared()) else {
-                return Err(Error::FailedPrecondition(format!(
-                    "the limit of {QUEUE_CONFIGS_MAX} configured task queues is reached"
-                )));
-            };
-            replaced = Some(cleared.clone());
-        }
-        let new =
-            configs.get(&queue).map(|c| (**c).clone()).unwrap_or_default().with_update(now, r)?;
+        let replaced = self.config_to_replace(&queue)?;
+        let new = self.config_of(&queue).with_update(now, r)?;
         let mut batch = match concurrency::change_of_queue(&self.snapshot, now, &queue, r)? {
             Some(change) => self.change_concurrency(queue.namespace, &change)?,
             None => Batch::default(),
         };
+        batch.merge(self.put_queue_config(queue, new, replaced));
+        Ok(batch)
+    }
+
+    /// Replaces the options of a task queue that Temporal's API lacks.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` for the namespace, or `FAILED_PRECONDITION` if too many task queues have a configuration.
+    pub fn set_queue_options(&mut self, queue: QueueName, options: QueueOptions) -> Result<Batch> {
+        if !self.snapshot.by_id.contains_key(&queue.namespace) {
+            return Err(Error::NamespaceNotFound(queue.namespace.to_string()));
+        }
+        let old = self.config_of(&queue);
+        if old.options == options {
+            return Ok(Batch::default());
+        }
+        let replaced = self.config_to_replace(&queue)?;
+        Ok(self.put_queue_config(queue, QueueConfig { options, ..old }, replaced))
+    }
+
+    fn config_of(&self, queue: &QueueName) -> QueueConfig {
+        self.snapshot.queue_configs.get(queue).map(|old| (**old).clone()).unwrap_or_default()
+    }
+
+    /// The cleared configuration that must be removed so that this queue can have one, if any.
+    fn config_to_replace(&self, queue: &QueueName) -> Result<Option<QueueName>> {
+        let configs = &self.snapshot.queue_configs;
+        if configs.len() < QUEUE_CONFIGS_MAX || configs.contains_key(queue) {
+            return Ok(None);
+        }
+        match configs.iter().find(|(_, config)| config.is_cleared()) {
+            Some((cleared, _)) => Ok(Some(cleared.clone())),
+            None => Err(Error::FailedPrecondition(format!(
+                "the limit of {QUEUE_CONFIGS_MAX} configured task queues is reached"
+            ))),
+        }
+    }
+
+    fn put_queue_config(
+        &mut self,
+        queue: QueueName,
+        new: QueueConfig,
+        replaced: Option<QueueName>,
+    ) -> Batch {
+        let mut batch = Batch::default();
         if let Some(cleared) = replaced {
             batch.set(queue_row(&cleared), None);
             self.snapshot.queue_configs.remove(&cleared);
         }
-        batch.put(queue_row(&queue), encode(VERSION, &(&queue, &new)));
+        let value = if new.options == QueueOptions::default() {
+            encode(VERSION, &(&queue, &new))
+        } else {
+            encode(OPTIONS_VERSION, &(&queue, &new, Tagged(new.options)))
+        };
+        batch.put(queue_row(&queue), value);
         self.snapshot.queue_configs.insert(queue, Arc::new(new));
-        Ok(batch)
+        batch
+    }
+
+    pub(super) fn load_queue_config(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
+        let (queue, config) = if value.first() == Some(&OPTIONS_VERSION) {
+            let (queue, config, Tagged(options)) = decode(OPTIONS_VERSION, value)?;
+            (queue, QueueConfig { options, ..config })
+        } else {
+            decode(VERSION, value)?
+        };
+        self.snapshot.queue_configs.insert(queue, Arc::new(config));
+        Ok(())
     }
 }
 
@@ -80,7 +148,6 @@ mod tests {
     use everspan_proto::{
         enums::TaskQueueType, workflowservice::update_task_queue_config_request::RateLimitUpdate,
     };
-    use everspan_types::NamespaceId;
     use uuid::Uuid;
 
     use super::*;

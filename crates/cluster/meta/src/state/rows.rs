@@ -1,7 +1,5 @@
 //! Loads the cluster's state from its rows, and updates it when they change.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use everspan_storage::Batch;
 use everspan_types::{EnvelopeError, NamespaceId, ShardId, decode, wire::PROTOCOL};
@@ -116,10 +114,7 @@ impl Meta {
             _ if key == super::claim::CLAIMS => self.snapshot.claims = decode(VERSION, value)?,
             Some((b'k', _)) => self.snapshot.cuts = decode(VERSION, value)?,
             Some((b'r', _)) => self.snapshot.restore = Some(decode(VERSION, value)?),
-            Some((b'q', _)) => {
-                let (queue, config) = decode(VERSION, value)?;
-                self.snapshot.queue_configs.insert(queue, Arc::new(config));
-            }
+            Some((b'q', _)) => self.load_queue_config(value)?,
             Some((b'b', id)) => {
                 let id = NamespaceId(Uuid::from_slice(id).map_err(|_| bad())?);
                 self.snapshot.purged.insert(id, decode(VERSION, value)?);
@@ -138,6 +133,9 @@ impl Meta {
                 self.load_batch_failures(value)?;
             }
             _ if key.starts_with(super::batch_seen::SEEN) => self.load_batch_seen(value)?,
+            _ if key.starts_with(super::batch_updates::UPDATES) => {
+                self.load_batch_updates(value)?
+            }
             _ => return Err(bad()),
         }
         Ok(())

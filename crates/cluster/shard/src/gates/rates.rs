@@ -62,7 +62,7 @@ impl<'a> GateChange<'a> {
         let mut change = Self::open(table, keys, permits, now)?;
         change.rates = match limit {
             GateLimit::Exists(limit) | GateLimit::Held(limit) => {
-                limit.rates_of(&change.keys.gate.key).clone()
+                limit.rates_of(&change.keys.gate.key)
             }
             GateLimit::Removed => StartRates::default(),
             GateLimit::Unknown => return Ok(change),
@@ -297,7 +297,7 @@ impl Gates {
         let mut gate = GateChange::open(&store.table, keys, PermitCount::AtMost(0), now)?;
         if let GateLimit::Exists(limit) = limit {
             gate.permits = limit.permits_of(&name.key);
-            gate.rates.clone_from(limit.rates_of(&name.key));
+            gate.rates = limit.rates_of(&name.key);
         }
         Ok(Some(gate))
     }

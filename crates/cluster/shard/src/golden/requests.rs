@@ -119,7 +119,7 @@ fn golden_shard_request_encoding_is_unchanged() {
                 fire_time: Time::ZERO,
             }],
         }])
-        .and([Tagged(StuckExtensions { large_runs: vec![size] })])
+        .and([Tagged(StuckExtensions { large_runs: vec![size], ..Default::default() })])
         .and([SentRequest::Node(NodeRequest::Traffic { namespace: Some(NAMESPACE) })])
         .and([(
             TrafficReport {
@@ -162,4 +162,49 @@ fn stuck_report_carries_only_the_fields_that_its_protocol_supports() {
         let has = [found.cut == facts.cut, found.tasks == facts.tasks, found.overlaps.is_some()];
         assert_eq!(has, [9, 11, 12].map(|since| protocol >= since));
     }
+}
+
+#[test]
+fn golden_paused_and_lost_work_encoding_is_unchanged() {
+    use everspan_types::worker_instance::WorkerInstance;
+
+    use crate::{InstanceRuns, LostAttempt, LostAttemptsQuery, PausedKind, PausedRuns};
+    let namespace = NAMESPACE.0.as_bytes().to_vec();
+    let query = LostAttemptsQuery {
+        namespace: NAMESPACE,
+        instances: [WorkerInstance(1)].into(),
+        extensions: Tagged(()),
+    };
+    let request = ShardRequest::Read(ShardRead::LostAttempts(query));
+    let paused = PausedRuns {
+        namespace: namespace.clone(),
+        kind: PausedKind::Workflows as i32,
+        name: "Order".into(),
+        runs: 2,
+        since_nanos: 3,
+        identity: "cli".into(),
+        reason: "outage".into(),
+    };
+    let instance = InstanceRuns {
+        namespace,
+        instance: Some(1),
+        worker: "1@host".into(),
+        queue: "render".into(),
+        is_retryable: true,
+        runs: 2,
+        first_start_nanos: 3,
+        last_sign_nanos: 4,
+    };
+    let (paused, instances) = (vec![paused], vec![instance]);
+    MessageSamples::default()
+        .and([SentRequest::new(ShardId(7), &request, Time::ZERO)])
+        .and([vec![LostAttempt {
+            workflow_id: "order".into(),
+            run_id: RUN,
+            activity_id: "1".into(),
+            started: Time::from_millis(2),
+            extensions: Tagged(()),
+        }]])
+        .and([Tagged(StuckExtensions { large_runs: Vec::new(), paused, instances })])
+        .check(env!("CARGO_MANIFEST_DIR"), "paused-and-lost-work");
 }

@@ -335,7 +335,8 @@ impl Shards {
     }
 
     /// The namespace whose new work overloads this node, if any.
-    pub(super) fn overloading(&self) -> Option<NamespaceId> {
+    #[must_use]
+    pub fn overloading(&self) -> Option<NamespaceId> {
         self.turns().overloading().or_else(|| self.inner.forwarding_turns.overloading())
     }
 

@@ -16,7 +16,11 @@ use crate::{
     node::{client::Shards, sending::RESPONSE_TIMEOUT},
     replica::message::{TypedRequest, requests},
     store::{blockers::BlockersCall, run_report::RunReportQuery},
-    summaries::{queue_totals::BacklogReport, stuck::StuckFacts},
+    summaries::{
+        instances::{LostAttempt, LostAttemptsQuery},
+        queue_totals::BacklogReport,
+        stuck::StuckFacts,
+    },
 };
 
 /// How long a report searches for the leader of a shard. It is short, since a missing leader is itself worth reporting.
@@ -51,6 +55,16 @@ impl Shards {
     pub async fn run_report(&self, query: RunReportQuery) -> Result<Option<RunReport>> {
         let shard = self.of(query.run.namespace, &query.run.workflow_id);
         self.request_leader(shard, &requests::run_report(query), LEADER_SEARCH_TIMEOUT).await
+    }
+
+    /// The next retryable attempts of lost worker processes, from each shard that has a leader. Call it after
+    /// [`Self::stuck`], which makes a new leader find its long-running attempts.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` while nodes of earlier releases are there.
+    pub async fn lost_attempts(&self, query: LostAttemptsQuery) -> Result<Vec<LostAttempt>> {
+        let found = self.request_from_leaders(requests::lost_attempts(query), false).await?;
+        Ok(found.into_iter().filter_map(|(_, attempts)| attempts).flatten().collect())
     }
 
     /// The only thing that a workflow waits for. None if anything else may let it continue: see [`RunDependency::of`].

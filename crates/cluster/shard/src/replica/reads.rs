@@ -22,6 +22,7 @@ use crate::{
         requests::RequestQuery,
         run_report::RunReportQuery,
     },
+    summaries::instances::{LostAttempt, LostAttemptsQuery},
 };
 
 impl<D: Driver> ReadHandlers for Replica<D> {
@@ -35,6 +36,10 @@ impl<D: Driver> ReadHandlers for Replica<D> {
 
     fn run_report(&self, _: Time, query: RunReportQuery) -> Result<Option<RunReport>> {
         self.shard.store.run_report(&query)
+    }
+
+    fn lost_attempts(&self, _: Time, query: LostAttemptsQuery) -> Result<Vec<LostAttempt>> {
+        Ok(self.shard.summaries.lost_attempts(&self.shard.store, &query))
     }
 
     fn find_request(&self, _: Time, query: RequestQuery) -> Result<Option<RunId>> {

@@ -10,8 +10,9 @@
 use std::collections::BTreeSet;
 
 use everspan_execution::{
-    FailingPart, LongAttempt, SkippingSchedule, State, long_attempts, skipping_schedule,
-    state::failing, stuck_errors, stuck_reasons,
+    FailingPart, LongAttempt, SkippingSchedule, State, long_attempts, schedule, skipping_schedule,
+    state::{failing, pause},
+    stuck_errors, stuck_reasons,
 };
 use everspan_types::{Limits, NamespaceId, Result, RunId, Time, run_report::RunSize, wire::Tagged};
 use everspan_visibility as visibility;
@@ -22,7 +23,9 @@ use crate::{
     store::{ShardStore, run_report::run_size},
     summaries::{
         Summaries,
+        instances::{InstanceGroups, InstanceRuns},
         overlaps::{EntryRuns, FactIndex, RunOverlaps},
+        paused::{PausedGroups, PausedRuns},
         queue_totals::WaitingRuns,
         run_groups::RunGroups,
     },
@@ -42,7 +45,25 @@ const SCHEDULES_MAX: usize = 100;
 /// Most runs that a report lists as being near a size limit.
 const LARGE_RUNS_MAX: usize = 20;
 
-/// The list filter for the runs that [`StuckRuns`] tracks, including executions that are not workflows.
+/// Number of the filters in [`tracked_runs`].
+const FILTERS: usize = 4;
+
+/// The list filters that together find the runs that [`StuckRuns`] tracks. An index serves each of them.
+fn tracked_runs(filter: usize) -> Result<visibility::Query> {
+    let parse = |text: &str| visibility::Query::parse(text, &|_| None);
+    match filter {
+        0 => parse(&marked_runs()),
+        1 => parse("ExecutionStatus = 'Paused'"),
+        2 => visibility::Query::running_with_prefix(pause::ATTRIBUTE, pause::ACTIVITY_TYPE),
+        _ => parse(&format!(
+            "TemporalNamespaceDivision = '{}' AND TemporalSchedulePaused = true \
+             AND ExecutionStatus = 'Running'",
+            schedule::DIVISION
+        )),
+    }
+}
+
+/// The list filter for the runs that report a problem, including executions that are not workflows.
 fn marked_runs() -> String {
     use failing::{
         ATTRIBUTE, CATEGORY, CODE, LONG_ATTEMPTS, NEAR_LIMIT, OPERATIONS, SKIPS, UPDATES,
@@ -122,6 +143,11 @@ pub struct StuckExtensions {
     /// The largest runs that were near a size limit at their last change. Only set if a single namespace was requested.
     #[prost(message, repeated, tag = "1")]
     pub large_runs: Vec<RunSize>,
+    #[prost(message, repeated, tag = "2")]
+    pub paused: Vec<PausedRuns>,
+    /// The attempts of [`StuckFacts::workers`], by worker process.
+    #[prost(message, repeated, tag = "3")]
+    pub instances: Vec<InstanceRuns>,
 }
 
 impl From<StuckReport> for StuckFacts {
@@ -136,8 +162,8 @@ enum StuckSearch {
     /// No report has been requested yet.
     #[default]
     NotBegun,
-    /// The search for failing runs continues in this namespace, after this cursor.
-    At(NamespaceId, Option<visibility::Cursor>),
+    /// The search for failing runs continues in this namespace, with this filter, after this cursor.
+    At(NamespaceId, usize, Option<visibility::Cursor>),
     Done,
 }
 
@@ -155,6 +181,8 @@ pub(crate) struct StuckRuns {
     schedules: RunGroups<RunId, SkippingSchedule>,
     /// The runs that are near a size limit, tracked one by one.
     large_runs: RunGroups<RunId, RunSize>,
+    paused: PausedGroups,
+    pub(super) instances: InstanceGroups,
     search: StuckSearch,
 }
 
@@ -165,6 +193,7 @@ impl StuckRuns {
             return;
         }
         let run = (state.info.namespace, state.info.run_id);
+        self.paused.record(state);
         if state.schedule.is_some() {
             let found = skipping_schedule(state).map(|found| (run.1, found.since, found));
             return self.schedules.record(run, found.into_iter().collect(), |old, new| *old = new);
@@ -182,6 +211,7 @@ impl StuckRuns {
         let failing =
             failing.map(|reason| ((reason.part, reason.name), reason.since, reason.detail));
         self.failing.record(run, failing.collect(), |old, new| *old = new);
+        self.instances.record(state);
         let attempts = long_attempts(state).into_iter();
         let attempts = attempts.map(|a| ((a.worker.clone(), a.queue.clone()), a.deadline, a));
         self.workers.record(run, attempts.collect(), |old, new| {
@@ -221,7 +251,9 @@ impl StuckRuns {
     }
 
     fn has_room_again(&self) -> bool {
-        self.failing.has_room_again() || self.workers.has_room_again()
+        self.failing.has_room_again()
+            || self.workers.has_room_again()
+            || self.paused.has_room_again()
     }
 
     /// Builds a stuck-execution report of failures, long-running attempts, schedules and large runs. The caller adds
@@ -257,7 +289,11 @@ impl StuckRuns {
             workers: workers.collect(),
             schedules: schedules.into_iter().flatten().map(|group| group.value.clone()).collect(),
             overlaps: None,
-            extensions: Tagged(StuckExtensions { large_runs }),
+            extensions: Tagged(StuckExtensions {
+                large_runs,
+                paused: self.paused.report(namespace),
+                instances: self.instances.report(namespace),
+            }),
             errors: namespace.map(|namespace| self.errors(namespace)).unwrap_or_default(),
         }
     }
@@ -329,22 +365,36 @@ impl Summaries {
     /// Finds the next failing runs. Returns true if all are found.
     fn find_failing(&mut self, store: &ShardStore) -> Result<bool> {
         let position = match self.stuck.search {
-            StuckSearch::NotBegun => store.table.next_namespace(None)?.map(|first| (first, None)),
-            StuckSearch::At(namespace, after) => Some((namespace, after)),
+            StuckSearch::NotBegun => {
+                store.table.next_namespace(None)?.map(|first| (first, 0, None))
+            }
+            StuckSearch::At(namespace, filter, after) => Some((namespace, filter, after)),
             StuckSearch::Done => return Ok(true),
         };
-        let Some((namespace, after)) = position else {
+        let Some((namespace, mut filter, mut after)) = position else {
             self.stuck.search = StuckSearch::Done;
             return Ok(true);
         };
-        let query = visibility::Query::parse(&marked_runs(), &|_| None)?;
-        let page = store.list(namespace, &query, after.as_ref(), RUNS_STEP)?;
-        let next = match page.next.filter(|_| !self.stuck.failing.is_cut(namespace)) {
-            Some(last) => Some((namespace, Some(last))),
-            None => store.table.next_namespace(Some(namespace))?.map(|next| (next, None)),
+        // Filters that find nothing share a step.
+        let page = loop {
+            let page = store.list(namespace, &tracked_runs(filter)?, after.as_ref(), RUNS_STEP)?;
+            if !page.records.is_empty() || page.next.is_some() || filter + 1 == FILTERS {
+                break page;
+            }
+            (filter, after) = (filter + 1, None);
         };
-        self.stuck.search =
-            next.map_or(StuckSearch::Done, |(namespace, after)| StuckSearch::At(namespace, after));
+        let is_full = match filter {
+            0 => self.stuck.failing.is_cut(namespace),
+            _ => self.stuck.paused.is_cut(namespace),
+        };
+        let next = match page.next.filter(|_| !is_full) {
+            Some(last) => Some((namespace, filter, Some(last))),
+            None if filter + 1 < FILTERS => Some((namespace, filter + 1, None)),
+            None => store.table.next_namespace(Some(namespace))?.map(|next| (next, 0, None)),
+        };
+        self.stuck.search = next.map_or(StuckSearch::Done, |(namespace, filter, after)| {
+            StuckSearch::At(namespace, filter, after)
+        });
         for record in page.records {
             // A damaged run does not hide the others.
             if let Ok(Some(run)) = store.load_any(record.run_id) {

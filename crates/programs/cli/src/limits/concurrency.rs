@@ -326,8 +326,11 @@ pub(super) async fn run(
     };
     let request = match &args.command {
         ConcurrencyCommand::List => {
-            let request =
-                ListConcurrencyLimitsRequest { include_usage: true, ..list_request(&namespace) };
+            let request = ListConcurrencyLimitsRequest {
+                include_usage: true,
+                include_pauses: true,
+                ..list_request(&namespace)
+            };
             let found = client.list_concurrency_limits(request).await.map_err(user_message)?;
             let limits = found.into_inner().limits;
             return output.show(&limits, || text::format_list(&args.namespace.name(), &limits));
@@ -341,6 +344,9 @@ pub(super) async fn run(
                 eprintln!(
                     "The node's next start creates this limit again. Remove it from concurrency_limits.create too"
                 );
+            }
+            if gone.pause.is_some() {
+                eprintln!("The work stays paused until `everspan resume`");
             }
             let text =
                 || format!("Removed limit {} on {}\n", gone.number, escape(&gone.description));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use everspan_admin_api::{
     ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, ListSubscriptionsRequest,
+    ListTaskQueueSettingsRequest,
 };
 use everspan_proto::{
     enums::ArchivalState, operatorservice::ListSearchAttributesRequest,
@@ -161,6 +162,21 @@ async fn fetch_admin_parts(
             Err(_) => printer::warn(&format!("skipped the limit on {}", limit.description)),
         }
     }
+
+    let request = ListTaskQueueSettingsRequest { namespace: namespace(), ..Default::default() };
+    let is_declared = |file: &Definition| !file.task_queues.is_empty();
+    let found = match admin.list_task_queue_settings(request).await {
+        // Earlier releases have no such settings.
+        Err(status)
+            if status.code() == Code::Unimplemented && !scope.desired.is_some_and(is_declared) =>
+        {
+            None
+        }
+        reply => scope.skip_if_denied(reply, "[task_queues]", is_declared)?,
+    };
+    let queues = found.unwrap_or_default().task_queues.into_iter();
+    into.task_queues =
+        queues.map(|queue| (queue.task_queue, queue.retry_lost_activities)).collect();
 
     let reply = admin.list_subscriptions(ListSubscriptionsRequest { namespace: namespace() }).await;
     let found =

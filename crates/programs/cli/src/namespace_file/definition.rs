@@ -24,7 +24,9 @@ use super::{
 use crate::search_attributes::{parse_type, type_name};
 
 const KEYS: &str = "namespace description email retention retention_completed data search_attributes limits \
-    concurrency_limits schedules notifications";
+    concurrency_limits task_queues schedules notifications";
+/// The only key of a task queue.
+pub(super) const RETRY_LOST: &str = "retry_lost_activities";
 
 /// Types of search attributes, by name.
 pub(super) type AttributeTypes = BTreeMap<String, i32>;
@@ -54,6 +56,8 @@ pub(super) struct Definition {
     pub(super) attributes: AttributeTypes,
     pub(super) quotas: BTreeMap<String, u64>,
     pub(super) limits: BTreeMap<ConcurrencyScope, ConcurrencyLimit>,
+    /// Whether each task queue retries lost activities.
+    pub(super) task_queues: BTreeMap<String, bool>,
     pub(super) schedules: BTreeMap<String, ScheduleDefinition>,
     pub(super) notifications: BTreeMap<String, Notification>,
 }
@@ -208,6 +212,11 @@ pub(super) fn read(text: &str, server: Option<&ServerAttributes<'_>>) -> FileRes
             return Err(section.error("", format!("the file already has a limit on {scope}")));
         }
     }
+    let queues = root.section("task_queues")?;
+    for name in queues.keys() {
+        let retries = queues.section(name)?.allow(RETRY_LOST)?.switch(RETRY_LOST)?;
+        file.task_queues.insert(name.to_owned(), retries.unwrap_or(false));
+    }
     let (schedules, notifications) = (root.section("schedules")?, root.section("notifications")?);
     for id in schedules.keys() {
         let check = |name: &str, payload: &Payload| usable.check_value(name, payload);
@@ -242,6 +251,11 @@ impl Definition {
                 .iter()
                 .map(|(scope, limit)| ("[[concurrency_limits]]".into(), limit.entry(scope))),
         );
+        for (name, retries) in &self.task_queues {
+            let mut entry = TomlEntry::default();
+            entry.put(RETRY_LOST, *retries);
+            tables.push((format!("[task_queues.{}]", key(name)), entry));
+        }
         tables.extend(
             self.schedules
                 .iter()

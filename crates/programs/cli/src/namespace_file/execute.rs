@@ -2,7 +2,7 @@
 
 use everspan_admin_api::{
     Limits, RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
-    SubscriptionRequest,
+    SubscriptionRequest, UpdateTaskQueueRequest,
 };
 use everspan_proto::{
     common::{Memo, SearchAttributes},
@@ -137,6 +137,11 @@ async fn make(session: &Session<'_>, change: &PlannedChange) -> Result<()> {
                 .set_concurrency_limit(SetConcurrencyLimitRequest { namespace, ..request.clone() })
                 .await,
         ),
+        PlannedAction::UpdateTaskQueue(name, retries) => {
+            let (task_queue, retry_lost_activities) = (name.clone(), Some(*retries));
+            let request = UpdateTaskQueueRequest { namespace, task_queue, retry_lost_activities };
+            admin_done(admin.update_task_queue(request).await)
+        }
         PlannedAction::DeleteLimit(scope) => {
             let request =
                 RemoveConcurrencyLimitRequest { namespace, scope: Some(scope.into()), number: 0 };

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     current::CurrentNamespace,
-    definition::{Definition, Settings},
+    definition::{Definition, RETRY_LOST, Settings},
     entry::TomlEntry,
     limits::quota_value,
     notifications::Notification,
@@ -28,6 +28,8 @@ pub(super) enum PlannedAction {
     /// None resets it.
     SetQuota(String, Option<u64>),
     SetLimit(SetConcurrencyLimitRequest),
+    /// Sets whether a task queue retries lost activities.
+    UpdateTaskQueue(String, bool),
     PutNotification {
         name: String,
         new: Notification,
@@ -111,6 +113,16 @@ impl ApplyPlan {
             );
         }
         plan.limits(desired, old);
+        for (name, retries) in &desired.task_queues {
+            let old = single(RETRY_LOST, old.task_queues.get(name).copied().unwrap_or(false));
+            let action = PlannedAction::UpdateTaskQueue(name.clone(), *retries);
+            plan.put(
+                format!("task queue {name}"),
+                Some(old),
+                &single(RETRY_LOST, *retries),
+                action,
+            );
+        }
         for (name, new) in &desired.notifications {
             let old = old.notifications.get(name);
             let mut new = new.clone();
@@ -231,6 +243,10 @@ impl ApplyPlan {
         }
         for scope in old.limits.keys().filter(|scope| !desired.limits.contains_key(*scope)) {
             self.delete(format!("limit on {scope}"), PlannedAction::DeleteLimit(scope.clone()));
+        }
+        for name in old.task_queues.keys().filter(|name| !desired.task_queues.contains_key(*name)) {
+            let action = PlannedAction::UpdateTaskQueue(name.clone(), false);
+            self.delete(format!("settings of the task queue {name}"), action);
         }
         for name in old.quotas.keys().filter(|name| !desired.quotas.contains_key(*name)) {
             self.delete(format!("limit {name}"), PlannedAction::SetQuota(name.clone(), None));

@@ -5,6 +5,7 @@ use everspan_calendar::words;
 use everspan_client::terminal::Overflow;
 use everspan_proto::schedule::{ScheduleActionResult, ScheduleInfo, ScheduleListEntry};
 use everspan_types::duration;
+use everspan_types::stuck::stopping_failure;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use prost_types::Timestamp;
 
@@ -51,7 +52,11 @@ pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()>
     let row = |entry: ScheduleListEntry| {
         let info = entry.info.unwrap_or_default();
         let mut row = vec![
-            state(info.paused),
+            if info.paused && stopping_failure(&info.notes).is_some() {
+                "Paused by failure".into()
+            } else {
+                state(info.paused)
+            },
             entry.schedule_id,
             info.workflow_type.unwrap_or_default().name,
             words::line_with_zone(&info.spec.unwrap_or_default()),

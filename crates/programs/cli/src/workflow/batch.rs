@@ -77,7 +77,8 @@ fn warn_about_rate(requested: f32) {
     let default = everspan_types::Limits::default().batch_executions_per_second_max;
     if f64::from(requested) > default as f64 {
         printer::warn(&format!(
-            "the server caps --rps at limits.batch_executions_per_second_max, which is {default} by default"
+            "the server caps --rps at limits.batch_executions_per_second_max, which is {default} by default. \
+             `everspan batch update` raises the rate of a running job"
         ));
     }
 }

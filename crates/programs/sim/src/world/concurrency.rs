@@ -74,7 +74,9 @@ impl Simulation {
             ConcurrencyAction::Configure { permits, overrides, rate, .. } => {
                 (permits, overrides, rate)
             }
-            ConcurrencyAction::Remove | ConcurrencyAction::Change(_) => return action,
+            ConcurrencyAction::Remove
+            | ConcurrencyAction::Change(_)
+            | ConcurrencyAction::Pause(..) => return action,
         };
         ConcurrencyAction::of(permits, overrides, rate, Some(self.sched.rng.chance(80)))
     }

@@ -21,9 +21,9 @@ use tonic::{Request, Response, Status};
 use super::AdminService;
 
 /// How long a change waits until a new limit has counted what runs.
-const COUNTING_WAIT: Duration = Duration::from_secs(10);
+pub(super) const COUNTING_WAIT: Duration = Duration::from_secs(10);
 /// How long a list waits for the shards' totals, and how long it counts replaced runs.
-const USAGE_WAIT: Duration = Duration::from_secs(5);
+pub(super) const USAGE_WAIT: Duration = Duration::from_secs(5);
 /// Limits whose totals a list requests at once.
 const USAGES_AT_ONCE: usize = 8;
 /// Keys whose rates a description requests at once.
@@ -61,6 +61,12 @@ pub(super) async fn remove(
     let serve = |namespace: Arc<Namespace>| async move {
         let snapshot = meta.snapshot_if_led().await?;
         let limit = find(&snapshot, namespace.id, r.scope.as_ref(), r.number)?;
+        if is_only_pause(&limit) {
+            return Err(Error::FailedPrecondition(format!(
+                "the {} are paused, and have no other limit; `everspan resume` ends the pause",
+                limit.scope
+            )));
+        }
         let (now, scope) = (everspan_clock::now(), limit.scope.clone());
         let change = ConcurrencyChange::new(now, scope, ConcurrencyAction::Remove);
         meta.change_concurrency(namespace.id, change).await?;
@@ -76,6 +82,7 @@ pub(super) async fn list(
     request: Request<admin::ListConcurrencyLimitsRequest>,
 ) -> Result<Response<admin::ConcurrencyLimitList>, Status> {
     let has_usage = request.get_ref().include_usage;
+    let has_pauses = request.get_ref().include_pauses;
     let debounced = request.get_ref().count_replaced.as_ref();
     let serve = |namespace: Arc<Namespace>| async move {
         let snapshot = service.placement.meta.snapshot_if_led().await?;
@@ -83,6 +90,7 @@ pub(super) async fn list(
         let limits: Vec<_> = snapshot
             .concurrency_limits_of(id)
             .filter(|limit| !is_barrier(limit) && !limit.is_hold())
+            .filter(|limit| has_pauses || !is_only_pause(limit))
             .cloned()
             .collect();
         let shown = move |limit: Arc<ConcurrencyLimit>| async move {
@@ -126,6 +134,10 @@ fn is_configured(service: &AdminService, namespace: &Namespace, limit: &Concurre
         .configured_limits
         .iter()
         .any(|(name, scope)| *name == namespace.name && *scope == limit.scope)
+}
+
+fn is_only_pause(limit: &ConcurrencyLimit) -> bool {
+    limit.pause.is_some() && !limit.has_settings()
 }
 
 /// True for the limit by which an import or a restore waits until all holders are counted. It holds nothing back.
@@ -342,7 +354,7 @@ fn changed_keys<T>(set: Vec<(String, T)>, removed: &[String]) -> Result<Vec<(Str
     }
 }
 
-fn usage(totals: &BusiestGates) -> admin::ConcurrencyUsage {
+pub(super) fn usage(totals: &BusiestGates) -> admin::ConcurrencyUsage {
     admin::ConcurrencyUsage {
         holder_count: totals.holder_count,
         waiter_count: totals.waiter_count,
@@ -350,7 +362,7 @@ fn usage(totals: &BusiestGates) -> admin::ConcurrencyUsage {
     }
 }
 
-fn message(
+pub(super) fn message(
     limit: &ConcurrencyLimit,
     usage: Option<admin::ConcurrencyUsage>,
 ) -> admin::ConcurrencyLimit {
@@ -378,6 +390,12 @@ fn message(
         rates: admin::StartRate::all(&limit.rates),
         rate_overrides: limit.rate_overrides.iter().map(rated).collect(),
         keep_newest: limit.keeps_newest,
+        pause: limit.pause.as_ref().map(|pause| admin::LimitPause {
+            reason: pause.reason.clone(),
+            identity: pause.identity.clone(),
+            time: pause.time().to_proto().to_string(),
+            resume_rate: pause.resume_rate().map(admin::StartRate::from),
+        }),
     }
 }
 

@@ -102,8 +102,17 @@ async fn of_namespace(frontend: &Frontend, namespace: &str) -> Result<StuckExecu
 
 /// The answer with these groups, the largest of which come first.
 fn message(listing: StuckListing, now: Time) -> StuckExecutions {
-    let StuckListing { groups, total, is_estimate, delays, schedules, warnings, is_cut, .. } =
-        listing;
+    let StuckListing {
+        groups,
+        total,
+        is_estimate,
+        delays,
+        schedules,
+        warnings,
+        paused,
+        is_cut,
+        ..
+    } = listing;
     let (unled, mut groups): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|group| group.cause == StuckCause::NoLeader);
     let others = groups.split_off(groups.len().min(GROUPS_MAX));
@@ -115,7 +124,12 @@ fn message(listing: StuckListing, now: Time) -> StuckExecutions {
         is_cut,
         total,
         is_estimate,
-        warnings: warnings.into_iter().map(|one| group(one, now)).collect(),
+        warnings: paused
+            .into_iter()
+            .take(GROUPS_MAX)
+            .chain(warnings)
+            .map(|one| group(one, now))
+            .collect(),
         ..StuckExecutions::default()
     }
 }
@@ -137,6 +151,9 @@ fn group(group: StuckGroup, now: Time) -> Shown {
         count: group.count,
         is_estimate: group.is_estimate,
         filter: group.filter,
+        identity: group.identity,
+        resume_scope: group.resume_scope.as_ref().map(Into::into),
+        unretried_queue: group.unretried_queue,
     }
 }
 

@@ -125,7 +125,7 @@ impl Diagnosis {
         let rates = snapshot
             .concurrency_limits_of(namespace)
             .find(|limit| limit.number == id.limit)
-            .map(|limit| limit.rates_of(&id.key).clone());
+            .map(|limit| limit.rates_of(&id.key));
         let gate = GateName { namespace, limit: id.limit, key: id.key.clone() };
         let is_for_waiter = position_of.is_some();
         let report = self

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use serde::Deserialize;
 
 use super::{Diagnosis, limits::LimitQueueState};
-use crate::limit_queues;
+use crate::{limit_queues, paused};
 
 /// Longest wait for the description of the run.
 const DESCRIBE_WAIT: Duration = Duration::from_secs(8);
@@ -48,12 +48,17 @@ impl Diagnosis {
         run: (&str, &str),
     ) -> Result<LimitVerdicts> {
         let id = self.meta.snapshot().namespace(namespace)?.id;
-        let (waiters, queues) = self.first_waiters(id, namespace, run).await?;
+        let (mut waiters, queues) = self.first_waiters(id, namespace, run).await?;
+        let mut found = LimitVerdicts::default();
+        for limit in self.meta.snapshot().concurrency_limits_of(id).filter(|one| one.is_paused()) {
+            if waiters.remove(&GateId { limit: limit.number, key: String::new() }).is_some() {
+                found.groups.extend(paused::of_limit(limit, 1));
+            }
+        }
         let subjects: Vec<String> = waiters.keys().map(limit_queues::subject).collect();
         let reads =
             waiters.into_iter().map(|(gate, waiter)| self.limit_state(id, gate, Some(waiter)));
-        let (mut found, mut is_standing, mut is_unexplained) =
-            (LimitVerdicts::default(), false, false);
+        let (mut is_standing, mut is_unexplained) = (false, false);
         for state in join_all(reads).await {
             match state {
                 Ok(Some(LimitQueueState::RateLimited(delay))) => {

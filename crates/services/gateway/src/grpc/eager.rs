@@ -13,7 +13,7 @@ use std::{
 };
 
 use everspan_broker::{POLLER_TTL, QueueConfigs};
-use everspan_types::QueueKey;
+use everspan_types::{QueueKey, TaskKind};
 
 use super::{Frontend, MetaQueueConfigs};
 
@@ -61,8 +61,12 @@ impl Frontend {
     pub(super) fn may_skip_queue(&self, queue: &QueueKey) -> bool {
         let config = MetaQueueConfigs::new(self.inner.meta.clone()).config(queue);
         let configured = [config.rate, config.fairness_key_rate].into_iter().flatten();
-        !configured.map(f64::from).any(|rate| self.is_limit(rate))
-            && !self.inner.stated_limits.has(queue, Instant::now())
+        let is_limited = configured.map(f64::from).any(|rate| self.is_limit(rate))
+            || self.inner.stated_limits.has(queue, Instant::now());
+        // Only a poll always names the worker's instance, which a retry needs.
+        let needs_poll = queue.kind == TaskKind::Activity
+            && self.meta().snapshot().retries_lost_activities(queue.namespace, &queue.name);
+        !is_limited && !needs_poll
     }
 }
 
@@ -70,7 +74,7 @@ impl Frontend {
 mod tests {
     use std::time::Duration;
 
-    use everspan_types::{NamespaceId, TaskKind};
+    use everspan_types::NamespaceId;
     use uuid::Uuid;
 
     use super::*;

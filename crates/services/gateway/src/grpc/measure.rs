@@ -13,7 +13,10 @@ use everspan_clock::unskipped_time;
 use everspan_diagnosis::verdict::by_namespace;
 use everspan_meta::LeaderRounds;
 use everspan_shard::StuckFacts;
-use everspan_types::{NamespaceId, OWN_NAMESPACE, QueueKey, Result, stuck::StuckCause};
+use everspan_types::{
+    NamespaceId, OWN_NAMESPACE, QueueKey, Result, Time,
+    stuck::{StuckCause, StuckGroup},
+};
 use futures::{StreamExt, stream};
 use prometheus::proto::MetricFamily;
 use tokio::time::sleep;
@@ -40,6 +43,17 @@ const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
 pub(crate) struct Measured {
     backlog: Option<Figures<QueueKey>>,
     stuck: Option<Figures<(NamespaceId, StuckCause)>>,
+    paused: PausedFigures,
+}
+
+/// The number of paused executions or stopped schedules, and the time of the earliest pause.
+type PausedFigures = BTreeMap<(NamespaceId, StuckCause), (u64, Time)>;
+
+fn add_paused(figures: &mut PausedFigures, namespace: NamespaceId, groups: &[StuckGroup]) {
+    for group in groups {
+        let (count, since) = figures.entry((namespace, group.cause)).or_insert((0, group.since));
+        (*count, *since) = (*count + group.count, group.since.min(*since));
+    }
 }
 
 impl Frontend {
@@ -108,14 +122,22 @@ impl Frontend {
         let all = stream::iter(by_namespace(reports.all())).map(judge);
         let mut all = all.buffer_unordered(NAMESPACES_AT_ONCE);
         let (mut series, mut cut) = (BTreeMap::new(), BTreeSet::new());
+        let mut paused = PausedFigures::new();
         while let Some((namespace, verdicts)) = all.next().await {
+            add_paused(&mut paused, namespace, &verdicts.listing.paused);
+            add_paused(&mut paused, namespace, &verdicts.listing.warnings);
             cut.extend(verdicts.listing.is_cut.then_some(namespace));
             series.extend(verdicts.by_cause.into_iter().map(|(cause, n)| ((namespace, cause), n)));
         }
+        let limited: Vec<NamespaceId> =
+            self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();
+        for namespace in &limited {
+            let limits = self.diagnosis().paused_limits(*namespace, silent_shards == 0).await;
+            add_paused(&mut paused, *namespace, &limits);
+        }
+        self.lock_measurements().paused = paused;
         // Requests about gates would wait for a silent shard.
         if silent_shards == 0 {
-            let limited: Vec<NamespaceId> =
-                self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();
             for namespace in limited {
                 let limit_verdicts = self.diagnosis().judge_limits(namespace).await;
                 cut.extend(limit_verdicts.is_partial.then_some(namespace));
@@ -155,6 +177,10 @@ impl Frontend {
                 stuck.series.iter().filter(|((id, _), _)| snapshot.mode_of(*id).rules().advances);
             let series = series.filter_map(|((id, cause), n)| Some((name(id)?, cause.name(), *n)));
             families.extend(metrics::stuck(series.collect()));
+            let paused = measured.paused.iter();
+            let paused =
+                paused.filter_map(|((id, cause), all)| Some((name(id)?, cause.name(), *all)));
+            families.extend(metrics::paused(&paused.collect::<Vec<_>>()));
             cut.push(("stuck", names(&stuck.cut)));
             rounds.push(("stuck", stuck.silent_shards, stuck.asked));
         }

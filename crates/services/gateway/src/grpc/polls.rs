@@ -18,6 +18,7 @@ use everspan_proto::{
 use everspan_types::{
     Error, PolledWorkflowTask, Poller, QueueKey, Result, Sdk, StartedTask, TaskKind, Version,
     wire::{QUEUE_LISTS, VERSIONS, WORKER_COMMANDS, WORKER_SDKS},
+    worker_instance::WorkerInstance,
 };
 use uuid::Uuid;
 
@@ -105,8 +106,12 @@ impl Frontend {
                 key.name = version.queue(&key.name);
             }
         }
-        let request_id = Uuid::new_v4().to_string();
-        let open = self.diagnosis().begin_poll((!is_sticky).then_some(&key), &poller);
+        let random = Uuid::new_v4();
+        let instance = WorkerInstance::of_key(&poller.worker_instance_key);
+        let instance = instance.filter(|_| kind != TaskKind::Nexus);
+        let request_id = instance.map_or(random, |one| one.request_id(random.as_u64_pair().1));
+        let request_id = request_id.to_string();
+        let open = self.diagnosis().begin_poll(&key, is_sticky, &poller);
         // Evictions must tell workers with one identity apart. Go and Java drop a cached run for each full history.
         if poller.worker_instance_key.is_empty()
             && kind == TaskKind::Workflow

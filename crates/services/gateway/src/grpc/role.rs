@@ -196,6 +196,7 @@ impl Frontend {
             let takes_changes = self.meta().snapshot().mode().takes_changes();
             if !std::mem::replace(&mut took_changes, takes_changes) && takes_changes {
                 self.diagnosis().sightings().restart(everspan_clock::now());
+                self.diagnosis().instances().disturb(everspan_clock::unskipped_time());
             }
             changed.await;
         }

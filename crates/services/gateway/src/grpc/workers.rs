@@ -53,6 +53,9 @@ impl Frontend {
         for beat in heartbeats.iter().filter(|beat| beat.status() != WorkerStatus::Shutdown) {
             self.diagnosis().sightings().record_heartbeat(everspan_clock::now(), of, beat);
         }
+        for beat in &heartbeats {
+            self.diagnosis().instances().record_heartbeat(now, of, beat);
+        }
         self.workers().record(now, of, heartbeats);
     }
 
@@ -95,6 +98,10 @@ impl Frontend {
             FrontendRequest::Sightings(of) => {
                 let sightings = self.diagnosis().sightings().of(everspan_clock::now(), of);
                 return Ok(wire::to_bytes(&sightings));
+            }
+            FrontendRequest::Instances(of, wire::Tagged(report)) => {
+                let own = self.diagnosis().exchange_instances(of, &report);
+                return Ok(wire::to_bytes(&wire::Tagged(own)));
             }
         };
         let heartbeats = heartbeats.into_iter().map(WorkerHeartbeat::decode);
@@ -174,6 +181,8 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         validate::instance_key(&r.worker_instance_key, self.limits())?;
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
+        let instance_key = &r.worker_instance_key;
+        self.diagnosis().instances().record_shutdown(unskipped_time(), namespace.id, instance_key);
         let key = |kind, name: &str| QueueKey { namespace: namespace.id, kind, name: name.into() };
         if !r.worker_instance_key.is_empty() && !r.task_queue.is_empty() {
             let mut types: Vec<TaskQueueType> = r.task_queue_types().collect();

@@ -1,6 +1,7 @@
 //! What all of a job's calls share: their request IDs, and the meaning of their results.
 
 use everspan_meta::{BatchOrder, BatchTarget};
+use everspan_proto::workflowservice::start_batch_operation_request::Operation;
 use tonic::{Code, Status};
 
 use super::job::AttemptOutcome;
@@ -15,6 +16,13 @@ pub(super) fn outcome(answer: &Result<(), Status>) -> AttemptOutcome {
         }
         Err(_) => AttemptOutcome::Failed,
     }
+}
+
+/// True if a termination or a signal found its workflow closed.
+pub(super) fn was_closed(order: &BatchOrder, answer: &Result<(), Status>) -> bool {
+    use Operation::{SignalOperation, TerminationOperation};
+    matches!(order.request.operation, Some(TerminationOperation(_) | SignalOperation(_)))
+        && answer.as_ref().is_err_and(|status| status.code() == Code::NotFound)
 }
 
 /// Request ID for a job and an execution, which makes retries idempotent. It is a 128-bit FNV-1a hash. All releases

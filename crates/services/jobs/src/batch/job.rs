@@ -82,13 +82,18 @@ pub(super) struct Job {
     is_stopped: bool,
 }
 
+fn allowed_rate(per_second: f64) -> AllowedRate {
+    AllowedRate::Every(
+        Duration::try_from_secs_f64(1.0 / per_second).unwrap_or(GAP_MAX).min(GAP_MAX),
+    )
+}
+
 impl Job {
     /// Resumes a job from its stored progress.
     pub(super) fn new(now: Time, pace: Pace, mut progress: BatchProgress) -> Self {
-        let gap = Duration::try_from_secs_f64(1.0 / pace.per_second).unwrap_or(GAP_MAX);
         let pending = std::mem::take(&mut progress.pending);
         let mut this = Self {
-            rate: AllowedRate::Every(gap.min(GAP_MAX)),
+            rate: allowed_rate(pace.per_second),
             at_once: pace.at_once.max(1),
             attempts_max: pace.attempts_max,
             progress,
@@ -116,6 +121,14 @@ impl Job {
     /// Numbers of the executions that succeeded and that failed.
     pub(super) fn counts(&self) -> (u64, u64) {
         (self.progress.done, self.progress.failed)
+    }
+
+    /// Changes the executions per second. The job does not wait out the gap of its old rate.
+    pub(super) fn set_rate(&mut self, now: Time, per_second: f64) {
+        let rate = allowed_rate(per_second);
+        if rate != self.rate {
+            (self.rate, self.limiter) = (rate, RateLimiter::starting_at(now));
+        }
     }
 
     /// Starts no more executions. Those in progress finish.

@@ -70,7 +70,7 @@ async fn attempt<R: Rpcs>(
     {
         let chain = ChainEnds::of(rpcs, &server, &namespace, target).await?;
         if chain.latest.is_none() {
-            return Ok(());
+            return Err(Status::not_found("the workflow has ended"));
         }
         (once, first_execution_run_id) =
             (request_id(order, &chain.first(target)), chain.listed.first_run_id);

@@ -41,7 +41,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .service(collection::resource::<forms::RemoveLimit>(format!("{root}/{{limit}}/remove")));
 }
 
-/// Fetches the concurrency limits of a namespace.
+/// Fetches the concurrency limits of a namespace. With their usage, it includes those that exist only for a pause.
 pub(super) async fn all(
     visit: &Visit,
     namespace: &str,
@@ -51,6 +51,7 @@ pub(super) async fn all(
         namespace: namespace.to_owned(),
         include_usage,
         count_replaced: None,
+        include_pauses: include_usage,
     };
     Ok(visit.admin().list_concurrency_limits(request).await?.into_inner().limits)
 }
@@ -106,6 +107,10 @@ pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
         count => line.plain(format!(", with {}", text::many(count, "override"))),
     };
     let line = if limit.keep_newest { line.plain(". Keeps the newest run") } else { line };
+    let line = match limit.pause_text() {
+        Some(pause) => Sentence::new(format!("{}. Otherwise: ", text::capital(&pause))).and(line),
+        None => line,
+    };
     if limit.is_counting { line.plain(". Running work is still being counted") } else { line }
 }
 

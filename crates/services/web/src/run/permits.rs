@@ -148,6 +148,12 @@ impl PermitWait {
             let owner = if self.key.is_empty() { &limit } else { &self.key };
             return line.plain("a permit of ").link(owner, to);
         };
+        if let Some(pause) = limit.pause_text() {
+            return line
+                .plain("its turn among the ")
+                .link(&limit.description, to)
+                .plain(format!(", which are {pause}"));
+        }
         // A child may wait for the rate with a borrowed permit, and then only the next start shows that.
         let has_free_permit = gate.next_start_seconds.is_some()
             || gate.places.is_none_or(|permits| gate.holder_count < u64::from(permits));

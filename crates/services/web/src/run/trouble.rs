@@ -233,6 +233,11 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         | StuckCause::QueueStalled
         | StuckCause::RateLimited
         | StuckCause::NearLimit
+        | StuckCause::Paused
+        | StuckCause::Resuming
+        | StuckCause::ActivitiesPaused
+        | StuckCause::WorkflowsPaused
+        | StuckCause::ScheduleStopped
         | StuckCause::PermitsHeld => return None,
         StuckCause::CodeFails => {
             // The history may end with an earlier failure than the verdict has.

@@ -120,6 +120,15 @@ impl StartRates {
         Ok(Self(rates))
     }
 
+    /// These rates and one more. Of two with the same period, the lower one holds.
+    #[must_use]
+    pub fn and(mut self, rate: StartRate) -> Self {
+        self.0.push(rate);
+        self.0.sort_by_key(|rate| (rate.period_ms, rate.starts));
+        self.0.dedup_by_key(|rate| rate.period_ms);
+        self
+    }
+
     /// As in "500 starts per 1m and 100000 starts per 1d". Empty without rates.
     #[must_use]
     pub fn in_words(&self) -> String {

@@ -1,10 +1,29 @@
-//! Lets an operator retry an activity whose worker is gone, without waiting for the attempt's timeout.
+//! Retries an activity whose worker is gone, without waiting for the attempt's timeout.
 
 use everspan_proto::{enums::TimeoutType, failure::Failure};
 use everspan_types::{Error, Result, Time};
 
 use super::ActivityRef;
-use crate::{convert::timeout_failure, retry::is_retryable, transaction::Transaction};
+use crate::{
+    convert::timeout_failure, retry::is_retryable, state::Activity, transaction::Transaction,
+};
+
+impl Activity {
+    /// Why the running attempt must be left to its timeout, apart from the limits of the retry policy.
+    pub(crate) fn lost_attempt_blocker(&self) -> Option<&'static str> {
+        if self.cancel_requested || self.paused.is_some() {
+            return Some("is paused or being canceled");
+        }
+        let timeout = if self.heartbeat.is_zero() {
+            TimeoutType::StartToClose
+        } else {
+            TimeoutType::Heartbeat
+        };
+        let is_retried =
+            is_retryable(&timeout_failure("", timeout), &self.retry.non_retryable_error_types);
+        (!is_retried).then_some("has a retry policy that forbids an attempt after a timeout")
+    }
+}
 
 impl Transaction<'_> {
     /// Ends the attempt that began at `started`, and schedules the next. It never closes the activity.
@@ -22,14 +41,8 @@ impl Transaction<'_> {
             return Err(Error::not_found("that attempt has ended"));
         }
         let refusal = |why: &str| Error::FailedPrecondition(format!("the activity {why}"));
-        if activity.cancel_requested || activity.paused.is_some() {
-            return Err(refusal("is paused or being canceled"));
-        }
-        let has_heartbeats = !activity.heartbeat.is_zero();
-        let timeout =
-            if has_heartbeats { TimeoutType::Heartbeat } else { TimeoutType::StartToClose };
-        if !is_retryable(&timeout_failure("", timeout), &activity.retry.non_retryable_error_types) {
-            return Err(refusal("has a retry policy that forbids an attempt after a timeout"));
+        if let Some(why) = activity.lost_attempt_blocker() {
+            return Err(refusal(why));
         }
         let id = activity.scheduled_event_id;
         self.retry_activity(id, failure, false)

@@ -163,7 +163,7 @@ impl Transaction<'_> {
                 self.write_terminated(message, None, "history-service");
             }
         }
-        let eager = self.start_eagerly(eager, request);
+        let eager = self.start_eagerly(eager, request, &task.request_id);
         let force = request.force_create_new_workflow_task;
         if self.state.is_running() && failed.is_none() && !force {
             self.reject_unprocessed_updates();

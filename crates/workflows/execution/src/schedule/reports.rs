@@ -5,6 +5,7 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},
 };
 use everspan_types::RunId;
+use everspan_types::stuck::{PAUSED_BY_FAILURE, PAUSED_BY_TIMEOUT};
 
 use super::{SHOWN_MAX, ScheduleTransaction};
 use crate::{
@@ -78,9 +79,9 @@ impl ScheduleTransaction<'_> {
         let notes = match status {
             Status::Failed => {
                 let message = failure.as_ref().map_or("", |f| f.message.as_str());
-                Some(format!("paused due to workflow failure: {workflow_id}: {message}"))
+                Some(format!("{PAUSED_BY_FAILURE}{workflow_id}: {message}"))
             }
-            Status::TimedOut => Some(format!("paused due to workflow timeout: {workflow_id}")),
+            Status::TimedOut => Some(format!("{PAUSED_BY_TIMEOUT}{workflow_id}")),
             _ => None,
         };
         if let Some(notes) = notes

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// Search attribute that lists what is paused in a run.
 pub const ATTRIBUTE: &str = "TemporalPauseInfo";
+/// Prefix of the values of [`ATTRIBUTE`] that name the type of a paused activity.
+pub const ACTIVITY_TYPE: &str = "property:activityType=";
 
 /// Who paused a run or an activity, when and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -46,7 +46,11 @@ use crate::{
         requests::RequestQuery,
         run_report::RunReportQuery,
     },
-    summaries::{queue_totals::BacklogReport, stuck::StuckFacts},
+    summaries::{
+        instances::{LostAttempt, LostAttemptsQuery},
+        queue_totals::BacklogReport,
+        stuck::StuckFacts,
+    },
 };
 
 macros::shard_requests! {
@@ -77,6 +81,9 @@ macros::shard_requests! {
             since SEVERAL_RATES "cannot count the runs that debounce would replace";
         /// A run's size, earlier activity errors and timers, if the shard has the run.
         RunReport(RunReportQuery) -> Option<RunReport>, Latest, since ATTEMPT_ERRORS "keeps no errors of earlier attempts";
+        /// The next retryable activity attempts of lost worker processes.
+        LostAttempts(LostAttemptsQuery) -> Vec<LostAttempt>, Latest,
+            since WORKER_INSTANCES "cannot find the attempts of a worker process";
     }
 
     // `Name fields -> Variant(Response);` A variant without a type is that of an earlier row.

@@ -65,7 +65,12 @@ pub(super) fn format_list(namespace: &str, limits: &[ConcurrencyLimit]) -> Strin
             &limit.overridden_keys().len().to_string(),
             &holders,
             &waiters,
-            if limit.is_counting { "counting" } else { "in force" },
+            match &limit.pause {
+                Some(pause) if pause.resume_rate.is_some() => "resuming",
+                Some(_) => "paused",
+                None if limit.is_counting => "counting",
+                None => "in force",
+            },
         ])
     }));
     if limits.iter().any(|limit| limit.rate.is_some()) {
@@ -106,6 +111,9 @@ pub(super) fn summary(limit: &ConcurrencyLimit) -> String {
     }
     if !limit.reason.is_empty() {
         text += &format!("Reason: {}\n", escape(&limit.reason));
+    }
+    if let Some(pause) = limit.pause_text() {
+        text += &format!("The work is {}\n", escape(&pause));
     }
     if limit.is_counting {
         text += "It is still counting running work, and grants no permits yet\n";

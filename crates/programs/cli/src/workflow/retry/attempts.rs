@@ -14,7 +14,8 @@ use crate::workflow::{
 };
 
 pub(super) struct LostWorkers {
-    identities: Vec<String>,
+    /// Each identity with its last sign of life, if that is known. Later attempts are those of a new process.
+    identities: Vec<(String, Option<Time>)>,
     /// True if the user named them.
     pub(super) are_named: bool,
     /// True if the server may know of more.
@@ -25,7 +26,8 @@ impl LostWorkers {
     /// Those that the user named, or else the server's.
     pub(super) async fn find(session: &Session<'_>, named: &[String]) -> Result<Self> {
         if !named.is_empty() {
-            return Ok(Self { identities: named.to_vec(), are_named: true, is_cut: false });
+            let identities = named.iter().map(|name| (name.clone(), None)).collect();
+            return Ok(Self { identities, are_named: true, is_cut: false });
         }
         let request = session.with_headers(ListStuckRequest {
             namespace: session.namespace(),
@@ -34,7 +36,8 @@ impl LostWorkers {
         let stuck = session.admin().await?.list_stuck(request).await;
         let stuck = stuck.map_err(ClientError::Call)?.into_inner();
         let gone = stuck.groups.into_iter().filter(|g| g.cause == StuckCause::WorkerGone.name());
-        let identities = gone.map(|group| group.subject).collect();
+        let last_sign = |since: &str| since.parse().ok().map(|at| Time::from_proto(&at));
+        let identities = gone.map(|group| (group.subject, last_sign(&group.since))).collect();
         Ok(Self { identities, are_named: false, is_cut: stuck.is_cut || stuck.others > 0 })
     }
 }
@@ -49,9 +52,12 @@ pub(super) fn plan(
     lost: &LostWorkers,
 ) -> Vec<RetryEntry> {
     let entry = |activity: &PendingActivityInfo| {
-        let worker = lost.identities.iter().find(|name| **name == activity.last_worker_identity)?;
+        let started = attempt_start(activity)?;
+        let (worker, _) = lost.identities.iter().find(|(name, last_sign)| {
+            *name == activity.last_worker_identity && last_sign.is_none_or(|sign| started <= sign)
+        })?;
         let mut entry = RetryEntry {
-            attempt_start: Some(attempt_start(activity)?),
+            attempt_start: Some(started),
             step: activity.activity_type.clone().map(|kind| kind.name),
             error: Some(format!("worker {worker} is gone")),
             activity_id: Some(activity.activity_id.clone()),

@@ -136,6 +136,7 @@ impl StartContext<'_> {
         let starting = async move {
             let gateway = Gateway::start(frontend, &options, others, port).await?;
             notifier.start(notify::stuck_source(measured.clone()));
+            tasks.spawn_loop("workers", measured.clone().watch_workers());
             tasks.spawn_loop("metrics", measured.measure());
             let rpcs = gateway.services().clone();
             let jobs = Jobs::start(JobContext {

@@ -174,7 +174,7 @@ async fn ask_to_terminate(
     }
     let namespace = request.namespace.clone();
     let count =
-        ListConcurrencyLimitsRequest { namespace, include_usage: false, count_replaced: scope };
+        ListConcurrencyLimitsRequest { namespace, count_replaced: scope, ..Default::default() };
     let confirmation = match request.visit.admin().list_concurrency_limits(count).await {
         Ok(found) => found.get_ref().replacement()?,
         refused => return Some(FormOutcome::of_save(refused)),

@@ -17,6 +17,7 @@ use crate::{
     pieces::{mark::Mark, text, time},
     problem::Problem,
     run::permits::{self, WAITS_FOR},
+    stuck,
     visit::Visit,
 };
 
@@ -100,6 +101,7 @@ impl LimitPage {
         limit: &ConcurrencyLimit,
         gate: Option<&Gate>,
     ) -> Markup {
+        let paused = limit.pause.as_ref().and_then(|_| limit.scope.as_ref()?.read().ok());
         let changed = limit.update_time.parse().ok().map(|at| Time::from_proto(&at));
         html! {
             div.head #head {
@@ -127,7 +129,9 @@ impl LimitPage {
                     }
                     @if let Some(gate) = gate.filter(|gate| gate.recent_starts.is_some()) { p { (rate_usage(gate)) } }
                 }
-                @if visit.may_write(&self.namespace) {
+                @if let Some(scope) = paused.filter(|_| visit.may_write(&self.namespace)) {
+                    (stuck::pause_button(&self.namespace, "resume", &scope))
+                } @else if visit.may_write(&self.namespace) {
                     a.button href=(self.address(&["change"]).get()) { "Change the limit" }
                     @if self.key.is_empty() { a.button href=(self.address(&["remove"]).get()) { "Remove…" } }
                 }

@@ -19,7 +19,7 @@ impl Shown<'_> {
         let mark = if trouble.is_stuck { Mark::Stuck } else { calm };
         let (line, hint, trace, acts) = match &trouble.blocker {
             Blocker::Workers(group) if group.cause == StuckCause::WorkerGone && may_write => {
-                let (remark, acts) = self.lost_attempts(&group.subject, visit);
+                let (remark, acts) = self.lost_attempts(&group.subject, group.since, visit);
                 (stuck::line(group, visit.now), stuck::hint(group).plain(remark), "", acts)
             }
             Blocker::Workers(group) => (
@@ -84,10 +84,12 @@ impl Shown<'_> {
 
     /// Handles the activity attempts of a worker that is gone. Returns a note if some of them cannot be retried, and
     /// the button that retries the others.
-    fn lost_attempts(&self, worker: &str, visit: &Visit) -> (String, Markup) {
+    fn lost_attempts(&self, worker: &str, last_sign: Time, visit: &Visit) -> (String, Markup) {
         let all = self.described.pending_activities.iter();
         let lost = all.filter(|activity| activity.last_worker_identity == worker);
         let lost = lost.filter_map(|a| Some((a, time::read(a.last_started_time.as_ref())?)));
+        // Later attempts are those of a new process with the same identity.
+        let lost = lost.filter(|(_, started)| *started <= last_sign);
         let refused = lost.clone().find_map(|(activity, _)| {
             let (name, why) =
                 (&activity.activity_type.as_ref()?.name, lost_attempt::retry_blocker(activity)?);

@@ -37,7 +37,9 @@ impl Executions {
             (title, _) => title,
         };
         let counts = counts.as_deref();
-        let reasons = parts.keep("why", stuck::reasons(&self.namespace, stuck, visit.now));
+        let may_write = visit.may_write(&self.namespace);
+        let reasons =
+            parts.keep("why", stuck::reasons(&self.namespace, stuck, may_write, visit.now));
         let newer = parts.keep("newer", self.newer(found));
         let tabs = parts.keep("states", self.tabs(counts, stuck));
         let rows: Vec<Markup> =

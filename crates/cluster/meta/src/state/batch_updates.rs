@@ -1,0 +1,77 @@
+//! Stores the changed rate of a batch job, and its count of closed runs. Since [`everspan_types::wire::BATCH_UPDATES`].
+
+use everspan_storage::Batch;
+use everspan_types::{EnvelopeError, Error, Result, decode, encode, wire::Tagged};
+use uuid::Uuid;
+
+use super::{
+    Meta, VERSION,
+    batch::{BatchJob, BatchName},
+};
+
+/// Prefix of the database keys under which the updates of batch jobs are stored. The job's name follows.
+pub(super) const UPDATES: &[u8] = b"zu";
+
+/// What is recorded about a batch job beside its progress. Give a new field the next tag.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct BatchUpdates {
+    /// The executions per second that an operator has set. It replaces the requested rate and the server's maximum.
+    #[prost(double, optional, tag = "1")]
+    pub per_second: Option<f64>,
+    /// How many of the executions that count as done had closed before their turn.
+    #[prost(uint64, tag = "2")]
+    pub already_closed: u64,
+}
+
+impl BatchJob {
+    /// The executions per second at which the job runs, on a server with this maximum.
+    #[must_use]
+    pub fn per_second(&self, server_max: usize) -> f64 {
+        let requested = f64::from(self.order.request.max_operations_per_second);
+        let most = server_max as f64;
+        self.updates.per_second.unwrap_or(if requested > 0.0 { requested.min(most) } else { most })
+    }
+}
+
+fn row(name: &BatchName) -> Vec<u8> {
+    [UPDATES, name.namespace.0.as_bytes(), name.job_id.as_bytes()].concat()
+}
+
+impl Meta {
+    /// Loads the row with a job's updates. The row with its start request must be loaded first.
+    pub(super) fn load_batch_updates(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
+        let (name, Tagged(updates)): (BatchName, _) = decode(VERSION, value)?;
+        if let Some(job) = self.snapshot.batches.get_mut(&name) {
+            job.updates = updates;
+        }
+        Ok(())
+    }
+
+    /// Replaces the job's rate if `new` has one, and raises its count of closed runs to that of `new`.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if the job does not exist.
+    pub fn update_batch(
+        &mut self,
+        name: &BatchName,
+        id: Uuid,
+        new: &BatchUpdates,
+    ) -> Result<Batch> {
+        let job = self.snapshot.batches.get_mut(name).filter(|job| job.order.id == id);
+        let job = job.ok_or_else(|| Error::not_found("the batch job does not exist"))?;
+        job.updates = BatchUpdates {
+            per_second: new.per_second.or(job.updates.per_second),
+            already_closed: new.already_closed.max(job.updates.already_closed),
+        };
+        let mut batch = Batch::default();
+        batch.put(row(name), encode(VERSION, &(name, Tagged(job.updates))));
+        Ok(batch)
+    }
+
+    pub(super) fn forget_batch_updates(&self, name: &BatchName, batch: &mut Batch) {
+        if self.snapshot.batches.get(name).is_some_and(|job| job.updates != BatchUpdates::default())
+        {
+            batch.delete(row(name));
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The signs of life of each worker process, as one node saw them. In memory only.
+//!
+//! Reports between nodes have ages instead of times, so the nodes' clocks need not agree.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use everspan_proto::{enums::WorkerStatus, worker::WorkerHeartbeat};
+use everspan_types::{NamespaceId, Time, duration, worker_instance::WorkerInstance};
+
+/// Pause between two calls of [`WorkerInstances::tick`].
+pub const TICK_INTERVAL: Duration = Duration::from_secs(2);
+/// A node that has not ticked for this long may have missed heartbeats.
+const STALL_MIN: Duration = Duration::from_secs(5);
+/// The SDKs' interval between two heartbeats, unless a worker has shown another.
+pub(crate) const INTERVAL_DEFAULT: Duration = Duration::from_secs(60);
+/// Most worker processes of a namespace.
+const INSTANCES_MAX: usize = 20_000;
+/// How long a silent process is remembered, and how long in a namespace that has half of the maximum.
+const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+const RETENTION_MIN: Duration = Duration::from_secs(10 * 60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What a node saw of one worker process. Give a new field the next tag.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct InstanceSighting {
+    /// A [`WorkerInstance`].
+    #[prost(fixed64, tag = "1")]
+    pub instance: u64,
+    #[prost(bool, tag = "2")]
+    pub is_polling: bool,
+    /// The time since its last heartbeat, or the start of its last poll.
+    #[prost(uint64, tag = "3")]
+    pub silent_ms: u64,
+    /// The time between its heartbeats. Zero if it has sent none.
+    #[prost(uint64, tag = "4")]
+    pub interval_ms: u64,
+    /// True if it has announced its shutdown, and has not shown that its heartbeats continue while it drains.
+    #[prost(bool, tag = "5")]
+    pub may_drain_silently: bool,
+}
+
+/// What a node saw of some worker processes of one namespace. Give a new field the next tag.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct InstanceReport {
+    /// For how long the node could have received any heartbeat.
+    #[prost(uint64, tag = "1")]
+    pub undisturbed_ms: u64,
+    /// One for each requested process. That of an unknown one has no heartbeats and the longest silence.
+    #[prost(message, repeated, tag = "2")]
+    pub instances: Vec<InstanceSighting>,
+}
+
+/// Counts as an open poll of its worker process until it is dropped.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PollGuard(Arc<()>);
+
+#[derive(Debug, Default)]
+struct SeenInstance {
+    polls: PollGuard,
+    last_sign: Time,
+    /// The last two times between its heartbeats. None until the first heartbeat.
+    gaps: Option<[Duration; 2]>,
+    /// When it announced its shutdown.
+    shutdown_at: Option<Time>,
+    may_drain_silently: bool,
+}
+
+impl SeenInstance {
+    fn is_polling(&self) -> bool {
+        Arc::strong_count(&self.polls.0) > 1
+    }
+
+    fn interval(&self) -> Duration {
+        self.gaps.map_or(Duration::ZERO, |[older, newer]| older.max(newer))
+    }
+
+    fn record_shutdown(&mut self, now: Time) {
+        if self.shutdown_at.is_none() {
+            (self.shutdown_at, self.may_drain_silently) = (Some(now), true);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct SeenInstances {
+    by_instance: HashMap<WorkerInstance, SeenInstance>,
+    /// When a process last found no room.
+    cut_at: Time,
+}
+
+/// The worker processes of all namespaces that have called this node.
+#[derive(Debug)]
+pub struct WorkerInstances {
+    namespaces: HashMap<NamespaceId, SeenInstances>,
+    disturbed_at: Time,
+    ticked_at: Time,
+    swept_at: Time,
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl WorkerInstances {
+    pub(crate) fn new(now: Time) -> Self {
+        Self { namespaces: HashMap::new(), disturbed_at: now, ticked_at: now, swept_at: now }
+    }
+
+    /// Records that heartbeats may have been lost until now, so that earlier silence proves nothing.
+    pub fn disturb(&mut self, now: Time) {
+        self.disturbed_at = now;
+    }
+
+    /// Shows that the node is running. Call it every [`TICK_INTERVAL`].
+    pub fn tick(&mut self, now: Time) {
+        if now.since(self.ticked_at) >= STALL_MIN {
+            self.disturb(now);
+        }
+        self.ticked_at = now;
+        if now.since(self.swept_at) < SWEEP_INTERVAL {
+            return;
+        }
+        self.swept_at = now;
+        self.namespaces.retain(|_, all| {
+            let is_crowded = all.by_instance.len() >= INSTANCES_MAX / 2;
+            let retention = if is_crowded { RETENTION_MIN } else { RETENTION };
+            all.by_instance
+                .retain(|_, one| one.is_polling() || now.since(one.last_sign) < retention);
+            !all.by_instance.is_empty()
+        });
+    }
+
+    /// The entry of a process that was alive at `sign`. None if there is no room for it.
+    fn seen_at(
+        &mut self,
+        sign: Time,
+        namespace: NamespaceId,
+        instance: WorkerInstance,
+    ) -> Option<&mut SeenInstance> {
+        let all = self.namespaces.entry(namespace).or_default();
+        if all.by_instance.len() >= INSTANCES_MAX && !all.by_instance.contains_key(&instance) {
+            all.cut_at = all.cut_at.max(sign);
+            return None;
+        }
+        let seen = all.by_instance.entry(instance).or_default();
+        seen.last_sign = seen.last_sign.max(sign);
+        Some(seen)
+    }
+
+    /// Records the start of a poll. Its end is no sign of life, since a poll outlasts a host that has failed.
+    pub(crate) fn begin_poll(
+        &mut self,
+        now: Time,
+        namespace: NamespaceId,
+        key: &str,
+    ) -> Option<PollGuard> {
+        Some(self.seen_at(now, namespace, WorkerInstance::of_key(key)?)?.polls.clone())
+    }
+
+    /// Records that a worker has begun to shut down. It may still finish its activities.
+    pub fn record_shutdown(&mut self, now: Time, namespace: NamespaceId, key: &str) {
+        let instance = WorkerInstance::of_key(key);
+        if let Some(seen) = instance.and_then(|instance| self.seen_at(now, namespace, instance)) {
+            seen.record_shutdown(now);
+        }
+    }
+
+    /// Records a worker's heartbeat.
+    pub fn record_heartbeat(&mut self, now: Time, namespace: NamespaceId, beat: &WorkerHeartbeat) {
+        let instance = WorkerInstance::of_key(&beat.worker_instance_key);
+        let Some(seen) = instance.and_then(|one| self.seen_at(now, namespace, one)) else { return };
+        let gaps = seen.gaps.get_or_insert([INTERVAL_DEFAULT; 2]);
+        match beat.status() {
+            WorkerStatus::Running | WorkerStatus::Unspecified => {
+                if let Some(gap) = duration::positive(beat.elapsed_since_last_heartbeat) {
+                    *gaps = [gaps[1], gap];
+                }
+            }
+            WorkerStatus::ShuttingDown => {
+                seen.record_shutdown(now);
+                // One that comes together with the announcement shows nothing.
+                if seen.shutdown_at.is_some_and(|at| now.since(at) >= seen.interval() / 2) {
+                    seen.may_drain_silently = false;
+                }
+            }
+            WorkerStatus::Shutdown => {
+                seen.record_shutdown(now);
+                seen.may_drain_silently = true;
+            }
+        }
+    }
+
+    /// Takes over what another node saw of processes whose heartbeats this node has missed, as after its restart.
+    pub fn learn(&mut self, now: Time, namespace: NamespaceId, others: &[InstanceSighting]) {
+        for other in others.iter().filter(|other| other.interval_ms > 0) {
+            let sign = now - Duration::from_millis(other.silent_ms);
+            let known = self.namespaces.get(&namespace);
+            let known = known.and_then(|all| all.by_instance.get(&WorkerInstance(other.instance)));
+            if known.is_none_or(|known| known.gaps.is_none())
+                && let Some(seen) = self.seen_at(sign, namespace, WorkerInstance(other.instance))
+            {
+                seen.gaps = Some([Duration::from_millis(other.interval_ms); 2]);
+                if other.may_drain_silently {
+                    seen.record_shutdown(now);
+                }
+            }
+        }
+    }
+
+    /// What this node saw of these processes.
+    pub fn report(
+        &self,
+        now: Time,
+        namespace: NamespaceId,
+        instances: impl Iterator<Item = u64>,
+    ) -> InstanceReport {
+        let all = self.namespaces.get(&namespace);
+        let sighting =
+            |instance| match all.and_then(|all| all.by_instance.get(&WorkerInstance(instance))) {
+                Some(seen) => InstanceSighting {
+                    instance,
+                    is_polling: seen.is_polling(),
+                    silent_ms: millis(now.since(seen.last_sign)),
+                    interval_ms: millis(seen.interval()),
+                    may_drain_silently: seen.may_drain_silently,
+                },
+                None => InstanceSighting { instance, silent_ms: u64::MAX, ..Default::default() },
+            };
+        let is_stalled = now.since(self.ticked_at) >= STALL_MIN;
+        let disturbed_at = self.disturbed_at.max(all.map_or(Time::ZERO, |all| all.cut_at));
+        InstanceReport {
+            undisturbed_ms: if is_stalled { 0 } else { millis(now.since(disturbed_at)) },
+            instances: instances.map(sighting).collect(),
+        }
+    }
+}

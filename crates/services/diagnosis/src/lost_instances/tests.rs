@@ -1,0 +1,161 @@
+use everspan_proto::{enums::WorkerStatus, worker::WorkerHeartbeat};
+use everspan_types::{NamespaceId, worker_instance::WorkerInstance};
+use uuid::Uuid;
+
+use super::*;
+use crate::instances::WorkerInstances;
+
+const NAMESPACE: NamespaceId = NamespaceId(Uuid::nil());
+const KEY: &str = "key";
+
+fn at(seconds: u64) -> Time {
+    Time::ZERO + Duration::from_secs(seconds)
+}
+
+fn instance(key: &str) -> u64 {
+    WorkerInstance::of_key(key).unwrap().0
+}
+
+fn attempts(key: &str, start: u64) -> InstanceRuns {
+    InstanceRuns {
+        instance: Some(instance(key)),
+        worker: "1@host".into(),
+        runs: 1,
+        first_start_nanos: at(start).as_nanos(),
+        last_sign_nanos: at(start).as_nanos(),
+        ..Default::default()
+    }
+}
+
+/// A node that started at second 0 and ticks as time passes.
+struct Node {
+    seen: WorkerInstances,
+    second: u64,
+}
+
+impl Node {
+    fn new() -> Self {
+        Self { seen: WorkerInstances::new(at(0)), second: 0 }
+    }
+
+    fn run_until(&mut self, second: u64) -> &mut Self {
+        (self.second..=second).for_each(|second| self.seen.tick(at(second)));
+        self.second = second;
+        self
+    }
+
+    fn heartbeat(&mut self, second: u64, status: WorkerStatus, gap: Option<i64>) {
+        let mut beat = WorkerHeartbeat { worker_instance_key: KEY.into(), ..Default::default() };
+        beat.set_status(status);
+        if let Some(seconds) = gap {
+            beat.elapsed_since_last_heartbeat.get_or_insert_default().seconds = seconds;
+        }
+        self.run_until(second).seen.record_heartbeat(at(second), NAMESPACE, &beat);
+    }
+
+    /// A node that has seen one heartbeat, at second 10.
+    fn with_worker() -> Self {
+        let mut node = Self::new();
+        node.heartbeat(10, WorkerStatus::Running, None);
+        node
+    }
+
+    fn report(&self) -> InstanceReport {
+        self.seen.report(at(self.second), NAMESPACE, [instance(KEY)].into_iter())
+    }
+}
+
+/// The first second, up to 1,000, at which the worker counts as lost.
+fn lost_at(nodes: &mut [&mut Node]) -> Option<u64> {
+    let first = nodes.iter().map(|node| node.second).max()?;
+    (first..1_000).find(|second| {
+        let reports: Vec<_> =
+            nodes.iter_mut().map(|node| node.run_until(*second).report()).collect();
+        !judge(at(*second), &[attempts(KEY, 1)], &reports, &BTreeSet::new()).is_empty()
+    })
+}
+
+#[test]
+fn worker_is_lost_after_two_missed_heartbeats_at_its_own_interval() {
+    assert_eq!(lost_at(&mut [&mut Node::with_worker(), &mut Node::new()]), Some(145));
+    let mut node = Node::with_worker();
+    node.heartbeat(12, WorkerStatus::Running, Some(2));
+    node.heartbeat(14, WorkerStatus::Running, Some(2));
+    assert_eq!(lost_at(&mut [&mut node]), Some(23));
+}
+
+#[test]
+fn one_short_gap_does_not_shorten_the_interval() {
+    let mut node = Node::with_worker();
+    node.heartbeat(11, WorkerStatus::Running, Some(1));
+    assert_eq!(lost_at(&mut [&mut node]), Some(146));
+}
+
+#[test]
+fn worker_without_heartbeats_or_with_an_open_poll_is_never_lost() {
+    let mut other = Node::new();
+    let poll = other.seen.begin_poll(at(0), NAMESPACE, KEY);
+    assert_eq!(lost_at(&mut [&mut Node::with_worker(), &mut other]), None);
+    drop(poll);
+    let mut alone = Node::new();
+    drop(alone.seen.begin_poll(at(0), NAMESPACE, KEY));
+    assert_eq!(lost_at(&mut [&mut alone]), None);
+}
+
+#[test]
+fn draining_worker_is_judged_only_if_its_heartbeats_continued() {
+    let draining = |later: &[(u64, WorkerStatus)]| {
+        let mut node = Node::with_worker();
+        node.heartbeat(20, WorkerStatus::ShuttingDown, Some(10));
+        later.iter().for_each(|(second, status)| node.heartbeat(*second, *status, Some(1)));
+        lost_at(&mut [&mut node])
+    };
+    assert_eq!(draining(&[]), None);
+    assert_eq!(draining(&[(21, WorkerStatus::ShuttingDown)]), None);
+    assert_eq!(draining(&[(70, WorkerStatus::ShuttingDown)]), Some(205));
+    assert_eq!(draining(&[(70, WorkerStatus::ShuttingDown), (80, WorkerStatus::Shutdown)]), None);
+}
+
+#[test]
+fn silence_counts_only_from_the_last_disturbance_of_any_node() {
+    let mut overloaded = Node::new();
+    overloaded.run_until(100).seen.disturb(at(100));
+    assert_eq!(lost_at(&mut [&mut Node::with_worker(), &mut overloaded]), Some(235));
+    let mut frozen = Node::with_worker();
+    frozen.second = 300;
+    assert_eq!(frozen.report().undisturbed_ms, 0);
+    assert_eq!(lost_at(&mut [&mut frozen]), Some(435));
+}
+
+#[test]
+fn restarted_node_learns_of_heartbeats_from_another() {
+    let (mut old, mut new) = (Node::with_worker(), Node::new());
+    let report = old.run_until(50).report();
+    new.run_until(50).seen.learn(at(50), NAMESPACE, &report.instances);
+    assert_eq!(lost_at(&mut [&mut new]), Some(145));
+}
+
+#[test]
+fn activity_heartbeat_keeps_a_silent_worker_alive() {
+    let reports = [Node::with_worker().run_until(200).report()];
+    let beating = InstanceRuns { last_sign_nanos: at(100).as_nanos(), ..attempts(KEY, 1) };
+    assert!(judge(at(200), &[beating], &reports, &BTreeSet::new()).is_empty());
+}
+
+#[test]
+fn shared_identity_is_reported_only_if_its_live_attempts_are_newer() {
+    let lost = LostInstances::from([(instance(KEY), at(10))]);
+    let reported = |start| by_identity(&[attempts(KEY, 1), attempts("live", start)], &lost);
+    assert_eq!(reported(11)["1@host"], LostWorker { last_sign: at(10), runs: 1 });
+    assert!(reported(10).is_empty());
+}
+
+#[test]
+fn process_without_heartbeats_is_judged_if_others_of_its_identity_send_them() {
+    let is_lost = |second, identity| {
+        let reports = [Node::new().run_until(second).report()];
+        !judge(at(second), &[attempts(KEY, 1)], &reports, &[identity].into()).is_empty()
+    };
+    assert_eq!([is_lost(135, "1@host"), is_lost(136, "1@host")], [false, true]);
+    assert!(!is_lost(500, "2@host"));
+}
