@@ -115,6 +115,24 @@ tests:
           - exp_labels: {severity: warning, job: everspan, instance: a}
             exp_annotations: {summary: An fsync on node a takes 20ms on average}
 
+  - name: late work is reported, but not a short wait, a former leader's last value, or a standby
+    interval: 1m
+    input_series:
+      - {series: 'everspan_task_backlog_age_seconds{job="east", namespace="shop", queue="late", kind="activity"}', values: 0+60x20}
+      - {series: 'everspan_task_backlog_age_seconds{job="east", queue="busy"}', values: 40x20}
+      - {series: 'everspan_task_backlog_age_seconds{job="east", instance="a", queue="drained"}', values: 0x7 310 stale}
+      - {series: 'everspan_task_backlog_age_seconds{job="east", instance="b", queue="drained"}', values: _x9 0x11}
+      - {series: 'everspan_task_backlog_age_seconds{job="west", queue="late"}', values: 0+60x20}
+      - {series: 'everspan_cluster_role{job="west", role="primary"}', values: 0x20}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: EverspanWorkLate}
+      - eval_time: 11m
+        alertname: EverspanWorkLate
+        exp_alerts:
+          - exp_labels: {severity: warning, job: east, namespace: shop, queue: late, kind: activity}
+            exp_annotations:
+              summary: The oldest activity task in queue late of namespace shop has waited for 11m 0s
+
   - name: single failures of workflows, also the first of a type, and the first after a restart
     interval: 1m
     input_series:

@@ -274,6 +274,17 @@ groups:
             {{ $value }} {{ $labels.kind }} tasks wait in queue {{ $labels.queue }} of namespace
             {{ $labels.namespace }}, which has not been empty for 15 minutes
 
+      - alert: EverspanWorkLate
+        expr: >-
+          max by (job, namespace, namespace_id, queue, kind) (last_over_time(everspan_task_backlog_age_seconds[2m])) > 300
+          unless on (job) max by (job) (everspan_cluster_role{role="primary"}) == 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The oldest {{ $labels.kind }} task in queue {{ $labels.queue }} of namespace {{ $labels.namespace }}
+            has waited for {{ $value | humanizeDuration }}
+
       - alert: EverspanExecutionsStuck
         expr: >-
           max by (job, namespace, cause) (last_over_time(everspan_stuck_executions[2m])) > 0

@@ -64,6 +64,38 @@ groups:
       - record: workflow_continued_as_new
         expr: label_replace(everspan_closed_workflows_total{status="ContinuedAsNew"}, "temporal_namespace", "$1", "namespace", "(.*)")
         labels: {service_name: history, operation: CompletionStats}
+      - record: workflow_schedule_to_close_latency_bucket
+        expr: label_replace(everspan_workflow_seconds_bucket, "workflowType", "$1", "workflow_type", "(.*)")
+        labels: {service_name: history, operation: CompletionStats}
+      - record: workflow_schedule_to_close_latency_sum
+        expr: label_replace(everspan_workflow_seconds_sum, "workflowType", "$1", "workflow_type", "(.*)")
+        labels: {service_name: history, operation: CompletionStats}
+      - record: workflow_schedule_to_close_latency_count
+        expr: label_replace(everspan_workflow_seconds_count, "workflowType", "$1", "workflow_type", "(.*)")
+        labels: {service_name: history, operation: CompletionStats}
+
+      # Activity attempts
+      - record: activity_success
+        expr: label_replace(everspan_activity_attempts_total{outcome="completed"}, "activityType", "$1", "activity_type", "(.*)")
+        labels: {service_name: history}
+      - record: activity_task_fail
+        expr: label_replace(everspan_activity_attempts_total{outcome="failed"}, "activityType", "$1", "activity_type", "(.*)")
+        labels: {service_name: history}
+      - record: activity_task_timeout
+        expr: label_replace(everspan_activity_attempts_total{outcome="timed_out"}, "activityType", "$1", "activity_type", "(.*)")
+        labels: {service_name: history}
+      - record: activity_cancel
+        expr: label_replace(everspan_activity_attempts_total{outcome="canceled"}, "activityType", "$1", "activity_type", "(.*)")
+        labels: {service_name: history}
+      - record: activity_start_to_close_latency_bucket
+        expr: label_replace(everspan_activity_attempt_seconds_bucket, "activityType", "$1", "activity_type", "(.*)")
+        labels: {service_name: history}
+      - record: activity_start_to_close_latency_sum
+        expr: label_replace(everspan_activity_attempt_seconds_sum, "activityType", "$1", "activity_type", "(.*)")
+        labels: {service_name: history}
+      - record: activity_start_to_close_latency_count
+        expr: label_replace(everspan_activity_attempt_seconds_count, "activityType", "$1", "activity_type", "(.*)")
+        labels: {service_name: history}
 
       # Timeouts
       - record: schedule_to_start_timeout
@@ -110,6 +142,41 @@ groups:
       - record: approximate_backlog_count
         expr: label_replace(everspan_task_backlog{kind="activity"}, "taskqueue", "$1", "queue", "(.*)")
         labels: {service_name: matching, task_type: Activity}
+
+      # Late work
+      - record: approximate_backlog_age_seconds
+        expr: label_replace(everspan_task_backlog_age_seconds{kind="workflow"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: matching, task_type: Workflow}
+      - record: task_schedule_to_start_latency_bucket
+        expr: label_replace(everspan_task_wait_seconds_bucket{kind="workflow"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: history, task_type: Workflow}
+      - record: task_schedule_to_start_latency_sum
+        expr: label_replace(everspan_task_wait_seconds_sum{kind="workflow"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: history, task_type: Workflow}
+      - record: task_schedule_to_start_latency_count
+        expr: label_replace(everspan_task_wait_seconds_count{kind="workflow"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: history, task_type: Workflow}
+      - record: approximate_backlog_age_seconds
+        expr: label_replace(everspan_task_backlog_age_seconds{kind="activity"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: matching, task_type: Activity}
+      - record: task_schedule_to_start_latency_bucket
+        expr: label_replace(everspan_task_wait_seconds_bucket{kind="activity"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: history, task_type: Activity}
+      - record: task_schedule_to_start_latency_sum
+        expr: label_replace(everspan_task_wait_seconds_sum{kind="activity"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: history, task_type: Activity}
+      - record: task_schedule_to_start_latency_count
+        expr: label_replace(everspan_task_wait_seconds_count{kind="activity"}, "taskqueue", "$1", "queue", "(.*)")
+        labels: {service_name: history, task_type: Activity}
+      - record: schedule_action_delay_bucket
+        expr: everspan_schedule_delay_seconds_bucket
+        labels: {service_name: history}
+      - record: schedule_action_delay_sum
+        expr: everspan_schedule_delay_seconds_sum
+        labels: {service_name: history}
+      - record: schedule_action_delay_count
+        expr: everspan_schedule_delay_seconds_count
+        labels: {service_name: history}
 
       # Shards
       - record: numshards_gauge

@@ -118,6 +118,7 @@ async def test_activities_and_their_task_queue(own: Cli, client: Client, name: s
     done, failed = [await client.start_workflow(CliWaits.run, id=i, task_queue=name) for i in ids]
     queue = own.json("task-queue", "describe", "-t", name, "--task-queue-type", "workflow")
     assert [stats["approximateBacklogCount"] for stats in queue["stats"]] == ["2"]
+    assert "not at these rates" in own.run("task-queue", "describe", "-t", name)
 
     def is_started(id: str) -> bool:
         pending = own.json("workflow", "describe", "-w", id).get("pendingActivities", [{}])

@@ -248,6 +248,17 @@ def task_backlog(site: IdleCluster, name: str) -> None:
     becomes(lambda: [row for row in series(site.nodes, name, *labels) if row[-1]], sorted(wanted))
 
 
+def task_backlog_age(site: IdleCluster, name: str) -> None:
+    """Exactly the queues in which tasks wait have an age."""
+
+    def queues(metric: str) -> list[tuple[Any, ...]]:
+        rows = series(site.nodes, metric, "namespace", "queue", "kind")
+        return [row[:-1] for row in rows if row[-1]]
+
+    task_backlog(site, "everspan_task_backlog")
+    becomes(lambda: queues(name), queues("everspan_task_backlog"))
+
+
 def stuck_executions(site: IdleCluster, name: str) -> None:
     """The abandoned queues of one namespace hide nothing of the other."""
     wanted = [
@@ -446,6 +457,7 @@ CASES: dict[str, Callable[[IdleCluster, str], None]] = {
     "everspan_standby_silence_seconds": standby_silence_seconds,
     "everspan_stuck_executions": stuck_executions,
     "everspan_task_backlog": task_backlog,
+    "everspan_task_backlog_age_seconds": task_backlog_age,
     "everspan_uncounted_shards": uncounted_shards,
     "process_max_fds": max_fds,
     "process_open_fds": open_fds,

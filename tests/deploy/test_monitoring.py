@@ -16,7 +16,14 @@ from typing import Any
 import pytest
 import requests
 from temporalio import activity, workflow
-from temporalio.client import Client, WorkflowHandle
+from temporalio.client import (
+    Client,
+    Schedule,
+    ScheduleActionStartWorkflow,
+    ScheduleIntervalSpec,
+    ScheduleSpec,
+    WorkflowHandle,
+)
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
@@ -152,6 +159,12 @@ def metrics(query: str) -> set[str]:
 async def test_the_dashboard_shows_a_node(watching: Prometheus, server: harness.Server) -> None:
     """Each query finds what the node exports, except what only a cluster or trouble brings."""
     waiting = asyncio.create_task((await some_work(server.address)).result())
+    client = await Client.connect(server.address)
+    queue = f"scheduled-{uuid.uuid4()}"
+    # Percentiles have a value only while their histograms grow.
+    action = ScheduleActionStartWorkflow(Watched.run, id=queue, task_queue=queue)
+    spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(timedelta(seconds=1))])
+    schedule = await client.create_schedule(queue, Schedule(action, spec))
     wanted = [query for query in dashboard_queries() if not metrics(query) & RARE]
     assert len(wanted) > 20
 
@@ -159,8 +172,10 @@ async def test_the_dashboard_shows_a_node(watching: Prometheus, server: harness.
         return [query for query in wanted if not watching.ask("query", query=query)["result"]]
 
     try:
-        await asyncio.to_thread(until, lambda: not empty(), lambda: "\n".join(empty()))
+        async with Worker(client, task_queue=queue, workflows=[Watched], activities=[step]):
+            await asyncio.to_thread(until, lambda: not empty(), lambda: "\n".join(empty()))
     finally:
+        await schedule.delete()
         waiting.cancel()
     for query in dashboard_queries():
         watching.ask("query", query=query)
@@ -232,6 +247,12 @@ def test_queries_for_temporal_have_data(server: harness.Server, watching: Promet
         ("poll_success", 'task_type="Workflow"'): 3,
         ("poll_timeouts", 'task_type="Activity"'): 1,
         ("approximate_backlog_count", 'taskqueue="waits"'): 1,
+        ("workflow_schedule_to_close_latency_count", 'workflowType="Any"'): 2,
+        ("activity_task_timeout", 'activityType="Any"'): 1,
+        ("activity_task_fail", 'activityType="Any"'): 0,
+        ("activity_start_to_close_latency_bucket", 'activityType="Any", le="+Inf"'): 1,
+        ("task_schedule_to_start_latency_count", 'task_type="Workflow"'): 3,
+        ("task_schedule_to_start_latency_count", 'taskqueue="retried"'): 1,
     }
 
     def value(metric: str, labels: str) -> float | None:

@@ -17,19 +17,11 @@ use everspan_types::{
 };
 use everspan_visibility::status_name;
 use parking_lot::Mutex;
-use prometheus::{IntCounterVec, register_int_counter_vec};
+use prometheus::{HistogramVec, IntCounterVec, register_histogram_vec, register_int_counter_vec};
 use tracing::warn;
 
-/// The metric label that stands for all namespaces, workflow types and errors beyond the limits on label values.
-const OTHERS: &str = "(others)";
-/// Most namespaces that get their own label value in the metrics of closed workflows.
-const NAMESPACES_MAX: usize = 1_000;
-/// Most workflow types with their own label in one namespace, and likewise most errors.
-const NAMES_MAX: usize = 100;
-/// How many workflow types, and how many errors, get their own metric label in one namespace, once all namespaces
-/// together have [`NAMES_SHARED`] labels. It replaces [`NAMES_MAX`] then.
-const NAMES_OF_EACH: usize = 5;
-const NAMES_SHARED: usize = 5_000;
+use crate::label_limits::{self, NAMESPACES_MAX, OTHERS};
+
 /// Rate limit for a namespace's log lines about failures. `LOG_BURST` is how long unused lines accumulate.
 const LOG_RATE: AllowedRate = AllowedRate::Every(Duration::from_secs(10));
 const LOG_BURST: Duration = Duration::from_secs(90);
@@ -38,6 +30,29 @@ static CLOSED: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     let help = "Runs of workflows that closed on this node's shards";
     let labels = ["namespace", "workflow_type", "status"];
     register_int_counter_vec!("everspan_closed_workflows_total", help, &labels).ok()
+});
+
+static DURATION: LazyLock<Option<HistogramVec>> = LazyLock::new(|| {
+    let help = "Duration of the runs of workflows that closed on this node's shards";
+    let labels = ["namespace", "workflow_type"];
+    let buckets = vec![
+        0.1,
+        0.25,
+        0.5,
+        1.0,
+        2.5,
+        5.0,
+        15.0,
+        60.0,
+        300.0,
+        900.0,
+        3_600.0,
+        21_600.0,
+        86_400.0,
+        604_800.0,
+        2_592_000.0,
+    ];
+    register_histogram_vec!("everspan_workflow_seconds", help, &labels, buckets).ok()
 });
 
 static FAILURES: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
@@ -82,8 +97,7 @@ fn admit<N: Ord + Clone>(names: &mut BTreeSet<N>, name: &N, count: &mut usize) -
     if names.contains(name) {
         return true;
     }
-    let max = if *count < NAMES_SHARED { NAMES_MAX } else { NAMES_OF_EACH };
-    let is_added = names.len() < max && names.insert(name.clone());
+    let is_added = label_limits::has_room(names.len(), *count) && names.insert(name.clone());
     *count += usize::from(is_added);
     is_added
 }
@@ -95,6 +109,8 @@ pub struct ClosedWorkflow {
     workflow_type: String,
     status: i32,
     run_id: RunId,
+    /// How long it ran, without the delay before its first workflow task.
+    duration: Duration,
     /// The workflow ID and the failure, if the run failed.
     failure: Option<Box<(String, FailureRecord)>>,
 }
@@ -106,6 +122,9 @@ impl ClosedWorkflow {
             workflow_type: shorten(&info.workflow_type),
             status: info.status,
             run_id: info.run_id,
+            duration: info.close_time.map_or(Duration::ZERO, |closed| {
+                closed.since(info.start_time.max(info.execution_time))
+            }),
             failure: failure.map(|record| Box::new((info.workflow_id.clone(), record))),
         }
     }
@@ -127,6 +146,11 @@ impl ClosedWorkflow {
         let status = status_name(self.status);
         if let Some(closed) = CLOSED.as_ref() {
             closed.with_label_values(&[namespace, workflow_type, status]).inc();
+        }
+        if let Some(duration) = DURATION.as_ref() {
+            duration
+                .with_label_values(&[namespace, workflow_type])
+                .observe(self.duration.as_secs_f64());
         }
         let Some((workflow_id, record)) = self.failure.as_deref() else { return };
         let (step, error_type) = (record.step.as_str(), record.error_type.as_str());

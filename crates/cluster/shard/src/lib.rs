@@ -42,6 +42,7 @@
 
 mod actors;
 mod alarm;
+mod application_metrics;
 mod backup;
 pub mod call;
 mod closed_workflows;
@@ -50,6 +51,7 @@ mod decisions;
 mod gates;
 #[cfg(test)]
 mod golden;
+mod label_limits;
 mod messages;
 mod metrics;
 mod mode;

@@ -1,6 +1,6 @@
 //! The outcome of a shard's decision: rows to replicate, and effects that follow their commit.
 
-use everspan_execution::schedule::ScheduleSnapshot;
+use everspan_execution::{Measurement, schedule::ScheduleSnapshot};
 use everspan_replication::EntryNote;
 use everspan_storage::Batch;
 use everspan_types::{CancelCommand, Error, Offer, Result, ShardId, StartedTask};
@@ -31,6 +31,8 @@ pub enum Effect {
     Closed(ClosedWorkflow),
     /// Count an attempt that has timed out in this namespace.
     TimedOut(String, everspan_types::TaskKind, everspan_proto::enums::TimeoutType),
+    /// Add observations about this namespace to the metrics.
+    Measured(String, Vec<Measurement>),
     /// Export the tracing span of a run, or of one of its activities, timers, children or Nexus operations.
     Span(Box<crate::run_spans::RunSpan>),
     /// Deliver the queued outgoing messages for the given shard, up to the given sequence number.

@@ -4,8 +4,8 @@ mod settings;
 
 use clap::{Args, Subcommand, ValueEnum};
 use everspan_client::terminal::Overflow;
-use everspan_proto::{enums::TaskQueueType, workflowservice as api};
-use everspan_types::duration;
+use everspan_proto::{enums::TaskQueueType, taskqueue::TaskQueueStats, workflowservice as api};
+use everspan_types::{backlog::time_to_drain, duration};
 
 use crate::api_client::{
     self, ApiCommandArgs, error::Result, flags::not_blank, json::JsonObject,
@@ -91,6 +91,16 @@ fn print_json(out: &Printer, found: &Descriptions) -> Result<()> {
     )
 }
 
+/// When the backlog ends at the current rates. Empty if there is none.
+fn drain_estimate(stats: &TaskQueueStats) -> String {
+    let tasks = u64::try_from(stats.approximate_backlog_count).unwrap_or_default();
+    match time_to_drain(tasks, stats.tasks_add_rate.into(), stats.tasks_dispatch_rate.into()) {
+        _ if tasks == 0 => String::new(),
+        Some(left) => format!("in about {}", text::span(left.as_secs().max(1))),
+        None => "not at these rates".into(),
+    }
+}
+
 fn print_tables(out: &Printer, found: &Descriptions) -> Result<()> {
     let (mut backlogs, mut workers) = (Vec::new(), Vec::new());
     for (kind, queue) in found {
@@ -102,6 +112,7 @@ fn print_tables(out: &Printer, found: &Descriptions) -> Result<()> {
             oldest.map(|age| text::span(age.as_secs())).unwrap_or_default(),
             format!("{:.1}", stats.tasks_add_rate),
             format!("{:.1}", stats.tasks_dispatch_rate),
+            drain_estimate(&stats),
         ]);
         for poller in &queue.pollers {
             let build = poller.deployment_options.clone().unwrap_or_default().build_id;
@@ -113,11 +124,32 @@ fn print_tables(out: &Printer, found: &Descriptions) -> Result<()> {
             ]);
         }
     }
-    out.table(&["TYPE", "BACKLOG", "OLDEST", "ADDED/S", "DISPATCHED/S"], &[]).print(backlogs)?;
+    let heads = ["TYPE", "BACKLOG", "OLDEST", "ADDED/S", "DISPATCHED/S", "CATCHES UP"];
+    out.table(&heads, &[]).print(backlogs)?;
     out.line("")?;
     if workers.is_empty() {
         return out.line("No worker polls this task queue");
     }
     let columns = [Overflow::Keep, Overflow::CutMiddle, Overflow::Keep, Overflow::CutEnd];
     out.table(&["TYPE", "WORKER", "LAST POLL", "BUILD ID"], &columns).print(workers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drain_estimate_is_shown_only_for_a_backlog() {
+        let estimate = |approximate_backlog_count, tasks_dispatch_rate| {
+            drain_estimate(&TaskQueueStats {
+                approximate_backlog_count,
+                tasks_add_rate: 2.0,
+                tasks_dispatch_rate,
+                ..TaskQueueStats::default()
+            })
+        };
+        assert_eq!(estimate(600, 7.0), "in about 2 min");
+        assert_eq!(estimate(600, 1.0), "not at these rates");
+        assert_eq!(estimate(0, 7.0), "");
+    }
 }

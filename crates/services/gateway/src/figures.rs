@@ -96,6 +96,23 @@ impl BacklogFigures {
         }
         Figures { series, cut, silent_shards, asked }
     }
+
+    /// For each series of the latest round, the age of its oldest task in seconds; 0 if no task waits.
+    pub(crate) fn ages(&self, round: &Figures<QueueKey>) -> BTreeMap<QueueKey, u64> {
+        let mut ages: BTreeMap<_, _> =
+            round.series.keys().map(|queue| (queue.clone(), 0)).collect();
+        for backlog in self.reports.all().flat_map(|report| &report.queues) {
+            let mut queue =
+                QueueKey { name: plain_queue(&backlog.queue.name).into(), ..backlog.queue };
+            if !ages.contains_key(&queue) {
+                queue.name = OTHERS.into();
+            }
+            if let Some((age, oldest)) = ages.get_mut(&queue).zip(backlog.oldest) {
+                *age = round.asked.since(oldest).as_secs().max(*age);
+            }
+        }
+        ages
+    }
 }
 
 #[cfg(test)]
@@ -132,6 +149,24 @@ mod tests {
         assert_eq!(round(T0, report([]), None), (Some(4), 1));
         assert_eq!(round(T0 + EMPTY_MAX / 2, report([]), report([])), (Some(0), 0));
         assert_eq!(round(T0 + EMPTY_MAX, report([]), report([])), (None, 0));
+    }
+
+    #[test]
+    fn backlog_age_is_that_of_oldest_task_on_any_shard_and_zero_when_queue_is_empty() {
+        let mut figures = BacklogFigures::default();
+        let at = |seconds| T0 + Duration::from_secs(seconds);
+        let since = |seconds| {
+            let oldest = Some(at(seconds));
+            Some(vec![QueueBacklog { queue: queue(1, "mail"), tasks: 1, oldest }].into())
+        };
+        let mut age = |seconds, one, two| {
+            let found = figures.update(at(seconds), vec![(ShardId(1), one), (ShardId(2), two)]);
+            figures.ages(&found)[&queue(1, "mail")]
+        };
+        assert_eq!(age(60, since(50), since(20)), 40);
+        assert_eq!(age(70, since(50), None), 50, "tasks of an unresponsive shard keep waiting");
+        assert_eq!(age(80, since(50), report([])), 30);
+        assert_eq!(age(90, report([]), report([])), 0);
     }
 
     #[test]

@@ -217,11 +217,26 @@ pub(crate) fn backlog<'a>(
     queues: impl Iterator<Item = (&'a QueueKey, &'a u64)>,
 ) -> Option<MetricFamily> {
     let help = "Tasks of the whole cluster that wait for a worker, on the node that leads the metadata Raft group";
+    by_queue(("everspan_task_backlog", help), queues)
+}
+
+/// The age of the oldest waiting task by queue.
+pub(crate) fn backlog_ages<'a>(
+    queues: impl Iterator<Item = (&'a QueueKey, &'a u64)>,
+) -> Option<MetricFamily> {
+    let help = "Age of the oldest task that waits for a worker, on the node that leads the metadata Raft group";
+    by_queue(("everspan_task_backlog_age_seconds", help), queues)
+}
+
+fn by_queue<'a>(
+    name_and_help: (&str, &str),
+    queues: impl Iterator<Item = (&'a QueueKey, &'a u64)>,
+) -> Option<MetricFamily> {
     let labels = |queue: &QueueKey| {
         [queue.namespace.to_string(), queue.name.clone(), queue.kind.name().to_owned()]
     };
-    let series = queues.map(|(queue, tasks)| (labels(queue), *tasks));
-    gauge(("everspan_task_backlog", help), ["namespace_id", "queue", "kind"], series)
+    let series = queues.map(|(queue, value)| (labels(queue), *value));
+    gauge(name_and_help, ["namespace_id", "queue", "kind"], series)
 }
 
 /// Stuck executions by namespace and cause.

@@ -4,6 +4,7 @@
 //! and all of `everspan-base`. What may not: I/O, clocks, unseeded randomness, decisions. All types are plain data with
 //! total functions.
 
+pub mod backlog;
 pub mod concurrency;
 mod error;
 pub mod error_text;

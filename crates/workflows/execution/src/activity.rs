@@ -40,7 +40,7 @@ pub(crate) use self::{
 };
 
 use crate::{
-    RetriedAttempt,
+    AttemptOutcome, Measurement, RetriedAttempt,
     convert::{timeout_failure, truncate_failure},
     errors::run_closed_error,
     state::{Activity, ActivityStarted},
@@ -126,6 +126,11 @@ impl Transaction<'_> {
             worker_version: started_by(poller),
         });
         activity.last_worker_identity.clone_from(&poller.identity);
+        self.measurements.push(Measurement::TaskStarted {
+            kind: everspan_types::TaskKind::Activity,
+            queue: activity.task_queue.clone(),
+            wait: now.since(activity.attempt_scheduled_time),
+        });
         self.record_attempt();
         self.record_sdk(&poller.sdk);
         self.record_control_queue(id, poller);
@@ -193,6 +198,7 @@ impl Transaction<'_> {
         self.record_worker();
         self.state.control_queues.remove(&id);
         self.withdraw_activity(id);
+        self.measure_attempt(id, AttemptOutcome::Completed);
         let now = self.ctx.now;
         if let Some(activity) = self.state.activities.get_mut(&id)
             && activity.started.is_none()
@@ -300,6 +306,7 @@ impl Transaction<'_> {
         let id = activity.scheduled_event_id;
         self.record_worker();
         self.state.control_queues.remove(&id);
+        self.measure_attempt(id, AttemptOutcome::Canceled);
         self.close_canceled_activity(id, details, identity);
         self.ensure_workflow_task();
         Ok(())
@@ -411,6 +418,8 @@ impl Transaction<'_> {
         failure: &Failure,
         is_reported: bool,
     ) -> Result<(), RetryState> {
+        let outcome = if is_reported { AttemptOutcome::Failed } else { AttemptOutcome::TimedOut };
+        self.measure_attempt(id, outcome);
         let ended = self.state.activities.get(&id);
         let ended = ended.map(|a| (a.attempt, a.attempt_scheduled_time, a.started.clone()));
         self.schedule_next_attempt(id, failure, is_reported)?;

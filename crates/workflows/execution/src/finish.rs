@@ -86,6 +86,7 @@ impl Transaction<'_> {
             next: self.next,
             is_soft: false,
             timeouts: self.timeouts,
+            measurements: self.measurements,
             retried_attempts: self.retried_attempts,
             updates: self.updates,
             next_worker_check: late_workers_at

@@ -88,6 +88,8 @@ pub struct Transition {
     pub updates: Vec<UpdateChange>,
     /// The attempts that timed out, with or without an event.
     pub timeouts: Vec<(TaskKind, TimeoutType)>,
+    /// Observations for the metrics.
+    pub measurements: Vec<crate::Measurement>,
     /// The attempts of a workflow's activities that failed, and leave no event.
     pub retried_attempts: Vec<RetriedAttempt>,
     /// When to wake the run to check on workers, although none of its own deadlines passes: workers of its version may
@@ -124,6 +126,7 @@ pub struct Transaction<'a> {
     pub(crate) first_event_id: i64,
     pub(crate) updates: Vec<UpdateChange>,
     pub(crate) timeouts: Vec<(TaskKind, TimeoutType)>,
+    pub(crate) measurements: Vec<crate::Measurement>,
     /// True if only in-memory state has changed, so that nothing is stored. See [`Transition::is_soft`].
     pub(crate) is_soft: bool,
     /// The stamp of the speculative task that existed before this change, if any.
@@ -164,6 +167,7 @@ impl<'a> Transaction<'a> {
             first_event_id,
             updates: Vec::new(),
             timeouts: Vec::new(),
+            measurements: Vec::new(),
             retried_attempts: Vec::new(),
             is_soft: false,
             speculative_stamp,

@@ -125,6 +125,11 @@ impl Transaction<'_> {
         {
             return Err(stale());
         }
+        self.measurements.push(crate::Measurement::TaskStarted {
+            kind: everspan_types::TaskKind::Workflow,
+            queue: self.state.info.task_queue.clone(),
+            wait: self.ctx.now.since(task.scheduled_time),
+        });
         self.withdraw_workflow_task();
         let target = self.resolve_target();
         self.begin_workflow_task(

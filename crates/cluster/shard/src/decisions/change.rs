@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use everspan_execution::{
-    self as execution, TaskChange, Transaction, Transition, invariants::HistoryEnd,
+    self as execution, Measurement, TaskChange, Transaction, Transition, invariants::HistoryEnd,
 };
 use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
@@ -77,10 +77,19 @@ impl Run {
         Ok(value)
     }
 
+    /// Adds the measurements of a change to the metrics, once `out` is committed.
+    pub(super) fn record_measurements(&self, measurements: &[Measurement], out: &mut Outcome) {
+        if !measurements.is_empty() {
+            let namespace = self.state.info.namespace_name.clone();
+            out.effects.push(Effect::Measured(namespace, measurements.to_vec()));
+        }
+    }
+
     /// Turns a state transition of the run into rows to write, messages to send and tasks to offer, and adds them to
     /// `out`.
     pub(crate) fn record(&mut self, shard: &mut Shard, t: &Transition, out: &mut Outcome) {
         let run_id = self.id();
+        self.record_measurements(&t.measurements, out);
         if t.is_soft {
             // Offers without a row have no place in the backlog. They are only in memory, like the
             // work they are for.

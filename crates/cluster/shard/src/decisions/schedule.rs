@@ -257,6 +257,7 @@ impl Run {
         for message in &done.messages {
             shard.messages.post(&shard.store, message, out);
         }
+        self.record_measurements(&done.measurements, out);
         // Nodes of earlier releases would show the search attribute to clients.
         if shard.store.view.protocol() >= VERDICTS {
             self.state.report_skips(now, skipped);

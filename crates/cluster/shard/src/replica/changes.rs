@@ -282,6 +282,9 @@ impl<D: Driver> Replica<D> {
                 Effect::TimedOut(namespace, task, kind) => {
                     crate::metrics::count_timeout(&namespace, task, kind)
                 }
+                Effect::Measured(namespace, measurements) => {
+                    crate::application_metrics::record(&namespace, &measurements)
+                }
                 Effect::Span(span) => self.shard.store.view.export_span(*span),
                 Effect::Adopt => self.adopt(),
                 Effect::Filled => {

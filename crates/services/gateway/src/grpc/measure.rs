@@ -42,6 +42,8 @@ const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
 #[derive(Debug, Default)]
 pub(crate) struct Measured {
     backlog: Option<Figures<QueueKey>>,
+    /// The age of each backlog in seconds.
+    backlog_ages: BTreeMap<QueueKey, u64>,
     stuck: Option<Figures<(NamespaceId, StuckCause)>>,
     paused: PausedFigures,
 }
@@ -82,7 +84,11 @@ impl Frontend {
                 let reports = answers.iter().filter_map(|(_, report)| report.as_ref());
                 let queues: usize = reports.map(|report| report.queues.len()).sum();
                 let found = figures.update(asked, answers);
-                self.lock_measurements().backlog = Some(found);
+                let ages = figures.ages(&found);
+                {
+                    let mut measured = self.lock_measurements();
+                    (measured.backlog, measured.backlog_ages) = (Some(found), ages);
+                }
                 sleep(PAUSE_PER_QUEUE * u32::try_from(queues).unwrap_or(u32::MAX)).await;
             } else {
                 figures = BacklogFigures::default();
@@ -169,6 +175,8 @@ impl Frontend {
             };
             let series = backlog.series.iter().filter(|(queue, _)| exists(queue.namespace));
             families.extend(metrics::backlog(series));
+            let ages = measured.backlog_ages.iter().filter(|(queue, _)| exists(queue.namespace));
+            families.extend(metrics::backlog_ages(ages));
             cut.push(("backlog", names(&backlog.cut)));
             rounds.push(("backlog", backlog.silent_shards, backlog.asked));
         }

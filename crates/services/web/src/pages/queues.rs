@@ -6,6 +6,7 @@ use actix_web::{HttpResponse, web};
 use everspan_rpcs::{ListedQueue, QueueListing};
 use everspan_types::{
     Time,
+    backlog::{LAG_MIN, time_to_drain},
     stuck::{StuckCause, StuckGroup},
 };
 use maud::{Markup, html};
@@ -30,8 +31,6 @@ use crate::{
 const ROWS: usize = 100;
 /// A task queue counts as behind once its oldest task is this old.
 const BACKLOG_AGE_THRESHOLD: Duration = Duration::from_secs(10);
-/// Smallest difference between tasks added and taken per second that counts as falling behind or catching up.
-const LAG_MIN: f64 = 0.1;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let list = |Segments([namespace]): Segments<1>,
@@ -141,8 +140,7 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     } else if lag >= LAG_MIN {
         let line = format!("Falling behind by {}", pace(lag));
         is(QueueNeed::MoreWorkers, Mark::Stuck, Tone::Wait, line)
-    } else if -lag >= LAG_MIN {
-        let left = Duration::from_secs_f64(queue.tasks as f64 / -lag);
+    } else if let Some(left) = time_to_drain(queue.tasks, queue.added, queue.taken) {
         fine(Tone::Plain, format!("Catches up in {}", time::about(left)))
     } else {
         fine(Tone::Plain, "Its workers are busy".into())

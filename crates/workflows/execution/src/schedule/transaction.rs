@@ -17,6 +17,7 @@ use super::{
     start_of,
 };
 use crate::{
+    Measurement,
     convert::{datetime, duration, keyword},
     message::{Body, Message},
     state::{
@@ -40,6 +41,7 @@ pub struct ScheduleTransaction<'a> {
     pub(super) schedule: &'a mut Schedule,
     pub(super) now: Time,
     messages: Vec<Message>,
+    measurements: Vec<Measurement>,
     /// How many overlapping workflows may still start in this change.
     room: usize,
     /// How many more overlapping workflows may start in this change, after those already in the buffer.
@@ -58,6 +60,8 @@ pub struct ScheduleTransaction<'a> {
 pub struct ScheduleEffects {
     /// Messages to the workflows that start or stop.
     pub messages: Vec<Message>,
+    /// Observations for the metrics.
+    pub measurements: Vec<Measurement>,
     /// True if the schedule was idle for so long that it must be deleted.
     pub is_over: bool,
 }
@@ -71,6 +75,7 @@ impl<'a> ScheduleTransaction<'a> {
             schedule,
             now,
             messages: Vec::new(),
+            measurements: Vec::new(),
             room: STARTS_MAX,
             starts_left: 0,
             times_left: TIMES_MAX,
@@ -99,7 +104,11 @@ impl<'a> ScheduleTransaction<'a> {
         let idle = self.idle_until(next);
         self.schedule.progress.wake_at = next.or(idle);
         self.info.transitions += 1;
-        ScheduleEffects { messages: self.messages, is_over: idle.is_some_and(|at| at <= self.now) }
+        ScheduleEffects {
+            messages: self.messages,
+            measurements: self.measurements,
+            is_over: idle.is_some_and(|at| at <= self.now),
+        }
     }
 
     /// Runs due actions. Returns when the next ones are due.
@@ -348,6 +357,11 @@ impl<'a> ScheduleTransaction<'a> {
         let starting =
             StartingWorkflow { workflow_id: workflow_id.clone(), time: start.actual, is_alone };
         self.schedule.progress.starting.insert(number, starting);
+        // The time of a backfill is in the past on purpose.
+        if !start.is_manual {
+            let delay = self.now.since(start.actual);
+            self.measurements.push(Measurement::ScheduleStarted { delay });
+        }
         self.send(number, workflow_id, Body::StartScheduled { request: Box::new(request) });
     }
 

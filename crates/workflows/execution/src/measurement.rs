@@ -1,0 +1,41 @@
+//! What a change reveals about the application: how long work waited, and how attempts ended. Nothing here is stored.
+
+use std::time::Duration;
+
+use everspan_types::TaskKind;
+
+use crate::Transaction;
+
+/// One observation for the metrics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Measurement {
+    /// A worker took a task that had been due for `wait`.
+    TaskStarted { kind: TaskKind, queue: String, wait: Duration },
+    /// An attempt that a worker had started ended after `duration`.
+    AttemptEnded { activity_type: String, outcome: AttemptOutcome, duration: Duration },
+    /// A schedule started a workflow `delay` after its time.
+    ScheduleStarted { delay: Duration },
+}
+
+/// How an attempt of an activity ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttemptOutcome {
+    Completed,
+    Failed,
+    /// It exceeded a timeout, or its worker was lost.
+    TimedOut,
+    Canceled,
+}
+
+impl Transaction<'_> {
+    /// Measures the running attempt of an activity, which ends now. Does nothing if no attempt runs.
+    pub(crate) fn measure_attempt(&mut self, id: i64, outcome: AttemptOutcome) {
+        let Some(activity) = self.state.activities.get(&id) else { return };
+        let Some(started) = &activity.started else { return };
+        self.measurements.push(Measurement::AttemptEnded {
+            activity_type: activity.activity_type.clone(),
+            outcome,
+            duration: self.ctx.now.since(started.time),
+        });
+    }
+}
