@@ -95,7 +95,12 @@ def test_versions_come_and_go(shown: Process, shop: Shop, tab: Page, browser: Br
     tab.get_by_role("button", name="Delete").click()
     expect(versions).to_have_count(1)
 
-    tab.get_by_text("More", exact=True).locator("visible=true").last.click()
+    more = tab.get_by_text("More", exact=True).locator("visible=true").last
+    more.click()
+    expect(tab.get_by_role("link", name="Use unversioned workers")).to_be_visible()
+    tab.keyboard.press("Escape")
+    expect(tab.get_by_role("link", name="Use unversioned workers")).to_be_hidden()
+    more.click()
     tab.get_by_role("link", name="Use unversioned workers").click()
     tab.get_by_role("button", name="Use unversioned workers").click()
     expect(tab.locator("#head")).to_contain_text("No version is current")

@@ -228,6 +228,10 @@ const list = () => {
 
 // "/" goes to the filter; "j" and "k" go through the list's links.
 addEventListener("keydown", event => {
+  if (event.key === "Escape") for (const menu of document.querySelectorAll(".menu[open]")) {
+    menu.open = false;
+    menu.querySelector("summary").focus();
+  }
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches("input, textarea, select")) return;
   if (event.key === "/") {
     event.preventDefault();

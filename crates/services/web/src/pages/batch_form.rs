@@ -104,8 +104,7 @@ impl Bulk {
             Self::Reset => {
                 "Each workflow restarts from its last workflow task, in a new run. Finished work keeps its result; \
                  work in progress runs again. Signals are sent again. The reset fails for a run that a later run has \
-                 already replaced, and leaves that workflow alone. But until an upgrade from 0.4 is complete, it \
-                 terminates the open run, and repeats the work of all later runs."
+                 already replaced, and leaves that workflow alone."
             }
             Self::Cancel => {
                 "Each execution receives a cancellation request, and can clean up first."
