@@ -67,6 +67,29 @@ def shop(node: Process, name: str, tmp_path: pathlib.Path) -> Namespace:
     return Namespace(node, re.sub(r"\W", "-", name)[-60:], tmp_path / "shop.toml")
 
 
+def test_links_are_applied_exported_and_removed_only_on_request(shop: Namespace) -> None:
+    logs = 'links.logs = "https://logs.example/{run_id}"\n'
+    shop.apply(logs)
+    shop.run("namespace", "update", "--link", "traces=https://traces.example/?a={run_id}")
+    assert "link traces" in shop.apply(logs)
+    assert logs + 'links.traces = "https://traces.example/?a={run_id}"\n' in shop.export()
+    shop.apply(logs, "--yes", "--prune")
+    assert "traces" not in shop.run("namespace", "describe")
+    shop.run("namespace", "update", "--link", "logs=")
+    assert "logs" not in shop.run("namespace", "describe")
+
+
+def test_invalid_links_are_rejected_by_file_flag_and_server(shop: Namespace) -> None:
+    shop.apply('description = "links"\n')
+    assert "unknown placeholder {id}" in shop.apply('links.a = "http://h/{id}"\n', code=1)
+    update = ("namespace", "update")
+    assert "must begin with http" in shop.run(*update, "--link=a=javascript:1", code=2)
+    assert "must begin with http" in shop.run(*update, "--data=everspan.link.a=ftp://h", code=1)
+    eleven = [f"--link=l{n}=http://h" for n in range(11)]
+    assert "at most 10 links" in shop.run(*update, *eleven, code=1)
+    assert "links." not in shop.export()
+
+
 def test_the_guide(shop: Namespace) -> None:
     assert "create schedule nightly\n  + cron" in shop.apply(GUIDE, "--dry-run", code=3)
     assert "Make 7 changes in the namespace" in shop.apply(GUIDE, "--prune", code=1)

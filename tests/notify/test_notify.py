@@ -107,6 +107,19 @@ async def test_a_replaced_run_is_no_failure(node: Process, shop: str) -> None:
     assert not re.search(f"everspan_workflow_failures_total.*{shop}", node.metrics())
 
 
+async def test_slack_message_has_the_namespaces_links(node: Process, shop: str) -> None:
+    links = [
+        "--link=logs=https://logs.example/?q={workflow_id}|json",
+        "--link=attempt=https://logs.example/{activity_id}",
+    ]
+    run_everspan("namespace", "update", shop, *links, "--address", node.address).check_returncode()
+    with Receiver() as receiver:
+        subscribe(node.address, receiver, "-n", shop, "--on=failed", "--format=slack")
+        await orders(node.address, ["a|b>c"], namespace=shop)
+        [text] = until(receiver.texts)
+    assert text.endswith(") · <https://logs.example/?q=a%7Cb%3Ec%7Cjson|logs>")
+
+
 async def test_slack_gets_a_cause_once(node: Process, shop: str) -> None:
     count, error = sized(12, 412), "<!channel> @here `<@U1>` & <http://127.0.0.1|pay>"
     with Receiver() as slack:

@@ -8,6 +8,7 @@ use everspan_proto::{
 };
 use everspan_types::{
     Error, NamespaceId, Result, Time,
+    link_template::{self, LINKS_MAX},
     retention::{COMPLETED_KEY, RETENTION_HINT, RETENTION_MAX, RETENTION_MIN, Retention},
 };
 use serde::{Deserialize, Serialize};
@@ -107,7 +108,8 @@ impl Namespace {
             attributes: AttributeTypes::new(),
             kept_until: None,
         };
-        new.with_checked_retention(Retention::default(), r.data.get(COMPLETED_KEY))
+        new.with_checked_links(&r.data)?
+            .with_checked_retention(Retention::default(), r.data.get(COMPLETED_KEY))
     }
 
     /// How long closed runs are kept, by their outcome.
@@ -120,6 +122,28 @@ impl Namespace {
     fn with_checked_retention(mut self, old: Retention, entry: Option<&String>) -> Result<Self> {
         if old.with_update(Some(self.retention), entry)?.completed.is_none() {
             self.data.remove(COMPLETED_KEY);
+        }
+        Ok(self)
+    }
+
+    /// Validates the link templates among the `changed` entries of its data. An empty template removes its link.
+    fn with_checked_links<'d>(
+        mut self,
+        changed: impl IntoIterator<Item = (&'d String, &'d String)>,
+    ) -> Result<Self> {
+        let mut is_set = false;
+        for (key, template) in changed {
+            let Some(name) = link_template::name_of(key) else { continue };
+            if template.is_empty() {
+                self.data.remove(key);
+            } else {
+                link_template::check(name, template).map_err(Error::invalid)?;
+                is_set = true;
+            }
+        }
+        let links = self.data.keys().filter_map(|key| link_template::name_of(key));
+        if is_set && links.count() > LINKS_MAX {
+            return Err(Error::invalid(format!("a namespace can have at most {LINKS_MAX} links")));
         }
         Ok(self)
     }
@@ -166,6 +190,7 @@ impl Namespace {
                 new.owner_email.clone_from(&info.owner_email);
             }
             new.data.extend(info.data.clone());
+            new = new.with_checked_links(&info.data)?;
             match NamespaceState::try_from(info.state) {
                 Ok(NamespaceState::Unspecified) => {}
                 _ if self.state == NamespaceLifecycle::SoftDeleted => self.check(false)?,

@@ -18,7 +18,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::{
-    duration,
+    duration, link_template,
     retention::{
         COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, RETENTION_HINT, Retention, parse_completed,
     },
@@ -140,6 +140,9 @@ struct SettingFlags {
     /// Set a custom metadata entry. Repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     data: Vec<(String, String)>,
+    /// Link runs to an address, such as `logs=https://logs.example/?q={workflow_id}`. `NAME=` removes one. Repeatable
+    #[arg(long, value_name = "NAME=URL", value_parser = link_entry)]
+    link: Vec<(String, String)>,
     /// Archive the histories of closed runs
     #[arg(long, value_name = "STATE", ignore_case = true)]
     history_archival_state: Option<ArchivalSwitch>,
@@ -173,6 +176,15 @@ fn completed_entry(text: &str) -> Result<String, String> {
     })
 }
 
+/// The entry of the namespace's data that sets or removes a link.
+fn link_entry(text: &str) -> Result<(String, String), String> {
+    let (name, template) = text.split_once('=').ok_or("expected NAME=URL")?;
+    if !template.is_empty() {
+        link_template::check(name, template)?;
+    }
+    Ok((link_template::key(name), template.to_owned()))
+}
+
 impl SettingFlags {
     /// Other servers and earlier releases would store the retention of completed runs without applying it.
     async fn check_supported(&self, admin: &mut Client) -> Result<(), String> {
@@ -198,7 +210,7 @@ impl SettingFlags {
         UpdateNamespaceInfo {
             description: self.description.clone().unwrap_or_default(),
             owner_email: self.email.clone().unwrap_or_default(),
-            data: self.data.iter().cloned().chain(completed).collect(),
+            data: self.data.iter().chain(&self.link).cloned().chain(completed).collect(),
             ..Default::default()
         }
     }
@@ -402,7 +414,10 @@ fn details(found: api::DescribeNamespaceResponse) -> String {
     let mut data = Vec::from_iter(&info.data);
     data.retain(|(key, _)| *key != COMPLETED_KEY);
     data.sort();
-    rows.extend(data.into_iter().map(|(key, value)| cells(["Data", &format!("{key}={value}")])));
+    rows.extend(data.into_iter().map(|(key, value)| match link_template::name_of(key) {
+        Some(name) => cells(["Link", &format!("{name}={value}")]),
+        None => cells(["Data", &format!("{key}={value}")]),
+    }));
     table(&rows)
 }
 

@@ -1,15 +1,19 @@
-//! Links to the web UI.
+//! Links to the web UI, and those of the namespace's link templates.
 
-use everspan_types::notification::{Notification, NotificationSubject};
+use everspan_types::{
+    link_template::{LinkTemplates, LinkValues},
+    notification::{Notification, NotificationSubject, WorkflowClose},
+};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use url::Url;
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The links of one namespace. There are none if nobody knows the web UI's address.
+/// The links of one namespace. There are none to the web UI if nobody knows its address.
 pub(crate) struct PageLinks {
     pub(crate) page_url: Option<Url>,
     pub(crate) namespace: String,
+    pub(crate) templates: LinkTemplates,
 }
 
 /// The web UI takes a `~` off each segment, since browsers would resolve `..`.
@@ -26,6 +30,20 @@ impl PageLinks {
 
     pub(crate) fn list(&self, filter: &str) -> Option<String> {
         self.to(&format!("workflows?query={}", utf8_percent_encode(filter, ENCODED)))
+    }
+
+    /// The names and addresses that the namespace's templates give for a run.
+    pub(crate) fn external(&self, run: &WorkflowClose) -> Vec<(&str, String)> {
+        self.templates.fill(&LinkValues {
+            namespace: &self.namespace,
+            workflow_id: &run.workflow_id,
+            run_id: &run.run_id.to_string(),
+            workflow_type: &run.workflow_type,
+            task_queue: &run.task_queue,
+            start_time: run.start_time,
+            end_time: run.close_time,
+            ..LinkValues::default()
+        })
     }
 
     pub(crate) fn of(&self, event: &Notification) -> Option<String> {

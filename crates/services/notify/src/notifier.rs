@@ -7,6 +7,7 @@ use everspan_outbound::{Error as HttpError, HttpClient, retry_after};
 use everspan_shard::Shards;
 use everspan_types::{
     Error, Result,
+    link_template::LinkTemplates,
     notification::{
         DeliveryRecord, Notification, NotificationFormat, NotificationSubject, Subscription,
     },
@@ -90,6 +91,7 @@ impl Notifier {
         let links = PageLinks {
             page_url: self.page_url.clone(),
             namespace: self.namespace_name(subscription),
+            templates: self.link_templates(subscription),
         };
         let body = match subscription.format {
             NotificationFormat::Webhook => webhook::body(subscription, &links, first),
@@ -125,6 +127,12 @@ impl Notifier {
             response.as_ref().is_ok_and(|r| matches!(r.status().as_u16(), 400 | 413 | 422));
         let retry_after = response.map(|r| retry_after(r.headers())).unwrap_or_default();
         Ok(PostOutcome { record, retry_after, is_alive, is_rejected })
+    }
+
+    fn link_templates(&self, subscription: &Subscription) -> LinkTemplates {
+        let snapshot = self.meta.snapshot();
+        let namespace = snapshot.by_id.get(&subscription.namespace);
+        namespace.map(|found| LinkTemplates::from_data(&found.data)).unwrap_or_default()
     }
 
     pub(crate) fn namespace_name(&self, subscription: &Subscription) -> String {

@@ -150,7 +150,17 @@ fn line(
             format!("This is a test of the subscription {}", subscription.name)
         }
     };
-    Some(with_link(&text, link, links, length_max))
+    let mut line = with_link(&text, link, links, length_max);
+    if let NotificationSubject::Closed(run) = &first.subject {
+        let which = if events.len() > 1 { " of the first" } else { "" };
+        for (name, address) in links.external(run) {
+            let link = format!(" · <{address}|{name}{which}>");
+            if length(&line) + length(&link) <= length_max {
+                line += &link;
+            }
+        }
+    }
+    Some(line)
 }
 
 /// Falls back to the list of all workflows if the link is too long, and then to no link.

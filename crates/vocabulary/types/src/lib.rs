@@ -13,6 +13,7 @@ mod fair;
 pub mod filter;
 pub mod legacy;
 mod limits;
+pub mod link_template;
 pub mod lost_attempt;
 pub mod notification;
 mod placed;

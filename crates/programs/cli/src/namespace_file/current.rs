@@ -10,7 +10,10 @@ use everspan_proto::{
     enums::ArchivalState, operatorservice::ListSearchAttributesRequest,
     workflowservice::DescribeNamespaceRequest,
 };
-use everspan_types::retention::{COMPLETED_KEY, Retention};
+use everspan_types::{
+    link_template,
+    retention::{COMPLETED_KEY, Retention},
+};
 use futures::{StreamExt, TryStreamExt, stream};
 use tonic::Code;
 
@@ -87,12 +90,17 @@ pub(super) async fn fetch(
     let retention = Retention::from_description(&described);
     let (info, config) =
         (described.namespace_info.unwrap_or_default(), described.config.unwrap_or_default());
+    let links = info.data.iter().filter_map(|(key, template)| {
+        Some((link_template::name_of(key)?.to_owned(), template.clone()))
+    });
+    let is_custom = |key: &str| key != COMPLETED_KEY && link_template::name_of(key).is_none();
     let settings = Settings {
+        links: links.filter(|(_, template)| !template.is_empty()).collect(),
         description: Some(info.description).filter(|text| !text.trim().is_empty()),
         email: Some(info.owner_email).filter(|text| !text.trim().is_empty()),
         retention: Some(retention.closed),
         retention_completed: retention.completed.map(Some),
-        data: info.data.into_iter().filter(|(name, _)| name != COMPLETED_KEY).collect(),
+        data: info.data.into_iter().filter(|(key, _)| is_custom(key)).collect(),
     };
     let attributes = session.call(&ListSearchAttributesRequest { namespace: namespace() }).await?;
     let mut definition = Definition {

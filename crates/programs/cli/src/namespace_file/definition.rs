@@ -6,6 +6,7 @@ use everspan_config::nearest;
 use everspan_proto::common::Payload;
 use everspan_types::{
     concurrency::ConcurrencyScope,
+    link_template,
     retention::{
         COMPLETED_KEY, COMPLETED_OFF, RETENTION_HINT, RETENTION_MIN, Retention, parse_completed,
         period,
@@ -23,8 +24,8 @@ use super::{
 };
 use crate::search_attributes::{parse_type, type_name};
 
-const KEYS: &str = "namespace description email retention retention_completed data search_attributes limits \
-    concurrency_limits task_queues schedules notifications";
+const KEYS: &str = "namespace description email retention retention_completed data links search_attributes \
+    limits concurrency_limits task_queues schedules notifications";
 /// The only key of a task queue.
 pub(super) const RETRY_LOST: &str = "retry_lost_activities";
 
@@ -47,6 +48,8 @@ pub(super) struct Settings {
     /// The inner None is "off".
     pub(super) retention_completed: Option<Option<Duration>>,
     pub(super) data: BTreeMap<String, String>,
+    /// Link templates by name. An empty one removes its link.
+    pub(super) links: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +77,12 @@ impl Settings {
         })?;
         let data = root.section("data")?.each(|name, value| match name {
             COMPLETED_KEY => Err("use `retention_completed`".to_owned()),
+            _ if link_template::name_of(name).is_some() => Err("use `[links]`".to_owned()),
             _ => section::text(value),
+        })?;
+        let links = root.section("links")?.each(|name, value| {
+            let template = section::text(value)?;
+            link_template::check(name, &template).map(|()| template)
         })?;
         Ok(Self {
             description: root.name("description")?,
@@ -82,6 +90,7 @@ impl Settings {
             retention,
             retention_completed,
             data,
+            links,
         })
     }
 
@@ -93,6 +102,7 @@ impl Settings {
             retention: self.retention.or(old.retention),
             retention_completed: self.retention_completed.or(old.retention_completed),
             data: old.data.clone().into_iter().chain(self.data.clone()).collect(),
+            links: old.links.clone().into_iter().chain(self.links.clone()).collect(),
         }
     }
 
@@ -110,6 +120,7 @@ impl Settings {
         self.data
             .clone()
             .into_iter()
+            .chain(self.links.iter().map(|(name, link)| (link_template::key(name), link.clone())))
             .chain(completed.map(|text| (COMPLETED_KEY.to_owned(), text)))
             .collect()
     }
@@ -123,6 +134,9 @@ impl Settings {
             .put("retention_completed", self.retention_completed.flatten().map(period));
         for (name, value) in &self.data {
             entry.put_at(&["data", name], &value.as_str().into());
+        }
+        for (name, template) in self.links.iter().filter(|(_, template)| !template.is_empty()) {
+            entry.put_at(&["links", name], &template.as_str().into());
         }
         entry
     }

@@ -199,6 +199,13 @@ impl ApplyPlan {
                 false => self.omitted.push("retention_completed".into()),
             }
         }
+        for (link, template) in &mut new.links {
+            match (desired.links.contains_key(link), self.prunes) {
+                (true, _) => {}
+                (false, true) => template.clear(),
+                (false, false) => self.omitted.push(format!("link {link}")),
+            }
+        }
         new.periods().with_update(None, None).map_err(|error| error.to_string())?;
         let entry = new.entry();
         let action = match current.exists {

@@ -1,6 +1,7 @@
 //! The page of one workflow: what blocks it, what it has done, and the available actions.
 
 mod facts;
+mod links;
 mod step;
 mod troubles;
 
@@ -13,7 +14,7 @@ use everspan_proto::{
     history::HistoryEvent, workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::filter::quote;
+use everspan_types::{filter::quote, link_template::LinkTemplates};
 use futures::future;
 use maud::{Markup, html};
 
@@ -57,7 +58,14 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         let details = CurrentDetails::default();
         live::show(
             visit,
-            Execution { run, params: params.into_inner(), seen: None, details, is_loading: false },
+            Execution {
+                run,
+                params: params.into_inner(),
+                seen: None,
+                details,
+                links: None,
+                is_loading: false,
+            },
         )
     };
     config
@@ -71,6 +79,8 @@ struct Execution {
     params: history::HistoryParameters,
     seen: Option<Seen>,
     details: CurrentDetails,
+    /// The namespace's link templates, once they have been read.
+    links: Option<LinkTemplates>,
     /// True if the latest render had only a part of the timeline.
     is_loading: bool,
 }
@@ -99,6 +109,7 @@ struct Shown<'s> {
     is_open: bool,
     is_inactive: bool,
     faults: crate::faults::RunFaults,
+    links: Option<&'s LinkTemplates>,
 }
 
 impl View for Execution {
@@ -113,6 +124,9 @@ impl View for Execution {
         let run = RunName { run: execution.run_id, ..self.run.clone() };
         let (length, is_open) = (info.history_length, is_open(info.status()));
         self.details.refresh(visit, &run, &described).await;
+        if self.links.is_none() {
+            self.links = links::read(visit, &run.namespace).await;
+        }
         let mut seen = match self.seen.take().filter(|seen| seen.run == run) {
             Some(seen) if seen.length == length && seen.is_open == is_open => seen,
             known => {
@@ -175,6 +189,7 @@ impl View for Execution {
             is_open,
             is_inactive: standstill.is_some(),
             faults,
+            links: self.links.as_ref(),
         };
         let screen = self.draw(visit, &shown, &seen, &read.steps);
         drop(read);

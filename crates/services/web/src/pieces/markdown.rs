@@ -1,5 +1,7 @@
-//! The Markdown of summaries and details: emphasis and code. Everything else stays text, and a link shows its address.
+//! The Markdown of summaries and details: emphasis, code and links. Everything else stays text. Only `http` and `https`
+//! links are clickable, and they show their host, because any client can write them.
 
+use everspan_types::link_template::web_host;
 use maud::{Markup, html};
 
 use super::{encoded, text};
@@ -15,6 +17,8 @@ enum Inline<'t> {
     Code(&'t str),
     /// A link's label and URL.
     Link(&'t str, &'t str),
+    /// A URL without a label.
+    Address(&'t str),
 }
 
 /// Parses the Markdown element at the start of `text`, and returns it with the remaining text.
@@ -29,11 +33,17 @@ fn parse_leading_markup(text: &str) -> Option<(Inline<'_>, &str)> {
         let (address, rest) = rest.strip_prefix('(')?.split_once(')')?;
         Some((Inline::Link(label, address), rest))
     };
+    let address = || {
+        let word = text.starts_with("http").then(|| text.split(char::is_whitespace).next())??;
+        let address = word.trim_end_matches(['.', ',', ';', ':', '!', '?', ')', '"', '\'', '>']);
+        web_host(address).map(|_| (Inline::Address(address), &text[address.len()..]))
+    };
     let strong = between("**").map(|(inner, rest)| (Inline::Strong(inner), rest));
     strong
         .or_else(|| between("*").map(|(inner, rest)| (Inline::Emphasis(inner), rest)))
         .or_else(|| between("`").map(|(inner, rest)| (Inline::Code(inner), rest)))
         .or_else(link)
+        .or_else(address)
 }
 
 fn inlines(mut text: &str) -> Vec<Inline<'_>> {
@@ -47,7 +57,7 @@ fn inlines(mut text: &str) -> Vec<Inline<'_>> {
     };
     loop {
         let mut signs =
-            text.match_indices(['*', '`', '[']).filter(|(at, _)| !is_in_word(text, *at));
+            text.match_indices(['*', '`', '[', 'h']).filter(|(at, _)| !is_in_word(text, *at));
         let Some((at, (inline, rest))) =
             signs.find_map(|(at, _)| Some((at, parse_leading_markup(&text[at..])?)))
         else {
@@ -59,7 +69,12 @@ fn inlines(mut text: &str) -> Vec<Inline<'_>> {
     }
 }
 
-/// Renders Markdown emphasis and code as HTML.
+/// Draws a link to another site, which opens in a new tab.
+pub(crate) fn external_link(label: &str, address: &str) -> Markup {
+    html! { a.link href=(address) target="_blank" rel="noreferrer" { (label) } }
+}
+
+/// Renders Markdown as HTML.
 pub(crate) fn draw(source: &str) -> Markup {
     html! {
         @for inline in inlines(&text::short(source.trim(), TEXT_MAX)) {
@@ -68,7 +83,14 @@ pub(crate) fn draw(source: &str) -> Markup {
                 Inline::Strong(text) => b { (text) },
                 Inline::Emphasis(text) => em { (text) },
                 Inline::Code(text) => code { (text) },
-                Inline::Link(label, address) => { (label) " " span.soft { "(" (address) ")" } },
+                Inline::Link(label, address) => {
+                    @if let Some(host) = web_host(address) {
+                        (external_link(label, address)) " " span.soft { "(" (host) ")" }
+                    } @else {
+                        (label) " " span.soft { "(" (address) ")" }
+                    }
+                },
+                Inline::Address(address) => (external_link(address, address)),
             }
         }
     }
@@ -81,6 +103,7 @@ pub(crate) fn plain(source: &str) -> String {
         | Inline::Strong(text)
         | Inline::Emphasis(text)
         | Inline::Code(text)
+        | Inline::Address(text)
         | Inline::Link(text, _) => text,
     };
     inlines(source).into_iter().map(words).collect()
@@ -91,10 +114,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn markdown_renders_emphasis_but_shows_links_as_text() {
+    fn markdown_renders_emphasis_but_shows_script_links_as_text() {
         let drawn = draw("**a** *<i>* `c` [d](javascript:e)").into_string();
         let expected = "<b>a</b> <em>&lt;i&gt;</em> <code>c</code> d <span class=\"soft\">(javascript:e)</span>";
         assert_eq!(drawn, expected);
+    }
+
+    #[test]
+    fn web_links_are_clickable_and_show_their_host() {
+        let link = |label, address| external_link(label, address).into_string();
+        assert_eq!(
+            draw("[bill](https://a.example/1) (see http://b.example/?x=*1*).").into_string(),
+            format!(
+                "{} <span class=\"soft\">(a.example)</span> (see {}).",
+                link("bill", "https://a.example/1"),
+                link("http://b.example/?x=*1*", "http://b.example/?x=*1*")
+            )
+        );
+        for text in ["[a](https://good.example@evil.example)", "`https://a.example`", "http://"] {
+            assert!(!draw(text).into_string().contains("href"), "{text}");
+        }
     }
 
     #[test]

@@ -69,6 +69,9 @@ impl Shown<'_> {
         if let Some(close) = time::read(info.close_time.as_ref()) {
             add("Closed", time::timestamp(close, now));
         }
+        if let Some(links) = self.run_links(now) {
+            add("Links", links);
+        }
         let run =
             html! { dd.id { (text::id(&self.run.run)) (text::copy(&self.run.run, "run ID")) } };
         rows.push(("Run".to_owned(), run));

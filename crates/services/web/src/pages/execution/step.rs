@@ -162,6 +162,9 @@ impl SelectedStep {
                 @for (name, at) in times {
                     @if let Some(at) = at { div { dt { (name) } dd { (time::exact(at, now)) } } }
                 }
+                @if let Some(links) = shown.step_links(step, details.worker, now) {
+                    div { dt { "Links" } dd { (links) } }
+                }
                 div {
                     dt { "Events" }
                     dd {
