@@ -271,10 +271,10 @@ impl QueueTotals {
         totals.sort_by_key(|total| Reverse(total.tasks));
         let limit = if is_list { LISTED_MAX } else { REPORTED_MAX };
         let FairShare { kept, cut } = FairShare::of(totals, limit, |total| total.queue.namespace);
-        let outdated = next_step(
-            kept.iter()
-                .filter(|total| is_list && total.is_outdated(total.oldest_read, requested_at)),
-        );
+        let outdated =
+            next_step(kept.iter().filter(|total| {
+                total.tasks > 0 && total.is_outdated(total.oldest_read, requested_at)
+            }));
         if !outdated.is_empty() {
             outdated.iter().try_for_each(|queue| self.read_oldest(table, queue, requested_at))?;
             return Ok(None);
@@ -289,7 +289,7 @@ impl QueueTotals {
         let backlog = |total: &QueueTotal| QueueBacklog {
             queue: total.queue.clone(),
             tasks: total.tasks,
-            oldest: is_list.then_some(total.oldest),
+            oldest: (total.tasks > 0).then_some(total.oldest),
         };
         Ok(Some(BacklogReport { queues: kept.into_iter().map(backlog).collect(), others }))
     }

@@ -91,9 +91,12 @@ fn tasks_added_or_removed_during_initial_count_are_counted_exactly_once() {
     assert_eq!(tasks(&mut shard, LATER), [each; 3]);
     change(&mut shard, rows(1, 300..301, 3), false);
     assert_eq!(tasks(&mut shard, LATER), [each - 1, each, each]);
-    let list = in_steps(|| shard.summaries.backlogs(&shard.store, LATER, Some(namespace(1))));
-    let oldest: Vec<_> = list.queues.iter().map(|queue| queue.oldest).collect();
-    assert_eq!(oldest, [301, 302, 303].map(|at| Some(Time::from_nanos(at))));
+    let later = LATER + Duration::from_secs(1);
+    for namespace in [None, Some(namespace(1))] {
+        let list = in_steps(|| shard.summaries.backlogs(&shard.store, later, namespace));
+        let oldest: Vec<_> = list.queues.iter().map(|queue| queue.oldest).collect();
+        assert_eq!(oldest, [301, 302, 303].map(|at| Some(Time::from_nanos(at))));
+    }
 }
 
 #[test]
