@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -15,6 +16,7 @@ from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSear
 
 from shop import Shop
 from support.harness import Process
+from support.newer_api import Api
 from support.polling import until
 from tabs import choose, field, press
 
@@ -100,13 +102,8 @@ def test_a_double_click_and_the_way_back(shop: Shop, tab: Page) -> None:
 
 def test_a_suggested_name_chooses_its_kind(shop: Shop, tab: Page) -> None:
     run = shop.start("suggested")
-
-    def has_suggestions() -> bool:
-        """The form waits only briefly for a worker to name its handlers."""
-        tab.goto(f"{LIST}/suggested/{run}/signal")
-        return tab.locator("#names option").count() > 0
-
-    until(has_suggestions, "suggested names")
+    tab.goto(f"{LIST}/suggested/{run}/signal")
+    expect(tab.locator("#names option").first).to_be_attached(timeout=PATIENCE)
     for name, kind in [("add", "update"), ("address_changed", "signal"), ("add", "update")]:
         field(tab, "Name").fill(name)
         expect(tab.locator("#kind")).to_have_value(kind)
@@ -114,6 +111,26 @@ def test_a_suggested_name_chooses_its_kind(shop: Shop, tab: Page) -> None:
     press(tab, "Send")
     expect(tab.locator("pre.data")).to_have_text("42", timeout=PATIENCE)
     assert not events(shop, "suggested", "signaled")
+
+
+def test_forms_suggest_the_handlers_of_a_slow_worker(shown: Process, tab: Page) -> None:
+    api = Api(shown.address)
+    run = api.start("slow").run_id
+    api.respond(api.poll("Workflow", "slow"))
+    lists = {"signalDefinitions": [{"name": "signal"}], "queryDefinitions": [{"name": "query"}]}
+    payload = {"metadata": {"encoding": b"json/plain"}}
+    payload["data"] = json.dumps({"definition": lists}).encode()
+    for form in ("signal", "query"):
+        # No worker polls until the form is shown.
+        tab.goto(f"{LIST}/slow/{run}/{form}")
+        expect(tab.locator("#names option")).to_have_count(0)
+        api.call(
+            "RespondQueryTaskCompleted",
+            task_token=api.poll("Workflow", "slow").task_token,
+            completed_type="QUERY_RESULT_TYPE_ANSWERED",
+            query_result={"payloads": [payload]},
+        )
+        expect(tab.locator("#names option")).to_have_attribute("value", form)
 
 
 def test_an_update_without_a_worker_is_not_promised(shown: Process, shop: Shop, tab: Page) -> None:

@@ -79,6 +79,16 @@ const follow = () => {
 document.addEventListener("visibilitychange", follow);
 addEventListener("beforeunload", () => stream?.close());
 
+// A form does not wait for a slow worker to name its handlers, so they arrive afterwards.
+const suggest = async () => {
+  const from = $("#names")?.dataset.from;
+  if (!from) return;
+  const html = await fetch(from).then(answer => answer.text(), () => "");
+  const names = new DOMParser().parseFromString(html, "text/html").querySelector("#names");
+  if (names) $("#names")?.replaceWith(names);
+  showPayloads();
+};
+
 // Goes to another address of the same page, without a jump.
 const here = () => location.pathname + location.search;
 let shown = here();
@@ -245,4 +255,5 @@ addEventListener("keydown", event => {
 
 follow();
 showPayloads();
+suggest();
 list();

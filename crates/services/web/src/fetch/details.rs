@@ -6,13 +6,11 @@ use actix_rt::task::JoinHandle;
 use everspan_proto::workflowservice::DescribeWorkflowExecutionResponse;
 use everspan_types::Time;
 
-use super::handlers::{self, CodeMetadata};
+use super::handlers::{self, CodeMetadata, QUERY_MAX};
 use crate::{run::RunName, visit::Visit};
 
 /// How long a render waits for the query that it started. A later result arrives as a live update.
 const RENDER_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Timeout of a query. It is longer than the timeout of a sticky queue whose worker is gone.
-const QUERY_MAX: Duration = Duration::from_secs(15);
 /// Minimum interval between two queries from one page. After a failed query, [`QUERY_RETRY_DELAY`] applies.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const QUERY_RETRY_DELAY: Duration = Duration::from_secs(30);

@@ -11,15 +11,19 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use crate::{
-    pieces::{encoded::PayloadFormat, payload},
+    pieces::{encoded::PayloadFormat, form::FormFields, payload},
     run::RunName,
     visit::Visit,
 };
 
 /// The built-in query with which SDKs report a workflow's handlers and current details.
 use everspan_history::METADATA_QUERY as METADATA;
-/// How long a form waits for the handler names. They are only suggestions, so the wait is short.
-const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a form waits for the handler names. If they take longer, the page's script asks for them again.
+const FORM_WAIT: Duration = Duration::from_millis(300);
+/// Timeout of a query that delays no page. It is longer than the timeout of a sticky queue whose worker is gone.
+pub(super) const QUERY_MAX: Duration = Duration::from_secs(15);
+/// The URL parameter with which the script asks for a form with its handler names.
+const SUGGEST: &str = "suggest";
 
 /// The JSON key of the list of query handlers in a `WorkflowMetadata`.
 pub(crate) const QUERIES: &str = "queryDefinitions";
@@ -96,9 +100,18 @@ pub(super) async fn metadata(visit: &Visit, run: &RunName, wait: Duration) -> Op
     Some(CodeMetadata(result.payloads.into_iter().next().filter(is_readable).unwrap_or_default()))
 }
 
-/// Fetches a workflow's handlers. Empty unless a worker replies within [`METADATA_TIMEOUT`].
-pub(crate) async fn handlers(visit: &Visit, run: &RunName) -> CodeMetadata {
-    metadata(visit, run, METADATA_TIMEOUT).await.unwrap_or_default()
+/// The `datalist` of a form, with the `options` of a workflow's handlers. `params` are those of the form's URL.
+pub(crate) async fn suggestions(
+    visit: &Visit,
+    run: &RunName,
+    params: &FormFields,
+    options: impl FnOnce(&CodeMetadata) -> Markup,
+) -> Markup {
+    let wait = if params.get(SUGGEST).is_empty() { FORM_WAIT } else { QUERY_MAX };
+    match metadata(visit, run, wait).await {
+        Some(known) => html! { datalist #names { (options(&known)) } },
+        None => html! { datalist #names data-from=(format!("?{SUGGEST}=1")) {} },
+    }
 }
 
 #[cfg(test)]

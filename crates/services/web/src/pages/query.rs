@@ -48,9 +48,9 @@ async fn post_query(run: RunName, Change { visit, sent }: Change) -> HttpRespons
 }
 
 async fn screen(run: RunName, params: FormFields, visit: Visit) -> HttpResponse {
-    let (frame, known, result) = futures::join!(
+    let (frame, names, result) = futures::join!(
         Frame::read(&visit, Some(&run.namespace)),
-        handlers::handlers(&visit, &run),
+        handlers::suggestions(&visit, &run, &params, |known| known.options(handlers::QUERIES)),
         result(&visit, &run, &params),
     );
     let title = if params.get("name") == STACK_TRACE { "Stack trace" } else { "Query" };
@@ -66,7 +66,7 @@ async fn screen(run: RunName, params: FormFields, visit: Visit) -> HttpResponse 
                 form.ask {
                     template data-if-long { (form::token(&visit.form_token)) }
                     (Field::new("name", "Name").value(params.get("name")).list("names").required())
-                    datalist #names { (known.options(handlers::QUERIES)) }
+                    (names)
                     (form::json("input", "Input, as JSON", &params.json("input")))
                     p.acts { button."button main" { "Run query" } }
                 }

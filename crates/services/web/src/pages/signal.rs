@@ -21,7 +21,7 @@ use crate::{
     listing::ExecutionKind,
     paths::{self, ROOT},
     pieces::{
-        form::{self, Field},
+        form::{self, Field, FormFields},
         payload,
     },
     problem,
@@ -49,19 +49,35 @@ struct Message {
     input: String,
 }
 
-async fn show_form(run: RunName, visit: Visit) -> HttpResponse {
-    page(&visit, &run, &Message::default(), Err("")).await
+async fn show_form(
+    run: RunName,
+    params: web::Query<Vec<(String, String)>>,
+    visit: Visit,
+) -> HttpResponse {
+    draw(&visit, &run, &FormFields(params.into_inner()), &Message::default(), Err("")).await
 }
 
-/// Shows the form. `outcome` is the result of an update, or why the message was refused.
+/// Shows the form again. `outcome` is the result of an update, or why the message was refused.
 async fn page(
     visit: &Visit,
     run: &RunName,
     message: &Message,
     outcome: Result<Markup, &str>,
 ) -> HttpResponse {
-    let (frame, known) =
-        futures::join!(Frame::read(visit, Some(&run.namespace)), handlers::handlers(visit, run));
+    draw(visit, run, &FormFields(Vec::new()), message, outcome).await
+}
+
+async fn draw(
+    visit: &Visit,
+    run: &RunName,
+    params: &FormFields,
+    message: &Message,
+    outcome: Result<Markup, &str>,
+) -> HttpResponse {
+    let (frame, names) = futures::join!(
+        Frame::read(visit, Some(&run.namespace)),
+        handlers::suggestions(visit, run, params, options),
+    );
     let execution = paths::run(&run.namespace, &run.id, &run.run, "");
     let refused = outcome.as_ref().err().copied().unwrap_or_default();
     let confirmation = ConfirmationForm {
@@ -73,7 +89,7 @@ async fn page(
         },
         refused,
         to: &format!("{execution}/signal"),
-        fields: fields(message, &known),
+        fields: fields(message, &names),
         leave: ("Cancel", &execution),
         button: "Send",
         weight: Weight::Usual,
@@ -81,7 +97,14 @@ async fn page(
     answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Executions))
 }
 
-fn fields(message: &Message, known: &CodeMetadata) -> Markup {
+fn options(known: &CodeMetadata) -> Markup {
+    html! {
+        span data-kind="signal" { (known.options(handlers::SIGNALS)) }
+        span data-kind="update" { (known.options(handlers::UPDATES)) }
+    }
+}
+
+fn fields(message: &Message, names: &Markup) -> Markup {
     html! {
         label for="kind" { "Kind" }
         label {
@@ -91,10 +114,7 @@ fn fields(message: &Message, known: &CodeMetadata) -> Markup {
             }
         }
         (Field::new("name", "Name").value(&message.name).list("names").required())
-        datalist #names {
-            span data-kind="signal" { (known.options(handlers::SIGNALS)) }
-            span data-kind="update" { (known.options(handlers::UPDATES)) }
-        }
+        (names)
         (form::json("input", "Input, as JSON", &message.input))
     }
 }
