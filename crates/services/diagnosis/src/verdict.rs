@@ -42,6 +42,9 @@ const QUEUES_MAX: usize = 1_000;
 const SUGGESTIONS_MAX: usize = 20;
 /// Most versions that a hint names.
 const VERSIONS_MAX: usize = 3;
+/// What to do if a queue's workers have another version than its tasks.
+const VERSION_REMEDY: &str = ". Start such a worker, or send unpinned runs to the others with `everspan worker deployment \
+     set-current-version`";
 
 /// A queue whose oldest task has waited for long.
 #[derive(Clone, Debug, PartialEq)]
@@ -328,6 +331,9 @@ impl WorkerFacts<'_> {
             let mut names: Vec<String> = versions.iter().take(VERSIONS_MAX).map(name).collect();
             names.extend((versions.len() > VERSIONS_MAX).then(|| "others".to_owned()));
             group.detail = format!("its workers have {}", names.join(" or "));
+            if versions.iter().any(Option::is_some) {
+                group.detail += VERSION_REMEDY;
+            }
             if group.version.is_empty() {
                 UNVERSIONED.clone_into(&mut group.version);
             }

@@ -23,8 +23,7 @@ use crate::plural::counted_as;
 
 pub(super) const LATER_RUNS: &str =
     "the activities and children of this workflow's later runs may run again, too";
-const REPLACED: &str = "a later run has replaced it, so the job fails for it; but until an upgrade from 0.4 is \
-     complete, the job resets it, and the activities and children of later runs may run again";
+const REPLACED: &str = "a later run has replaced it, so the job fails for it";
 const PAGE_SIZE: i32 = 100;
 const AT_ONCE: usize = 8;
 /// How long the check delays a job that needs no confirmation.
