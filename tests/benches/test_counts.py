@@ -37,9 +37,9 @@ WORKFLOWS = 7
 
 
 def stored_bytes(data: pathlib.Path) -> float:
-    """The bytes of all rows of a stopped node."""
+    """The bytes of all rows of a stopped node, except statistics, which grow with time."""
     query = """SELECT total(length(k)) + total(length(v)) + (SELECT total(length(v)) FROM large)
-               FROM rows"""
+               FROM rows WHERE substr(k, 5, 1) != CAST('S' AS BLOB)"""
     with closing(sqlite3.connect(data / "store" / "rows.db")) as database:
         return database.execute(query).fetchone()[0]
 

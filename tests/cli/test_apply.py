@@ -64,7 +64,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 
 @pytest.fixture
 def shop(node: Process, name: str, tmp_path: pathlib.Path) -> Namespace:
-    return Namespace(node, re.sub(r"\W", "-", name)[-60:], tmp_path / "shop.toml")
+    return Namespace(node, re.sub(r"\W", "-", name)[-60:].lstrip("-"), tmp_path / "shop.toml")
 
 
 def test_links_are_applied_exported_and_removed_only_on_request(shop: Namespace) -> None:
@@ -88,6 +88,20 @@ def test_invalid_links_are_rejected_by_file_flag_and_server(shop: Namespace) -> 
     eleven = [f"--link=l{n}=http://h" for n in range(11)]
     assert "at most 10 links" in shop.run(*update, *eleven, code=1)
     assert "links." not in shop.export()
+
+
+def test_expected_durations_are_applied_exported_and_validated(shop: Namespace) -> None:
+    order = 'expected_durations.Order = "1h30m"\n'
+    shop.apply('[expected_durations]\nOrder = "90m"\n')
+    shop.run("namespace", "update", "--expected-duration", "Refund=2d")
+    assert "expected duration of Refund" in shop.apply(order)
+    assert order + 'expected_durations.Refund = "2d"\n' in shop.export()
+    shop.apply(order, "--yes", "--prune")
+    assert "Refund" not in shop.run("namespace", "describe")
+    assert "not a duration" in shop.apply('expected_durations.Order = "soon"\n', code=1)
+    raw = "--data=everspan.expected-duration.Order=0s"
+    assert "between a second and ten years" in shop.run("namespace", "update", raw, code=1)
+    assert order in shop.export()
 
 
 def test_the_guide(shop: Namespace) -> None:
@@ -156,13 +170,13 @@ def test_only_pruning_deletes(shop: Namespace) -> None:
     shop.apply(GUIDE)
     before, without_override = shop.export(), re.sub(r"overrides.*", "", GUIDE)
     assert "kept without --prune: override acme" in shop.apply(without_override)
-    assert "kept without --prune: schedule nightly, notification ops" in shop.apply("")
+    assert re.search("kept without --prune: .*schedule nightly, notification ops", shop.apply(""))
     assert shop.export() == before
     shop.apply(without_override, "--prune", "--yes")
     assert "acme =" not in shop.export()
     shop.run("workflow", "start", "--type", "T", "-t", "q", "--search-attribute", 'Customer="a"')
     pruned = shop.apply("", "--prune", "--yes")
-    assert pruned.count("delete ") == 6 and "make Customer unsearchable in 1 run" in pruned
+    assert pruned.count("delete ") == 8 and "make Customer unsearchable in 1 run" in pruned
     assert shop.export() == f'namespace = "{shop.name}"\nretention = "30d"\n'
 
 

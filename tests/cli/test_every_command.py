@@ -67,6 +67,7 @@ IN_NAMESPACE = {
     "schedule trigger": "-s s",
     "schedule update": "-s s --type T -t q",
     "sql": "select*from(workflows)",
+    "stats": "",
     "stuck": "",
     "task-queue describe": "-t q",
     "worker deployment set-current-version": "--deployment-name d --build-id b -y",
@@ -128,7 +129,7 @@ NEEDS_ACCEPT_LOSS = {
     "recover",
 }
 DESTROYS_NO_WORK = {
-    "": "completions config dev export import man replay server sql stuck test-server top",
+    "": "completions config dev export import man replay server sql stats stuck test-server top",
     "activity": "complete fail pause unpause",
     "archive": "abandon status take-over undelete",
     "backup": "list new-key reencrypt status take-over verify",
@@ -186,6 +187,7 @@ CALLS = [
     "replay --port 0 -q WorkflowId='none' --allow-empty",
     "schedule list",
     "sql select(status)from(workflows)",
+    "stats",
     "stuck -n imported",
     "task-queue describe -t q",
     "top",

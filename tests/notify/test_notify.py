@@ -264,6 +264,19 @@ async def test_retry_after_may_be_a_date(node: Process, shop: str) -> None:
     assert busy.requests[1].time - busy.requests[0].time >= 4
 
 
+async def test_overdue_runs_are_an_event(node: Process, shop: str) -> None:
+    flags = ("-n", shop, "--address", node.address, "--expected-duration=Slow=1s")
+    run_everspan("namespace", "update", *flags).check_returncode()
+    client = await Client.connect(node.address, namespace=shop)
+    with Receiver() as receiver:
+        subscribe(node.address, receiver, "-n", shop)
+        await client.start_workflow("Slow", id="slow", task_queue="slow")
+        [event] = until(
+            lambda: [one for one in receiver.events("workflow.stuck") if one["cause"] == "overdue"]
+        )
+    assert (event["subject"], event["count"]) == ("Slow", 1)
+
+
 async def test_a_stuck_cause_is_one_event_through_a_restart(node: Process, shop: str) -> None:
     async def start(workflow_type: str, queue: str) -> None:
         client = await Client.connect(node.address, namespace=shop)

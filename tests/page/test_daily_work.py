@@ -102,3 +102,8 @@ def test_a_start_sets_attributes_that_the_list_shows(shown: Process, tab: Page) 
     tab.get_by_text("Columns").click()
     tab.get_by_role("link", name="Hide Buyer").click()
     expect(tab.locator("th.attribute")).to_have_text(["Tier"])
+    tab.set_viewport_size({"width": 1366, "height": 768})
+    tab.goto(f"{LIST}?query=Tier=3&columns=Buyer,Tier,TaskQueue,RunId")
+    expect(tab.locator("th.attribute")).to_have_count(4)
+    assert tab.locator("td.lead").evaluate("cell => cell.offsetWidth") >= 170
+    assert tab.evaluate("document.documentElement.scrollWidth") == 1366

@@ -143,4 +143,5 @@ def test_live_and_archived_runs_give_the_same_figures(
     store.touch()
     until(lambda: tab.goto(PAGE) and tab.locator(".trend .strip").count(), every=0.5)
     expect(tab.locator(".trend .strip")).to_contain_text("Archived runs are missing")
-    expect(tab.locator(".totals dd").first).to_have_text("1")
+    expect(tab.locator(".totals dd").first).to_have_text("4")
+    expect(tab.locator("#slowest")).to_contain_text("No activity completed")

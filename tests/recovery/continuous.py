@@ -67,6 +67,8 @@ async def await_status(
 
 async def await_shipped(node: harness.Process) -> dict[str, Any]:
     """Waits until a moment has all that was acknowledged before this call."""
+    # The node would store its counts up to ten seconds later, unless somebody reads them.
+    await asyncio.to_thread(run_everspan, "stats", "--address", node.address)
     began, seen = time.time(), {}
 
     def is_so() -> bool:

@@ -492,6 +492,8 @@ async def test_promote_past_damage(sites: Sites) -> None:
     east.start()
     west.start()
     await begin(east, "kept")
+    # Otherwise the totals would be stored later, and change the newest manifest.
+    east.does("stats")
     await await_listed(west, {"kept"})
     west.await_status(lambda s: s["standbys"][0]["manifest"] == newest(sites.store))
     west.kill()

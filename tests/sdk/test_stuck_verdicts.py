@@ -60,7 +60,9 @@ BUSY = "The only worker of queue video is busy; 2 tasks wait"
 VIDEO = {"type": "hang", "queue": "video"}
 STATES = [
     State("key-error", "code_fails", "fails: KeyError: 'customer'", "Buggy"),
-    State("drifts", "code_fails", "fails: .*Nondeterminism", "Drift", "drift"),
+    State(
+        "drifts", "code_fails", "fails: it takes other steps than the history has", "Drift", "drift"
+    ),
     State("unknown-type", "code_fails", "fails: .*class Nope is not registered", "Nope"),
     State("takes-the-slot", None, "Running hang"),
     State("waits-1", None, BUSY, "One", order=VIDEO),
@@ -85,7 +87,7 @@ STATES = [
         "no-current-version",
         "no_worker",
         "No unversioned worker polls queue early for workflow tasks: "
-        "its workers have version early:1",
+        "its workers have version early:1. Start such a worker, or .* set-current-version",
         "One",
         "early",
     ),

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.everspan
 OF_TENANTS = {
     "ListFaults": "test_wall_faults.py",
     "ListStuck": "test_wall_operators.py",
+    "GetStatistics": "test_wall_operators.py",
     "GetTraffic": "test_wall_operators.py",
     "GetArchive": "../archive/test_archive_failures.py",
     "SetArchiveRetention": "../archive/test_archive_failures.py",
@@ -68,6 +69,19 @@ def test_a_tenant_asks_only_what_is_stuck_in_its_namespace(world: World) -> None
         assert tenant.by_grpc(method, {"namespace": other}).code == "PERMISSION_DENIED"
         of_one_run = {"namespace": other, "workflow_id": "any"}
         assert tenant.by_grpc(method, of_one_run).code == "PERMISSION_DENIED"
+
+
+def test_statistics_show_a_tenant_only_its_own_types(world: World) -> None:
+    tenant, neighbour = world.new_tenant(), world.new_tenant()
+    for one in (tenant, neighbour):
+        api = Api(world.server.address, one.name, one.key)
+        api.start("counted", workflow_type={"name": f"of-{one.name}"})
+    own = world.run("stats", *world.node(tenant.key), "-n", tenant.name)
+    assert f"of-{tenant.name}" in own.stdout and neighbour.name not in own.stdout, own.stderr
+    method = admin_methods(world.channel)["GetStatistics"]
+    for other in (neighbour.name, "no-such-namespace", ""):
+        request = {"namespace": other, "period_seconds": 3_600}
+        assert tenant.by_grpc(method, request).code == "PERMISSION_DENIED"
 
 
 def test_top_shows_a_tenant_only_its_own_namespace(world: World) -> None:

@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 47] = [
+const SHOWN: [&str; 51] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -55,13 +55,17 @@ const SHOWN: [&str; 47] = [
     "SubscriptionInfo",
     "SwitchedOver",
     "StoredHistory",
+    "NewFailure",
+    "Statistics",
+    "TypeFigures",
+    "TypeStatistics",
     "Traffic",
     "TrafficRow",
     "UnshippedExecution",
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 60] = [
+const NEEDS: [(&str, &str); 61] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -106,6 +110,7 @@ const NEEDS: [(&str, &str); 60] = [
     ("DescribeConcurrencyLimit", "Credentials"),
     ("ListConcurrencyLimits", "Credentials"),
     ("ListStuck", "Credentials"),
+    ("GetStatistics", "Credentials"),
     ("GetTraffic", "Credentials"),
     ("ReadTable", "Credentials"),
     ("GetArchive", "Credentials"),
@@ -178,6 +183,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     for (field, is_absent) in [
         ("ConcurrencyLimit.pause", "Option::is_none"),
+        ("TypeStatistics.intervals", "Vec::is_empty"),
         ("StuckGroup.identity", "String::is_empty"),
         ("StuckGroup.resume_scope", "Option::is_none"),
         ("StuckGroup.unretried_queue", "String::is_empty"),

@@ -7,7 +7,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::{
-    Error, NamespaceId, Result, Time,
+    Error, NamespaceId, Result, Time, expected_duration,
     link_template::{self, LINKS_MAX},
     retention::{COMPLETED_KEY, RETENTION_HINT, RETENTION_MAX, RETENTION_MIN, Retention},
 };
@@ -109,6 +109,7 @@ impl Namespace {
             kept_until: None,
         };
         new.with_checked_links(&r.data)?
+            .with_checked_durations(&r.data)?
             .with_checked_retention(Retention::default(), r.data.get(COMPLETED_KEY))
     }
 
@@ -144,6 +145,32 @@ impl Namespace {
         let links = self.data.keys().filter_map(|key| link_template::name_of(key));
         if is_set && links.count() > LINKS_MAX {
             return Err(Error::invalid(format!("a namespace can have at most {LINKS_MAX} links")));
+        }
+        Ok(self)
+    }
+
+    /// Validates the expected durations among the `changed` entries of its data. An empty one is removed.
+    fn with_checked_durations<'d>(
+        mut self,
+        changed: impl IntoIterator<Item = (&'d String, &'d String)>,
+    ) -> Result<Self> {
+        let mut is_set = false;
+        for (key, text) in changed {
+            let Some(workflow_type) = expected_duration::type_of(key) else { continue };
+            if text.is_empty() {
+                self.data.remove(key);
+            } else {
+                expected_duration::parse(workflow_type, text).map_err(Error::invalid)?;
+                is_set = true;
+            }
+        }
+        let max = expected_duration::TYPES_MAX;
+        if is_set
+            && self.data.keys().filter_map(|key| expected_duration::type_of(key)).count() > max
+        {
+            return Err(Error::invalid(format!(
+                "a namespace can have at most {max} expected durations"
+            )));
         }
         Ok(self)
     }
@@ -190,7 +217,7 @@ impl Namespace {
                 new.owner_email.clone_from(&info.owner_email);
             }
             new.data.extend(info.data.clone());
-            new = new.with_checked_links(&info.data)?;
+            new = new.with_checked_links(&info.data)?.with_checked_durations(&info.data)?;
             match NamespaceState::try_from(info.state) {
                 Ok(NamespaceState::Unspecified) => {}
                 _ if self.state == NamespaceLifecycle::SoftDeleted => self.check(false)?,

@@ -32,6 +32,7 @@ pub(crate) use self::{
 use crate::{
     replica::message::{Driver, FromResponse, Input, RunInput, ShardResponse},
     turns::TurnTicket,
+    unsent_statistics::UnsentStatistics,
     usage::{load::LoadMeter, traffic::Traffic},
 };
 
@@ -119,6 +120,7 @@ pub(crate) struct Server {
     brokers: Brokers,
     load: Arc<LoadMeter>,
     traffic: Arc<Traffic>,
+    statistics: Arc<parking_lot::Mutex<UnsentStatistics>>,
 }
 
 impl Driver for Server {
@@ -169,6 +171,10 @@ impl Driver for Server {
 
     fn record_traffic(&self, now: Duration, run: &Info, is_call: bool, batch: &Batch) {
         self.traffic.record_decision(now, run, is_call, batch);
+    }
+
+    fn statistics(&self) -> Option<&parking_lot::Mutex<UnsentStatistics>> {
+        Some(&self.statistics)
     }
 
     fn traces(&self) -> bool {

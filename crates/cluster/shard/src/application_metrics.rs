@@ -1,6 +1,6 @@
 //! Metrics of the work on this node's shards: how long tasks and schedules wait, and how activity attempts end.
 
-use std::sync::LazyLock;
+use std::{sync::LazyLock, time::Duration};
 
 use everspan_execution::{AttemptOutcome, Measurement};
 use everspan_types::TaskKind;
@@ -83,20 +83,26 @@ impl Metrics {
         })
     }
 
+    fn record_wait(&mut self, kind: TaskKind, names: (&str, &str), wait: Duration) {
+        let queues = match kind {
+            TaskKind::Workflow => &mut self.workflow_queues,
+            _ => &mut self.activity_queues,
+        };
+        queues.with(
+            names,
+            |namespace, queue| self.task_wait.with_label_values(&[namespace, queue, kind.name()]),
+            |series| series.observe(wait.as_secs_f64()),
+        );
+    }
+
     fn record(&mut self, namespace: &str, measurement: &Measurement) {
         match measurement {
-            Measurement::TaskStarted { kind, queue, wait } => {
-                let queues = match kind {
-                    TaskKind::Workflow => &mut self.workflow_queues,
-                    _ => &mut self.activity_queues,
-                };
-                queues.with(
-                    (namespace, queue),
-                    |namespace, queue| {
-                        self.task_wait.with_label_values(&[namespace, queue, kind.name()])
-                    },
-                    |series| series.observe(wait.as_secs_f64()),
-                );
+            Measurement::RunStarted { .. } => {}
+            Measurement::WorkflowTaskStarted { queue, wait, .. } => {
+                self.record_wait(TaskKind::Workflow, (namespace, queue), *wait);
+            }
+            Measurement::AttemptStarted { queue, wait, .. } => {
+                self.record_wait(TaskKind::Activity, (namespace, queue), *wait);
             }
             Measurement::AttemptEnded { activity_type, outcome, duration } => {
                 let create = |namespace: &str, name: &str| {

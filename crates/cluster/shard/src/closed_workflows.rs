@@ -11,16 +11,21 @@ use std::{
 };
 
 use everspan_execution::state::Info;
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_types::{
-    AllowedRate, RateLimiter, RunId, Time,
+    AllowedRate, NamespaceId, RateLimiter, RunId, Time,
     failure::{FailureRecord, shorten},
+    statistics::{SeriesKind, failure_name},
 };
 use everspan_visibility::status_name;
 use parking_lot::Mutex;
 use prometheus::{HistogramVec, IntCounterVec, register_histogram_vec, register_int_counter_vec};
 use tracing::warn;
 
-use crate::label_limits::{self, NAMESPACES_MAX, OTHERS};
+use crate::{
+    label_limits::{self, NAMESPACES_MAX, OTHERS},
+    unsent_statistics::UnsentStatistics,
+};
 
 /// Rate limit for a namespace's log lines about failures. `LOG_BURST` is how long unused lines accumulate.
 const LOG_RATE: AllowedRate = AllowedRate::Every(Duration::from_secs(10));
@@ -105,6 +110,7 @@ fn admit<N: Ord + Clone>(names: &mut BTreeSet<N>, name: &N, count: &mut usize) -
 /// A run of a workflow that has closed.
 #[derive(Debug)]
 pub struct ClosedWorkflow {
+    namespace_id: NamespaceId,
     namespace: String,
     workflow_type: String,
     status: i32,
@@ -118,6 +124,7 @@ pub struct ClosedWorkflow {
 impl ClosedWorkflow {
     pub(crate) fn new(info: &Info, failure: Option<FailureRecord>) -> Self {
         Self {
+            namespace_id: info.namespace,
             namespace: info.namespace_name.clone(),
             workflow_type: shorten(&info.workflow_type),
             status: info.status,
@@ -126,6 +133,24 @@ impl ClosedWorkflow {
                 closed.since(info.start_time.max(info.execution_time))
             }),
             failure: failure.map(|record| Box::new((info.workflow_id.clone(), record))),
+        }
+    }
+
+    /// Adds the run to the statistics of its type, and to those of its cause of failure.
+    pub(crate) fn count(&self, now: Time, statistics: &mut UnsentStatistics) {
+        let namespace = statistics.of(self.namespace_id);
+        let totals = namespace.totals(now, SeriesKind::Workflow, &self.workflow_type);
+        match Status::try_from(self.status) {
+            Ok(Status::Completed | Status::ContinuedAsNew) => {
+                totals.completed += 1;
+                totals.durations.record(self.duration);
+            }
+            Ok(Status::Failed | Status::TimedOut) => totals.failed += 1,
+            _ => totals.stopped += 1,
+        }
+        if let Some((_, record)) = self.failure.as_deref() {
+            let name = failure_name(&self.workflow_type, &record.step, &record.error_type);
+            namespace.totals(now, SeriesKind::Failure, &name).failed += 1;
         }
     }
 

@@ -3,6 +3,7 @@
 mod archive;
 mod requests;
 mod rewind;
+mod statistics;
 
 use everspan_broker::{
     BacklogCounts, BacklogPage, BacklogPosition, BacklogRequest, Lane, StartError,

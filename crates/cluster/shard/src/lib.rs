@@ -69,6 +69,7 @@ mod slots;
 mod store;
 mod summaries;
 mod turns;
+mod unsent_statistics;
 mod usage;
 mod wait_checks;
 mod wakes;
@@ -134,6 +135,9 @@ pub use rows::{
     keys::SPARE_KINDS,
     random_keys::RANDOM_KEYS,
     shard_message::ShardMessage,
+    statistics::{
+        IntervalTotals, StatisticsBatch, StatisticsChange, StatisticsPage, StatisticsQuery,
+    },
 };
 pub use run::Run;
 pub use run_key::RunKey;
@@ -171,6 +175,7 @@ pub use summaries::{
 pub use turns::{
     is_overload_error, overload_error, overloaded_leaders::OverloadPause, record_slow_intake,
 };
+pub use unsent_statistics::UnsentStatistics;
 pub use usage::{
     admission::{Admission, StartEffect},
     load::{NodeSizes, ShardLoad},

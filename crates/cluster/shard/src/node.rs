@@ -22,6 +22,7 @@ mod responses;
 pub(crate) mod sending;
 mod skipping;
 pub(crate) mod started_tasks;
+mod statistics;
 mod stuck;
 pub(crate) mod successors;
 pub(crate) mod tasks;

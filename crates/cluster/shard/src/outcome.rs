@@ -3,7 +3,7 @@
 use everspan_execution::{Measurement, schedule::ScheduleSnapshot};
 use everspan_replication::EntryNote;
 use everspan_storage::Batch;
-use everspan_types::{CancelCommand, Error, Offer, Result, ShardId, StartedTask};
+use everspan_types::{CancelCommand, Error, NamespaceId, Offer, Result, ShardId, StartedTask};
 
 use crate::{
     call::{CallId, Reply, Request, import::ImportProgress},
@@ -31,8 +31,8 @@ pub enum Effect {
     Closed(ClosedWorkflow),
     /// Count an attempt that has timed out in this namespace.
     TimedOut(String, everspan_types::TaskKind, everspan_proto::enums::TimeoutType),
-    /// Add observations about this namespace to the metrics.
-    Measured(String, Vec<Measurement>),
+    /// Add observations about this namespace to the metrics and the statistics.
+    Measured(NamespaceId, String, Vec<Measurement>),
     /// Export the tracing span of a run, or of one of its activities, timers, children or Nexus operations.
     Span(Box<crate::run_spans::RunSpan>),
     /// Deliver the queued outgoing messages for the given shard, up to the given sequence number.

@@ -38,6 +38,7 @@ mod run_reads;
 mod scans;
 mod skipping;
 mod slot_transfer;
+mod statistics;
 mod supervision;
 mod throttle;
 pub(crate) mod transfer_pause;
@@ -300,6 +301,9 @@ impl<D: Driver> Replica<D> {
             }
             ShardRequest::Archive(call) => return self.archive(at, &call, caller),
             ShardRequest::Notifications(call) => return self.notifications(at, &call, caller),
+            ShardRequest::ChangeStatistics(change) => {
+                return self.change_statistics(at, &change, caller);
+            }
             ShardRequest::HandOver { to } => return self.hand_over(to, caller),
             ShardRequest::PauseTransfer => self.readable(at).map(|()| {
                 self.giver.pause.request(at.counted);

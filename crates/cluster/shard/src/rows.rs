@@ -14,6 +14,7 @@ pub(crate) mod random_keys;
 pub(crate) mod request;
 pub(crate) mod rewind;
 pub(crate) mod shard_message;
+pub(crate) mod statistics;
 pub(crate) mod wake;
 
 use bytes::Bytes;

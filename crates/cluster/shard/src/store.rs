@@ -22,6 +22,7 @@ mod sealing;
 pub(crate) mod shard_messages;
 mod slots;
 mod sources;
+mod statistics;
 pub(crate) mod transfer;
 
 use std::sync::Arc;

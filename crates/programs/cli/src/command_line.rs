@@ -33,6 +33,7 @@ const HELP_SECTIONS: [(&str, &[&str]); 3] = [
             "activity",
             "batch",
             "task-queue",
+            "stats",
             "stuck",
             "pause",
             "resume",
@@ -132,6 +133,8 @@ pub(crate) enum Command {
     Replay(Box<crate::replay::ReplayArgs>),
     /// Run an SQL statement over live and archived runs
     Sql(Box<SqlArgs>),
+    /// Show starts, failures and durations by workflow and activity type
+    Stats(crate::stats::StatsArgs),
     /// Show stuck executions and their causes. Exits with 3 if there are any
     Stuck(StuckArgs),
     /// Hold all activities of a type or task queue, or all new workflows of a type

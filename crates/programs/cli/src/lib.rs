@@ -39,6 +39,7 @@ mod scratch;
 mod search_attributes;
 mod server;
 mod sql;
+mod stats;
 mod store_args;
 mod stuck;
 mod task_queue;

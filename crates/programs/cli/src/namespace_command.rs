@@ -18,7 +18,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::{
-    duration, link_template,
+    duration, expected_duration, link_template,
     retention::{
         COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, RETENTION_HINT, Retention, parse_completed,
     },
@@ -143,6 +143,9 @@ struct SettingFlags {
     /// Link runs to an address, such as `logs=https://logs.example/?q={workflow_id}`. `NAME=` removes one. Repeatable
     #[arg(long, value_name = "NAME=URL", value_parser = link_entry)]
     link: Vec<(String, String)>,
+    /// Report open runs of a type as overdue after this time, such as `Order=30m`. `TYPE=` removes one. Repeatable
+    #[arg(long, value_name = "TYPE=TIME", value_parser = duration_entry)]
+    expected_duration: Vec<(String, String)>,
     /// Archive the histories of closed runs
     #[arg(long, value_name = "STATE", ignore_case = true)]
     history_archival_state: Option<ArchivalSwitch>,
@@ -185,6 +188,14 @@ fn link_entry(text: &str) -> Result<(String, String), String> {
     Ok((link_template::key(name), template.to_owned()))
 }
 
+/// The entry of the namespace's data that sets or removes an expected duration.
+fn duration_entry(text: &str) -> Result<(String, String), String> {
+    let (workflow_type, time) = text.rsplit_once('=').ok_or("expected TYPE=TIME")?;
+    let expected =
+        (!time.is_empty()).then(|| expected_duration::parse(workflow_type, time)).transpose()?;
+    Ok((expected_duration::key(workflow_type), expected.map(duration::compact).unwrap_or_default()))
+}
+
 impl SettingFlags {
     /// Other servers and earlier releases would store the retention of completed runs without applying it.
     async fn check_supported(&self, admin: &mut Client) -> Result<(), String> {
@@ -210,7 +221,14 @@ impl SettingFlags {
         UpdateNamespaceInfo {
             description: self.description.clone().unwrap_or_default(),
             owner_email: self.email.clone().unwrap_or_default(),
-            data: self.data.iter().chain(&self.link).cloned().chain(completed).collect(),
+            data: self
+                .data
+                .iter()
+                .chain(&self.link)
+                .chain(&self.expected_duration)
+                .cloned()
+                .chain(completed)
+                .collect(),
             ..Default::default()
         }
     }
@@ -414,9 +432,13 @@ fn details(found: api::DescribeNamespaceResponse) -> String {
     let mut data = Vec::from_iter(&info.data);
     data.retain(|(key, _)| *key != COMPLETED_KEY);
     data.sort();
-    rows.extend(data.into_iter().map(|(key, value)| match link_template::name_of(key) {
-        Some(name) => cells(["Link", &format!("{name}={value}")]),
-        None => cells(["Data", &format!("{key}={value}")]),
+    rows.extend(data.into_iter().map(|(key, value)| {
+        let (label, name) = match (link_template::name_of(key), expected_duration::type_of(key)) {
+            (Some(name), _) => ("Link", name),
+            (_, Some(name)) => ("Expected duration", name),
+            _ => ("Data", key.as_str()),
+        };
+        cells([label, &format!("{name}={value}")])
     }));
     table(&rows)
 }

@@ -58,6 +58,7 @@ pub fn run() -> ExitCode {
             Ok(code) => return code,
             Err(error) => Err(CommandError::Message(error)),
         },
+        Command::Stats(args) => crate::stats::run(&args).map_err(CommandError::Message),
         Command::Top(args) => crate::top::run(&args).map_err(CommandError::Message),
         Command::Backup(args) => backup::run(&args),
         Command::Archive(args) => crate::archive::run(&args).map_err(CommandError::Message),

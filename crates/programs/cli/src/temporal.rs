@@ -41,6 +41,7 @@ const COMMANDS: &[&[&str]] = &[
     &["operator"],
     &["replay"],
     &["sql"],
+    &["stats"],
     &["stuck"],
     &["pause"],
     &["resume"],

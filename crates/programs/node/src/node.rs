@@ -186,6 +186,7 @@ impl Node {
         let (leaving, groups) = (shards.clone(), log.handle());
         let stopped = run_on(&threads.grpc, async move {
             if listening.is_some() {
+                leaving.send_all_statistics().await;
                 backup.flush().await;
                 // From here on, new work goes to other nodes.
                 drills.leave();
@@ -198,6 +199,10 @@ impl Node {
             // Otherwise polls would wait for tasks until their deadlines.
             brokers.release_all();
             gateway.stop(shutdown_timeout).await;
+            // In a cluster, the last restore point is written already.
+            if listening.is_none() {
+                leaving.send_all_statistics().await;
+            }
             backup.stop().await;
             if let Some(listening) = &listening {
                 // A task that was matched with a poll would be lost if the poll got no answer.

@@ -28,6 +28,7 @@ mod pause;
 mod promotion;
 mod restore;
 mod splits;
+mod statistics;
 mod stuck;
 mod subscriptions;
 mod task_queues;
@@ -436,6 +437,18 @@ impl Admin for AdminService {
         let call = call!(request, "GetTraffic", is_change: false);
         let read = |namespace: Arc<everspan_meta::Namespace>| async move {
             Ok(Response::new(traffic::read(&self.placement, Some(namespace.id)).await))
+        };
+        self.frontend.serve_tenant(call, read).await
+    }
+
+    async fn get_statistics(
+        &self,
+        request: Request<everspan_admin_api::GetStatisticsRequest>,
+    ) -> Result<Response<everspan_admin_api::Statistics>, Status> {
+        let call = call!(request, "GetStatistics", is_change: false);
+        let (shards, request) = (&self.placement.shards, request.get_ref());
+        let read = |namespace: Arc<everspan_meta::Namespace>| async move {
+            statistics::read(shards, namespace.id, request).await.map(Response::new)
         };
         self.frontend.serve_tenant(call, read).await
     }

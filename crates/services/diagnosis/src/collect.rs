@@ -2,6 +2,7 @@
 
 mod instances;
 mod limits;
+mod overdue;
 mod waiters;
 
 use std::{
@@ -71,6 +72,7 @@ pub struct Diagnosis {
     sightings: Mutex<Sightings>,
     instances: Mutex<WorkerInstances>,
     verdicts: Mutex<HashMap<NamespaceId, Arc<LatestVerdicts>>>,
+    overdue: Mutex<HashMap<NamespaceId, overdue::OverdueSearch>>,
 }
 
 /// A poll that waits. It ends when this is dropped, also if its caller goes away.
@@ -125,6 +127,7 @@ impl Diagnosis {
             sightings,
             instances,
             verdicts: Mutex::default(),
+            overdue: Mutex::default(),
         }
     }
 
@@ -178,6 +181,7 @@ impl Diagnosis {
                 all.extend(more);
                 all.sort_by_key(|group| Reverse(group.count));
             }
+            overdue::add_to(&mut listing, self.overdue(id).await);
         }
         listing.groups.extend(unled);
         Ok(listing)

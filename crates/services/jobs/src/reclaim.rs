@@ -2,8 +2,9 @@
 //!
 //! The metadata Raft group records deleted namespaces, and its leader does the work. It uses ordinary calls: it lists a
 //! page of the namespace's runs, and deletes each of them. So it loses nothing if a node fails or slots move. Once the
-//! list is empty, it removes the namespace and its task queue configuration. The cluster remembers the namespace's ID
-//! for a day, because late runs may still arrive: a child from another shard, or a start through a node that lagged.
+//! list is empty, it removes the namespace, its statistics and its task queue configuration. The cluster remembers the
+//! namespace's ID for a day, because late runs may still arrive: a child from another shard, or a start through a node
+//! that lagged.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -90,6 +91,7 @@ impl NamespaceCleaner {
             // The next round checks for runs that arrived in the meantime.
             return Ok(false);
         }
+        self.shards.delete_statistics(namespace.id).await?;
         if is_over {
             self.meta.purge(namespace.id, now()).await?;
             info!(namespace = namespace.name, "a deleted namespace was removed completely");
@@ -104,6 +106,7 @@ impl NamespaceCleaner {
         let mut old = Vec::new();
         for (id, since) in &purged {
             let late = self.delete_runs(*id).await?;
+            self.shards.delete_statistics(*id).await?;
             if late > 0 {
                 info!(namespace = %id, runs = late, "runs that started late in a deleted namespace were deleted");
             } else if now.since(*since) >= RECHECK_PERIOD {

@@ -36,6 +36,7 @@ const RELEASE: &str = env!("CARGO_PKG_VERSION");
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SidebarEntry {
     None,
+    Overview,
     Executions,
     Schedules,
     Queues,
@@ -66,6 +67,7 @@ impl SidebarEntry {
 /// Each sidebar entry with its icon, its label, and its path segment after the namespace. On phones, entries without an
 /// icon are under "More".
 const SIDEBAR: &[(SidebarEntry, &str, &str, &str)] = &[
+    (SidebarEntry::Overview, "bars", "Overview", "overview"),
     (SidebarEntry::Executions, "list", "Executions", "workflows"),
     (SidebarEntry::Schedules, "clock", "Schedules", "schedules"),
     (SidebarEntry::Queues, "queue", "Queues", "queues"),

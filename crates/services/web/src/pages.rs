@@ -31,6 +31,7 @@ mod namespaces;
 mod notifications;
 mod openid;
 mod operation;
+mod overview;
 mod pause;
 mod progress;
 mod query;
@@ -68,6 +69,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     codec::mount(config);
     start::mount(config);
     workflow_type::mount(config);
+    overview::mount(config);
     top::mount(config);
     // Before the jobs, whose route would take "new" for an ID.
     batch_form::mount(config);

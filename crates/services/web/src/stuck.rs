@@ -68,7 +68,12 @@ fn about(count: u64, is_estimate: bool) -> String {
 }
 
 /// Draws one entry of the list of reasons why executions are stuck, with its count, age and link.
-fn item(mark: Mark, line: &Markup, figures: (&str, Time, Time), to: (&str, &str)) -> Markup {
+pub(crate) fn item(
+    mark: Mark,
+    line: &Markup,
+    figures: (&str, Time, Time),
+    to: (&str, &str),
+) -> Markup {
     let ((count, since, now), (address, label)) = (figures, to);
     html! {
         li {

@@ -1,8 +1,13 @@
 //! The statistics of a workflow type over time, and those of its activities.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use everspan_types::Time;
+use everspan_admin_api::{GetStatisticsRequest, Statistics};
+use everspan_types::{Time, statistics::Intervals};
+use maud::{Markup, html};
+use tonic::Status;
+
+use crate::{paths::Address, pieces::time, visit::Visit};
 
 const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
@@ -13,18 +18,18 @@ pub(crate) const COMPLETED: [&str; 2] = ["Completed", "ContinuedAsNew"];
 /// Most types of activities that a ranking compares.
 const ACTIVITY_TYPES_MAX: usize = 1_000;
 
-/// A time range that users can choose for a workflow type's charts.
+/// A time range that users can choose for the overview, and for a workflow type's charts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TrendRange {
     /// The time range's name in URLs.
     pub(crate) name: &'static str,
-    pub(crate) label: &'static str,
+    label: &'static str,
     step_seconds: u64,
     /// Number of intervals that the time range is split into. It is even, so that the axis has a label in its middle.
     steps: usize,
 }
 
-pub(crate) const RANGES: [TrendRange; 5] = [
+const RANGES: [TrendRange; 5] = [
     TrendRange { name: "hour", label: "Last hour", step_seconds: 120, steps: 30 },
     TrendRange { name: "day", label: "24 hours", step_seconds: HOUR, steps: 24 },
     TrendRange { name: "week", label: "7 days", step_seconds: 6 * HOUR, steps: 28 },
@@ -40,35 +45,60 @@ impl TrendRange {
 
     /// Splits the range into intervals that begin at round times. The last one contains `now`.
     pub(crate) fn intervals(self, now: Time) -> Intervals {
-        let step = self.step_seconds * 1_000_000_000;
-        let first = (now.as_nanos() / step + 1).saturating_sub(self.steps as u64);
-        let step_time = Duration::from_nanos(step);
-        Intervals { from: Time::from_nanos(first * step), step: step_time, count: self.steps }
+        Intervals::until(now, Duration::from_secs(self.step_seconds), self.steps)
+    }
+
+    /// Reads a namespace's totals for this range.
+    pub(crate) async fn statistics(
+        self,
+        visit: &Visit,
+        namespace: &str,
+    ) -> Result<RangeStatistics, Status> {
+        let request = GetStatisticsRequest {
+            namespace: namespace.to_owned(),
+            period_seconds: self.step_seconds * self.steps as u64,
+            step_seconds: self.step_seconds,
+        };
+        let statistics = visit.admin().get_statistics(request).await?.into_inner();
+        let time = |text: &str| text.parse().ok().as_ref().map(Time::from_proto);
+        let mut intervals = self.intervals(visit.now);
+        // Another interval may have begun since the request arrived.
+        intervals.from = time(&statistics.start_time).unwrap_or(intervals.from);
+        let counted_since = time(&statistics.counted_since);
+        Ok(RangeStatistics { statistics, intervals, counted_since })
+    }
+
+    /// Draws the tabs of all ranges, each of which leads to `page`.
+    pub(crate) fn tabs(self, page: &Address) -> Markup {
+        html! {
+            nav.tabs aria-label="Range" {
+                @for range in RANGES {
+                    a href=(page.clone().with("range", range.name).get())
+                        aria-current=[(range.name == self.name).then_some("page")] { (range.label) }
+                }
+            }
+        }
     }
 }
 
-/// Equal intervals of time, one after the other.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Intervals {
-    pub(crate) from: Time,
-    pub(crate) step: Duration,
-    pub(crate) count: usize,
+/// A namespace's totals for a [`TrendRange`].
+#[derive(Debug)]
+pub(crate) struct RangeStatistics {
+    pub(crate) statistics: Statistics,
+    pub(crate) intervals: Intervals,
+    pub(crate) counted_since: Option<Time>,
 }
 
-impl Intervals {
-    /// The start time of the interval with this index.
-    pub(crate) fn start(&self, number: usize) -> Time {
-        self.from + self.step * number as u32
-    }
-
-    /// The time range that the intervals with these indexes cover.
-    pub(crate) fn times(&self, numbers: Range<usize>) -> Range<Time> {
-        self.start(numbers.start)..self.start(numbers.end)
-    }
-
-    pub(crate) fn number_of(&self, time: Time) -> Option<usize> {
-        let number = (time.since(self.from).as_nanos() / self.step.as_nanos()) as usize;
-        (time >= self.from && number < self.count).then_some(number)
+impl RangeStatistics {
+    /// Draws the sentence that says since when runs are counted, unless that covers the whole range.
+    pub(crate) fn counting_note(&self) -> Markup {
+        html! {
+            @match self.counted_since {
+                Some(since) if since <= self.intervals.from => {}
+                Some(since) => { "Counting began on " (time::day_and_minute(since)) ". " }
+                None => "No run has started or closed since this server began to count them. ",
+            }
+        }
     }
 }
 
@@ -91,57 +121,6 @@ impl Percentiles {
             low + (high - low) * rank.fract()
         };
         Some(Self { median: at(0.5), p95: at(0.95) })
-    }
-}
-
-/// The runs that started or closed in one interval.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct IntervalRuns {
-    pub(crate) started: usize,
-    pub(crate) closed: usize,
-    pub(crate) failed: usize,
-    /// Durations of the runs that completed in this interval, in seconds.
-    pub(crate) seconds: Vec<f64>,
-}
-
-/// The statistics of one workflow type's runs, per time interval.
-#[derive(Debug)]
-pub(crate) struct Trend {
-    pub(crate) intervals: Intervals,
-    pub(crate) runs: Vec<IntervalRuns>,
-    /// Number of runs that were read.
-    pub(crate) read: usize,
-    /// Number of earliest time intervals for which not all closed runs were read. Their counts of starts are incomplete
-    /// too.
-    pub(crate) lacks_closes: usize,
-    /// Number of earliest time intervals for which not all started runs were read.
-    pub(crate) lacks_starts: usize,
-}
-
-impl Trend {
-    pub(crate) fn new(intervals: Intervals) -> Self {
-        let runs = vec![IntervalRuns::default(); intervals.count];
-        Self { intervals, runs, read: 0, lacks_closes: 0, lacks_starts: 0 }
-    }
-
-    /// Counts a run. `close` is its close time and its duration in seconds, which is `None` if it closed before its
-    /// first task was due.
-    pub(crate) fn add(&mut self, status: &str, start: Time, close: Option<(Time, Option<f64>)>) {
-        self.read += 1;
-        if let Some(number) = self.intervals.number_of(start) {
-            self.runs[number].started += 1;
-        }
-        let Some((close, seconds)) = close else { return };
-        if let Some(number) = self.intervals.number_of(close) {
-            let runs = &mut self.runs[number];
-            runs.closed += 1;
-            runs.failed += usize::from(FAILED.contains(&status));
-            runs.seconds.extend(seconds.filter(|_| COMPLETED.contains(&status)));
-        }
-    }
-
-    pub(crate) fn sum(&self, of: fn(&IntervalRuns) -> usize) -> usize {
-        self.runs.iter().map(of).sum()
     }
 }
 
@@ -206,26 +185,6 @@ impl ActivityRanking {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn trend_counts_start_and_failure_in_their_own_intervals() {
-        let now = Time::from_millis(1_797_938_009_377);
-        let mut trend = Trend::new(TrendRange::read("day").intervals(now));
-        let (hour, first) = (Duration::from_secs(HOUR), trend.intervals.from);
-        trend.add("Failed", now - hour, Some((now, Some(3_600.0))));
-        trend.add("Completed", first - hour, Some((first, Some(3_600.0))));
-        let (earlier, last) = (&trend.runs[22], &trend.runs[23]);
-        assert_eq!((earlier.started, earlier.failed, last.started, last.failed), (1, 0, 0, 1));
-        assert_eq!((trend.sum(|runs| runs.started), trend.runs[0].seconds.len()), (1, 1));
-    }
-
-    #[test]
-    fn trend_counts_run_without_duration_as_closed() {
-        let now = Time::from_millis(1_797_938_009_377);
-        let mut trend = Trend::new(TrendRange::read("day").intervals(now));
-        trend.add("Completed", now, Some((now, None)));
-        assert_eq!((trend.sum(|runs| runs.closed), trend.sum(|runs| runs.seconds.len())), (1, 0));
-    }
 
     #[test]
     fn activity_ranking_is_marked_incomplete_when_it_has_too_many_types() {

@@ -16,6 +16,7 @@ pub mod backup_frame;
 mod concurrency;
 mod derived;
 mod health;
+pub mod statistics;
 pub mod storage;
 mod table_rows;
 
@@ -136,6 +137,7 @@ pub use v1::{
     SetConcurrencyLimitRequest, StartRate,
 };
 pub use v1::{GetClusterTrafficRequest, GetTrafficRequest, StoredHistory, Traffic, TrafficRow};
+pub use v1::{GetStatisticsRequest, NewFailure, Statistics, TypeFigures, TypeStatistics};
 pub use v1::{InjectedFaults, ListFaultsRequest, WorkflowFault};
 pub use v1::{
     ListUnshippedRequest, PromoteRequest, Promoted, StandbyStatus, SwitchOverRequest, SwitchedOver,

@@ -221,6 +221,8 @@ pub const PAUSES: u8 = 17;
 pub const WORKER_INSTANCES: u8 = 17;
 /// First protocol in which a running batch job can get another rate, and counts the runs that had already closed.
 pub const BATCH_UPDATES: u8 = 17;
+/// First protocol in which shards store the statistics of workflow and activity types.
+pub const STATISTICS: u8 = 17;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

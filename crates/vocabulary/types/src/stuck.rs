@@ -56,6 +56,8 @@ pub enum StuckCause {
     WorkflowsPaused,
     /// The schedule whose ID is the subject has paused itself after a failed run. It is not stuck.
     ScheduleStopped,
+    /// Workflows of the type that the subject names have run for longer than its expected duration.
+    Overdue,
 }
 
 impl StuckCause {
@@ -82,6 +84,7 @@ impl StuckCause {
             Self::ActivitiesPaused => "activities_paused",
             Self::WorkflowsPaused => "workflows_paused",
             Self::ScheduleStopped => "schedule_stopped",
+            Self::Overdue => "overdue",
         }
     }
 
@@ -211,6 +214,19 @@ pub fn rough(duration: Duration) -> String {
     }
 }
 
+/// What all SDKs put into the message of a nondeterminism error.
+pub const NONDETERMINISM: &str = "[TMPRL1100]";
+
+/// An error of workflow code, for people. SDKs describe nondeterminism by their own state machines, so that is reworded.
+#[must_use]
+pub fn code_error(message: &str) -> &str {
+    if message.contains(NONDETERMINISM) {
+        "it takes other steps than the history has (nondeterminism); `everspan replay` shows where"
+    } else {
+        message
+    }
+}
+
 impl StuckGroup {
     /// The warning about a run, if it is near one of its namespace's limits, with the percentage that it has used.
     #[must_use]
@@ -262,6 +278,9 @@ impl StuckGroup {
                 (format!("No {worker} polls queue "), kind.unwrap_or_default() + &detail)
             }
             StuckCause::ActivityFails => fails(""),
+            StuckCause::CodeFails if !self.detail.is_empty() => {
+                ("Workflow code of ".to_owned(), format!(" fails: {}", code_error(&self.detail)))
+            }
             StuckCause::CodeFails => fails("Workflow code of "),
             StuckCause::OperationFails => fails("Nexus operation "),
             StuckCause::WorkerGone => {
@@ -293,6 +312,10 @@ impl StuckGroup {
                     wait.map(|wait| format!("; {which} in about {wait}")).unwrap_or_default();
                 ("Waiting for the rate of limit ".to_owned(), format!(" ({}){start}", self.detail))
             }
+            StuckCause::Overdue => (
+                "Runs of ".to_owned(),
+                format!(" are overdue: they take longer than {}", self.detail),
+            ),
             StuckCause::ServerError => ("A bug in the server stops ".to_owned(), detail),
             StuckCause::NearLimit => ("Workflow ".to_owned(), format!(" {}", self.detail)),
             StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),

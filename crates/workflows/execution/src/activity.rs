@@ -126,8 +126,9 @@ impl Transaction<'_> {
             worker_version: started_by(poller),
         });
         activity.last_worker_identity.clone_from(&poller.identity);
-        self.measurements.push(Measurement::TaskStarted {
-            kind: everspan_types::TaskKind::Activity,
+        self.measurements.push(Measurement::AttemptStarted {
+            activity_type: activity.activity_type.clone(),
+            is_retry: activity.attempt > 1,
             queue: activity.task_queue.clone(),
             wait: now.since(activity.attempt_scheduled_time),
         });

@@ -1,16 +1,18 @@
-//! What a change reveals about the application: how long work waited, and how attempts ended. Nothing here is stored.
+//! What a change reveals about the application: how long work waited, and how attempts ended.
 
 use std::time::Duration;
 
-use everspan_types::TaskKind;
-
 use crate::Transaction;
 
-/// One observation for the metrics.
+/// One observation for the metrics and the statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Measurement {
-    /// A worker took a task that had been due for `wait`.
-    TaskStarted { kind: TaskKind, queue: String, wait: Duration },
+    /// A run began. It is a retry if it repeats an earlier one, after a failure or a reset.
+    RunStarted { workflow_type: String, is_retry: bool },
+    /// A worker took a workflow task that had been due for `wait`.
+    WorkflowTaskStarted { workflow_type: String, queue: String, wait: Duration },
+    /// A worker took an attempt of an activity that had been due for `wait`.
+    AttemptStarted { activity_type: String, queue: String, wait: Duration, is_retry: bool },
     /// An attempt that a worker had started ended after `duration`.
     AttemptEnded { activity_type: String, outcome: AttemptOutcome, duration: Duration },
     /// A schedule started a workflow `delay` after its time.

@@ -125,8 +125,8 @@ impl Transaction<'_> {
         {
             return Err(stale());
         }
-        self.measurements.push(crate::Measurement::TaskStarted {
-            kind: everspan_types::TaskKind::Workflow,
+        self.measurements.push(crate::Measurement::WorkflowTaskStarted {
+            workflow_type: self.state.info.workflow_type.clone(),
             queue: self.state.info.task_queue.clone(),
             wait: self.ctx.now.since(task.scheduled_time),
         });

@@ -28,6 +28,7 @@ use crate::{
     routes::Routes,
     shard::Shard,
     turns::Turns,
+    unsent_statistics::UnsentStatistics,
     usage::{load::LoadMeter, tally::Tally, traffic::Traffic},
 };
 
@@ -73,6 +74,7 @@ pub(crate) struct Parts {
     pub(crate) tally: Tally,
     pub(crate) load: Arc<LoadMeter>,
     pub(crate) traffic: Arc<Traffic>,
+    pub(crate) statistics: Arc<parking_lot::Mutex<UnsentStatistics>>,
     pub(crate) turns: Turns,
     pub(crate) checkpointer: Checkpointer,
     pub(crate) on_leading: OnLeading,
@@ -150,6 +152,7 @@ impl Host {
             tally,
             load,
             traffic,
+            statistics,
             turns,
             checkpointer,
             on_leading,
@@ -161,6 +164,7 @@ impl Host {
                 brokers: brokers.clone(),
                 load: load.clone(),
                 traffic,
+                statistics,
             },
             log,
             brokers,

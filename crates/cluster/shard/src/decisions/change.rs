@@ -66,8 +66,7 @@ impl Run {
         if let Some(next) = next {
             shard.store.index_requests(&self.state, &mut out.batch);
             let mut run = Run::new(next.state);
-            shard.record_start(&run.state, &mut out.batch);
-            run.record(shard, &next.transition, out);
+            run.record_new(shard, &next.transition, out);
             out.runs.push(run);
         }
         self.notify(shard, &transition, out);
@@ -77,12 +76,29 @@ impl Run {
         Ok(value)
     }
 
-    /// Adds the measurements of a change to the metrics, once `out` is committed.
+    /// Adds the measurements of a change to the metrics and the statistics, once `out` is committed.
     pub(super) fn record_measurements(&self, measurements: &[Measurement], out: &mut Outcome) {
         if !measurements.is_empty() {
-            let namespace = self.state.info.namespace_name.clone();
-            out.effects.push(Effect::Measured(namespace, measurements.to_vec()));
+            let info = &self.state.info;
+            let name = info.namespace_name.clone();
+            out.effects.push(Effect::Measured(info.namespace, name, measurements.to_vec()));
         }
+    }
+
+    /// Records the first transition of a new workflow run like [`Run::record`], and makes the run the latest of its ID.
+    pub(crate) fn record_new(&mut self, shard: &mut Shard, t: &Transition, out: &mut Outcome) {
+        shard.record_start(&self.state, &mut out.batch);
+        self.record(shard, t, out);
+        let info = &self.state.info;
+        let started = Measurement::RunStarted {
+            workflow_type: info.workflow_type.clone(),
+            is_retry: info.attempt > 1 || info.original_start_time.is_some(),
+        };
+        out.effects.push(Effect::Measured(
+            info.namespace,
+            info.namespace_name.clone(),
+            vec![started],
+        ));
     }
 
     /// Turns a state transition of the run into rows to write, messages to send and tasks to offer, and adds them to

@@ -50,8 +50,7 @@ pub(crate) fn begin_run_for(
     shard.alarm.check_new_run(&state)?;
     state.info.scheduled_by = schedule;
     let mut run = Run::new(state);
-    shard.record_start(&run.state, &mut out.batch);
-    run.record(shard, &transition, out);
+    run.record_new(shard, &transition, out);
     Ok(run)
 }
 

@@ -193,8 +193,7 @@ impl Run {
         // The base run has changed already.
         shard.alarm.check_new_run(&state).inspect_err(|_| shard.alarm.ends_term = true)?;
         let mut run = Run::new(state);
-        shard.record_start(&run.state, &mut out.batch);
-        run.record(shard, &transition, out);
+        run.record_new(shard, &transition, out);
         for id in run.state.started_operations() {
             request_check(&mut shard.store, &mut shard.messages, run.state.at_event(id), out);
         }

@@ -37,6 +37,7 @@ use crate::{
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
     turns::{Turns, is_overload_error, overload_error, overloaded_leaders::OverloadedLeaders},
+    unsent_statistics::UnsentStatistics,
     usage::{load::LoadMeter, traffic::Traffic},
 };
 
@@ -78,6 +79,7 @@ struct ShardsInner {
     forwarding_turns: Turns,
     overloaded_leaders: Mutex<OverloadedLeaders>,
     traffic: Arc<Traffic>,
+    statistics: Arc<Mutex<UnsentStatistics>>,
 }
 
 impl std::fmt::Debug for Shards {
@@ -154,6 +156,7 @@ impl Shards {
             search_permits: search_permits(),
             overloaded_leaders: Mutex::default(),
             traffic: Arc::default(),
+            statistics: Arc::new(Mutex::new(UnsentStatistics::new(Uuid::new_v4()))),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -344,6 +347,10 @@ impl Shards {
     #[must_use]
     pub fn traffic(&self) -> &Arc<Traffic> {
         &self.inner.traffic
+    }
+
+    pub(super) fn unsent_statistics(&self) -> &Arc<Mutex<UnsentStatistics>> {
+        &self.inner.statistics
     }
 
     /// The replicas on this node.

@@ -205,6 +205,7 @@ impl Shards {
         let (tally, turns) = (options.tally.clone(), self.turns().clone());
         let (routes, checkpoints) = (self.routes().clone(), self.checkpoints().clone());
         let (worker_commands, traffic) = (options.worker_commands.clone(), self.traffic().clone());
+        let statistics = self.unsent_statistics().clone();
         let load = self.meters().lock().entry(shard.id).or_default().clone();
         let replica_options = ReplicaOptions {
             me: routes.peers().me(),
@@ -228,6 +229,7 @@ impl Shards {
                 tally,
                 load,
                 traffic,
+                statistics,
                 turns,
                 checkpointer: Box::new(move |checkpoint, written| {
                     checkpoints.write(checkpoint, written);

@@ -278,12 +278,20 @@ impl<D: Driver> Replica<D> {
                     self.outbox.record_committed(to, sequence);
                     receivers.insert(to);
                 }
-                Effect::Closed(workflow) => workflow.report(at.now),
+                Effect::Closed(workflow) => {
+                    workflow.report(at.now);
+                    if let Some(statistics) = at.driver.statistics() {
+                        workflow.count(at.now, &mut statistics.lock());
+                    }
+                }
                 Effect::TimedOut(namespace, task, kind) => {
                     crate::metrics::count_timeout(&namespace, task, kind)
                 }
-                Effect::Measured(namespace, measurements) => {
-                    crate::application_metrics::record(&namespace, &measurements)
+                Effect::Measured(namespace, name, measurements) => {
+                    crate::application_metrics::record(&name, &measurements);
+                    if let Some(statistics) = at.driver.statistics() {
+                        statistics.lock().record(at.now, namespace, &measurements);
+                    }
                 }
                 Effect::Span(span) => self.shard.store.view.export_span(*span),
                 Effect::Adopt => self.adopt(),

@@ -16,6 +16,7 @@ use crate::{
         Replica,
         message::{Driver, request::ReadHandlers},
     },
+    rows::statistics::{StatisticsPage, StatisticsQuery},
     store::{
         blockers::BlockersCall,
         replaceable::{ReplaceablePage, ReplaceableQuery},
@@ -40,6 +41,10 @@ impl<D: Driver> ReadHandlers for Replica<D> {
 
     fn lost_attempts(&self, _: Time, query: LostAttemptsQuery) -> Result<Vec<LostAttempt>> {
         Ok(self.shard.summaries.lost_attempts(&self.shard.store, &query))
+    }
+
+    fn statistics(&self, _: Time, query: StatisticsQuery) -> Result<StatisticsPage> {
+        self.shard.store.statistics(&query)
     }
 
     fn find_request(&self, _: Time, query: RequestQuery) -> Result<Option<RunId>> {

@@ -33,6 +33,7 @@
 //! | `A` | run | nothing: the archive has the run |
 //! | `e` | namespace, slot, run, workflow ID | since when the archive must lose the deleted run |
 //! | `N` | see [`super::notification`] | events for subscriptions; since protocol 14 |
+//! | `S` | see [`super::statistics`] | totals of workflow and activity types; since protocol 17 |
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
 //! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |

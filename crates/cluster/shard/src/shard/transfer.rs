@@ -111,6 +111,7 @@ impl Shard {
         }
         self.store.take_deleted_schedules(giving.slots, &mut rows)?;
         let has_erasures = !self.store.take_erasures(giving.slots, &mut rows)?;
+        let has_statistics = !self.store.take_statistics(giving.slots, &mut rows)?;
         let has_gates = !self.gates.take_rows(
             &self.store.table,
             giving.slots,
@@ -134,7 +135,7 @@ impl Shard {
             let sequence = self.messages.send_shard_message(to, &shard_message, &mut out);
             self.store.slots.row_messages.push_back(sequence);
         }
-        if !has_erasures && !has_gates && giving.runs.is_empty() {
+        if !has_erasures && !has_statistics && !has_gates && giving.runs.is_empty() {
             giving.last = Some(self.messages.send_shard_message(
                 to,
                 &ShardMessage::Slots(giving.slots),

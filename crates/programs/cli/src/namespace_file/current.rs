@@ -11,7 +11,7 @@ use everspan_proto::{
     workflowservice::DescribeNamespaceRequest,
 };
 use everspan_types::{
-    link_template,
+    expected_duration, link_template,
     retention::{COMPLETED_KEY, Retention},
 };
 use futures::{StreamExt, TryStreamExt, stream};
@@ -93,8 +93,15 @@ pub(super) async fn fetch(
     let links = info.data.iter().filter_map(|(key, template)| {
         Some((link_template::name_of(key)?.to_owned(), template.clone()))
     });
-    let is_custom = |key: &str| key != COMPLETED_KEY && link_template::name_of(key).is_none();
+    let is_custom = |key: &str| {
+        key != COMPLETED_KEY
+            && link_template::name_of(key).is_none()
+            && expected_duration::type_of(key).is_none()
+    };
+    let durations =
+        expected_duration::all(&info.data).map(|(name, time)| (name.to_owned(), Some(time)));
     let settings = Settings {
+        expected_durations: durations.collect(),
         links: links.filter(|(_, template)| !template.is_empty()).collect(),
         description: Some(info.description).filter(|text| !text.trim().is_empty()),
         email: Some(info.owner_email).filter(|text| !text.trim().is_empty()),

@@ -6,7 +6,7 @@ use everspan_config::nearest;
 use everspan_proto::common::Payload;
 use everspan_types::{
     concurrency::ConcurrencyScope,
-    link_template,
+    expected_duration, link_template,
     retention::{
         COMPLETED_KEY, COMPLETED_OFF, RETENTION_HINT, RETENTION_MIN, Retention, parse_completed,
         period,
@@ -24,8 +24,8 @@ use super::{
 };
 use crate::search_attributes::{parse_type, type_name};
 
-const KEYS: &str = "namespace description email retention retention_completed data links search_attributes \
-    limits concurrency_limits task_queues schedules notifications";
+const KEYS: &str = "namespace description email retention retention_completed data links expected_durations \
+    search_attributes limits concurrency_limits task_queues schedules notifications";
 /// The only key of a task queue.
 pub(super) const RETRY_LOST: &str = "retry_lost_activities";
 
@@ -50,6 +50,8 @@ pub(super) struct Settings {
     pub(super) data: BTreeMap<String, String>,
     /// Link templates by name. An empty one removes its link.
     pub(super) links: BTreeMap<String, String>,
+    /// By workflow type. None removes one.
+    pub(super) expected_durations: BTreeMap<String, Option<Duration>>,
 }
 
 #[derive(Debug, Default)]
@@ -78,8 +80,14 @@ impl Settings {
         let data = root.section("data")?.each(|name, value| match name {
             COMPLETED_KEY => Err("use `retention_completed`".to_owned()),
             _ if link_template::name_of(name).is_some() => Err("use `[links]`".to_owned()),
+            _ if expected_duration::type_of(name).is_some() => {
+                Err("use `[expected_durations]`".to_owned())
+            }
             _ => section::text(value),
         })?;
+        let expected_durations = root
+            .section("expected_durations")?
+            .each(|name, value| expected_duration::parse(name, &section::text(value)?).map(Some))?;
         let links = root.section("links")?.each(|name, value| {
             let template = section::text(value)?;
             link_template::check(name, &template).map(|()| template)
@@ -91,6 +99,7 @@ impl Settings {
             retention_completed,
             data,
             links,
+            expected_durations,
         })
     }
 
@@ -103,6 +112,12 @@ impl Settings {
             retention_completed: self.retention_completed.or(old.retention_completed),
             data: old.data.clone().into_iter().chain(self.data.clone()).collect(),
             links: old.links.clone().into_iter().chain(self.links.clone()).collect(),
+            expected_durations: old
+                .expected_durations
+                .clone()
+                .into_iter()
+                .chain(self.expected_durations.clone())
+                .collect(),
         }
     }
 
@@ -121,6 +136,12 @@ impl Settings {
             .clone()
             .into_iter()
             .chain(self.links.iter().map(|(name, link)| (link_template::key(name), link.clone())))
+            .chain(self.expected_durations.iter().map(|(name, time)| {
+                (
+                    expected_duration::key(name),
+                    time.map(everspan_types::duration::compact).unwrap_or_default(),
+                )
+            }))
             .chain(completed.map(|text| (COMPLETED_KEY.to_owned(), text)))
             .collect()
     }
@@ -137,6 +158,11 @@ impl Settings {
         }
         for (name, template) in self.links.iter().filter(|(_, template)| !template.is_empty()) {
             entry.put_at(&["links", name], &template.as_str().into());
+        }
+        for (name, time) in &self.expected_durations {
+            if let Some(time) = time.map(everspan_types::duration::compact) {
+                entry.put_at(&["expected_durations", name], &time.as_str().into());
+            }
         }
         entry
     }

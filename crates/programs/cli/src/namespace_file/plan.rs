@@ -206,6 +206,15 @@ impl ApplyPlan {
                 (false, false) => self.omitted.push(format!("link {link}")),
             }
         }
+        for (workflow_type, time) in &mut new.expected_durations {
+            match (desired.expected_durations.contains_key(workflow_type), self.prunes) {
+                (true, _) => {}
+                (false, true) => *time = None,
+                (false, false) => {
+                    self.omitted.push(format!("expected duration of {workflow_type}"))
+                }
+            }
+        }
         new.periods().with_update(None, None).map_err(|error| error.to_string())?;
         let entry = new.entry();
         let action = match current.exists {

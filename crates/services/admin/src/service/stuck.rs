@@ -36,10 +36,12 @@ pub(super) async fn list(
             frontend.diagnosis().run_limit_verdicts(namespace, run).await?,
         ),
     };
+    let overdue = frontend.diagnosis().overdue_run(namespace, run).await?;
     // Many activities can have the same cause.
     let (now, mut seen) = (everspan_clock::now(), HashSet::new());
     let causes = verdicts.into_iter().map(|verdict| verdict.group).chain(limit_verdicts.groups);
     let (groups, delays): (Vec<_>, Vec<_>) = causes
+        .chain(overdue)
         .filter(|group| seen.insert(group.sentence(now)))
         .partition(|group| group.cause.is_stuck());
     let total = u64::from(!groups.is_empty());

@@ -153,6 +153,15 @@ impl Frontend {
                     *series.entry((namespace, group.cause)).or_default() += group.count;
                 }
             }
+            let namespaces: Vec<NamespaceId> =
+                self.meta().snapshot().by_id.keys().copied().collect();
+            for namespace in namespaces {
+                let overdue = self.diagnosis().overdue(namespace).await;
+                cut.extend(overdue.is_none().then_some(namespace));
+                for group in overdue.into_iter().flatten() {
+                    *series.entry((namespace, group.cause)).or_default() += group.count;
+                }
+            }
         }
         Ok(Figures { series, cut, silent_shards, asked })
     }

@@ -4,11 +4,11 @@
 use std::{ops::Range, time::Duration};
 
 use everspan_admin_api::{PART_BYTES_MAX, ReadTableRequest, SeenRuns, TableColumn};
-use everspan_types::{Time, filter::quote};
+use everspan_types::{Time, filter::quote, statistics::Intervals};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use crate::{pieces::time, trends::Intervals, visit::Visit};
+use crate::{pieces::time, visit::Visit};
 
 /// Time after which a table scan stops requesting further pages of rows.
 const SCAN_TIME: Duration = Duration::from_secs(4);
@@ -38,6 +38,7 @@ pub(crate) fn within(field: &str, times: &Range<Time>) -> String {
 pub(crate) struct TypeRuns<'t> {
     pub(crate) visit: &'t Visit,
     pub(crate) namespace: &'t str,
+    /// Empty for all types.
     pub(crate) workflow_type: &'t str,
     pub(crate) skips_archive: bool,
 }
@@ -96,7 +97,10 @@ impl<'t, const N: usize> TableScan<'t, N> {
             namespace: namespace.to_owned(),
             table: self.table.to_owned(),
             columns: self.columns.map(str::to_owned).into(),
-            query: format!("WorkflowType = {} AND {filter}", quote(workflow_type)),
+            query: match workflow_type {
+                "" => filter.to_owned(),
+                _ => format!("WorkflowType = {} AND {filter}", quote(workflow_type)),
+            },
             skip_archive: skips_archive,
             page_token: Vec::new(),
         };

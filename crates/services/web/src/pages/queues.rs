@@ -30,7 +30,7 @@ use crate::{
 /// Number of rows on one page.
 const ROWS: usize = 100;
 /// A task queue counts as behind once its oldest task is this old.
-const BACKLOG_AGE_THRESHOLD: Duration = Duration::from_secs(10);
+pub(super) const BACKLOG_AGE_THRESHOLD: Duration = Duration::from_secs(10);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let list = |Segments([namespace]): Segments<1>,

@@ -6,31 +6,33 @@ mod runs;
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::TableColumn;
-use everspan_types::Time;
+use everspan_types::statistics::Intervals;
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
+pub(super) use self::{chart::took, runs::RunChoice};
 use crate::{
     extract::Segments,
-    fetch::tables::{RunSources, TableScan, TypeRuns, time_in, within},
+    fetch::tables::{RunSources, TableScan, TypeRuns},
     frame::Screen,
     live::{self, View},
     paths::ROOT,
     pieces::mark::Mark,
     problem::{self, Problem},
-    trends::{ActivityRanking, FAILED, Intervals, Trend, TrendRange, failed_attempts},
+    trends::{ActivityRanking, FAILED, RangeStatistics, TrendRange, failed_attempts},
     visit::Visit,
 };
 
-/// Most runs that the charts read. [`OPEN_RUNS_MAX`] limits the open ones among them.
-const RUNS_MAX: usize = 200_000;
-const OPEN_RUNS_MAX: usize = 50_000;
 /// Most activities that are read to rank a workflow type's activity types.
 const ACTIVITIES_MAX: usize = 50_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&format!("{ROOT}/{{namespace}}/types/{{name}}"), web::get().to(show));
     config.route(&format!("{ROOT}/{{namespace}}/types/{{name}}/runs"), web::get().to(runs::show));
+    config.route(
+        &format!("{ROOT}/{{namespace}}/overview/runs"),
+        web::get().to(runs::show_of_all_types),
+    );
 }
 
 #[derive(Debug, Default, serde::Deserialize)]
@@ -79,8 +81,8 @@ struct TypePage {
 }
 
 /// The statistics from which a workflow type's page is drawn.
-struct TypeFigures {
-    trend: Trend,
+struct TypeData {
+    totals: RangeStatistics,
     activities: ActivityRanking,
     sources: RunSources,
 }
@@ -92,44 +94,20 @@ impl View for TypePage {
 
     async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let intervals = self.range.intervals(visit.now);
-        let read = async |runs| {
-            let ((trend, sources), activities) =
-                futures::try_join!(read_trend(runs, intervals), read_activities(runs, intervals))?;
-            Ok(TypeFigures { trend, activities, sources })
-        };
-        let (figures, failure) =
-            with_or_without_archive((visit, &self.namespace, &self.name), read).await?;
-        Ok(self.draw(&figures, failure.as_ref()))
+        let read = async |runs| read_activities(runs, intervals).await;
+        let (totals, ((activities, sources), failure)) = futures::try_join!(
+            self.range.statistics(visit, &self.namespace),
+            with_or_without_archive((visit, &self.namespace, &self.name), read),
+        )?;
+        Ok(self.draw(&TypeData { totals, activities, sources }, failure.as_ref()))
     }
 }
 
-async fn read_trend(
-    runs: TypeRuns<'_>,
-    intervals: Intervals,
-) -> Result<(Trend, RunSources), Status> {
-    let columns = ["status", "start_time", "close_time", "duration"];
-    let mut scan = TableScan::new(runs, ("workflows", columns), RUNS_MAX);
-    let (mut trend, mut oldest_open) = (Trend::new(intervals), None::<Time>);
-    let mut add = |[status, start, close, duration]: &[TableColumn; 4], row: usize| {
-        let start = time_in(start, row).unwrap_or_default();
-        let close = time_in(close, row).map(|close| (close, duration.double(row)));
-        // Open runs come with the latest start first.
-        oldest_open = close.is_none().then_some(start).or(oldest_open);
-        trend.add(status.text(row).unwrap_or_default(), start, close);
-    };
-    let started = within("StartTime", &intervals.times(0..intervals.count));
-    let has_all_open = scan.read_open((&started, OPEN_RUNS_MAX), &mut add).await?;
-    let lacks_closes = scan.read_closed(&intervals, &mut add).await?;
-    let reached = oldest_open.and_then(|start| intervals.number_of(start));
-    let lacks_open = if has_all_open { 0 } else { reached.map_or(intervals.count, |n| n + 1) };
-    let lacks_starts = lacks_open.max(lacks_closes);
-    Ok((Trend { lacks_closes, lacks_starts, ..trend }, scan.sources))
-}
-
+/// Ranks the activities of the latest closed runs. Unlike the totals, these have error messages.
 async fn read_activities(
     runs: TypeRuns<'_>,
     intervals: Intervals,
-) -> Result<ActivityRanking, Status> {
+) -> Result<(ActivityRanking, RunSources), Status> {
     let columns = ["type", "status", "attempts", "duration", "failure_message"];
     let mut scan = TableScan::new(runs, ("activities", columns), ACTIVITIES_MAX);
     let mut ranking = ActivityRanking::default();
@@ -147,7 +125,7 @@ async fn read_activities(
     };
     let is_cut = scan.read_closed(&intervals, &mut add).await? > 0;
     ranking.is_sample |= is_cut;
-    Ok(ranking)
+    Ok((ranking, scan.sources))
 }
 
 #[cfg(test)]

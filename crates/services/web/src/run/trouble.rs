@@ -12,7 +12,7 @@ use everspan_proto::{
 use everspan_types::{
     Time,
     failure::{FailureRecord, is_benign},
-    stuck::{RunVerdict, StuckCause, StuckGroup},
+    stuck::{NONDETERMINISM, RunVerdict, StuckCause, StuckGroup, code_error},
 };
 
 use super::{RunName, failure, permits::PermitWait};
@@ -238,6 +238,7 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         | StuckCause::ActivitiesPaused
         | StuckCause::WorkflowsPaused
         | StuckCause::ScheduleStopped
+        | StuckCause::Overdue
         | StuckCause::PermitsHeld => return None,
         StuckCause::CodeFails => {
             // The history may end with an earlier failure than the verdict has.
@@ -248,7 +249,10 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
             };
             let same = code.filter(is_same);
             let decoded = same.filter(|same| failure::is_encoded(same)).map(failure::headline);
-            Blocker::Code(decoded.unwrap_or(detail), same.map(failure::whole).unwrap_or_default())
+            let headline = decoded.unwrap_or_else(|| code_error(&detail).to_owned());
+            // The SDK's own words stay available below a reworded headline.
+            let reworded = detail.contains(NONDETERMINISM).then(|| detail.clone());
+            Blocker::Code(headline, same.map(failure::whole).or(reworded).unwrap_or_default())
         }
         StuckCause::OperationFails => Blocker::Operation(group.subject.clone(), detail),
         StuckCause::NoWorker

@@ -5,7 +5,10 @@ use std::{fmt::Debug, time::Duration};
 use everspan_execution::state::Info;
 use everspan_storage::Batch;
 use everspan_types::{Error, Offer, Poller, Time};
+use parking_lot::Mutex;
 use uuid::Uuid;
+
+use crate::unsent_statistics::UnsentStatistics;
 
 /// Runs a replica: the actors of a server, or the simulator. It supplies what a replica cannot
 /// know, and never changes the replica.
@@ -57,6 +60,12 @@ pub trait Driver {
     /// Counts a decision of a run for `everspan top`. `now` is the time of the boot-time clock.
     #[inline]
     fn record_traffic(&self, _now: Duration, _: &Info, _is_call: bool, _: &Batch) {}
+
+    /// Where committed changes are counted for `everspan stats`.
+    #[inline]
+    fn statistics(&self) -> Option<&Mutex<UnsentStatistics>> {
+        None
+    }
 
     /// True if some calls are traced.
     #[inline]

@@ -35,6 +35,7 @@ use crate::{
     },
     messages::outbox::{Delivery, Receipt},
     replica::request_types::{CountCall, HeldAt, HoldStep, ListCall, RowChecksum},
+    rows::statistics::{StatisticsChange, StatisticsPage, StatisticsQuery},
     shard::{
         follow::{FollowStep, ShardProgress},
         restore::Fill,
@@ -84,6 +85,8 @@ macros::shard_requests! {
         /// The next retryable activity attempts of lost worker processes.
         LostAttempts(LostAttemptsQuery) -> Vec<LostAttempt>, Latest,
             since WORKER_INSTANCES "cannot find the attempts of a worker process";
+        /// The next totals of a namespace's workflow and activity types.
+        Statistics(StatisticsQuery) -> StatisticsPage, Latest, since STATISTICS "keeps no statistics";
     }
 
     // `Name fields -> Variant(Response);` A variant without a type is that of an earlier row.
@@ -147,6 +150,8 @@ macros::shard_requests! {
         Notifications(NotificationCall) -> Notifications(NotificationResponse);
         /// Briefly delays the next transfer of hash slots, for a read that spans all shards.
         PauseTransfer -> Done;
+        /// Adds to a namespace's statistics, or deletes some of them.
+        ChangeStatistics(StatisticsChange) -> ChangedRows(u64);
     }
 }
 

@@ -202,6 +202,9 @@ impl StartContext<'_> {
                 ),
             );
             tasks.spawn_loop("worker versions", versions::follow(meta.clone(), shards.clone()));
+            let namespaces = meta.clone();
+            let exists = move |id| namespaces.snapshot().mode_of(id).rules().exists;
+            tasks.spawn_loop("statistics", shards.clone().keep_statistics(exists));
             tasks.spawn_loop("clock jumps", shards.clone().follow_clock());
             tasks.spawn_loop("cluster role", placement.clone().keep_role());
             // Only a cluster's node has one.

@@ -71,19 +71,21 @@ impl Executions {
             @if rows.is_empty() {
                 (self.nothing(counts, found.has_archive))
             } @else {
-                table."list runs sortable" {
-                    thead {
-                        tr {
-                            th.icon { span.hide { "State" } }
-                            th { "ID" }
-                            th.type { "Type" }
-                            @for name in self.columns() { th.attribute title=(name) { (name) } }
-                            th.what { "Current state" }
-                            (sort::headers(self.order(), |order| self.first_page(&self.params.state, order)))
-                            th."took n" { "Duration" }
+                div.scrolls {
+                    table."list runs sortable" {
+                        thead {
+                            tr {
+                                th.icon { span.hide { "State" } }
+                                th { "ID" }
+                                th.type { "Type" }
+                                @for name in self.columns() { th.attribute title=(name) { (name) } }
+                                th.what { "Current state" }
+                                (sort::headers(self.order(), |order| self.first_page(&self.params.state, order)))
+                                th."took n" { "Duration" }
+                            }
                         }
+                        tbody { @for row in rows { (row) } }
                     }
-                    tbody { @for row in rows { (row) } }
                 }
                 (pages)
             }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use everspan_types::Time;
+use everspan_types::{Time, statistics::Intervals};
 use maud::{Markup, html};
 
 use crate::{
     pieces::{text, time},
-    trends::{Intervals, Percentiles},
+    trends::Percentiles,
 };
 
 /// The width of a chart's bar, as a fraction of the width of its time interval.
@@ -37,11 +37,9 @@ pub(super) struct ChartPoint<V> {
 pub(super) struct Chart<'c> {
     pub(super) intervals: &'c Intervals,
     pub(super) label: &'c str,
-    /// Number of time intervals at the start of the chart for which not all runs were read.
-    pub(super) incomplete: usize,
 }
 
-pub(super) fn took(seconds: f64) -> String {
+pub(in crate::pages) fn took(seconds: f64) -> String {
     time::took(Duration::try_from_secs_f64(seconds).unwrap_or_default())
 }
 
@@ -114,10 +112,9 @@ impl Chart<'_> {
     fn link<V>(&self, point: &ChartPoint<V>, marks: Markup) -> Markup {
         let Intervals { step, .. } = *self.intervals;
         let from = boundary(self.intervals.start(point.interval), step);
-        let lack = if point.interval < self.incomplete { " (incomplete)" } else { "" };
         html! {
             a href=(point.to) {
-                title { (time::exactly(step)) " from " (from) ": " (point.words) (lack) }
+                title { (time::exactly(step)) " from " (from) ": " (point.words) }
                 rect.reach x=(self.x(point.interval as f64)) width=(self.x(1.0)) height="100%" {}
                 (marks)
             }
@@ -130,9 +127,6 @@ impl Chart<'_> {
             div.chart {
                 p aria-hidden="true" { span { (top) } span { (middle) } span { "0" } }
                 svg role="group" aria-label=(self.label) {
-                    @if self.incomplete > 0 {
-                        rect.unread width=(self.x(self.incomplete as f64)) height="100%" {}
-                    }
                     @for y in ["0", "50%", "100%"] { line.rule x2="100%" y1=(y) y2=(y) {} }
                     (marks)
                 }

@@ -2,35 +2,42 @@
 
 use std::ops::Range;
 
-use everspan_types::filter::quote;
+use everspan_admin_api::{TypeFigures, TypeStatistics};
+use everspan_types::{failure::shorten, filter::quote, statistics::Intervals};
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
-    TypeFigures, TypePage, archive_warning,
+    TypeData, TypePage, archive_warning,
     chart::{Chart, ChartPoint, boundary, took},
     runs::RunChoice,
-    warning,
 };
 use crate::{
     frame::{Screen, SidebarEntry},
     paths::{self, Address},
     pieces::{text, time},
-    trends::{ActivityRanking, IntervalRuns, Intervals, Percentiles, RANGES, Trend},
+    trends::{ActivityRanking, Percentiles},
 };
+
+/// The figures of a workflow type, with their intervals.
+type Trend<'t> = (&'t TypeStatistics, &'t Intervals);
 
 /// Most activity types shown in each ranking (slowest, most failing) on a workflow type's page.
 const RANKED_MAX: usize = 10;
 
-fn share(part: usize, all: usize) -> String {
+fn share(part: u64, all: u64) -> String {
     match part as f64 * 100.0 / all.max(1) as f64 {
         percent if part > 0 && percent < 0.1 => "under 0.1 %".into(),
         percent => format!("{percent:.1} %").replace(".0 ", " "),
     }
 }
 
-fn percentiles(runs: &IntervalRuns) -> Option<Percentiles> {
-    Percentiles::of(runs.seconds.iter().copied())
+fn percentiles(runs: &TypeFigures) -> Option<Percentiles> {
+    Some(Percentiles { median: runs.median_seconds?, p95: runs.p95_seconds? })
+}
+
+fn has_runs(runs: &TypeFigures) -> bool {
+    runs.started + runs.retried + runs.ended() > 0
 }
 
 /// Draws the message that replaces an empty chart or list.
@@ -44,8 +51,11 @@ fn more(types: usize) -> Markup {
 }
 
 impl TypePage {
-    pub(super) fn draw(&self, figures: &TypeFigures, failure: Option<&Status>) -> Screen {
-        let TypeFigures { trend, activities, sources } = figures;
+    pub(super) fn draw(&self, data: &TypeData, failure: Option<&Status>) -> Screen {
+        let TypeData { totals: all, activities, sources } = data;
+        let name = shorten(&self.name);
+        let own = all.statistics.workflow_types.iter().find(|own| own.name == name);
+        let own = own.filter(|own| has_runs(&own.figures()));
         let list = Address::within(&self.namespace, &["workflows"]);
         let of_type = list.clone().with("query", &format!("WorkflowType = {}", quote(&self.name)));
         let main = html! {
@@ -57,34 +67,20 @@ impl TypePage {
                 a.button href=(of_type.with("title", &self.name).get()) { "View executions" }
             }
             div.trend {
-                nav.tabs aria-label="Range" {
-                    @for range in RANGES {
-                        @let to = paths::workflow_type(&self.namespace, &self.name).with("range", range.name);
-                        a href=(to.get()) aria-current=[(range.name == self.range.name).then_some("page")] {
-                            (range.label)
-                        }
-                    }
-                }
+                (self.range.tabs(&paths::workflow_type(&self.namespace, &self.name)))
                 (archive_warning(failure, sources))
-                @if trend.lacks_starts > 0 {
-                    (warning(&format!(
-                        "The figures are cut off after {}. The shaded intervals lack runs, and so do the totals. \
-                         Choose a shorter range, or use everspan sql.",
-                        text::many(trend.read, "run")
-                    )))
+                @if let Some(own) = own {
+                    (totals(&own.figures()))
+                    (self.charts((own, &all.intervals)))
+                } @else {
+                    section { div.note { p { b { "No run of this type was counted in this range" } } } }
                 }
-                @if trend.read > 0 {
-                    (totals(trend))
-                    (self.charts(trend))
-                    (self.rankings(activities, &trend.intervals))
-                } @else if trend.lacks_starts == 0 {
-                    section { div.note { p { b { "No run of this type started or closed in this range" } } } }
-                }
+                @if own.is_some() || !activities.types.is_empty() { (self.rankings(activities, &all.intervals)) }
                 p."soft small sources" {
+                    (all.counting_note()) "The charts include deleted runs. The activities and the links come from "
                     @match (sources.has_archive, failure) {
-                        (true, None) => "From live and archived runs. ",
-                        (true, Some(_)) => "From live runs. ",
-                        (false, _) => "",
+                        (true, None) => "live and archived runs. ",
+                        _ => "live runs. ",
                     }
                     (sources.missing_runs) " Intervals of whole days start at midnight UTC."
                 }
@@ -102,44 +98,44 @@ impl TypePage {
 
     fn points<V>(
         &self,
-        (trend, choice): (&Trend, RunChoice),
-        value: impl Fn(&IntervalRuns) -> Option<(V, String)>,
+        ((own, intervals), choice): (Trend<'_>, RunChoice),
+        value: impl Fn(&TypeFigures) -> Option<(V, String)>,
     ) -> Vec<ChartPoint<V>> {
         let point = |(interval, runs)| {
             let (value, words) = value(runs)?;
-            let to = self.runs(choice, &trend.intervals, interval..interval + 1).get();
+            let to = self.runs(choice, intervals, interval..interval + 1).get();
             Some(ChartPoint { interval, value, words, to })
         };
-        trend.runs.iter().enumerate().filter_map(point).collect()
+        own.intervals.iter().enumerate().filter_map(point).collect()
     }
 
-    fn charts(&self, trend: &Trend) -> Markup {
+    fn charts(&self, trend: Trend<'_>) -> Markup {
         let starts = self.points((trend, RunChoice::Started), |runs| {
             (runs.started > 0)
-                .then(|| (runs.started, format!("{} started", text::number(runs.started))))
+                .then(|| (runs.started as usize, format!("{} started", text::number(runs.started))))
         });
         let failures = self.points((trend, RunChoice::Failed), |runs| {
-            let [failed, closed] = [runs.failed, runs.closed].map(text::number);
-            (runs.failed > 0).then(|| (runs.failed, format!("{failed} of {closed} failed")))
+            let [failed, closed] = [runs.failed, runs.ended()].map(text::number);
+            (runs.failed > 0)
+                .then(|| (runs.failed as usize, format!("{failed} of {closed} failed")))
         });
         let durations = self.points((trend, RunChoice::Completed), |runs| {
             let found = percentiles(runs)?;
             Some((found, format!("median {}, p95 {}", took(found.median), took(found.p95))))
         });
-        let chart = |label, incomplete| Chart { intervals: &trend.intervals, label, incomplete };
-        let step = time::exactly(trend.intervals.step);
-        let is_partial = trend.lacks_closes > 0;
+        let chart = |label| Chart { intervals: trend.1, label };
+        let step = time::exactly(trend.1.step);
         html! {
             section #starts {
-                header { h2 { "Starts" } span."soft small" { "in intervals of " (step) } }
-                (chart("Starts", trend.lacks_starts).bars(&starts, "count"))
+                header { h2 { "Starts" } span."soft small" { "without retries and resets, in intervals of " (step) } }
+                (chart("Starts").bars(&starts, "count"))
             }
             section #failed {
                 header { h2 { "Failures" } span."soft small" { "failed or timed out, by close time" } }
                 @if failures.is_empty() {
-                    (nothing("No run failed", is_partial))
+                    (nothing("No run failed", false))
                 } @else {
-                    (chart("Failures", trend.lacks_closes).bars(&failures, "count failed"))
+                    (chart("Failures").bars(&failures, "count failed"))
                 }
             }
             section #durations {
@@ -150,9 +146,9 @@ impl TypePage {
                     }
                 }
                 @if durations.is_empty() {
-                    (nothing("No run completed", is_partial))
+                    (nothing("No run completed", false))
                 } @else {
-                    (chart("Durations", trend.lacks_closes).durations(&durations))
+                    (chart("Durations").durations(&durations))
                 }
             }
             (self.table(trend))
@@ -160,15 +156,13 @@ impl TypePage {
     }
 
     /// Draws the charts' figures as a table, for users who cannot hover over them.
-    fn table(&self, trend: &Trend) -> Markup {
-        let intervals = &trend.intervals;
-        let rows =
-            trend.runs.iter().enumerate().rev().filter(|(_, runs)| runs.started + runs.closed > 0);
+    fn table(&self, (own, intervals): Trend<'_>) -> Markup {
+        let rows = own.intervals.iter().enumerate().rev().filter(|(_, runs)| has_runs(runs));
         let cell = |choice, number: usize, text: Option<String>| {
             let to = self.runs(choice, intervals, number..number + 1).get();
             html! { td.n { @match text { Some(text) => a href=(to) { (text) }, None => span.soft { "–" } } } }
         };
-        let count = |count: usize| (count > 0).then(|| text::number(count));
+        let count = |count: u64| (count > 0).then(|| text::number(count));
         html! {
             details.all {
                 summary { "Show as a table" }
@@ -183,10 +177,7 @@ impl TypePage {
                         @for (number, runs) in rows {
                             @let found = percentiles(runs);
                             tr {
-                                td {
-                                    (boundary(intervals.start(number), intervals.step))
-                                    @if number < trend.lacks_starts { span.soft { ", incomplete" } }
-                                }
+                                td { (boundary(intervals.start(number), intervals.step)) }
                                 (cell(RunChoice::Started, number, count(runs.started)))
                                 (cell(RunChoice::Failed, number, count(runs.failed)))
                                 (cell(RunChoice::Completed, number, found.map(|found| took(found.median))))
@@ -271,25 +262,28 @@ impl TypePage {
     }
 }
 
-fn totals(trend: &Trend) -> Markup {
-    let (failed, closed) = (trend.sum(|runs| runs.failed), trend.sum(|runs| runs.closed));
-    let found = Percentiles::of(trend.runs.iter().flat_map(|runs| runs.seconds.iter().copied()));
-    let count = |count: usize, lacks: usize| {
-        format!("{}{}", text::number(count), if lacks > 0 { "+" } else { "" })
-    };
+fn totals(runs: &TypeFigures) -> Markup {
     let duration = |seconds: Option<f64>| seconds.map_or_else(|| "–".into(), took);
     html! {
         dl.totals {
-            div { dt { "Started" } dd { (count(trend.sum(|runs| runs.started), trend.lacks_starts)) } }
+            div {
+                dt { "Started" }
+                dd {
+                    (text::number(runs.started))
+                    @if runs.retried > 0 { " " span."soft small" { "and " (text::number(runs.retried)) " retried" } }
+                }
+            }
             div {
                 dt { "Failed" }
                 dd {
-                    span.fail[failed > 0] { (count(failed, trend.lacks_closes)) }
-                    @if failed > 0 { " " span."soft small" { (share(failed, closed)) " of closed runs" } }
+                    span.fail[runs.failed > 0] { (text::number(runs.failed)) }
+                    @if runs.failed > 0 {
+                        " " span."soft small" { (share(runs.failed, runs.ended())) " of closed runs" }
+                    }
                 }
             }
-            div { dt { "Median" } dd { (duration(found.map(|found| found.median))) } }
-            div { dt { "p95" } dd { (duration(found.map(|found| found.p95))) } }
+            div { dt { "Median" } dd { (duration(runs.median_seconds)) } }
+            div { dt { "p95" } dd { (duration(runs.p95_seconds)) } }
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Lists the runs behind a chart point or a ranking row on a workflow type's page. Unlike the execution list, it
 //! includes archived runs.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::TableColumn;
-use everspan_types::{Time, filter::quote};
+use everspan_types::{Time, filter::quote, statistics::Intervals};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -18,7 +18,7 @@ use crate::{
     paths::{self, Address},
     pieces::{mark::Mark, text, time},
     problem::Problem,
-    trends::{COMPLETED, FAILED, Intervals, TrendRange, failed_attempts},
+    trends::{COMPLETED, FAILED, TrendRange, failed_attempts},
     visit::Visit,
 };
 
@@ -33,27 +33,38 @@ const INTERVALS: u32 = 30;
 /// Which runs of a time range are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum RunChoice {
+pub(in crate::pages) enum RunChoice {
     #[default]
     Started,
     Failed,
     Completed,
     SlowActivity,
     FailingActivity,
+    #[serde(rename = "activity")]
+    AnyActivity,
 }
 
 impl RunChoice {
-    pub(super) fn address(self, (namespace, name): (&str, &str), times: &Range<Time>) -> Address {
+    /// The address of these runs of a workflow type, or of all types if its name is empty.
+    pub(in crate::pages) fn address(
+        self,
+        (namespace, name): (&str, &str),
+        times: &Range<Time>,
+    ) -> Address {
         let which = match self {
             Self::Started => "started",
             Self::Failed => "failed",
             Self::Completed => "completed",
             Self::SlowActivity => "slow-activity",
             Self::FailingActivity => "failing-activity",
+            Self::AnyActivity => "activity",
         };
         let [from, until] = [times.start, times.end].map(time::for_field);
-        let address = Address::within(namespace, &["types", name, "runs"]).with("which", which);
-        address.with("from", &from).with("until", &until)
+        let address = match name {
+            "" => Address::within(namespace, &["overview", "runs"]),
+            _ => Address::within(namespace, &["types", name, "runs"]),
+        };
+        address.with("which", which).with("from", &from).with("until", &until)
     }
 
     /// Builds the filter for these runs in a time range.
@@ -66,12 +77,12 @@ impl RunChoice {
             Self::Started => within("StartTime", times),
             Self::Failed => with(FAILED),
             Self::Completed => with(COMPLETED),
-            Self::SlowActivity | Self::FailingActivity => closed.clone(),
+            Self::SlowActivity | Self::FailingActivity | Self::AnyActivity => closed.clone(),
         }
     }
 
     fn is_of_activities(self) -> bool {
-        matches!(self, Self::SlowActivity | Self::FailingActivity)
+        matches!(self, Self::SlowActivity | Self::FailingActivity | Self::AnyActivity)
     }
 }
 
@@ -92,6 +103,15 @@ pub(super) async fn show(
     visit: Visit,
 ) -> HttpResponse {
     live::show(visit, RunsPage { namespace, name, params: params.into_inner() }).await
+}
+
+pub(super) async fn show_of_all_types(
+    Segments([namespace]): Segments<1>,
+    params: web::Query<RunsParameters>,
+    visit: Visit,
+) -> HttpResponse {
+    let (name, params) = (String::new(), params.into_inner());
+    live::show(visit, RunsPage { namespace, name, params }).await
 }
 
 /// A row of the list of runs behind a chart or ranking. It describes a run, or one of its activities.
@@ -126,6 +146,7 @@ impl TopRows {
 
 struct RunsPage {
     namespace: String,
+    /// The workflow type, or empty for all.
     name: String,
     params: RunsParameters,
 }
@@ -161,9 +182,17 @@ impl RunsPage {
             let [id, run, status] =
                 [id, run, status].map(|c| c.text(row).unwrap_or_default().to_owned());
             let (start, seconds) = (time_in(start, row), duration.double(row));
+            // The overview counts an activity when it runs, and not when its workflow closes.
+            let took = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+            let end = start.zip(took).map(|(start, took)| start + took);
+            if self.name.is_empty() && end.is_some_and(|end| end < times.start) {
+                return;
+            }
             let failed_attempts = failed_attempts(&status, attempts.integer(row));
             let rank = match which {
-                RunChoice::Started | RunChoice::Failed => start.map(|at| at.as_nanos() as f64),
+                RunChoice::Started | RunChoice::Failed | RunChoice::AnyActivity => {
+                    start.map(|at| at.as_nanos() as f64)
+                }
                 RunChoice::Completed => seconds,
                 RunChoice::SlowActivity => seconds.filter(|_| status == "Completed"),
                 RunChoice::FailingActivity => {
@@ -184,7 +213,10 @@ impl RunsPage {
         let mut scan = TableScan::new(runs, (table, columns), READ_MAX);
         let is_cut = if which.is_of_activities() {
             let (step, count) = (times.end.since(times.start) / INTERVALS, INTERVALS as usize);
+            let open = (&*within("StartTime", &(Time::ZERO..times.end)), READ_MAX / 2);
+            let lacks_open = self.name.is_empty() && !scan.read_open(open, &mut add).await?;
             scan.read_closed(&Intervals { from: times.start, step, count }, &mut add).await? > 0
+                || lacks_open
         } else {
             !scan.read(&which.filter(times), &mut add).await?
         };
@@ -202,6 +234,7 @@ impl RunsPage {
             RunChoice::Started => ("Runs that started".into(), "the latest first"),
             RunChoice::Failed => ("Runs that failed".into(), "the latest start first"),
             RunChoice::Completed => ("Runs that completed".into(), "the slowest first"),
+            RunChoice::AnyActivity => (format!("Runs with {activity}"), "the latest first"),
             RunChoice::SlowActivity => {
                 (format!("Runs in which {activity} completed"), "the slowest first")
             }
@@ -210,12 +243,21 @@ impl RunsPage {
             }
         };
         let list = Address::within(&self.namespace, &["workflows"]);
-        let filter = format!("WorkflowType = {} AND {}", quote(&self.name), which.filter(times));
-        let back = paths::workflow_type(&self.namespace, &self.name).with("range", range);
+        let (filter, back, label) = match self.name.as_str() {
+            "" => {
+                (which.filter(times), Address::within(&self.namespace, &["overview"]), "Overview")
+            }
+            name => (
+                format!("WorkflowType = {} AND {}", quote(name), which.filter(times)),
+                paths::workflow_type(&self.namespace, name),
+                name,
+            ),
+        };
+        let back = back.with("range", range);
         let main = html! {
             div.head {
                 div {
-                    p { a.link href=(list.clone().get()) { "Executions" } " / " a href=(back.get()) { (self.name) } }
+                    p { a.link href=(list.clone().get()) { "Executions" } " / " a href=(back.get()) { (label) } }
                     h1.title { (title) }
                     p { "From " (time::full(times.start)) " until " (time::full(times.end)) ", " (order) }
                 }
@@ -226,7 +268,7 @@ impl RunsPage {
             (archive_warning(failure, &top.sources))
             @if top.is_cut { (warning("The search was cut off. The list has only some of the latest runs.")) }
             @if top.rows.is_empty() {
-                section { div.note { p { b { "No run matches" } } } }
+                section { div.note { p { b { "No run matches" } } p.soft { (top.sources.missing_runs) } } }
             } @else {
                 table."list runs" {
                     thead {
