@@ -37,6 +37,7 @@ IN_NAMESPACE = {
     "batch describe": "--job-id j",
     "batch list": "",
     "batch terminate": "--job-id j --reason r",
+    "batch update": "--job-id j --rps 1",
     "export": "out",
     "keys create": "--role read",
     "limits clear": "",
@@ -57,7 +58,9 @@ IN_NAMESPACE = {
     "notify test": "s",
     "operator search-attribute create": "--name A --type Int",
     "operator search-attribute list": "",
+    "pause": "--activity-type A",
     "replay": "--port 0",
+    "resume": "--activity-type A",
     "schedule backfill": "-s s --start-time 2026-01-01T00:00:00Z --end-time 2026-01-02T00:00:00Z",
     "schedule create": "-s s --type T -t q",
     "schedule delete": "-s s",
@@ -70,6 +73,7 @@ IN_NAMESPACE = {
     "stats": "",
     "stuck": "",
     "task-queue describe": "-t q",
+    "task-queue update": "-t q --retry-lost-activities",
     "worker deployment set-current-version": "--deployment-name d --build-id b -y",
     "workflow cancel": "-w w",
     "workflow count": "",
@@ -129,11 +133,12 @@ NEEDS_ACCEPT_LOSS = {
     "recover",
 }
 DESTROYS_NO_WORK = {
-    "": "completions config dev export import man replay server sql stats stuck test-server top",
+    "": "completions config dev export import man pause replay resume server sql stats stuck "
+    "test-server top",
     "activity": "complete fail pause unpause",
     "archive": "abandon status take-over undelete",
     "backup": "list new-key reencrypt status take-over verify",
-    "batch": "describe list terminate",
+    "batch": "describe list terminate update",
     "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore set-nodes "
     "shards split "
     "status switch-over thaw transfer-leader unshipped verify",
@@ -146,7 +151,7 @@ DESTROYS_NO_WORK = {
     "operator search-attribute": "create list",
     "schedule": "backfill create delete describe list toggle trigger update",
     "server": "start-dev",
-    "task-queue": "describe",
+    "task-queue": "describe update",
     "worker deployment": "set-current-version",
     "workflow": "count describe execute list pause query result retry show signal-with-start stack "
     "start unpause",
@@ -184,7 +189,9 @@ CALLS = [
     "namespace list",
     "notify list",
     "operator cluster health",
+    "pause --activity-type A",
     "replay --port 0 -q WorkflowId='none' --allow-empty",
+    "resume --activity-type A",
     "schedule list",
     "sql select(status)from(workflows)",
     "stats",
@@ -355,11 +362,16 @@ def test_the_output_formats_agree(node: Process, line: str) -> None:
     def fields(result: list[dict[str, object]] | dict[str, object]) -> list[set[str]]:
         return [set(item) for item in (result if isinstance(result, list) else [result])]
 
-    first, silent = run(node, f"{line} --json"), run(node, f"{line} -o none")
+    def again(words: str) -> subprocess.CompletedProcess[str]:
+        if line.startswith("resume"):
+            run(node, line.replace("resume", "pause")).check_returncode()
+        return run(node, words)
+
+    first, silent = again(f"{line} --json"), again(f"{line} -o none")
     assert first.stdout, first.stderr
     expected = fields(json.loads(first.stdout))
-    assert fields(json.loads(run(node, f"-o json {line}").stdout)) == expected
-    rows = run(node, f"{line} -o jsonl").stdout.splitlines()
+    assert fields(json.loads(again(f"-o json {line}").stdout)) == expected
+    rows = again(f"{line} -o jsonl").stdout.splitlines()
     assert fields([json.loads(row) for row in rows]) == expected
     assert (silent.stdout, silent.returncode) == ("", first.returncode)
 

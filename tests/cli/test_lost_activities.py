@@ -134,7 +134,8 @@ def test_stuck_tells_a_dead_worker_from_its_successor_with_the_same_identity(
     studio.start("render", "after")
     [group] = until(studio.gone, "the first process counts as gone", PATIENCE)
     assert (group["subject"], group["count"]) == (IDENTITY, 1)
-    assert "--task-queue render --retry-lost-activities" in studio.run("stuck").stdout
+    advice = " ".join(studio.run("stuck").stdout.replace("\\\n", "").split())
+    assert "--task-queue render --retry-lost-activities" in advice
     until(lambda: studio.gone("-w", "before"))
     assert not studio.gone("-w", "after")
     studio.run("workflow", "retry", "--now", "-q", "WorkflowType = 'Video'", "-y")

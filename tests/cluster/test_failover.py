@@ -110,8 +110,8 @@ async def test_callers_who_waited_long_outlive_the_leader(cluster: Cluster) -> N
         for _ in range(12)
     ]
 
-    # The server ends the Python SDK's waits before they get that old.
-    as_go = {"client-name": "temporal-go"}
+    # The server ends the waits of SDKs with the Rust core before they get that old.
+    as_other = {"client-name": "another-client"}
 
     async def update(workflow_id: str) -> str:
         request = UpdateWorkflowExecutionRequest(namespace="default")
@@ -121,7 +121,7 @@ async def test_callers_who_waited_long_outlive_the_leader(cluster: Cluster) -> N
         request.request.input.args.payloads.add(metadata={"encoding": b"json/plain"}, data=b"3")
         # No retry of the SDK's.
         answer = await client.workflow_service.update_workflow_execution(
-            request, retry=False, metadata=as_go
+            request, retry=False, metadata=as_other
         )
         return answer.outcome.success.payloads[0].data.decode()
 
@@ -133,7 +133,9 @@ async def test_callers_who_waited_long_outlive_the_leader(cluster: Cluster) -> N
         )
         request.execution.workflow_id = workflow_id
         service = client.workflow_service
-        answer = await service.get_workflow_execution_history(request, retry=False, metadata=as_go)
+        answer = await service.get_workflow_execution_history(
+            request, retry=False, metadata=as_other
+        )
         return len(answer.history.events)
 
     updates = [asyncio.create_task(update(handle.id)) for handle in handles]

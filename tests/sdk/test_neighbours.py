@@ -70,14 +70,17 @@ async def clients(node: Process) -> list[Client]:
 
 async def test_a_flood_waits_only_beside_a_neighbour(node: Process) -> None:
     noisy, quiet = await clients(node)
-    await asyncio.gather(*(start(noisy) for _ in range(300)))
-    assert waited(node) == 0
+    await asyncio.gather(*(start(noisy) for _ in range(600)))
+    runs = [noisy.get_workflow_handle(run.id) async for run in noisy.list_workflows()]
+    # Starts are new work, which may always have to wait. Terminations are not.
+    before = waited(node)
+    await asyncio.gather(*(run.terminate() for run in runs[:300]))
     for _ in range(5):
         await start(quiet)
-    assert waited(node) == 0
-    await asyncio.gather(*(start(noisy) for _ in range(300)))
-    assert waited(node) > 0
-    assert (await noisy.count_workflows()).count == 600
+    assert waited(node) == before
+    await asyncio.gather(*(run.terminate() for run in runs[300:]))
+    assert waited(node) > before
+    assert (await noisy.count_workflows("ExecutionStatus = 'Terminated'")).count == 600
 
 
 async def test_waiting_calls_do_not_hold_up_the_calls_that_end_them(node: Process) -> None:

@@ -99,6 +99,8 @@ THINGS = {
         BEFORE["UnpauseActivityExecution activity"],
     ],
     "/notifications": [Things.subscription],
+    "/pause/{work}": [Things.concurrency_limit],
+    "/resume/{work}": [Things.paused_queue],
     "/deployments/{name}/delete": [Things.empty_deployment],
     **{f"/{{limit}}{end}": [Things.concurrency_limit] for end in ("", "/change", "/remove")},
 }
@@ -111,6 +113,7 @@ def request_of(verb: str, route: str, ids: Ids) -> tuple[str, dict[str, Any]]:
     known = {"{run}": lambda: ids["run_id"], "{event}": lambda: "1"}
     # Each namespace counts its limits from 1, so a number identifies nothing of another.
     known["{limit}"] = lambda: ids.get("limit_number", "1")
+    known["{work}"] = lambda: f"task-queue={ids['task_queue']}"
     path = [
         known[segment]() if segment in known else ids[AFTER[before]] if "{" in segment else segment
         for before, segment in zip(["", *segments], segments, strict=False)

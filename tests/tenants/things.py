@@ -152,6 +152,11 @@ class Things:
         self.ids["limit_number"] = str(limits.set(1, task_queue=self.ids["task_queue"]))
         self.looks.append(lambda: limits.call("ListConcurrencyLimits"))
 
+    def paused_queue(self) -> None:
+        self.concurrency_limit()
+        limits = Limits(self.tenant.world.server.http, self.tenant.name, self.tenant.key)
+        limits.call("PauseWork", scope={"task_queue": self.ids["task_queue"]})
+
     def started(self, **fields: Any) -> None:
         """A workflow whose first task waits."""
         start = {

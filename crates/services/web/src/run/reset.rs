@@ -114,7 +114,7 @@ mod tests {
             now: at(0),
         };
         let warning = base.warnings(4, steps.by_event(5))[0].to_string();
-        assert!(warning.starts_with("After the failure, the workflow ran activity Refund. If"));
+        assert_eq!(warning, "After the failure, the workflow ran activity Refund.");
     }
 
     #[test]
