@@ -46,9 +46,8 @@ pub use state::{
     backup::{Restore, rows_as_of_a_cut},
     batch::{
         BatchCursor, BatchFailure, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState,
-        BatchTarget,
+        BatchTarget, BatchUpdates,
     },
-    batch_updates::BatchUpdates,
     claim::{BeatId, BlockCause, StoreBlock, StoreClaim, StoreName},
     concurrency::{
         CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange,

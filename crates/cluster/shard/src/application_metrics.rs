@@ -16,10 +16,10 @@ use crate::label_limits::NamedSeries;
 const BUCKETS: [f64; 14] =
     [0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0, 21_600.0];
 
-static METRICS: LazyLock<Option<Mutex<Metrics>>> =
-    LazyLock::new(|| Metrics::register().ok().map(Mutex::new));
+static METRICS: LazyLock<Option<Mutex<ApplicationMetrics>>> =
+    LazyLock::new(|| ApplicationMetrics::register().ok().map(Mutex::new));
 
-struct Metrics {
+struct ApplicationMetrics {
     task_wait: HistogramVec,
     attempts: IntCounterVec,
     attempt_duration: HistogramVec,
@@ -50,7 +50,7 @@ impl AttemptSeries {
     }
 }
 
-impl Metrics {
+impl ApplicationMetrics {
     fn register() -> prometheus::Result<Self> {
         Ok(Self {
             task_wait: register_histogram_vec!(

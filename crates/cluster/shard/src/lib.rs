@@ -58,6 +58,7 @@ mod mode;
 mod node;
 mod outcome;
 mod replica;
+mod reset_history;
 mod routes;
 mod rows;
 mod run;
@@ -96,7 +97,6 @@ pub use cluster_view::{Archival, ClusterView, FreezeOrder, plain::PlainView};
 pub use decisions::{
     new_run::StartParams,
     receive::{receive_without_run, start_child},
-    reset::RESET_BYTES_MAX,
     start::start_run,
 };
 pub use everspan_visibility::Record as ListRecord;
@@ -128,6 +128,7 @@ pub use replica::{
     message,
     request_types::{CountCall, HeldAt, HoldStep, ListCall, RowChecksum},
 };
+pub use reset_history::RESET_BYTES_MAX;
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
 pub use rows::{
     gate::GateMember,

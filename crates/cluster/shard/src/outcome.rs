@@ -1,6 +1,6 @@
 //! The outcome of a shard's decision: rows to replicate, and effects that follow their commit.
 
-use everspan_execution::{Measurement, schedule::ScheduleSnapshot};
+use everspan_execution::{Measurements, schedule::ScheduleSnapshot};
 use everspan_replication::EntryNote;
 use everspan_storage::Batch;
 use everspan_types::{CancelCommand, Error, NamespaceId, Offer, Result, ShardId, StartedTask};
@@ -32,7 +32,7 @@ pub enum Effect {
     /// Count an attempt that has timed out in this namespace.
     TimedOut(String, everspan_types::TaskKind, everspan_proto::enums::TimeoutType),
     /// Add observations about this namespace to the metrics and the statistics.
-    Measured(NamespaceId, String, Vec<Measurement>),
+    Measured(NamespaceId, String, Measurements),
     /// Export the tracing span of a run, or of one of its activities, timers, children or Nexus operations.
     Span(Box<crate::run_spans::RunSpan>),
     /// Deliver the queued outgoing messages for the given shard, up to the given sequence number.

@@ -21,10 +21,10 @@ use everspan_types::{
 use crate::{
     alarm::InvariantAlarm,
     cluster_view::ClusterView,
-    decisions::reset::UnfinishedResets,
     gates::Gates,
     messages::MessageState,
     mode::ShardMode,
+    reset_history::UnfinishedResets,
     run::completion_pages::Budget,
     slots::ShardMap,
     store::{ShardStore, derived::ListEpochs},

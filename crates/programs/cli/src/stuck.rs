@@ -79,7 +79,7 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
         Some(id) => Descendants::check(client, workflows, &namespace, id).await,
         None => Descendants::default(),
     };
-    args.output.show(&Report { found: &found, descendants: &descendants }, || {
+    args.output.show(&JsonReport { found: &found, descendants: &descendants }, || {
         format_causes(&found, &namespace, args.filters, terminal::width())
             + &descendants.format(output_width(terminal::width()))
             + &advice(&found, args, terminal::width())
@@ -89,7 +89,7 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
 
 /// The JSON output for one namespace or workflow.
 #[derive(Serialize)]
-struct Report<'a> {
+struct JsonReport<'a> {
     #[serde(flatten)]
     found: &'a StuckExecutions,
     #[serde(flatten)]

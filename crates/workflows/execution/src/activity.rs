@@ -78,6 +78,17 @@ pub struct ActivityTask {
 const PENDING_STARTED_EVENT_ID: i64 = 0;
 
 impl Transaction<'_> {
+    /// Measures the running attempt of an activity, which ends now. Does nothing if no attempt runs.
+    pub(crate) fn measure_attempt(&mut self, id: i64, outcome: AttemptOutcome) {
+        let Some(activity) = self.state.activities.get(&id) else { return };
+        let Some(started) = &activity.started else { return };
+        self.measurements.push(Measurement::AttemptEnded {
+            activity_type: activity.activity_type.clone(),
+            outcome,
+            duration: self.ctx.now.since(started.time),
+        });
+    }
+
     /// Starts an attempt of an activity on the polling worker. `stamp` identifies the offer (the task queue entry) that
     /// the worker took.
     ///

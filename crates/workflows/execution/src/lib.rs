@@ -91,7 +91,7 @@ pub use cron::validate as validate_cron;
 pub use describe::describe;
 pub use failure_record::{exceeded_limit_record, failure_record, will_retry};
 pub use in_flight::{InFlightTasks, TASK_PICKUP_WINDOW};
-pub use measurement::{AttemptOutcome, Measurement};
+pub use measurement::{AttemptOutcome, Measurement, Measurements};
 pub use permits::{OrphanedAttempt, PassedPermits, add_tickets};
 pub use responses::WorkflowTaskCompletion;
 pub use standalone_id::UNDO_LEASE_ID;

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::Transaction;
+use smallvec::SmallVec;
+
+/// Most changes have at most one, which then needs no allocation.
+pub type Measurements = SmallVec<[Measurement; 1]>;
 
 /// One observation for the metrics and the statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,17 +30,4 @@ pub enum AttemptOutcome {
     /// It exceeded a timeout, or its worker was lost.
     TimedOut,
     Canceled,
-}
-
-impl Transaction<'_> {
-    /// Measures the running attempt of an activity, which ends now. Does nothing if no attempt runs.
-    pub(crate) fn measure_attempt(&mut self, id: i64, outcome: AttemptOutcome) {
-        let Some(activity) = self.state.activities.get(&id) else { return };
-        let Some(started) = &activity.started else { return };
-        self.measurements.push(Measurement::AttemptEnded {
-            activity_type: activity.activity_type.clone(),
-            outcome,
-            duration: self.ctx.now.since(started.time),
-        });
-    }
 }

@@ -89,7 +89,7 @@ pub struct Transition {
     /// The attempts that timed out, with or without an event.
     pub timeouts: Vec<(TaskKind, TimeoutType)>,
     /// Observations for the metrics.
-    pub measurements: Vec<crate::Measurement>,
+    pub measurements: crate::Measurements,
     /// The attempts of a workflow's activities that failed, and leave no event.
     pub retried_attempts: Vec<RetriedAttempt>,
     /// When to wake the run to check on workers, although none of its own deadlines passes: workers of its version may
@@ -126,7 +126,7 @@ pub struct Transaction<'a> {
     pub(crate) first_event_id: i64,
     pub(crate) updates: Vec<UpdateChange>,
     pub(crate) timeouts: Vec<(TaskKind, TimeoutType)>,
-    pub(crate) measurements: Vec<crate::Measurement>,
+    pub(crate) measurements: crate::Measurements,
     /// True if only in-memory state has changed, so that nothing is stored. See [`Transition::is_soft`].
     pub(crate) is_soft: bool,
     /// The stamp of the speculative task that existed before this change, if any.
@@ -167,7 +167,7 @@ impl<'a> Transaction<'a> {
             first_event_id,
             updates: Vec::new(),
             timeouts: Vec::new(),
-            measurements: Vec::new(),
+            measurements: crate::Measurements::new(),
             retried_attempts: Vec::new(),
             is_soft: false,
             speculative_stamp,

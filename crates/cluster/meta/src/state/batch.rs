@@ -19,7 +19,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Meta, VERSION, batch_updates::BatchUpdates};
+use super::{Meta, VERSION};
 use crate::shared_map::SharedMap;
 
 /// Maximum number of batch jobs in all namespaces together, including ended ones.
@@ -127,7 +127,26 @@ pub struct BatchJob {
     pub(super) seen: SharedMap<u32, Vec<u64>>,
 }
 
+/// What is recorded about a batch job beside its progress. Give a new field the next tag.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct BatchUpdates {
+    /// The executions per second that an operator has set. It replaces the requested rate and the server's maximum.
+    #[prost(double, optional, tag = "1")]
+    pub per_second: Option<f64>,
+    /// How many of the executions that count as done had closed before their turn.
+    #[prost(uint64, tag = "2")]
+    pub already_closed: u64,
+}
+
 impl BatchJob {
+    /// The executions per second at which the job runs, on a server with this maximum.
+    #[must_use]
+    pub fn per_second(&self, server_max: usize) -> f64 {
+        let requested = f64::from(self.order.request.max_operations_per_second);
+        let most = server_max as f64;
+        self.updates.per_second.unwrap_or(if requested > 0.0 { requested.min(most) } else { most })
+    }
+
     fn new(order: BatchOrder) -> Self {
         let (order, seen) = (Arc::new(order), SharedMap::default());
         Self {

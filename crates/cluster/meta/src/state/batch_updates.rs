@@ -6,32 +6,11 @@ use uuid::Uuid;
 
 use super::{
     Meta, VERSION,
-    batch::{BatchJob, BatchName},
+    batch::{BatchName, BatchUpdates},
 };
 
 /// Prefix of the database keys under which the updates of batch jobs are stored. The job's name follows.
 pub(super) const UPDATES: &[u8] = b"zu";
-
-/// What is recorded about a batch job beside its progress. Give a new field the next tag.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct BatchUpdates {
-    /// The executions per second that an operator has set. It replaces the requested rate and the server's maximum.
-    #[prost(double, optional, tag = "1")]
-    pub per_second: Option<f64>,
-    /// How many of the executions that count as done had closed before their turn.
-    #[prost(uint64, tag = "2")]
-    pub already_closed: u64,
-}
-
-impl BatchJob {
-    /// The executions per second at which the job runs, on a server with this maximum.
-    #[must_use]
-    pub fn per_second(&self, server_max: usize) -> f64 {
-        let requested = f64::from(self.order.request.max_operations_per_second);
-        let most = server_max as f64;
-        self.updates.per_second.unwrap_or(if requested > 0.0 { requested.min(most) } else { most })
-    }
-}
 
 fn row(name: &BatchName) -> Vec<u8> {
     [UPDATES, name.namespace.0.as_bytes(), name.job_id.as_bytes()].concat()

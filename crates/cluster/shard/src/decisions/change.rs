@@ -81,7 +81,7 @@ impl Run {
         if !measurements.is_empty() {
             let info = &self.state.info;
             let name = info.namespace_name.clone();
-            out.effects.push(Effect::Measured(info.namespace, name, measurements.to_vec()));
+            out.effects.push(Effect::Measured(info.namespace, name, measurements.into()));
         }
     }
 
@@ -97,7 +97,7 @@ impl Run {
         out.effects.push(Effect::Measured(
             info.namespace,
             info.namespace_name.clone(),
-            vec![started],
+            [started].into(),
         ));
     }
 

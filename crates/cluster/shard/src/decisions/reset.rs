@@ -1,10 +1,6 @@
 //! ResetWorkflowExecution: ends the current run and starts a new one from a point in its history,
 //! or in that of an earlier run, all in one change. Large histories are first read in several steps.
 
-mod history_rows;
-mod later_runs;
-mod reading;
-
 use everspan_execution::{
     gate::fingerprint,
     reset::{ResetState, excluded_event_types, operations_after},
@@ -19,25 +15,17 @@ use everspan_types::{
     Error, Result, RunId, Time, concurrency::KnownLimits, size_limits::is_size_termination,
 };
 
-pub use self::reading::RESET_BYTES_MAX;
-pub(crate) use self::reading::UnfinishedResets;
-use self::{
-    later_runs::later_messages,
-    reading::{ResetHistory, ResetPoint},
-};
 use crate::{
     call::{Reply, named_run::base_of},
     decisions::permits::limits_unknown,
     outcome::Outcome,
+    reset_history::{RESET_BYTES_MAX, ResetHistory, ResetPoint, later_messages},
     rows::{history, keys, request::RequestKey},
     run::Run,
     shard::Shard,
     store::ShardStore,
     wait_checks::unchecked_runs::request_check,
 };
-
-/// History rows read at a time.
-const PAGE: usize = 128;
 
 impl Run {
     /// Resets the workflow. `self` is its latest run or, if that was deleted, the run whose history the reset copies.

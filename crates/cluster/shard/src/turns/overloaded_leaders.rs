@@ -28,6 +28,7 @@ impl OverloadPause {
         Self { until: now + part.min(PAUSE_MAX), time_left_max: time_left + part }
     }
 
+    /// True once calls may be forwarded again.
     #[must_use]
     pub fn is_over(self, now: Duration) -> bool {
         now >= self.until

@@ -8,8 +8,18 @@ use std::{collections::HashMap, hash::BuildHasher, time::Duration};
 
 use everspan_types::NamespaceId;
 use foldhash::fast::FixedState;
+use serde::{Deserialize, Serialize};
 
-use super::traffic::TrafficRow;
+/// The traffic of one namespace, workflow type, workflow ID or client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficRow {
+    pub namespace: NamespaceId,
+    /// Empty in the row of a whole namespace.
+    pub name: String,
+    pub calls: u64,
+    /// Bytes of changed records, without replication. For a client, the bytes of its requests.
+    pub bytes: u64,
+}
 
 /// The minute consists of this many periods. The oldest is dropped as a whole.
 const PERIODS: u64 = 6;

@@ -11,23 +11,13 @@ use everspan_types::NamespaceId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub use super::heavy_hitters::TrafficRow;
 use super::heavy_hitters::{HeavyHitters, sum_by_name};
 
 /// A report has this many rows with the most calls, and as many with the most bytes, in each of its lists.
 const ROWS_MAX: usize = 50;
 /// Longest name of a client, in bytes. Requests are counted before they are validated.
 const CLIENT_BYTES_MAX: usize = 200;
-
-/// The traffic of one namespace, workflow type, workflow ID or client.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrafficRow {
-    pub namespace: NamespaceId,
-    /// Empty in the row of a whole namespace.
-    pub name: String,
-    pub calls: u64,
-    /// Bytes of changed records, without replication. For a client, the bytes of its requests.
-    pub bytes: u64,
-}
 
 /// The heaviest users of one or more nodes. Each list begins with the most calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

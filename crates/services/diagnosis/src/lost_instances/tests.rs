@@ -28,12 +28,12 @@ fn attempts(key: &str, start: u64) -> InstanceRuns {
 }
 
 /// A node that started at second 0 and ticks as time passes.
-struct Node {
+struct TestNode {
     seen: WorkerInstances,
     second: u64,
 }
 
-impl Node {
+impl TestNode {
     fn new() -> Self {
         Self { seen: WorkerInstances::new(at(0)), second: 0 }
     }
@@ -66,7 +66,7 @@ impl Node {
 }
 
 /// The first second, up to 1,000, at which the worker counts as lost.
-fn lost_at(nodes: &mut [&mut Node]) -> Option<u64> {
+fn lost_at(nodes: &mut [&mut TestNode]) -> Option<u64> {
     let first = nodes.iter().map(|node| node.second).max()?;
     (first..1_000).find(|second| {
         let reports: Vec<_> =
@@ -77,8 +77,8 @@ fn lost_at(nodes: &mut [&mut Node]) -> Option<u64> {
 
 #[test]
 fn worker_is_lost_after_two_missed_heartbeats_at_its_own_interval() {
-    assert_eq!(lost_at(&mut [&mut Node::with_worker(), &mut Node::new()]), Some(145));
-    let mut node = Node::with_worker();
+    assert_eq!(lost_at(&mut [&mut TestNode::with_worker(), &mut TestNode::new()]), Some(145));
+    let mut node = TestNode::with_worker();
     node.heartbeat(12, WorkerStatus::Running, Some(2));
     node.heartbeat(14, WorkerStatus::Running, Some(2));
     assert_eq!(lost_at(&mut [&mut node]), Some(23));
@@ -86,18 +86,18 @@ fn worker_is_lost_after_two_missed_heartbeats_at_its_own_interval() {
 
 #[test]
 fn one_short_gap_does_not_shorten_the_interval() {
-    let mut node = Node::with_worker();
+    let mut node = TestNode::with_worker();
     node.heartbeat(11, WorkerStatus::Running, Some(1));
     assert_eq!(lost_at(&mut [&mut node]), Some(146));
 }
 
 #[test]
 fn worker_without_heartbeats_or_with_an_open_poll_is_never_lost() {
-    let mut other = Node::new();
+    let mut other = TestNode::new();
     let poll = other.seen.begin_poll(at(0), NAMESPACE, KEY);
-    assert_eq!(lost_at(&mut [&mut Node::with_worker(), &mut other]), None);
+    assert_eq!(lost_at(&mut [&mut TestNode::with_worker(), &mut other]), None);
     drop(poll);
-    let mut alone = Node::new();
+    let mut alone = TestNode::new();
     drop(alone.seen.begin_poll(at(0), NAMESPACE, KEY));
     assert_eq!(lost_at(&mut [&mut alone]), None);
 }
@@ -105,7 +105,7 @@ fn worker_without_heartbeats_or_with_an_open_poll_is_never_lost() {
 #[test]
 fn draining_worker_is_judged_only_if_its_heartbeats_continued() {
     let draining = |later: &[(u64, WorkerStatus)]| {
-        let mut node = Node::with_worker();
+        let mut node = TestNode::with_worker();
         node.heartbeat(20, WorkerStatus::ShuttingDown, Some(10));
         later.iter().for_each(|(second, status)| node.heartbeat(*second, *status, Some(1)));
         lost_at(&mut [&mut node])
@@ -118,10 +118,10 @@ fn draining_worker_is_judged_only_if_its_heartbeats_continued() {
 
 #[test]
 fn silence_counts_only_from_the_last_disturbance_of_any_node() {
-    let mut overloaded = Node::new();
+    let mut overloaded = TestNode::new();
     overloaded.run_until(100).seen.disturb(at(100));
-    assert_eq!(lost_at(&mut [&mut Node::with_worker(), &mut overloaded]), Some(235));
-    let mut frozen = Node::with_worker();
+    assert_eq!(lost_at(&mut [&mut TestNode::with_worker(), &mut overloaded]), Some(235));
+    let mut frozen = TestNode::with_worker();
     frozen.second = 300;
     assert_eq!(frozen.report().undisturbed_ms, 0);
     assert_eq!(lost_at(&mut [&mut frozen]), Some(435));
@@ -129,7 +129,7 @@ fn silence_counts_only_from_the_last_disturbance_of_any_node() {
 
 #[test]
 fn restarted_node_learns_of_heartbeats_from_another() {
-    let (mut old, mut new) = (Node::with_worker(), Node::new());
+    let (mut old, mut new) = (TestNode::with_worker(), TestNode::new());
     let report = old.run_until(50).report();
     new.run_until(50).seen.learn(at(50), NAMESPACE, &report.instances);
     assert_eq!(lost_at(&mut [&mut new]), Some(145));
@@ -137,7 +137,7 @@ fn restarted_node_learns_of_heartbeats_from_another() {
 
 #[test]
 fn activity_heartbeat_keeps_a_silent_worker_alive() {
-    let reports = [Node::with_worker().run_until(200).report()];
+    let reports = [TestNode::with_worker().run_until(200).report()];
     let beating = InstanceRuns { last_sign_nanos: at(100).as_nanos(), ..attempts(KEY, 1) };
     assert!(judge(at(200), &[beating], &reports, &BTreeSet::new()).is_empty());
 }
@@ -153,7 +153,7 @@ fn shared_identity_is_reported_only_if_its_live_attempts_are_newer() {
 #[test]
 fn process_without_heartbeats_is_judged_if_others_of_its_identity_send_them() {
     let is_lost = |second, identity| {
-        let reports = [Node::new().run_until(second).report()];
+        let reports = [TestNode::new().run_until(second).report()];
         !judge(at(second), &[attempts(KEY, 1)], &reports, &[identity].into()).is_empty()
     };
     assert_eq!([is_lost(135, "1@host"), is_lost(136, "1@host")], [false, true]);

@@ -4,6 +4,9 @@
 //! reset is decided at once after it. Memory grows with the compressed size of the copied rows, and with the events that
 //! are reapplied.
 
+mod history_rows;
+mod later_runs;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -16,7 +19,8 @@ use everspan_types::{Error, Result, RunId, Time};
 use prost::Message;
 use uuid::Uuid;
 
-use super::{
+pub(crate) use self::later_runs::later_messages;
+use self::{
     history_rows::{HistoryRow, detached, missing_event, visit_rows},
     later_runs::SignalCounts,
 };
@@ -25,6 +29,8 @@ use crate::{run_key::RunKey, store::ShardStore};
 /// Most stored bytes that a reset copies, and most bytes of events that it reapplies, unless the configuration allows
 /// larger histories. Both are written as one log entry.
 pub const RESET_BYTES_MAX: usize = 128 << 20;
+/// History rows read at a time.
+const PAGE: usize = 128;
 /// Uncompressed bytes that one step reads. Its last row may exceed them.
 const STEP_BYTES: usize = 8 << 20;
 /// Each event takes as long to decode as this many more bytes.
@@ -36,28 +42,28 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// What determines the histories that a reset reads. Equal resets share their progress.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ResetPoint {
-    pub(super) base: RunId,
+pub(crate) struct ResetPoint {
+    pub(crate) base: RunId,
     /// The first event that is not copied.
-    pub(super) from: i64,
+    pub(crate) from: i64,
     /// The types of events that are not reapplied.
-    pub(super) excluded: BTreeSet<i32>,
+    pub(crate) excluded: BTreeSet<i32>,
 }
 
 /// What a reset has read.
 #[derive(Debug, Default)]
-pub(super) struct ResetHistory {
+pub(crate) struct ResetHistory {
     /// The rows to copy, each with the ID of its first event.
-    pub(super) rows: Vec<(i64, Bytes)>,
+    pub(crate) rows: Vec<(i64, Bytes)>,
     /// The uncompressed size of those rows, in bytes.
-    pub(super) bytes: i64,
-    pub(super) prefix: ResetPrefix,
+    pub(crate) bytes: i64,
+    pub(crate) prefix: ResetPrefix,
     /// The events to reapply: those of the base run after the reset point, and those of its continue-as-new successors.
-    pub(super) after: Vec<HistoryEvent>,
+    pub(crate) after: Vec<HistoryEvent>,
     /// The runs from which `after` comes.
-    pub(super) continued: Vec<RunId>,
+    pub(crate) continued: Vec<RunId>,
     /// The signals in all that was read.
-    pub(super) signals: SignalCounts,
+    pub(crate) signals: SignalCounts,
     stored_bytes: usize,
     after_bytes: usize,
     /// The last event that was read: of the last run in `continued`, or else of the copied rows.
@@ -85,7 +91,7 @@ impl UnfinishedResets {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the reset would copy or reapply more than `bytes_max`.
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         (store, now): (&ShardStore, Time),
         base: RunKey<'_>,

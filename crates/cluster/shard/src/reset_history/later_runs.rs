@@ -38,7 +38,7 @@ type SignalKey = (String, String, u64);
 
 /// How often each signal occurs in the events that a reset has read.
 #[derive(Debug, Default)]
-pub(super) struct SignalCounts(BTreeMap<SignalKey, usize>);
+pub(crate) struct SignalCounts(BTreeMap<SignalKey, usize>);
 
 impl SignalCounts {
     pub(super) fn add(&mut self, event: &HistoryEvent) {
@@ -50,7 +50,7 @@ impl SignalCounts {
 
 /// The signals and updates that the runs after `base` received, in order. The caller has already read the runs in
 /// `continued`; `known` are their signals.
-pub(super) fn later_messages(
+pub(crate) fn later_messages(
     store: &ShardStore,
     base: &Info,
     latest: &State,
