@@ -9,6 +9,7 @@
 pub mod clients;
 pub mod credentials;
 pub mod fuzz;
+pub mod fuzz_text;
 pub mod layout;
 pub mod node;
 pub mod strangers;

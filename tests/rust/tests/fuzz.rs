@@ -6,7 +6,7 @@
 use std::{fs, time::Duration};
 
 use everspan_tests::{
-    clients, fuzz,
+    clients, fuzz, fuzz_text,
     strangers::{self, Port},
 };
 use proptest::{prelude::*, sample::select, test_runner::RngSeed};
@@ -117,6 +117,32 @@ ExecutionStatus = 'Running' GROUP BY ExecutionStatus
 Datetime < 1700000000000000000 and RunId is not null
 "#;
 
+const SCHEDULES: &str = "
+*/5 1-3 * Jan Sun
+CRON_TZ=Europe/Oslo 30 2 29 2 * 2028-2040 # leap days
+1 2 3 * * */7 *
+@every 90m/15m
+@yearly
+1h/15m
+";
+
+const AMOUNTS: &str = "
+1h30m15.5s
+400d
+0.000000001s
+9223372036854775807
+1.5GiB
+500/min
+2/10s, 100000/day
+";
+
+const NEXUS_HEADERS: &str = r#"
+<temporal:///namespaces/a/workflows/b%2F/c/history?referenceType=EventReference&eventID=1&eventType=WorkflowExecutionStarted>; type="temporal.api.common.v1.Link.WorkflowEvent", <http://h/x>; type=t
+1500.5ms
+Tue, 05 Jan 2027 09:00:00 GMT
+application/json; format=protobuf; message-type="a.B"
+"#;
+
 /// `|` marks the end of the first line.
 const REQUESTS: &str = r#"
 POST /api/v1/namespaces/default/workflows/w application/json 5S|{"workflowType":{"name":"W"},"taskQueue":{"name":"q"},"input":["x",{"a":[1,2.5e3,null]}],"workflowRunTimeout":"1.5s"}
@@ -178,6 +204,21 @@ fn fixed_seed_config() -> ProptestConfig {
 
 proptest! {
     #![proptest_config(fixed_seed_config())]
+
+    #[test]
+    fn fuzzed_schedule_specs_have_only_future_times(raw in bytes(lines(SCHEDULES))) {
+        fuzz_text::schedule(&raw);
+    }
+
+    #[test]
+    fn fuzzed_durations_sizes_and_rates_read_back_as_written(raw in bytes(lines(AMOUNTS))) {
+        fuzz_text::amounts(&raw);
+    }
+
+    #[test]
+    fn fuzzed_nexus_headers_cause_no_panic(raw in bytes(lines(NEXUS_HEADERS))) {
+        fuzz_text::nexus_header(&raw);
+    }
 
     #[test]
     fn node_survives_fuzzed_tls_handshakes(raw in bytes(clients::hellos())) {
