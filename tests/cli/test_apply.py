@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import pathlib
 import random
 import re
 import subprocess
 from collections.abc import Iterator
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
+from applying import GUIDE, SCHEDULE, Namespace
 from temporalio import client as sdk
 from temporalio import common
 
@@ -20,38 +21,9 @@ from support import harness
 from support.harness import Process, binary, process, run_everspan
 from support.polling import until
 from support.timing import sized
+from temporal_server import TemporalServer
 
 pytestmark = pytest.mark.everspan
-
-URL = "http://127.0.0.1:9/secret-path"
-VARIABLES = {"OPS_WEBHOOK_URL": URL, "NOTIFY_OPS_URL": URL}
-GUIDE = (harness.ROOT / "docs/guides/apply.md").read_text().split("```toml\n")[1].split("```")[0]
-SCHEDULE = '[schedules.s]\ntype = "T"\ntask_queue = "q"\n'
-
-
-@dataclass
-class Namespace:
-    server: Process
-    name: str
-    file: pathlib.Path
-
-    def run(self, *words: object, code: int = 0, variables: dict[str, str] = VARIABLES) -> str:
-        flags = ("-n", self.name, "--address", self.server.address)
-        done = run_everspan(*words, *flags, environment=variables, input="")
-        assert done.returncode == code, done.stdout + done.stderr
-        return (
-            done.stdout if words[1] == "export" or "--json" in words else done.stdout + done.stderr
-        )
-
-    def apply(self, text: str, *flags: str, **more: Any) -> str:
-        self.file.write_text(text)
-        return self.run("apply", self.file, *(flags or ["--yes"]), **more)
-
-    def export(self) -> str:
-        return self.run("namespace", "export")
-
-    def json(self, *words: str) -> Any:
-        return json.loads(self.run(*words, "--json"))
 
 
 @pytest.fixture(scope="module")
@@ -175,8 +147,9 @@ def test_only_pruning_deletes(shop: Namespace) -> None:
     shop.apply(without_override, "--prune", "--yes")
     assert "acme =" not in shop.export()
     shop.run("workflow", "start", "--type", "T", "-t", "q", "--search-attribute", 'Customer="a"')
-    pruned = shop.apply("", "--prune", "--yes")
-    assert pruned.count("delete ") == 8 and "make Customer unsearchable in 1 run" in pruned
+    assert "is empty" in shop.apply("# The template step failed.\n", "--prune", "--yes", code=1)
+    pruned = shop.apply(f'namespace = "{shop.name}"', "--prune", "--yes")
+    assert pruned.count("delete ") == 6 and "make Customer unsearchable in 1 run" in pruned
     assert shop.export() == f'namespace = "{shop.name}"\nretention = "30d"\n'
 
 
@@ -186,6 +159,15 @@ def test_a_refused_notification_leaves_the_old_one(shop: Namespace) -> None:
     assert "cannot change the notification ops: the server may not call" in refused
     assert "undelivered events of ops" in shop.apply(GUIDE.replace(', "stuck"', ""))
     assert [one["events"] for one in shop.json("notify", "list")] == [["failed"]]
+
+
+def test_changed_path_of_a_notification_is_applied_without_a_new_secret(shop: Namespace) -> None:
+    shop.apply(GUIDE)
+    assert "kept: notification ops may have another URL" in shop.apply(GUIDE, variables={})
+    rotated = {"OPS_WEBHOOK_URL": "http://127.0.0.1:9/rotated"}
+    done = shop.apply(GUIDE, variables=rotated)
+    assert "Made 1 change" in done and "signing secret" not in done and "rotated" not in done
+    assert shop.apply(GUIDE, variables=rotated).endswith("matches the file\n")
 
 
 def test_the_plan_counts_the_runs_that_debounce_ends(shop: Namespace) -> None:
@@ -318,7 +300,19 @@ def behavior(described: Any) -> Any:
     started = described["schedule"]["action"]["startWorkflow"]
     for key in [key for key, value in started.items() if value in ({}, [])]:
         del started[key]
-    return described["schedule"], described.get("memo")
+    return parsed(described["schedule"]), parsed(described.get("memo"))
+
+
+def parsed(value: Any) -> Any:
+    """The same with the values of its JSON payloads, which can be written in several ways."""
+    if isinstance(value, list):
+        return [parsed(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    encoding = base64.b64decode(value.get("metadata", {}).get("encoding", ""))
+    if encoding in (b"json/plain", b"binary/null"):
+        return json.loads(base64.b64decode(value.get("data", "")) or "null")
+    return {key: parsed(item) for key, item in value.items()}
 
 
 @pytest.mark.parametrize("seed", range(sized(2, 20)))
@@ -367,8 +361,178 @@ def test_a_writer_applies_schedules(tmp_path: pathlib.Path) -> None:
         key = json.loads(own.run("keys", "create", "--role", "write", "--json", variables=admin))
         writer = admin | {"TEMPORAL_API_KEY": key["key"]}
         assert "Made 1 change" in own.apply(SCHEDULE, variables=writer)
-        assert "skipped [limits]" in own.apply(
-            SCHEDULE, "--dry-run", "--prune", code=3, variables=writer
-        )
+        own.run("limits", "set", "--open", "5", variables=admin)
+        assert "matches the file" in own.apply(f"limits.open = 5\n{SCHEDULE}", variables=writer)
+        both = f'limits.open = 6\n{SCHEDULE}interval = "1h"'
+        plan = own.apply(both, "--dry-run", code=3, variables=writer)
+        assert "these credentials cannot change the limit open" in plan
+        assert "needs the role admin in all namespaces" in own.apply(both, code=1, variables=writer)
+        assert "interval" not in own.run("namespace", "export", variables=writer)
         assert "[schedules.s]" in own.run("namespace", "export", variables=writer)
         own.apply('retention = "9d"', variables=writer, code=1)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "subject"),
+    [
+        ('[[concurrency_limits]]\nactivity_type = "A"', "limit on"),
+        (
+            f'{SCHEDULE}retry = {{ initial_interval = "10m", maximum_interval = "1m" }}',
+            "schedule s",
+        ),
+        (f'{SCHEDULE}fairness_key = "{"k" * 73}"', "schedule s"),
+        (f'limits.payload_bytes = "1KiB"\n{SCHEDULE}input = ["{"x" * 2_000}"]', "schedule s"),
+        ('[task_queues."/_sys/q"]\nretry_lost_activities = true', "task queue"),
+    ],
+    ids=range(5),
+)
+def test_server_refuses_a_plan_before_its_first_change(
+    shop: Namespace, mistake: str, subject: str
+) -> None:
+    text = f'retention = "7d"\n{mistake}'
+    assert re.search(f"cannot [a-z]+ the {subject}", shop.apply(text, "--dry-run", code=1))
+    shop.run("namespace", "describe", code=1)
+    shop.apply('retention = "30d"')
+    before = shop.export()
+    assert f"The namespace {shop.name} is unchanged" in shop.apply(text, code=1)
+    assert shop.export() == before
+
+
+def test_dry_run_leaves_an_existing_namespace_unchanged(shop: Namespace) -> None:
+    shop.apply(GUIDE)
+    before, subscriptions = shop.export(), shop.json("notify", "list")
+    shop.apply('retention = "9d"', "--dry-run", "--prune", code=3)
+    shop.apply(GUIDE.replace(', "stuck"', "").replace("100000", "5"), "--dry-run", code=3)
+    assert (shop.export(), shop.json("notify", "list")) == (before, subscriptions)
+
+
+def test_plan_names_its_target_and_warns_of_an_overridden_namespace(shop: Namespace) -> None:
+    shop.file.write_text(
+        f'namespace = "{shop.name}"\n[schedules."a\\ndelete b"]\ntype = "T"\ntask_queue = "q"'
+    )
+    words = ("apply", shop.file, "--dry-run", "--address", shop.server.address)
+    done = run_everspan(*words, environment={"TEMPORAL_NAMESPACE": "staging"})
+    assert done.stdout.startswith(f"Plan for the namespace {shop.name} at {shop.server.address}\n")
+    assert f"namespace {shop.name} overrides staging" in done.stderr
+    assert "\ndelete b" not in done.stdout + done.stderr
+    assert (
+        "overrides"
+        not in run_everspan(*words, environment={"TEMPORAL_NAMESPACE": shop.name}).stderr
+    )
+
+
+def test_pruning_counts_buffered_starts_and_queued_workflows(shop: Namespace) -> None:
+    limit = '[[concurrency_limits]]\nworkflow_type = "Held"\npermits = 0'
+    shop.apply(f'{SCHEDULE}interval = "1h"\npaused = true\n{limit}')
+    for _ in range(3):
+        shop.run("workflow", "start", "--type", "Held", "-t", "q")
+    times = ("--start-time", "2025-01-01T00:00:00Z", "--end-time", "2025-01-01T05:00:00Z")
+    shop.run("schedule", "backfill", "-s", "s", "--overlap-policy", "BufferAll", *times)
+    renamed = SCHEDULE.replace(".s]", ".renamed]") + 'interval = "1h"'
+
+    def plan() -> str:
+        return shop.apply(renamed, "--prune", "--dry-run", code=3)
+
+    until(lambda: "drop 5 buffered starts of s" in plan() and "release 3 queued" in plan(), plan)
+    assert "run renamed although the schedule s of the same type is paused" in plan()
+
+
+def test_file_prunes_only_what_its_owner_alone_has_applied(shop: Namespace) -> None:
+    shared = 'search_attributes.Shared = "Int"\n'
+
+    def team(name: str) -> str:
+        limit = f'[[concurrency_limits]]\nworkflow_type = "{name}"\npermits = 1\n'
+        parts = f'links.{name} = "http://h"\n{limit}' + SCHEDULE.replace(".s]", f".{name}]")
+        return f'owner = "{name}"\n{shared}{parts}'
+
+    shop.apply(f'search_attributes.Free = "Int"\n{SCHEDULE}')
+    unowned = shop.export()
+    for name in ("mail", "pay"):
+        assert "\ndelete " not in shop.apply(team(name), "--prune", "--yes")
+    assert "matches the file" in shop.apply(team("mail"), "--prune")
+    assert "matches the file" in shop.apply(unowned, "--prune")
+    assert "everspan.owner" not in shop.export()
+    # A part that leaves the file keeps its owner until it is pruned.
+    assert "matches the file" in shop.apply('owner = "pay"')
+    assert "kept because the owner differs" in shop.apply('owner = "pay"', "--prune", "--yes")
+    assert (
+        "pay" not in shop.export()
+        and shop.export().count("mail") == 3
+        and "Shared" in shop.export()
+    )
+    shop.apply('owner = "mail"', "--prune", "--yes")
+    assert shop.export() == unowned
+
+
+def test_plan_lists_differences_that_it_keeps(shop: Namespace) -> None:
+    text = f'{SCHEDULE}cron = "@yearly"\nnotes = "n"\nremaining_actions = 3'
+    shop.apply(text)
+    assert "kept" not in shop.apply(text)
+    shop.run("schedule", "toggle", "-s", "s", "--pause", "--reason", "why")
+    plan = shop.apply(text.replace("= 3", "= 5"))
+    for kept in ("stays paused", 'keeps the notes "why"', "keeps its remaining actions (3)"):
+        assert f"kept: schedule s {kept}" in plan
+    assert "matches the file, except for what is kept" in plan
+    assert "and resume s" in shop.apply(f"{text}\npaused = false")
+
+
+@pytest.mark.parametrize(
+    ("keys", "warning"),
+    [
+        ('cron = "0 3 * * *"\nstart_time = "2040-01-01T00:00:00"', "reads `start_time` as UTC"),
+        ('cron = "0 3 * * *"\nstart_time = 2040-01-01T00:00:00+09:00', None),
+        ('interval = "24h"', "ignores Asia/Tokyo"),
+        ('cron = "0 3 * * *"\nexclude = "0 0 25 12 *"', "no future time that its exclusion"),
+        ('cron = "0 3 * * *"\nexclude = "* * 25 12 *"', None),
+        ('interval = "1s"\npaused = true\nexclude = "0 0 25 12 *"', None),
+        ('cron = "0 3 * * *"\nremaining_actions = 0', "never runs"),
+    ],
+    ids=range(7),
+)
+def test_surprising_schedule_gets_a_warning(
+    shop: Namespace, keys: str, warning: str | None
+) -> None:
+    plan = shop.apply(f'{SCHEDULE}time_zone = "Asia/Tokyo"\n{keys}', "--dry-run", code=3)
+    assert warning in plan if warning else "everspan:" not in plan
+
+
+def test_directories_several_files_and_standard_input_are_applied(shop: Namespace) -> None:
+    folder, flags = shop.file.parent / "files", ("--address", shop.server.address, "--prune", "-y")
+    folder.mkdir()
+    (folder / "a.toml").write_text(f"{SCHEDULE}search_attributes.N = 1")
+    (folder / "b.toml").write_text(f'namespace = "{shop.name}"\nsearch_attributes.N = "Int"')
+    piped = SCHEDULE.replace(".s]", ".piped]")
+    assert "Made 4 changes" in run_everspan("apply", folder, "-", *flags, input=piped).stdout
+    assert "a.toml: another file already has the schedule s" in shop.run(
+        "apply", folder, folder, code=1
+    )
+
+    other = Namespace(shop.server, f"{shop.name}-2", shop.file)
+    (folder / "a.toml").write_text(
+        f'namespace = "{other.name}"\n{SCHEDULE}fairness_key = "{"k" * 73}"'
+    )
+    assert run_everspan("apply", folder, *flags).returncode == 1
+    assert "[schedules.piped]" in shop.export()
+    (folder / "a.toml").write_text(f'namespace = "{other.name}"\n{SCHEDULE}')
+    run_everspan("apply", folder, *flags).check_returncode()
+    assert "[schedules" in other.export() and "[schedules" not in shop.export()
+    assert "larger than 8 MiB" in shop.apply("#" * (9 << 20), code=1)
+
+
+def test_temporal_server_gets_what_it_supports(tmp_path: pathlib.Path) -> None:
+    server = TemporalServer(tmp_path)
+    shop = Namespace(server, "shop", tmp_path / "shop.toml")
+    text = 'owner = "pay"\nretention = "3d"\nsearch_attributes.N = "Int"\n'
+    text += f"{SCHEDULE}search_attributes.N = 1\n"
+    server.start()
+    try:
+        refused = shop.apply(GUIDE, code=1)
+        assert "does not support [links], [expected_durations], [limits]" in refused
+        assert "Made 4 changes" in shop.apply(f'{text}cron = "0 3 * * *"')
+        assert "matches the file" in shop.apply(f'{text}cron = "0 3 * * *"')
+        assert "Made 1 change" in shop.apply(f'{text}cron = "0 4 * * *"')
+        # Its lists of schedules are eventually consistent.
+        until(lambda: 'cron = "0 4 * * *"' in shop.export(), shop.export)
+        assert "delete schedule s" in shop.apply(text.split("[")[0], "--prune", "--yes")
+    finally:
+        server.stop()

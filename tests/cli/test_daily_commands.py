@@ -68,6 +68,53 @@ def test_both_programs_create_the_same_schedule(own: Cli, cli: Cli, name: str) -
     assert (ours["schedule"], ours["memo"]) == (theirs["schedule"], theirs["memo"])
 
 
+def assert_has(ours: object, theirs: object, path: str) -> None:
+    """Each value of `theirs` is in `ours`, with the same type."""
+    if isinstance(ours, dict) and isinstance(theirs, dict):
+        for key, value in theirs.items():
+            assert_has(ours.get(key), value, f"{path}.{key}")
+    elif isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):
+        for pair in zip(ours, theirs, strict=True):
+            assert_has(*pair, f"{path}[]")
+    elif path.endswith(("Age", "Rate")):
+        # These change with the time.
+        assert ours is not None and isinstance(ours, str) == isinstance(theirs, str), path
+    else:
+        assert ours == theirs or (ours, theirs) == ([], None), path
+
+
+def test_json_of_shared_commands_has_the_values_of_temporal(own: Cli, cli: Cli, name: str) -> None:
+    own.run("operator", "namespace", "create", "-n", name[-40:].strip("-_"))
+    flags = ("-n", name[-40:].strip("-_"))
+    own.run("workflow", "start", "--type", "T", "-t", "busy", "-w", "w", "--memo", "m=1", *flags)
+    schedule = ("-s", "s", "--cron", "@yearly", "--type", "T", "-t", "q", "-i", '{"a":1}')
+    own.run("schedule", "create", *schedule, "--schedule-memo", 'team="shop"', *flags)
+    for command in (
+        "task-queue describe -t busy --task-queue-type workflow",
+        "task-queue describe -t idle --task-queue-type activity",
+        "schedule describe -s s",
+        "schedule list",
+        "workflow count",
+        "workflow describe -w w",
+        "workflow list",
+        "workflow show -w w",
+        "batch list",
+        "operator cluster health",
+        "operator namespace describe",
+        "operator search-attribute list",
+    ):
+        words = (*command.split(), *flags)
+        assert_has(own.json(*words), cli.json(*words), command)
+
+
+def test_schedule_update_reports_what_it_removes(durable_server: Process) -> None:
+    flags = ("-s", "s", "--type", "T", "-t", "q")
+    everspan(durable_server, "schedule", "create", *flags, "--cron", "0 3 * * *", "-i", "1")
+    told = everspan(durable_server, "schedule", "update", *flags, "--jitter", "1m")
+    for line in ('- cron = "0 3 * * *"', "- input = [1]", '+ jitter = "1m"', "has no future time"):
+        assert line in told
+
+
 def test_an_update_keeps_the_pause_and_the_workflow_id(own: Cli, name: str) -> None:
     flags = ("-s", name, "--type", "T", "-t", "q")
     own.run("schedule", "create", *flags, "--interval", "1h", "-w", "w", "-i", "1")
@@ -117,7 +164,7 @@ async def test_activities_and_their_task_queue(own: Cli, client: Client, name: s
     ids = (f"{name}-1", f"{name}-2")
     done, failed = [await client.start_workflow(CliWaits.run, id=i, task_queue=name) for i in ids]
     queue = own.json("task-queue", "describe", "-t", name, "--task-queue-type", "workflow")
-    assert [stats["approximateBacklogCount"] for stats in queue["stats"]] == ["2"]
+    assert [stats["approximateBacklogCount"] for stats in queue["stats"]] == [2]
     assert "not at these rates" in own.run("task-queue", "describe", "-t", name)
 
     def is_started(id: str) -> bool:

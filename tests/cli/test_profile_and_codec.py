@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import dataclasses
 import json
 import pathlib
 import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import grpc
 import pytest
 from google.protobuf import json_format
 from temporalio.api.common.v1 import Payload, Payloads
@@ -28,14 +31,19 @@ from work import CliUpdated
 pytestmark = pytest.mark.everspan
 
 
+# Less than the command line's batches, so that it must halve them.
+BODY_MAX = 20_000
+
+
 def encode(payloads: Sequence[Payload]) -> list[Payload]:
     metadata = {"encoding": b"binary/reversed"}
     return [Payload(metadata=metadata, data=p.SerializeToString()[::-1]) for p in payloads]
 
 
 def decode(payloads: Sequence[Payload]) -> list[Payload]:
-    assert all(p.metadata["encoding"] == b"binary/reversed" for p in payloads)
-    return [Payload.FromString(p.data[::-1]) for p in payloads]
+    is_encoded = [p.metadata["encoding"] == b"binary/reversed" for p in payloads]
+    pairs = zip(payloads, is_encoded, strict=True)
+    return [Payload.FromString(p.data[::-1]) if encoded else p for p, encoded in pairs]
 
 
 class Reversing(PayloadCodec):
@@ -48,7 +56,10 @@ class Reversing(PayloadCodec):
 
 class CodecHandler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
-        sent = json_format.Parse(self.rfile.read(int(self.headers["content-length"])), Payloads())
+        body = self.rfile.read(int(self.headers["content-length"]))
+        if len(body) > BODY_MAX:
+            return self.send_error(413)
+        sent = json_format.Parse(body, Payloads())
         if (self.headers["authorization"], self.headers["x-namespace"]) != ("key", "default"):
             return self.send_error(403)
         convert = {"/default/encode": encode, "/default/decode": decode}[self.path]
@@ -102,6 +113,58 @@ async def test_a_worker_with_a_codec(
     assert "secret" not in file.read_text()
     assert "matches the file" in cli(durable_server, "apply", file)
     assert "without a codec" in await run("apply", file, "--yes", code=1)
+
+
+def test_apply_encodes_plain_payloads_and_never_downgrades(
+    durable_server: Process, codec: str, tmp_path: pathlib.Path
+) -> None:
+    flags, file = ("--codec-endpoint", codec, "--codec-auth", "key"), tmp_path / "default.toml"
+    file.write_text(
+        'namespace = "default"\n[schedules.s]\ntype = "T"\ntask_queue = "q"\ninput = ["secret"]'
+    )
+    cli(durable_server, "apply", file, "--yes")
+    assert "- stored_without_codec = true" in cli(durable_server, "apply", file, "--yes", *flags)
+    assert "matches the file" in cli(durable_server, "apply", file, *flags)
+    assert "would store plain text" in cli(durable_server, "apply", file, "--yes", code=1)
+    assert "secret" not in cli(durable_server, "namespace", "export")
+    assert "has decrypted payloads" in cli(durable_server, "namespace", "export", *flags)
+
+
+def test_codec_server_gets_payloads_in_batches_that_it_accepts(
+    durable_server: Process, codec: str
+) -> None:
+    flags = ("-w", "w", "--codec-endpoint", codec, "--codec-auth", "key")
+    inputs = [f"{number}{'x' * 2_000}" for number in range(40)]
+    arguments = [f"--input={json.dumps(text)}" for text in inputs]
+    cli(durable_server, "workflow", "start", "--type", "T", "-t", "q", *flags, *arguments)
+    started = json.loads(cli(durable_server, "workflow", "show", "--json", *flags))["events"][0]
+    payloads = started["workflowExecutionStartedEventAttributes"]["input"]["payloads"]
+    assert [json.loads(base64.b64decode(payload["data"])) for payload in payloads] == inputs
+    too_large = ("workflow", "signal", "--name", "s", f"--input={json.dumps('x' * BODY_MAX)}")
+    assert "413" in cli(durable_server, *too_large, *flags, code=1)
+
+
+def test_each_header_comes_from_a_flag_or_else_a_variable_or_else_the_profile(
+    tmp_path: pathlib.Path,
+) -> None:
+    received: dict[str, str] = {}
+
+    class Recorder(grpc.GenericRpcHandler):
+        def service(self, details: grpc.HandlerCallDetails) -> None:
+            received.update(details.invocation_metadata)
+
+    server, address = grpc.server(ThreadPoolExecutor(1), [Recorder()]), f"127.0.0.1:{free_port()}"
+    server.add_insecure_port(address)
+    server.start()
+    file = tmp_path / "temporal.toml"
+    file.write_text(
+        '[profile.default]\ngrpc_meta = { a = "profile", b = "profile", c = "profile" }'
+    )
+    variables = {"TEMPORAL_GRPC_META_B": "variable", "TEMPORAL_GRPC_META_C": "variable"}
+    words = ("workflow", "count", "--address", address, "--config-file", file, "--grpc-meta=c=flag")
+    run_everspan(*words, environment=variables)
+    server.stop(None)
+    assert [received.get(name) for name in "abc"] == ["profile", "variable", "flag"]
 
 
 def test_a_profile_yields_to_flags_and_variables(

@@ -20,17 +20,30 @@ from wall import Case, check, kinds_in, rewritten
 pytestmark = pytest.mark.everspan
 
 
+# Commands about a task queue or a batch job, each with the fields of a valid request.
+SCOPE = {"scope": {"task_queue": "q"}}
+OF_QUEUES_AND_JOBS = {
+    "PauseWork": SCOPE,
+    "ResumeWork": SCOPE,
+    "UpdateTaskQueue": {"task_queue": "q", "retry_lost_activities": True},
+    "ListTaskQueueSettings": {},
+    "UpdateBatchJob": {"job_id": "j"},
+    "DescribeBatchJob": {"job_id": "j"},
+}
 # Commands that tenants may give, and the files that have their cases.
 OF_TENANTS = {
     "ListFaults": "test_wall_faults.py",
     "ListStuck": "test_wall_operators.py",
+    "CheckCalls": "test_wall_operators.py",
     "GetStatistics": "test_wall_operators.py",
+    "ListNamespaceLimits": "test_wall_operators.py",
     "GetTraffic": "test_wall_operators.py",
     "GetArchive": "../archive/test_archive_failures.py",
     "SetArchiveRetention": "../archive/test_archive_failures.py",
     "EraseRuns": "../archive/test_archive_failures.py",
     "UndeleteRuns": "../archive/test_archive_failures.py",
     "ReadTable": "../cli/test_sql.py",
+    **dict.fromkeys(OF_QUEUES_AND_JOBS, "test_wall_operators.py"),
     **{name: "../notify/test_notify.py" for name in ADMIN_COMMANDS if "Subscription" in name},
     **dict.fromkeys(
         [name for name in ADMIN_COMMANDS if "ConcurrencyLimit" in name],
@@ -59,6 +72,18 @@ def test_admin_command(world: World, name: str) -> None:
     check(world, Case(name, kinds_in(fields), Things.started, {"gRPC": send}, False, DENIED))
 
 
+@pytest.mark.parametrize("name", OF_QUEUES_AND_JOBS)
+def test_tenant_controls_queues_and_jobs_only_in_its_namespace(world: World, name: str) -> None:
+    tenant, method = world.new_tenant(), admin_methods(world.channel)[name]
+
+    def code(namespace: str) -> str:
+        return tenant.by_grpc(method, OF_QUEUES_AND_JOBS[name] | {"namespace": namespace}).code
+
+    assert code(tenant.name) != "PERMISSION_DENIED"
+    for other in (world.a.name, "no-such-namespace", ""):
+        assert code(other) == "PERMISSION_DENIED"
+
+
 def test_a_tenant_asks_only_what_is_stuck_in_its_namespace(world: World) -> None:
     tenant = world.new_tenant()
     own = world.run("stuck", *world.node(tenant.key), "-n", tenant.name)
@@ -82,6 +107,16 @@ def test_statistics_show_a_tenant_only_its_own_types(world: World) -> None:
     for other in (neighbour.name, "no-such-namespace", ""):
         request = {"namespace": other, "period_seconds": 3_600}
         assert tenant.by_grpc(method, request).code == "PERMISSION_DENIED"
+
+
+@pytest.mark.parametrize("name", ["CheckCalls", "ListNamespaceLimits"])
+def test_tenant_checks_plans_and_reads_limits_only_in_its_namespace(
+    world: World, name: str
+) -> None:
+    tenant, method = world.new_tenant(), admin_methods(world.channel)[name]
+    assert tenant.by_grpc(method, {"namespace": tenant.name}).code == "OK"
+    for other in (world.a.name, "no-such-namespace", ""):
+        assert tenant.by_grpc(method, {"namespace": other}).code == "PERMISSION_DENIED"
 
 
 def test_top_shows_a_tenant_only_its_own_namespace(world: World) -> None:

@@ -65,7 +65,7 @@ const SHOWN: [&str; 51] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 61] = [
+const NEEDS: [(&str, &str); 62] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -85,7 +85,6 @@ const NEEDS: [(&str, &str); 61] = [
     ("ListApiKeys", "Admin"),
     // The method checks the role in the namespace of its request.
     ("ListFaults", "Credentials"),
-    ("ListNamespaceLimits", "Read"),
     ("ListUnshipped", "Read"),
     ("MergeShards", "Admin"),
     ("Promote", "Admin"),
@@ -110,7 +109,9 @@ const NEEDS: [(&str, &str); 61] = [
     ("DescribeConcurrencyLimit", "Credentials"),
     ("ListConcurrencyLimits", "Credentials"),
     ("ListStuck", "Credentials"),
+    ("CheckCalls", "Credentials"),
     ("GetStatistics", "Credentials"),
+    ("ListNamespaceLimits", "Credentials"),
     ("GetTraffic", "Credentials"),
     ("ReadTable", "Credentials"),
     ("GetArchive", "Credentials"),

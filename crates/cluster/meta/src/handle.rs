@@ -5,6 +5,7 @@ mod archive;
 mod claim;
 mod cluster;
 mod concurrency;
+mod dry_run;
 mod elections;
 mod incarnations;
 mod incidents;
@@ -136,7 +137,7 @@ impl MetaHandle {
     /// The committed cluster metadata, as far as this node knows. It may be outdated.
     #[must_use]
     pub fn snapshot(&self) -> arc_swap::Guard<Arc<Snapshot>> {
-        self.snapshot.load()
+        dry_run::snapshot().map_or_else(|| self.snapshot.load(), arc_swap::Guard::from_inner)
     }
 
     /// Like `snapshot`, but checks that a leader is reachable. A node that is cut off from the others does not
@@ -150,7 +151,7 @@ impl MetaHandle {
             let leader = self.leader();
             let is_led = leader == self.peers.me() || self.peers.is_reachable(leader);
             if is_led || self.peers.is_alone() {
-                return Ok(self.snapshot.load_full());
+                return Ok(arc_swap::Guard::into_inner(self.snapshot()));
             }
             if Instant::now() >= until {
                 let what = "this node cannot reach a majority of the metadata Raft group's voters: see \
@@ -340,6 +341,9 @@ impl MetaHandle {
     /// Sends a change to the leader, and waits for its commit. When this returns, every reachable node sees the change,
     /// except very slow ones.
     pub(crate) async fn change(&self, change: Change) -> Result<()> {
+        if let Some(outcome) = dry_run::decide(&change) {
+            return outcome;
+        }
         let index = self.change_here(change).await?;
         if !self.peers.is_alone() {
             let request = wire::to_bytes(&MetaPeerRequest::AwaitIndex(index));
@@ -364,6 +368,9 @@ impl MetaHandle {
     }
 
     async fn decide(&self, change: Change) -> Result<u64> {
+        if dry_run::snapshot().is_some() {
+            return Err(Error::internal("a dry run cannot make this change"));
+        }
         let mut search_limit = SearchLimit::new(Instant::now(), LEADER_SEARCH_TIMEOUT);
         loop {
             let leader = self.leader();

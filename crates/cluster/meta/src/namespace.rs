@@ -138,7 +138,7 @@ impl Namespace {
             if template.is_empty() {
                 self.data.remove(key);
             } else {
-                link_template::check(name, template).map_err(Error::invalid)?;
+                link_template::check(name, template)?;
                 is_set = true;
             }
         }
@@ -160,7 +160,7 @@ impl Namespace {
             if text.is_empty() {
                 self.data.remove(key);
             } else {
-                expected_duration::parse(workflow_type, text).map_err(Error::invalid)?;
+                expected_duration::parse(workflow_type, text)?;
                 is_set = true;
             }
         }

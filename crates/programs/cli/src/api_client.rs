@@ -6,6 +6,7 @@ pub(crate) mod flags;
 pub(crate) mod input;
 pub(crate) mod json;
 pub(crate) mod new_workflow;
+pub(crate) mod overlap;
 pub(crate) mod printer;
 pub(crate) mod schedules;
 pub(crate) mod session;

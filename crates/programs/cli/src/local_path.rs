@@ -10,6 +10,8 @@ use clap::{
     builder::{PathBufValueParser, TypedValueParser, ValueParser},
 };
 
+const TOML_BYTES_MAX: usize = 8 << 20;
+
 /// Shells do not expand `~` in `--flag=~/path`, in quotes, or in environment files.
 fn expanding_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| match path.to_str() {
@@ -35,6 +37,18 @@ pub(crate) fn read_text(mut source: impl Read) -> std::io::Result<String> {
     everspan_types::text::read(&raw).map_err(std::io::Error::other)
 }
 
+/// Like [`read_text`], but refuses a large file: parsed TOML takes a hundred times its size in memory.
+pub(crate) fn read_toml(source: impl Read) -> std::io::Result<String> {
+    let mut raw = Vec::new();
+    if source.take(TOML_BYTES_MAX as u64 + 1).read_to_end(&mut raw)? > TOML_BYTES_MAX {
+        return Err(std::io::Error::other(format!(
+            "it is larger than {} MiB",
+            TOML_BYTES_MAX >> 20
+        )));
+    }
+    read_text(&raw[..])
+}
+
 /// True for the metadata files that macOS adds to folders and archives.
 fn is_macos_metadata(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -51,18 +65,23 @@ pub(crate) fn parser() -> impl TypedValueParser<Value = PathBuf> {
 
 /// The file itself, or the JSON files in a directory.
 pub(crate) fn history_files(named: &Path) -> std::io::Result<Vec<PathBuf>> {
+    files(named, "json")
+}
+
+/// The file itself, or the files with this extension in a directory.
+pub(crate) fn files(named: &Path, extension: &str) -> std::io::Result<Vec<PathBuf>> {
     if !named.is_dir() {
         return Ok(vec![named.to_owned()]);
     }
     let entries = std::fs::read_dir(named)?.map(|entry| Ok(entry?.path()));
     let mut all: Vec<PathBuf> = entries.collect::<std::io::Result<_>>()?;
     all.retain(|path| !is_macos_metadata(path));
-    let is_json =
-        |path: &&PathBuf| path.extension().is_some_and(|e| e.eq_ignore_ascii_case("json"));
-    let mut found: Vec<PathBuf> = all.iter().filter(is_json).cloned().collect();
+    let is_wanted =
+        |path: &&PathBuf| path.extension().is_some_and(|e| e.eq_ignore_ascii_case(extension));
+    let mut found: Vec<PathBuf> = all.iter().filter(is_wanted).cloned().collect();
     // An empty directory is the export of no workflows.
     if found.is_empty() && !all.is_empty() {
-        return Err(std::io::Error::other("none of its files ends in .json"));
+        return Err(std::io::Error::other(format!("none of its files ends in .{extension}")));
     }
     found.sort();
     Ok(found)

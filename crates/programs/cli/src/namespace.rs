@@ -18,7 +18,7 @@ pub(crate) fn set_profile_default(name: String) {
 }
 
 /// The variable, or else the profile's namespace.
-fn from_environment() -> Option<String> {
+pub(crate) fn from_environment() -> Option<String> {
     variable().or_else(|| PROFILE_DEFAULT.get().cloned())
 }
 

@@ -27,7 +27,10 @@ use everspan_types::{
 use tonic::Code;
 
 use crate::{
-    api_client::{codec::CodecFlags, flags::CommonFlags},
+    api_client::{
+        codec::CodecFlags,
+        flags::{CommonFlags, without_color},
+    },
     confirm::CommandTarget,
     namespace::{NamespaceFlag, not_blank, without_default},
     namespace_file,
@@ -47,6 +50,8 @@ pub(crate) struct ManageNamespacesArgs {
     node: NodeArgs,
     #[command(flatten)]
     output: OutputFlags,
+    #[arg(long, value_parser = without_color, hide = true, global = true)]
+    color: Option<String>,
     #[command(subcommand)]
     command: GroupCommand,
 }
@@ -183,7 +188,7 @@ fn completed_entry(text: &str) -> Result<String, String> {
 fn link_entry(text: &str) -> Result<(String, String), String> {
     let (name, template) = text.split_once('=').ok_or("expected NAME=URL")?;
     if !template.is_empty() {
-        link_template::check(name, template)?;
+        link_template::check(name, template).map_err(|error| error.to_string())?;
     }
     Ok((link_template::key(name), template.to_owned()))
 }
@@ -191,8 +196,10 @@ fn link_entry(text: &str) -> Result<(String, String), String> {
 /// The entry of the namespace's data that sets or removes an expected duration.
 fn duration_entry(text: &str) -> Result<(String, String), String> {
     let (workflow_type, time) = text.rsplit_once('=').ok_or("expected TYPE=TIME")?;
-    let expected =
-        (!time.is_empty()).then(|| expected_duration::parse(workflow_type, time)).transpose()?;
+    let expected = (!time.is_empty())
+        .then(|| expected_duration::parse(workflow_type, time))
+        .transpose()
+        .map_err(|error| error.to_string())?;
     Ok((expected_duration::key(workflow_type), expected.map(duration::compact).unwrap_or_default()))
 }
 

@@ -1,32 +1,34 @@
 //! `everspan apply` and `everspan namespace export`: a namespace as a TOML file.
 //!
 //! ```text
-//! file ─ definition::read ──▶ Definition ─┬─ plan ─▶ changes ─ execute
+//! files ─ files::join ──────▶ Definition ─┬─ plan ─▶ changes ─ effects ─ server_check ─ execute
 //! server ─ current::fetch ──▶ Definition ─┘
 //! ```
 //!
 //! Two parts are equal if they are written the same, so what `export` omits cannot make `apply` change anything.
 
+mod calls;
 mod current;
 mod definition;
 mod effects;
+mod encodings;
 mod entry;
 mod execute;
+mod files;
 mod limits;
 mod notifications;
+mod owners;
 mod payloads;
 mod plan;
 mod schedules;
 mod section;
+mod server_check;
 
-use std::{
-    io::Write,
-    path::{Path, PathBuf},
-    process::ExitCode,
-};
+use std::{io::Write, path::PathBuf, process::ExitCode};
 
 use clap::Args;
 use everspan_client::connect::HEADING;
+use everspan_proto::workflowservice::DescribeScheduleResponse;
 use serde_json::json;
 
 use crate::{
@@ -37,12 +39,15 @@ use crate::{
         printer,
         session::Session,
     },
-    local_path,
+    namespace,
     plural::pluralize,
 };
 use current::FetchScope;
-use definition::{Definition, ServerAttributes};
-use plan::ApplyPlan;
+use definition::ServerAttributes;
+use entry::TomlEntry;
+use files::SourceFile;
+use plan::{ApplyPlan, short_list};
+use schedules::ScheduleDefinition;
 
 /// Exit code of a dry run that finds differences.
 const DIFFERS: u8 = 3;
@@ -52,9 +57,9 @@ const NAMESPACE_HELP: &str = "Namespace, in place of the file's";
 #[derive(Debug, Args)]
 #[command(mut_arg("namespace", |flag| flag.help(NAMESPACE_HELP)))]
 pub(crate) struct ApplyArgs {
-    /// A file in the format of `everspan namespace export`
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    /// Files in the format of `everspan namespace export`, directories of such files, or - for standard input
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
     /// Only print the differences. Exits with 3 if there are any
     #[arg(long)]
     dry_run: bool,
@@ -68,56 +73,108 @@ pub(crate) struct ApplyArgs {
     common: CommonFlags,
 }
 
-fn read(file: &Path, text: &str, server: Option<&ServerAttributes<'_>>) -> Result<Definition> {
-    definition::read(text, server).map_err(|error| {
-        ClientError::Input(format!("{}:{}: {}", file.display(), error.line(text), error.message))
-    })
-}
-
 /// Runs `everspan apply`.
 pub(crate) fn apply(args: &ApplyArgs) -> Result<ExitCode> {
-    let text = std::fs::File::open(&args.file).and_then(local_path::read_text);
-    let text =
-        text.map_err(|e| ClientError::Input(format!("cannot read {}: {e}", args.file.display())))?;
-    // Git changes line ends on Windows, also within strings of several lines.
-    let text = text.replace("\r\n", "\n");
-    let (desired, flag) = (read(&args.file, &text, None)?, &args.common.namespace);
-    let name = flag.flag_value().or(desired.name.clone()).unwrap_or_else(|| flag.name_or_exit());
-    api_client::run_in(&args.common, name, async |session| {
-        let scope = FetchScope { desired: Some(&desired), is_whole: args.prune };
-        let current = current::fetch(session, scope).await?;
-        let existing =
-            ServerAttributes { types: &current.definition.attributes, are_kept: !args.prune };
-        let desired = read(&args.file, &text, Some(&existing))?;
-        let mut plan = ApplyPlan::new(&session.namespace(), &desired, &current, args.prune)
-            .map_err(ClientError::Input)?;
-        effects::add(session, &mut plan, args.dry_run).await?;
-        follow(session, &plan, args).await
-    })
+    let flag = &args.common.namespace;
+    let groups = files::by_namespace(files::load(&args.files, args.prune)?)?;
+    if groups.len() > 1 && flag.flag_value().is_some() {
+        return Err(ClientError::Usage(
+            "--namespace cannot be used with files that name several namespaces",
+        ));
+    }
+    let mut targets = Vec::new();
+    for (named, files) in groups {
+        let name = flag.flag_value().or(named).unwrap_or_else(|| flag.name_or_exit());
+        if let Some(other) = namespace::from_environment()
+            .filter(|other| *other != name && flag.flag_value().is_none())
+        {
+            printer::warn(&format!(
+                "the file's namespace {name} overrides {other} from the profile or {}; pass --namespace to choose",
+                namespace::VARIABLE
+            ));
+        }
+        targets.push((name, files));
+    }
+    // All namespaces are checked before the first one changes.
+    if targets.len() > 1 && !args.dry_run {
+        for (name, files) in &targets {
+            api_client::run_in(&args.common, name.clone(), async |session| {
+                prepare(session, files, args).await
+            })?;
+        }
+    }
+    let mut differs = false;
+    for (name, files) in targets {
+        let run = async |session: &Session<'_>| {
+            follow(session, &prepare(session, &files, args).await?, args).await
+        };
+        differs |= api_client::run_in(&args.common, name, run)?;
+    }
+    Ok(ExitCode::from(if differs { DIFFERS } else { 0 }))
 }
 
-async fn follow(session: &Session<'_>, plan: &ApplyPlan, args: &ApplyArgs) -> Result<ExitCode> {
+/// Makes the plan for the files of one namespace, and checks it.
+async fn prepare(
+    session: &Session<'_>,
+    files: &[SourceFile],
+    args: &ApplyArgs,
+) -> Result<ApplyPlan> {
+    let unchecked = files::join(files, None)?;
+    let current =
+        current::fetch(session, FetchScope { desired: Some(&unchecked), is_whole: args.prune })
+            .await?;
+    let (types, declared) = (&current.definition.attributes, &unchecked.attributes);
+    // A file with an owner may use the attributes of others.
+    let are_kept = !args.prune || unchecked.owner.is_some();
+    let mut desired = files::join(files, Some(&ServerAttributes { types, are_kept, declared }))?;
+    desired.mark_schedules();
+    let mut plan = ApplyPlan::new(&session.namespace(), &desired, &current, args.prune)
+        .map_err(ClientError::Input)?;
+    effects::add(session, &mut plan, &current.definition, args.dry_run).await?;
+    if !plan.changes.is_empty() {
+        server_check::check(session, &mut plan, args.dry_run).await?;
+    }
+    Ok(plan)
+}
+
+fn print(session: &Session<'_>, plan: &ApplyPlan) -> Result<()> {
+    let (out, name) = (&session.out, session.namespace());
+    let owner =
+        plan.owner.as_ref().map(|owner| format!(", as the owner {owner}")).unwrap_or_default();
+    out.line(&format!("Plan for the namespace {name} at {}{owner}", session.address()))?;
+    plan.warnings.iter().for_each(|warning| printer::warn(warning));
+    for (parts, why) in
+        [(&plan.omitted, "without --prune"), (&plan.unowned, "because the owner differs")]
+    {
+        if !parts.is_empty() {
+            printer::warn(&format!("not in the file, and kept {why}: {}", short_list(parts)));
+        }
+    }
+    let kept = plan.kept.iter().map(|kept| format!("kept: {kept}"));
+    plan.changes
+        .iter()
+        .flat_map(plan::PlannedChange::lines)
+        .chain(kept)
+        .try_for_each(|line| out.line(&line))?;
+    if plan.changes.is_empty() {
+        let except = if plan.kept.is_empty() { "" } else { ", except for what is kept" };
+        out.line(&format!("The namespace {name} matches the file{except}"))?;
+    }
+    Ok(())
+}
+
+/// Prints a plan, and makes its changes unless this is a dry run. Returns true if changes remain.
+async fn follow(session: &Session<'_>, plan: &ApplyPlan, args: &ApplyArgs) -> Result<bool> {
     let (out, count) = (&session.out, plan.changes.len());
     let report = |applied: bool| {
         let changes: Vec<_> = plan.changes.iter().map(plan::PlannedChange::to_json).collect();
-        let report =
-            json!({ "namespace": session.namespace(), "changes": changes, "applied": applied });
+        let (namespace, address) = (session.namespace(), session.address());
+        let report = json!({ "namespace": namespace, "address": address, "changes": changes, "kept": plan.kept, "applied": applied });
         out.json(&report.to_string())
     };
-    if !plan.omitted.is_empty() {
-        printer::warn(&format!(
-            "not in the file, and kept without --prune: {}",
-            plan.omitted_text()
-        ));
-    }
-    for change in &plan.changes {
-        out.lines(&change.to_text())?;
-    }
-    if count == 0 {
-        out.line(&format!("The namespace {} matches the file", session.namespace()))?;
-    }
+    print(session, plan)?;
     if count == 0 || args.dry_run {
-        return report(false).map(|()| ExitCode::from(if count == 0 { 0 } else { DIFFERS }));
+        return report(false).map(|()| count > 0);
     }
     if !args.yes && !out.is_text() {
         return Err(ClientError::Input(
@@ -132,7 +189,7 @@ async fn follow(session: &Session<'_>, plan: &ApplyPlan, args: &ApplyArgs) -> Re
         .await?;
     execute::all(session, plan).await?;
     out.line(&format!("Made {}", pluralize(count, "change")))?;
-    report(true).map(|()| ExitCode::SUCCESS)
+    report(true).map(|()| false)
 }
 
 /// Runs `everspan namespace export`.
@@ -142,6 +199,11 @@ pub(crate) fn export(flags: &CommonFlags, name: String) -> Result<()> {
         if current.is_archived {
             printer::warn("the file omits the archive: set it up with `everspan namespace update`");
         }
+        if current.has_decoded {
+            printer::warn(
+                "the file has decrypted payloads; export without the codec to keep them encoded",
+            );
+        }
         let text = current.definition.write(&session.namespace());
         if session.out.is_text() {
             // Its strings are escaped already.
@@ -149,4 +211,14 @@ pub(crate) fn export(flags: &CommonFlags, name: String) -> Result<()> {
         }
         session.out.json(&json!({ "namespace": session.namespace(), "toml": text }).to_string())
     })
+}
+
+/// The keys of the file that differ between two descriptions of a schedule, marked with `-` and `+`.
+pub(crate) fn schedule_differences(
+    id: &str,
+    old: DescribeScheduleResponse,
+    new: DescribeScheduleResponse,
+) -> Vec<String> {
+    let [old, new] = [old, new].map(|described| ScheduleDefinition::of(described).entry(id));
+    TomlEntry::differences(&old, &new)
 }

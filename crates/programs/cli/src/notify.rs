@@ -75,6 +75,7 @@ async fn command(args: &NotifyArgs) -> Result<(), String> {
     match &args.command {
         NotifyCommand::Add { url, on, query, format, name } => {
             let request = AddSubscriptionRequest {
+                replace: false,
                 namespace,
                 name: name.clone().unwrap_or_default(),
                 url: read_url(url)?,
@@ -142,7 +143,8 @@ fn explain(added: &AddedSubscription, flags: &str) {
 }
 
 async fn list(client: &mut Client, namespace: String) -> Result<Vec<SubscriptionInfo>, String> {
-    let reply = client.list_subscriptions(ListSubscriptionsRequest { namespace }).await;
+    let reply =
+        client.list_subscriptions(ListSubscriptionsRequest { namespace, urls: Vec::new() }).await;
     let all = reply.map_err(user_message)?.into_inner().subscriptions;
     if all.iter().any(|one| one.is_incomplete) {
         inform("Some shards did not respond, so backlogs and deliveries may be missing.");

@@ -29,6 +29,7 @@ const FLAGS: [(&str, &str); 8] = [
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Profile {
     namespace: Option<String>,
+    headers: Vec<(String, String)>,
     /// Values by the IDs of their flags.
     defaults: Vec<(&'static str, String)>,
 }
@@ -67,7 +68,7 @@ impl Profile {
     }
 
     fn read(file: &Path, name: Option<&str>) -> Result<Self, String> {
-        let text = std::fs::File::open(file).and_then(local_path::read_text);
+        let text = std::fs::File::open(file).and_then(local_path::read_toml);
         Self::parse(&text.map_err(|error| error.to_string())?, name)
     }
 
@@ -102,7 +103,7 @@ impl Profile {
             } else if let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == path) {
                 self.defaults.push((flag, text()?));
             } else if prefix == "grpc_meta." {
-                self.defaults.push(("grpc_meta", format!("{}={}", key.replace('_', "-"), text()?)));
+                self.headers.push((key.replace('_', "-"), text()?));
             } else if path == "namespace" {
                 self.namespace = Some(text()?);
             } else if item.as_bool().is_none_or(|is_on| is_on && path != "tls.disabled") {
@@ -117,6 +118,7 @@ impl Profile {
         if let Some(name) = self.namespace {
             namespace::set_profile_default(name);
         }
+        everspan_client::connect::set_profile_headers(self.headers);
         with_defaults(command, self.defaults.leak())
     }
 }
@@ -136,11 +138,15 @@ mod tests {
     #[test]
     fn profile_is_parsed_or_rejected_if_it_has_unsupported_settings() {
         let text = "[profile.prod]\naddress = 'a:1'\nnamespace = 'shop'\ngrpc_meta.x_team = 't'\n[profile.prod.tls]\n";
-        let defaults = [("address", "a:1"), ("grpc_meta", "x-team=t"), ("tls", "true")];
+        let defaults = [("address", "a:1"), ("tls", "true")];
         let defaults = defaults.map(|(id, value)| (id, value.to_owned())).into();
         assert_eq!(
             Profile::parse(text, Some("prod")),
-            Ok(Profile { namespace: Some("shop".into()), defaults })
+            Ok(Profile {
+                namespace: Some("shop".into()),
+                headers: vec![("x-team".into(), "t".into())],
+                defaults
+            })
         );
         assert_eq!(Profile::parse(text, None), Ok(Profile::default()));
         assert!(Profile::parse(text, Some("prd")).unwrap_err().contains("did you mean `prod`"));

@@ -3,7 +3,6 @@
 mod actions;
 mod definition;
 mod describe;
-pub(crate) mod overlap;
 
 use clap::{Args, Subcommand};
 use everspan_proto::{
@@ -12,12 +11,16 @@ use everspan_proto::{
 };
 use uuid::Uuid;
 
-use crate::api_client::{
-    self, ApiCommandArgs,
-    error::Result,
-    flags::not_blank,
-    input::{self, json_pair},
-    session::Session,
+use crate::{
+    api_client::{
+        self, ApiCommandArgs,
+        error::Result,
+        flags::not_blank,
+        input::{self, json_pair},
+        printer,
+        session::Session,
+    },
+    namespace_file,
 };
 use definition::DefinitionFlags;
 
@@ -104,6 +107,7 @@ async fn create(session: &Session<'_>, flags: &CreateFlags) -> Result<()> {
 
 async fn update(session: &Session<'_>, flags: &UpdateFlags) -> Result<()> {
     let (id, new) = (&flags.id.schedule_id, flags.definition.schedule()?);
+    let before = session.describe_schedule(id).await?;
     session
         .update_schedule(id, |old| api::UpdateScheduleRequest {
             schedule: Some(
@@ -112,5 +116,16 @@ async fn update(session: &Session<'_>, flags: &UpdateFlags) -> Result<()> {
             ..Default::default()
         })
         .await?;
+    let after = session.describe_schedule(id).await?;
+    let has_future = after.info.as_ref().is_some_and(|info| !info.future_action_times.is_empty());
+    // The update replaces the whole definition, so an omitted flag removes something. Standard output has the result.
+    for line in namespace_file::schedule_differences(id, before, after) {
+        printer::warn(&line);
+    }
+    if !has_future {
+        printer::warn(&format!(
+            "the schedule {id} has no future time, so it runs only when it is triggered"
+        ));
+    }
     describe::print(session, id).await
 }

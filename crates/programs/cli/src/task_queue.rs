@@ -4,7 +4,11 @@ mod settings;
 
 use clap::{Args, Subcommand, ValueEnum};
 use everspan_client::terminal::Overflow;
-use everspan_proto::{enums::TaskQueueType, taskqueue::TaskQueueStats, workflowservice as api};
+use everspan_proto::{
+    enums::TaskQueueType,
+    taskqueue::{PollerInfo, TaskQueueStats},
+    workflowservice as api,
+};
 use everspan_types::{backlog::time_to_drain, duration};
 
 use crate::api_client::{
@@ -20,7 +24,7 @@ pub(crate) enum TaskQueueCommand {
     /// Show a task queue's backlog and workers
     Describe(DescribeFlags),
     /// Change a task queue's settings
-    Update(settings::UpdateFlags),
+    Update(settings::QueueSettingFlags),
 }
 
 #[derive(Debug, Args)]
@@ -75,14 +79,36 @@ async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Result<Descri
     Ok(found)
 }
 
+/// As Temporal's CLI prints them: numbers are never strings, and zeros are present.
+fn stats_object(stats: &TaskQueueStats) -> JsonObject {
+    let rate = |rate: f32| if rate.is_finite() { rate.to_string() } else { "0".into() };
+    let object = JsonObject::default()
+        .json("approximateBacklogCount", &stats.approximate_backlog_count.to_string())
+        .text(
+            "approximateBacklogAge",
+            &stats.approximate_backlog_age.unwrap_or_default().to_string(),
+        )
+        .json("backlogIncreaseRate", &rate(stats.tasks_add_rate - stats.tasks_dispatch_rate))
+        .json("tasksAddRate", &rate(stats.tasks_add_rate))
+        .json("tasksDispatchRate", &rate(stats.tasks_dispatch_rate));
+    if stats.rate_limiting_active { object.json("rateLimitingActive", "true") } else { object }
+}
+
 fn print_json(out: &Printer, found: &Descriptions) -> Result<()> {
     let (mut pollers, mut stats) = (Vec::new(), Vec::new());
     for (kind, queue) in found {
-        let typed =
-            |json: String| JsonObject::from_object(&json).text("taskQueueType", kind).finish();
-        stats.push(typed(out.to_json(&queue.stats.unwrap_or_default())?));
+        let build =
+            |poller: &PollerInfo| poller.deployment_options.clone().unwrap_or_default().build_id;
+        let labeled = |object: JsonObject, is_unversioned: bool| {
+            let object = object.text("taskQueueType", kind);
+            if is_unversioned { object.text("buildId", "UNVERSIONED") } else { object }.finish()
+        };
+        // The figures are those of all versions together.
+        let is_unversioned = queue.pollers.iter().all(|poller| build(poller).is_empty());
+        stats.push(labeled(stats_object(&queue.stats.unwrap_or_default()), is_unversioned));
         for poller in &queue.pollers {
-            pollers.push(typed(out.to_json(poller)?));
+            let object = JsonObject::from_object(&out.to_json(poller)?);
+            pollers.push(labeled(object, build(poller).is_empty()));
         }
     }
     let list = |items: Vec<String>| format!("[{}]", items.join(","));

@@ -92,6 +92,7 @@ const EARLY_SWITCHES: &[&str] = &[
 
 /// Flags of `everspan operator`.
 #[derive(Debug, Args)]
+#[command(after_help = "Other commands: namespace, which is the same as `everspan namespace`")]
 pub(crate) struct OperatorArgs {
     #[command(flatten)]
     client: ClientArgs,
@@ -197,7 +198,8 @@ struct ClientArgs {
 }
 
 /// Converts a command line of `temporal` to the form of this program, if the command is one of [`COMMANDS`].
-/// Moves early flags behind the command, and removes the values of switches.
+/// Moves early flags behind the command, and removes the values of switches. `operator namespace` becomes
+/// `namespace`.
 pub(crate) fn normalize_command_line(
     line: Vec<OsString>,
     grammar: fn() -> clap::Command,
@@ -214,6 +216,9 @@ pub(crate) fn normalize_command_line(
         let Some(taken) = line.get(at..at + len) else { break };
         (if is_word { &mut words } else { &mut early }).extend_from_slice(taken);
         at += len;
+    }
+    if words.starts_with(&["operator".into(), "namespace".into()]) {
+        words.remove(0);
     }
     let is_shared = |command: &&[&str]| {
         words.len() >= command.len()

@@ -19,7 +19,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("", "env nexus"),
     ("activity", "cancel count describe execute list reset result start terminate update-options"),
     ("config", "delete delete-profile get list set"),
-    ("operator", "namespace nexus"),
+    ("operator", "nexus"),
     ("operator cluster", "describe list remove system upsert"),
     ("operator search-attribute", "remove"),
     ("schedule", "list-matching-times"),
@@ -81,12 +81,8 @@ pub(crate) fn explain(error: clap::Error, line: &[OsString]) -> clap::Error {
     let Some(ContextValue::String(unknown)) = unknown else { return error };
     let words = line.iter().skip(1).filter_map(|word| word.to_str());
     let words: Vec<&str> = words.filter(|word| *word != "help").collect();
-    let tip = match unknown.as_str() {
-        "namespace" => "To manage namespaces, you can use `everspan namespace`\n",
-        _ => "",
-    };
     match unsupported_feature(&words, unknown) {
-        Some(what) => clap::Error::raw(error.kind(), message(&what) + "\n" + tip),
+        Some(what) => clap::Error::raw(error.kind(), message(&what) + "\n"),
         None => error,
     }
 }

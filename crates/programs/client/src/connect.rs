@@ -171,12 +171,20 @@ pub fn pair(text: &str) -> Result<(String, String), &'static str> {
     pair.map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("it is not KEY=VALUE")
 }
 
+static PROFILE_HEADERS: std::sync::OnceLock<Vec<(String, String)>> = std::sync::OnceLock::new();
+
+/// Sets the gRPC headers of this process's profile. A variable or a flag overrides the header with its name.
+pub fn set_profile_headers(headers: Vec<(String, String)>) {
+    let _ = PROFILE_HEADERS.set(headers);
+}
+
+/// The headers of the profile, and then those of variables.
 fn variable_headers() -> Vec<(String, String)> {
     let headers = std::env::vars_os().filter_map(|(name, value)| {
         let key = name.to_str()?.strip_prefix(HEADER_VARIABLE)?;
         Some((key.replace('_', "-"), value.to_string_lossy().into_owned()))
     });
-    headers.collect()
+    PROFILE_HEADERS.get().into_iter().flatten().cloned().chain(headers).collect()
 }
 
 /// A connection to a server, with its credentials and its rate limit.

@@ -20,6 +20,7 @@ mod cluster_status;
 mod concurrency;
 mod deletions;
 mod drill;
+mod dry_run;
 mod health_watch;
 mod import;
 mod keys;
@@ -283,6 +284,10 @@ impl Admin for AdminService {
         &self,
         request: Request<ListNamespaceLimitsRequest>,
     ) -> Result<Response<AllNamespaceLimits>, Status> {
+        let who = request.extensions().get::<everspan_rpcs::CallerIdentity>();
+        let who = who.ok_or_else(|| Status::permission_denied("the caller is not known"))?;
+        let namespace = Some(request.get_ref().namespace.as_str()).filter(|name| !name.is_empty());
+        who.check(everspan_types::rpc::Needs::Read, namespace).map_err(status)?;
         limits::list(self, request.get_ref()).await.map(Response::new).map_err(status)
     }
 
@@ -439,6 +444,13 @@ impl Admin for AdminService {
             Ok(Response::new(traffic::read(&self.placement, Some(namespace.id)).await))
         };
         self.frontend.serve_tenant(call, read).await
+    }
+
+    async fn check_calls(
+        &self,
+        request: Request<everspan_admin_api::CheckCallsRequest>,
+    ) -> Result<Response<everspan_admin_api::CheckedCalls>, Status> {
+        dry_run::check(self, &request).await.map(Response::new)
     }
 
     async fn get_statistics(

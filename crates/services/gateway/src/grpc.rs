@@ -10,6 +10,7 @@ mod compute;
 mod context;
 mod cross_namespace;
 mod deployments;
+mod dry_run;
 mod eager;
 mod erasure;
 mod executions;
@@ -77,6 +78,7 @@ use everspan_worker_faults::FaultPlan;
 use tokio::sync::watch;
 
 pub(crate) use context::CallContext;
+pub use dry_run::decode_planned;
 pub use erasure::RunsChange;
 pub(crate) use faults::FaultInjector;
 pub use faults::FaultRecords;

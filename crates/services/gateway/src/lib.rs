@@ -68,7 +68,7 @@ pub use forming::refuse_while_forming;
 pub use grpc::FaultRecords;
 pub use grpc::RunsChange;
 pub use grpc::TenantCall;
-pub use grpc::{Backend, Frontend, MetaQueueConfigs, Services};
+pub use grpc::{Backend, Frontend, MetaQueueConfigs, Services, decode_planned};
 pub use guard::{Access, AdminKey, AdminKeyError};
 pub use http::{StartingPort, Transcoder};
 pub use legacy_versioning::legacy_versioning_queue;

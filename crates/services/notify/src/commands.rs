@@ -122,6 +122,11 @@ impl Notifier {
         SystemRandom::new()
             .fill(&mut signing_key)
             .map_err(|_| Error::internal("no random numbers"))?;
+        let old = self.meta.snapshot().subscription(namespace.id, &request.name).ok();
+        let old = old.filter(|_| request.replace);
+        // A Slack subscription has never shown its key.
+        let signer = old.as_ref().filter(|old| old.format == NotificationFormat::Webhook);
+        let signing_key = signer.map_or(signing_key, |old| old.credentials.signing_key);
         let attribute_types = namespace
             .attributes
             .iter()
@@ -147,13 +152,17 @@ impl Notifier {
         check_filter(&new)?;
         let added = admin::AddedSubscription {
             subscription: Some(self.info(&new)),
-            secret: if format == NotificationFormat::Webhook {
+            secret: if format == NotificationFormat::Webhook && signer.is_none() {
                 webhook::secret(&new)
             } else {
                 String::new()
             },
             has_links: self.page_url.is_some(),
         };
+        if let Some(old) = old {
+            let removal = SubscriptionChange::Remove(namespace.id, old.name.clone());
+            self.meta.change_subscriptions(removal).await?;
+        }
         self.meta.change_subscriptions(SubscriptionChange::Add(Box::new(new))).await?;
         Ok(added)
     }
@@ -199,7 +208,11 @@ impl Notifier {
     ///
     /// # Errors
     /// `UNAVAILABLE` if the meta group has no leader.
-    pub async fn list(&self, namespace: NamespaceId) -> Result<admin::SubscriptionList> {
+    pub async fn list(
+        &self,
+        namespace: NamespaceId,
+        urls: &[admin::ExpectedUrl],
+    ) -> Result<admin::SubscriptionList> {
         let snapshot = self.meta.snapshot_if_led().await?;
         if snapshot.subscriptions_of(namespace).next().is_none() {
             return Ok(admin::SubscriptionList::default());
@@ -207,7 +220,13 @@ impl Notifier {
         let report = queues::collect_report(&self.shards, false).await;
         let requests: Vec<_> =
             snapshot.subscriptions_of(namespace).map(|one| self.status(one, &report)).collect();
-        Ok(admin::SubscriptionList { subscriptions: join_all(requests).await })
+        let is_same = |expected: &admin::ExpectedUrl| {
+            let stored = snapshot.subscription(namespace, &expected.name).ok();
+            let url = Url::parse(&expected.url).ok();
+            stored.zip(url).is_some_and(|(stored, url)| stored.credentials.url == url.as_str())
+        };
+        let url_matches = urls.iter().map(is_same).collect();
+        Ok(admin::SubscriptionList { subscriptions: join_all(requests).await, url_matches })
     }
 
     /// Sends a test event from this node, once.

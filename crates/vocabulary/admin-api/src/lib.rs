@@ -81,6 +81,7 @@ pub fn status(error: Error) -> Status {
         Error::NamespaceNotFound(_) => Status::not_found(error.to_string()),
         Error::Unimplemented(what) => Status::unimplemented(what),
         Error::FailedPrecondition(what) => Status::failed_precondition(what),
+        Error::PermissionDenied(what) => Status::permission_denied(what),
         Error::Unavailable(what) => Status::unavailable(what),
         Error::OutcomeUnknown => Status::unavailable(error.to_string()),
         other => Status::internal(other.to_string()),
@@ -129,6 +130,7 @@ pub use v1::{
     PauseWorkRequest, PausedWork, ResumeWorkRequest, TaskQueueSettings, TaskQueueSettingsList,
     UpdateBatchJobRequest, UpdateTaskQueueRequest,
 };
+pub use v1::{CallProblem, CheckCallsRequest, CheckedCalls, ExpectedUrl, PlannedCall};
 pub use v1::{CheckRunIdsRequest, CheckedRunIds};
 pub use v1::{
     ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyLimitList, ConcurrencyOverride,

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::{duration, filter::quote};
+use crate::{Error, duration, filter::quote};
 
 /// A workflow type follows this prefix in a key of the namespace's data.
 const KEY_PREFIX: &str = "everspan.expected-duration.";
@@ -27,15 +27,15 @@ pub fn type_of(key: &str) -> Option<&str> {
 /// Parses the expected duration of a workflow type, in whole seconds.
 ///
 /// # Errors
-/// The message for the user.
-pub fn parse(workflow_type: &str, text: &str) -> Result<Duration, String> {
+/// `INVALID_ARGUMENT`.
+pub fn parse(workflow_type: &str, text: &str) -> Result<Duration, Error> {
     if workflow_type.is_empty() {
-        return Err("an expected duration needs a workflow type".into());
+        return Err(Error::invalid("an expected duration needs a workflow type"));
     }
-    let expected = duration::parse(text).map_err(|error| error.to_string())?;
+    let expected = duration::parse(text).map_err(|error| Error::invalid(error.to_string()))?;
     match (Duration::from_secs(1)..=DURATION_MAX).contains(&expected) {
         true => Ok(Duration::from_secs(expected.as_secs())),
-        false => Err("an expected duration must be between a second and ten years".into()),
+        false => Err(Error::invalid("an expected duration must be between a second and ten years")),
     }
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::Time;
+use crate::{Error, Time};
 
 /// A link's name follows this prefix in a key of the namespace's data.
 const KEY_PREFIX: &str = "everspan.link.";
@@ -74,26 +74,28 @@ fn parts(template: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
 /// Checks a link's name and template.
 ///
 /// # Errors
-/// A message for the user.
-pub fn check(name: &str, template: &str) -> Result<(), String> {
+/// `INVALID_ARGUMENT`.
+pub fn check(name: &str, template: &str) -> Result<(), Error> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     if !(1..=NAME_MAX).contains(&name.len()) || !name.chars().all(is_plain) {
-        return Err(format!("a link's name has 1 to {NAME_MAX} letters, digits, - and _"));
+        return Err(Error::invalid(format!(
+            "a link's name has 1 to {NAME_MAX} letters, digits, - and _"
+        )));
     }
     if template.len() > TEMPLATE_MAX {
-        return Err(format!("the link {name} is longer than {TEMPLATE_MAX} bytes"));
+        return Err(Error::invalid(format!("the link {name} is longer than {TEMPLATE_MAX} bytes")));
     }
     // Whoever starts a workflow chooses the values, and must not choose the host.
     if web_host(template).is_none() {
-        return Err(format!(
+        return Err(Error::invalid(format!(
             "the link {name} must begin with http:// or https:// and a host, without placeholders or credentials"
-        ));
+        )));
     }
     match parts(template).filter_map(|(_, word)| word).find(|word| !PLACEHOLDERS.contains(word)) {
-        Some(word) => Err(format!(
+        Some(word) => Err(Error::invalid(format!(
             "the link {name} has the unknown placeholder {{{word}}}; use one of {}",
             PLACEHOLDERS.join(", ")
-        )),
+        ))),
         None => Ok(()),
     }
 }

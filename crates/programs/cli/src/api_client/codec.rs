@@ -9,13 +9,18 @@ use everspan_api_json::{
 };
 use everspan_outbound::ServiceClient;
 use everspan_proto::common::{Payload, Payloads};
-use prost::Name;
+use prost::{Message, Name};
 
 use super::error::{ClientError, Result};
 
 /// Longest wait for a part of a response.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
+/// Most bytes of payloads in one request, unless it has only one. In JSON, that stays below the 100 kB that Express
+/// accepts by default.
+const BATCH_BYTES_MAX: usize = 48 << 10;
+/// What JSON adds to each payload, roughly.
+const PAYLOAD_OVERHEAD: usize = 32;
 /// So much of a refusal is quoted, in characters.
 const QUOTED_MAX: usize = 200;
 
@@ -37,6 +42,8 @@ pub(crate) struct CodecFlags {
     #[arg(long, value_name = "KEY=VALUE", value_parser = everspan_client::connect::pair, global = true)]
     codec_header: Vec<(String, String)>,
 }
+
+type CodecResult<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 pub(crate) struct Codec {
     client: ServiceClient,
@@ -77,7 +84,7 @@ impl Codec {
             if payloads.is_empty() {
                 return Ok(message);
             }
-            Ok(parsed.replace(self.post(operation, payloads).await?)?.into())
+            Ok(parsed.replace(self.post_in_batches(operation, &payloads).await?)?.into())
         };
         converted.await.map_err(|error: Box<dyn std::error::Error>| {
             ClientError::Outcome(format!(
@@ -86,11 +93,32 @@ impl Codec {
         })
     }
 
+    /// Halves a batch that the server finds too large.
+    async fn post_in_batches(
+        &self,
+        operation: &str,
+        mut payloads: &[Payload],
+    ) -> CodecResult<Vec<Payload>> {
+        let (mut converted, mut count_max) = (Vec::with_capacity(payloads.len()), usize::MAX);
+        while !payloads.is_empty() {
+            let (batch, rest) = payloads.split_at(batch_len(payloads).min(count_max));
+            match self.post(operation, batch.to_vec()).await? {
+                Some(batch) => {
+                    converted.extend(batch);
+                    payloads = rest;
+                }
+                None => count_max = batch.len() / 2,
+            }
+        }
+        Ok(converted)
+    }
+
+    /// None if there are several payloads, and the server refuses their size.
     async fn post(
         &self,
         operation: &str,
         payloads: Vec<Payload>,
-    ) -> std::result::Result<Vec<Payload>, Box<dyn std::error::Error>> {
+    ) -> CodecResult<Option<Vec<Payload>>> {
         let sent = payloads.len();
         let mut request = http::Request::post(format!("{}/{operation}", self.endpoint));
         for (name, value) in &self.headers {
@@ -98,6 +126,9 @@ impl Codec {
         }
         let request = request.body(message_to_json(&Payloads { payloads }, false)?.into())?;
         let response = self.client.send(request, RESPONSE_BYTES_MAX, READ_TIMEOUT).await?;
+        if response.status() == http::StatusCode::PAYLOAD_TOO_LARGE && sent > 1 {
+            return Ok(None);
+        }
         if !response.status().is_success() {
             let text: String =
                 String::from_utf8_lossy(response.body()).chars().take(QUOTED_MAX).collect();
@@ -107,6 +138,15 @@ impl Codec {
         if payloads.len() != sent {
             return Err(format!("it returned {} payloads for {sent}", payloads.len()).into());
         }
-        Ok(payloads)
+        Ok(Some(payloads))
     }
+}
+
+/// How many of the first payloads fit into one request; at least one.
+fn batch_len(payloads: &[Payload]) -> usize {
+    let totals = payloads.iter().scan(0, |bytes, payload| {
+        *bytes += payload.encoded_len() + PAYLOAD_OVERHEAD;
+        Some(*bytes)
+    });
+    totals.take_while(|bytes| *bytes <= BATCH_BYTES_MAX).count().max(1)
 }

@@ -153,7 +153,7 @@ fn rate(text: &str) -> Result<f32, &'static str> {
     rate.ok_or("it must be a number of 0 or more")
 }
 
-fn without_color(text: &str) -> Result<String, String> {
+pub(crate) fn without_color(text: &str) -> Result<String, String> {
     match text {
         "auto" | "never" => Ok(text.to_owned()),
         _ => Err(temporal_only::message("colored output")),

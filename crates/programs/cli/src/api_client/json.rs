@@ -5,6 +5,11 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use everspan_client::terminal::is_unsafe;
 use serde_json::value::RawValue;
 
+/// Values that are nested deeper stay on one line, so that the output is proportional to the input.
+const DEPTH_MAX: usize = 32;
+/// Longest path that [`flatten`] extends, in bytes, for the same reason.
+const PATH_BYTES_MAX: usize = 128;
+
 /// The fields of an object, with their JSON texts.
 #[derive(Debug, Default)]
 pub(crate) struct JsonObject(Vec<String>);
@@ -71,7 +76,7 @@ impl JsonLayout {
     }
 
     fn break_line(&self, out: &mut String) {
-        if self.is_pretty {
+        if self.is_pretty && self.depth <= DEPTH_MAX {
             out.push('\n');
             out.push_str(&"  ".repeat(self.depth));
         }
@@ -101,10 +106,12 @@ pub(crate) fn is_valid(text: &str) -> bool {
 /// Each value in valid JSON with its path, such as `input[0].name`. Strings lose their quotes.
 pub(crate) fn flatten(json: &str) -> Vec<(String, String)> {
     fn walk(path: String, json: &str, found: &mut Vec<(String, String)>) {
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
-        let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
+        // Each level lengthens the path, so this bounds the recursion too.
+        let nested = if path.len() <= PATH_BYTES_MAX { json } else { "" };
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_str(nested).unwrap_or_default();
+        let items: Vec<&RawValue> = serde_json::from_str(nested).unwrap_or_default();
         for (name, value) in &fields {
-            let dot = if path.is_empty() { "" } else { "." };
+            let dot = if path.is_empty() && !name.is_empty() { "" } else { "." };
             walk(format!("{path}{dot}{name}"), value.get(), found);
         }
         for (at, item) in items.iter().enumerate() {
@@ -122,6 +129,20 @@ pub(crate) fn flatten(json: &str) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn output_for_deep_or_wide_json_is_proportional_to_it() {
+        let nested = |open: &str, close: &str| open.repeat(100_000) + "1" + &close.repeat(100_000);
+        let wide = format!("{{\"{}\":[{}1]}}", "k".repeat(100_000), "1,".repeat(50_000));
+        for json in [nested("[", "]"), nested("{\"\":", "}"), wide] {
+            let pretty = JsonLayout::new(true).format(&json);
+            assert!(pretty.len() < 3 * json.len());
+            assert_eq!(JsonLayout::new(false).format(&pretty), json);
+            let flat: usize =
+                flatten(&json).iter().map(|(path, value)| path.len() + value.len()).sum();
+            assert!((json.len() / 2..2 * json.len()).contains(&flat));
+        }
+    }
 
     #[test]
     fn compact_and_pretty_json_layouts_preserve_values() {

@@ -85,6 +85,10 @@ impl<'f> Session<'f> {
         self.namespace.clone()
     }
 
+    pub(crate) fn address(&self) -> &str {
+        self.flags.node.address()
+    }
+
     /// What a suggested command must append to reach the same server.
     pub(crate) fn address_flag(&self) -> String {
         self.flags.node.address_flag()
@@ -129,14 +133,33 @@ impl<'f> Session<'f> {
 
     /// Calls an RPC, and repeats it after passing failures. The request must only read, or have a request ID.
     pub(crate) async fn call<R: ApiRequest + Name>(&self, request: &R) -> Result<R::Response> {
-        let mut reply = self.call_encoded(R::RPC.path, self.encode(request).await?).await?;
-        if let Some(codec) = &self.codec {
-            reply = codec.convert::<R::Response>("decode", reply).await?;
-        }
-        R::Response::decode(reply).map_err(|error| ClientError::Outcome(error.to_string()))
+        self.convert("decode", self.call_without_decoding(request).await?).await
     }
 
-    async fn encode<R: ApiRequest + Name>(&self, request: &R) -> Result<Vec<u8>> {
+    /// Like [`Self::call`], but the response has its payloads as they are stored.
+    pub(crate) async fn call_without_decoding<R: ApiRequest + Name>(
+        &self,
+        request: &R,
+    ) -> Result<R::Response> {
+        decode(self.call_encoded(R::RPC.path, self.encode(request).await?).await?)
+    }
+
+    /// Passes a message's payloads through the codec, if there is one. `operation` is `encode` or `decode`.
+    pub(crate) async fn convert<M: Message + Name + Default>(
+        &self,
+        operation: &str,
+        message: M,
+    ) -> Result<M> {
+        match &self.codec {
+            Some(codec) => {
+                decode(codec.convert::<M>(operation, message.encode_to_vec().into()).await?)
+            }
+            None => Ok(message),
+        }
+    }
+
+    /// The bytes of a request, with its payloads encoded by the codec.
+    pub(crate) async fn encode<R: ApiRequest + Name>(&self, request: &R) -> Result<Vec<u8>> {
         match &self.codec {
             Some(codec) => {
                 Ok(codec.convert::<R>("encode", request.encode_to_vec().into()).await?.into())
@@ -145,7 +168,8 @@ impl<'f> Session<'f> {
         }
     }
 
-    async fn call_encoded(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
+    /// Like [`Self::call`], for the bytes of a request to any service.
+    pub(crate) async fn call_encoded(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
         let mut backoff = CallBackoff::default();
         loop {
             match self.attempt(path, request.clone()).await {
@@ -260,6 +284,10 @@ impl<'f> Session<'f> {
             info => info.map(Some),
         }
     }
+}
+
+fn decode<M: Message + Default>(message: Bytes) -> Result<M> {
+    M::decode(message).map_err(|error| ClientError::Outcome(error.to_string()))
 }
 
 pub(crate) fn is_open(status: WorkflowExecutionStatus) -> bool {

@@ -1,6 +1,9 @@
 //! The whole file: reads and checks it, and writes it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use everspan_config::nearest;
 use everspan_proto::common::Payload;
@@ -19,12 +22,16 @@ use super::{
     entry::{TomlEntry, key},
     limits::{self, ConcurrencyLimit},
     notifications::Notification,
+    owners::{self, Part},
     schedules::ScheduleDefinition,
     section::{self, FileError, FileResult, Section},
 };
-use crate::search_attributes::{parse_type, type_name};
+use crate::{
+    api_client::input::json_payload,
+    search_attributes::{parse_type, type_name},
+};
 
-const KEYS: &str = "namespace description email retention retention_completed data links expected_durations \
+const KEYS: &str = "namespace owner description email retention retention_completed data links expected_durations \
     search_attributes limits concurrency_limits task_queues schedules notifications";
 /// The only key of a task queue.
 pub(super) const RETRY_LOST: &str = "retry_lost_activities";
@@ -37,6 +44,8 @@ pub(super) struct ServerAttributes<'s> {
     pub(super) types: &'s AttributeTypes,
     /// False if those that the file omits are deleted.
     pub(super) are_kept: bool,
+    /// Those of all files that are applied together.
+    pub(super) declared: &'s AttributeTypes,
 }
 
 /// A namespace's own settings. Those that a file omits stay as they are.
@@ -57,6 +66,7 @@ pub(super) struct Settings {
 #[derive(Debug, Default)]
 pub(super) struct Definition {
     pub(super) name: Option<String>,
+    pub(super) owner: Option<String>,
     pub(super) settings: Settings,
     pub(super) attributes: AttributeTypes,
     pub(super) quotas: BTreeMap<String, u64>,
@@ -79,18 +89,23 @@ impl Settings {
         })?;
         let data = root.section("data")?.each(|name, value| match name {
             COMPLETED_KEY => Err("use `retention_completed`".to_owned()),
+            _ if owners::is_data_key(name) => Err("use `owner`".to_owned()),
             _ if link_template::name_of(name).is_some() => Err("use `[links]`".to_owned()),
             _ if expected_duration::type_of(name).is_some() => {
                 Err("use `[expected_durations]`".to_owned())
             }
             _ => section::text(value),
         })?;
-        let expected_durations = root
-            .section("expected_durations")?
-            .each(|name, value| expected_duration::parse(name, &section::text(value)?).map(Some))?;
+        let expected_durations = root.section("expected_durations")?.each(|name, value| {
+            expected_duration::parse(name, &section::text(value)?)
+                .map(Some)
+                .map_err(|error| error.to_string())
+        })?;
         let links = root.section("links")?.each(|name, value| {
             let template = section::text(value)?;
-            link_template::check(name, &template).map(|()| template)
+            link_template::check(name, &template)
+                .map(|()| template)
+                .map_err(|error| error.to_string())
         })?;
         Ok(Self {
             description: root.name("description")?,
@@ -231,6 +246,10 @@ pub(super) fn read(text: &str, server: Option<&ServerAttributes<'_>>) -> FileRes
     let root = Section::root(document.as_table()).allow(KEYS)?;
     let mut file = Definition {
         name: root.name("namespace")?,
+        owner: root.parse("owner", |name| match key(name) == name {
+            true => Ok(name.to_owned()),
+            false => Err("a name has only letters, digits, - and _"),
+        })?,
         settings: Settings::read(root)?,
         attributes: read_attributes(root.section("search_attributes")?, server)?,
         quotas: limits::read_quotas(root.section("limits")?)?,
@@ -238,7 +257,7 @@ pub(super) fn read(text: &str, server: Option<&ServerAttributes<'_>>) -> FileRes
     };
     let usable = UsableAttributes(server.map(|server| {
         let kept = server.types.clone().into_iter().filter(|_| server.are_kept);
-        kept.chain(file.attributes.clone()).collect()
+        kept.chain(server.declared.clone()).collect()
     }));
     for section in root.list("concurrency_limits")? {
         let (scope, limit) = ConcurrencyLimit::read(section)?;
@@ -275,6 +294,40 @@ pub(super) fn read(text: &str, server: Option<&ServerAttributes<'_>>) -> FileRes
 }
 
 impl Definition {
+    /// The keys of its parts, for an owner's list.
+    pub(super) fn part_keys(&self) -> BTreeSet<String> {
+        let settings = &self.settings;
+        let all = (settings.retention_completed.map(|_| Part::CompletedRetention).into_iter())
+            .chain(settings.links.keys().map(|name| Part::Link(name)))
+            .chain(settings.expected_durations.keys().map(|name| Part::ExpectedDuration(name)))
+            .chain(self.attributes.keys().map(|name| Part::Attribute(name)))
+            .chain(self.quotas.keys().map(|name| Part::Quota(name)))
+            .chain(self.limits.keys().map(Part::Limit))
+            .chain(self.task_queues.keys().map(|name| Part::TaskQueue(name)))
+            .chain(self.notifications.keys().map(|name| Part::Notification(name)));
+        all.map(Part::key).collect()
+    }
+
+    /// Gives each schedule the mark of the owner, if there is one.
+    pub(super) fn mark_schedules(&mut self) {
+        let mark = self.owner.as_ref().map(|name| json_payload(&format!("\"{name}\"")));
+        self.schedules.values_mut().for_each(|schedule| schedule.owner_mark.clone_from(&mark));
+    }
+
+    /// The keys and tables in this definition that only Everspan has.
+    pub(super) fn extensions(&self) -> Vec<&'static str> {
+        let all = [
+            ("retention_completed", self.settings.retention_completed.flatten().is_some()),
+            ("[links]", !self.settings.links.is_empty()),
+            ("[expected_durations]", !self.settings.expected_durations.is_empty()),
+            ("[limits]", !self.quotas.is_empty()),
+            ("[[concurrency_limits]]", !self.limits.is_empty()),
+            ("[task_queues]", !self.task_queues.is_empty()),
+            ("[notifications]", !self.notifications.is_empty()),
+        ];
+        all.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect()
+    }
+
     pub(super) fn write(&self, name: &str) -> String {
         let (mut head, mut attributes, mut quotas) =
             (TomlEntry::default(), TomlEntry::default(), TomlEntry::default());
@@ -313,5 +366,71 @@ impl Definition {
             lines.extend_from_slice(entry.lines());
         }
         lines.join("\n") + "\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GUIDE: &str = include_str!("../../../../../docs/guides/apply.md");
+    const PIECES: [&str; 12] = [
+        "",
+        "\"",
+        "[",
+        "]",
+        "\n",
+        ".",
+        "=",
+        "{",
+        "é",
+        "-1",
+        "99999999999999999999",
+        "9223372036854775807",
+    ];
+
+    #[test]
+    fn stored_keys_of_parts_are_unchanged() {
+        let text = "retention_completed = '1h'\nlinks.l = 'http://h'\nexpected_durations.T = '1h'\n\
+            search_attributes.A = 'Int'\nlimits.open = 1\ntask_queues.q.retry_lost_activities = true\n\
+            notifications.n.url_env = 'UNSET'\n[[concurrency_limits]]\nworkflow_type = 'T'\nby_attribute = 'A'";
+        let list = r#"["concurrency_limits workflow_type = \"T\", by_attribute = \"A\"","expected_durations.T","#.to_owned()
+            + r#""limits.open","links.l","notifications.n","retention_completed","search_attributes.A","task_queues.q"]"#;
+        let file = read(text, None).unwrap();
+        assert_eq!(
+            owners::data_entry("a", &file.part_keys()),
+            ("everspan.owner.a".to_owned(), list)
+        );
+    }
+
+    #[test]
+    fn fuzzed_file_is_rejected_with_a_line_or_survives_an_export() {
+        let seed = GUIDE.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
+        let (mut state, mut accepted) = (1_u64, 0);
+        let mut random = |below: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) as usize % below
+        };
+        for _ in 0..2_000 {
+            let mut chars: Vec<char> = seed.chars().collect();
+            for _ in 0..=random(3) {
+                let at = random(chars.len() - 4);
+                chars.splice(at..at + random(4), PIECES[random(PIECES.len())].chars());
+            }
+            let text = String::from_iter(chars);
+            match read(&text, None) {
+                Err(error) => assert!(error.line(&text) <= text.lines().count() + 1, "{text}"),
+                Ok(file) => {
+                    let exported = file.write("shop");
+                    assert_eq!(
+                        read(&exported, None).expect(&text).write("shop"),
+                        exported,
+                        "{text}"
+                    );
+                    accepted += 1;
+                }
+            }
+        }
+        assert!(accepted > 50, "{accepted}");
     }
 }

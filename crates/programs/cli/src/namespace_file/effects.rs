@@ -1,37 +1,31 @@
 //! Counts what the changes of a plan would destroy, and checks what only the server can tell.
 
 use everspan_admin_api::{
-    ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, SetConcurrencyLimitRequest,
+    ConcurrencyLimit, ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest,
+    SetConcurrencyLimitRequest,
 };
-use everspan_api_json::visit::MessagePayloads;
-use everspan_calendar::Spec;
-use everspan_proto::schedule::Schedule;
-use everspan_types::concurrency::{RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
-use prost::Message;
+use everspan_types::concurrency::{ConcurrencyScope, RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
 use tonic::Code;
 
 use super::{
+    definition::Definition,
     limits::QUOTAS,
     plan::{ApplyPlan, PlannedAction},
 };
 use crate::{
     api_client::{
         error::{ClientError, Result},
-        printer,
         session::Session,
     },
     plural::pluralize,
     retention::{ApiClient, count_runs, expired_runs},
 };
 
-/// The encodings of the SDKs' own converters. A codec has made any other.
-const PLAIN_ENCODINGS: [&str; 5] =
-    ["json/plain", "json/protobuf", "binary/plain", "binary/protobuf", "binary/null"];
-
 /// Adds each change's effect.
 pub(super) async fn add(
     session: &Session<'_>,
     plan: &mut ApplyPlan,
+    current: &Definition,
     is_dry_run: bool,
 ) -> Result<()> {
     let is_new = plan
@@ -39,7 +33,7 @@ pub(super) async fn add(
         .iter()
         .any(|change| matches!(change.action, PlannedAction::CreateNamespace(_)));
     for change in &mut plan.changes {
-        check(session, &change.action, is_dry_run)?;
+        plan.warnings.extend(check(session, &change.action, current, is_dry_run)?);
         change.effect = match &change.action {
             PlannedAction::UpdateNamespace { settings, old }
                 if settings.periods().is_shorter_than(*old) =>
@@ -74,50 +68,83 @@ pub(super) async fn add(
             | PlannedAction::DeleteNotification(name) => {
                 Some(format!("drop the undelivered events of {name}"))
             }
-            _ => None,
+            PlannedAction::DeleteSchedule(id) => {
+                let info = session.find_schedule(id).await?.and_then(|found| found.info);
+                let buffered = info
+                    .and_then(|info| u64::try_from(info.buffer_size).ok())
+                    .filter(|count| *count > 0);
+                buffered.map(|count| format!("drop {} of {id}", pluralize(count, "buffered start")))
+            }
+            PlannedAction::DeleteLimit(scope) => released_work(session, scope).await?,
+            _ => change.effect.take(),
         };
     }
     Ok(())
 }
 
-fn check(session: &Session<'_>, action: &PlannedAction, is_dry_run: bool) -> Result<()> {
+/// Returns the warnings about a change, or why it must not be made.
+fn check(
+    session: &Session<'_>,
+    action: &PlannedAction,
+    current: &Definition,
+    is_dry_run: bool,
+) -> Result<Vec<String>> {
     match action {
         PlannedAction::PutNotification { name, new, .. } if new.url.is_none() => {
             let mistake =
                 format!("the notification {name} needs its URL in the variable {}", new.variable);
-            if !is_dry_run {
-                return Err(ClientError::Input(mistake));
-            }
-            printer::warn(&mistake);
+            if is_dry_run { Ok(vec![mistake]) } else { Err(ClientError::Input(mistake)) }
         }
         PlannedAction::CreateSchedule(id, new) | PlannedAction::UpdateSchedule(id, new) => {
-            let schedule = new.schedule();
-            if session.has_codec() && is_encoded(&schedule) {
+            let (counts, old) =
+                (new.payload_counts(), current.schedules.get(id).map(|old| old.payload_counts()));
+            if session.has_codec() && counts.encoded > 0 {
                 let mistake = format!(
                     "the schedule {id} has an encoded payload: apply this file without a codec"
                 );
                 return Err(ClientError::Input(mistake));
             }
-            let spec = Spec::compile(&schedule.spec.unwrap_or_default());
-            if spec.is_ok_and(|spec| spec.next(id, everspan_clock::now()) == Ok(None)) {
-                printer::warn(&format!(
-                    "the schedule {id} has no future time, so it runs only when it is triggered"
-                ));
+            if !session.has_codec()
+                && old.is_some_and(|old| old.encoded > 0 && counts.plain > old.plain)
+            {
+                return Err(ClientError::Input(format!(
+                    "the schedule {id} is stored encoded, and this would store plain text in it. Pass \
+                     --codec-endpoint, or delete the schedule first"
+                )));
             }
+            let warnings = new.warnings(everspan_clock::now()).into_iter();
+            Ok(warnings.map(|warning| format!("the schedule {id} {warning}")).collect())
         }
-        _ => {}
+        _ => Ok(Vec::new()),
     }
-    Ok(())
 }
 
-fn is_encoded(schedule: &Schedule) -> bool {
-    let payloads = MessagePayloads::of::<Schedule>(&schedule.encode_to_vec())
-        .and_then(|mut all| all.payloads());
-    let mut encodings = payloads
-        .into_iter()
-        .flatten()
-        .filter_map(|mut payload| payload.metadata.remove("encoding"));
-    encodings.any(|encoding| !PLAIN_ENCODINGS.iter().any(|plain| encoding == plain.as_bytes()))
+/// What starts at once when a limit is deleted.
+async fn released_work(session: &Session<'_>, scope: &ConcurrencyScope) -> Result<Option<String>> {
+    let request = ListConcurrencyLimitsRequest {
+        namespace: session.namespace(),
+        include_usage: true,
+        ..Default::default()
+    };
+    let mut admin = session.admin().await?.max_decoding_message_size(usize::MAX);
+    let limits = admin
+        .list_concurrency_limits(request)
+        .await
+        .map_err(ClientError::Call)?
+        .into_inner()
+        .limits;
+    let is_its = |limit: &ConcurrencyLimit| {
+        limit.scope.as_ref().is_some_and(|own| own.read().as_ref() == Ok(scope))
+    };
+    // A pause outlasts its limit.
+    let Some(limit) = limits.into_iter().find(is_its).filter(|limit| limit.pause.is_none()) else {
+        return Ok(None);
+    };
+    Ok(match limit.usage.map(|usage| usage.waiter_count) {
+        Some(0) => None,
+        Some(count) => Some(format!("release {count} queued by the limit on {scope}")),
+        None => Some(format!("release whatever is queued by the limit on {scope}")),
+    })
 }
 
 /// Lists do not have the sizes of open runs, so this cannot count them.

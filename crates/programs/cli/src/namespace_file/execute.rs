@@ -1,22 +1,20 @@
 //! Makes the changes of a plan. Each is complete in itself, so the next plan continues after an interruption.
 
-use everspan_admin_api::{
-    Limits, RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
-    SubscriptionRequest, UpdateTaskQueueRequest,
-};
+use std::time::Duration;
+
+use everspan_admin_api::SubscriptionRequest;
+use everspan_client::terminal::escape;
 use everspan_proto::{
     common::{Memo, SearchAttributes},
-    namespace::{NamespaceConfig, UpdateNamespaceInfo},
-    operatorservice::{AddSearchAttributesRequest, RemoveSearchAttributesRequest},
     workflowservice as api,
 };
 use futures::{StreamExt, stream};
-use tonic::{Code, Status};
-use uuid::Uuid;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
 
 use super::{
+    calls,
     current::CALLS_AT_ONCE,
-    limits::QUOTAS,
     notifications::Notification,
     plan::{ApplyPlan, PlannedAction, PlannedChange},
     schedules::ScheduleDefinition,
@@ -24,38 +22,33 @@ use super::{
 use crate::{
     api_client::{
         error::{ClientError, Result},
-        new_workflow::proto_duration,
         session::Session,
     },
     backup::progress::{BackupProgress, inform},
 };
 
-fn is_of_schedule(change: &PlannedChange) -> bool {
-    matches!(
-        change.action,
-        PlannedAction::CreateSchedule(..)
-            | PlannedAction::UpdateSchedule(..)
-            | PlannedAction::DeleteSchedule(_)
-    )
-}
+/// Temporal's server caches namespaces and their search attributes, by default for up to 10 seconds.
+const CACHE_WAIT_MAX: Duration = Duration::from_secs(30);
+const CACHE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn all(session: &Session<'_>, plan: &ApplyPlan) -> Result<()> {
     let (mut progress, mut done, total) =
         (BackupProgress::new(session.out.is_json()), 0, plan.changes.len());
     // Schedules do not depend on each other. Deletions still wait for all other changes.
     let is_together = |one: &PlannedChange, other: &PlannedChange| {
-        is_of_schedule(one)
-            && is_of_schedule(other)
+        one.is_of_schedule()
+            && other.is_of_schedule()
             && (one.verb == "delete") == (other.verb == "delete")
     };
     for group in plan.changes.chunk_by(is_together) {
-        let make = async |change| (change, make(session, change).await);
+        let make = async |change| (change, make_when_visible(session, plan, change).await);
         let mut outcomes = stream::iter(group).map(make).buffer_unordered(CALLS_AT_ONCE);
         while let Some((change, outcome)) = outcomes.next().await {
             if let Err(error) = outcome {
                 return Err(ClientError::Outcome(format!(
                     "cannot {} the {}: {error}\nAt least {done} of {total} changes were made. Correct the cause, and apply the file again",
-                    change.verb, change.subject
+                    change.verb,
+                    escape(&change.subject)
                 )));
             }
             done += 1;
@@ -65,122 +58,60 @@ pub(super) async fn all(session: &Session<'_>, plan: &ApplyPlan) -> Result<()> {
     Ok(())
 }
 
-fn admin_done<T>(reply: std::result::Result<T, Status>) -> Result<()> {
-    reply.map(drop).map_err(ClientError::Call)
+/// Repeats a change while another server does not yet see the namespace or the attribute that the plan has created.
+async fn make_when_visible(
+    session: &Session<'_>,
+    plan: &ApplyPlan,
+    change: &PlannedChange,
+) -> Result<()> {
+    let is_early = |error: &ClientError| {
+        plan.changes.iter().any(|earlier| match &earlier.action {
+            PlannedAction::CreateNamespace(_) => error.has_code(Code::NotFound),
+            PlannedAction::AddAttribute(name, _) => {
+                change.is_of_schedule() && error.to_string().contains(name)
+            }
+            _ => false,
+        })
+    };
+    let deadline = Instant::now() + CACHE_WAIT_MAX;
+    loop {
+        match make(session, change).await {
+            Err(error)
+                if plan.is_for_other_server && is_early(&error) && Instant::now() < deadline =>
+            {
+                sleep(CACHE_RETRY_DELAY).await;
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 async fn make(session: &Session<'_>, change: &PlannedChange) -> Result<()> {
-    let (namespace, mut admin) = (session.namespace(), session.admin().await?);
     match &change.action {
-        PlannedAction::CreateNamespace(settings) => {
-            let request = api::RegisterNamespaceRequest {
-                namespace,
-                description: settings.description.clone().unwrap_or_default(),
-                owner_email: settings.email.clone().unwrap_or_default(),
-                data: settings.api_data(),
-                workflow_execution_retention_period: proto_duration(settings.retention),
-                ..Default::default()
-            };
-            session.call(&request).await.map(drop)
-        }
-        PlannedAction::UpdateNamespace { settings, .. } => {
-            let info = UpdateNamespaceInfo {
-                description: settings.description.clone().unwrap_or_default(),
-                owner_email: settings.email.clone().unwrap_or_default(),
-                data: settings.api_data(),
-                ..Default::default()
-            };
-            let config = NamespaceConfig {
-                workflow_execution_retention_ttl: proto_duration(settings.retention),
-                ..Default::default()
-            };
-            let request = api::UpdateNamespaceRequest {
-                namespace,
-                update_info: Some(info),
-                config: Some(config),
-                ..Default::default()
-            };
-            session.call(&request).await.map(drop)
-        }
-        PlannedAction::AddAttribute(name, kind) => {
-            let search_attributes = [(name.clone(), *kind)].into();
-            session
-                .call(&AddSearchAttributesRequest { namespace, search_attributes })
-                .await
-                .map(drop)
-        }
-        PlannedAction::DeleteAttribute(name) => {
-            let search_attributes = vec![name.clone()];
-            session
-                .call(&RemoveSearchAttributesRequest { namespace, search_attributes })
-                .await
-                .map(drop)
-        }
-        PlannedAction::SetQuota(name, limit) => {
-            let mut set = Limits::default();
-            for (_, field) in QUOTAS.iter().filter(|(known, _)| known == name) {
-                *field(&mut set) = *limit;
-            }
-            let reset = Vec::from_iter(limit.is_none().then(|| name.clone()));
-            admin_done(
-                admin
-                    .set_namespace_limits(SetNamespaceLimitsRequest {
-                        namespace,
-                        set: Some(set),
-                        reset,
-                    })
-                    .await,
-            )
-        }
-        PlannedAction::SetLimit(request) => admin_done(
-            admin
-                .set_concurrency_limit(SetConcurrencyLimitRequest { namespace, ..request.clone() })
-                .await,
-        ),
-        PlannedAction::UpdateTaskQueue(name, retries) => {
-            let (task_queue, retry_lost_activities) = (name.clone(), Some(*retries));
-            let request = UpdateTaskQueueRequest { namespace, task_queue, retry_lost_activities };
-            admin_done(admin.update_task_queue(request).await)
-        }
-        PlannedAction::DeleteLimit(scope) => {
-            let request =
-                RemoveConcurrencyLimitRequest { namespace, scope: Some(scope.into()), number: 0 };
-            admin_done(admin.remove_concurrency_limit(request).await)
-        }
         PlannedAction::PutNotification { name, new, replaces } => {
             put_notification(session, name, new, *replaces).await
         }
-        PlannedAction::DeleteNotification(name) => admin_done(
-            admin.remove_subscription(SubscriptionRequest { namespace, name: name.clone() }).await,
-        ),
-        PlannedAction::CreateSchedule(id, new) => {
-            let request = api::CreateScheduleRequest {
-                namespace,
-                schedule_id: id.clone(),
-                schedule: Some(new.schedule()),
-                initial_patch: None,
-                identity: session.identity(),
-                request_id: Uuid::new_v4().to_string(),
-                memo: Some(Memo { fields: new.memo.clone() }),
-                search_attributes: Some(SearchAttributes {
-                    indexed_fields: new.attributes.clone(),
-                }),
-            };
-            session.call(&request).await.map(drop)
-        }
         PlannedAction::UpdateSchedule(id, new) => {
             // The schedule may have been paused since the plan was made.
-            let request = |old| api::UpdateScheduleRequest {
-                schedule: Some(new.over(&ScheduleDefinition::of(old)).schedule()),
-                memo: Some(Memo { fields: new.memo.clone() }),
-                search_attributes: Some(SearchAttributes {
-                    indexed_fields: new.attributes.clone(),
-                }),
-                ..Default::default()
+            let request = |old| {
+                let old = ScheduleDefinition::of(old);
+                let new = new.over(&old);
+                // Temporal's server refuses most updates that have a memo.
+                let is_same = !session.has_codec() && new.marked_memo() == old.marked_memo();
+                api::UpdateScheduleRequest {
+                    schedule: Some(new.schedule()),
+                    memo: (!is_same).then(|| Memo { fields: new.marked_memo() }),
+                    search_attributes: Some(SearchAttributes { indexed_fields: new.attributes }),
+                    ..Default::default()
+                }
             };
             session.update_schedule(id, request).await
         }
         PlannedAction::DeleteSchedule(id) => session.delete_schedule(id).await,
+        action => {
+            let (path, request) = calls::encode(session, action).await?;
+            session.call_encoded(path, request).await.map(drop)
+        }
     }
 }
 
@@ -190,12 +121,13 @@ async fn put_notification(
     new: &Notification,
     replaces: bool,
 ) -> Result<()> {
-    let (mut admin, request) = (session.admin().await?, new.request(session.namespace(), name));
+    let (mut admin, request) =
+        (session.admin().await?, new.request(session.namespace(), name, replaces));
     let mut added = admin.add_subscription(request.clone()).await;
-    // The server checks the name last, so the old subscription goes only if the new one is valid.
+    // Servers before 0.8.0 do not replace. They check the name last, so the old subscription goes only if the new one is valid.
     if replaces && added.as_ref().is_err_and(|status| status.code() == Code::AlreadyExists) {
         let old = SubscriptionRequest { namespace: session.namespace(), name: name.to_owned() };
-        admin_done(admin.remove_subscription(old).await)?;
+        admin.remove_subscription(old).await.map_err(ClientError::Call)?;
         added = admin.add_subscription(request).await;
     }
     let secret = added.map_err(ClientError::Call)?.into_inner().secret;

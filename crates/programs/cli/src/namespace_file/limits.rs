@@ -101,6 +101,18 @@ fn rates_value(rates: &StartRates) -> Value {
     }
 }
 
+/// The keys that identify a limit.
+pub(super) fn scope_entry(scope: &ConcurrencyScope) -> TomlEntry {
+    let (scope, mut entry) = (admin::ConcurrencyScope::from(scope), TomlEntry::default());
+    entry
+        .put("task_queue", scope.task_queue)
+        .put("activity_type", scope.activity_type)
+        .put("workflow_type", scope.workflow_type)
+        .put("by_attribute", scope.by_attribute)
+        .put("by_fairness_key", scope.by_fairness_key);
+    entry
+}
+
 impl ConcurrencyLimit {
     pub(super) fn read(section: Section<'_>) -> FileResult<(ConcurrencyScope, Self)> {
         section.allow("task_queue activity_type workflow_type by_attribute by_fairness_key permits rate keep overrides")?;
@@ -156,13 +168,8 @@ impl ConcurrencyLimit {
     }
 
     pub(super) fn entry(&self, scope: &ConcurrencyScope) -> TomlEntry {
-        let (scope, mut entry) = (admin::ConcurrencyScope::from(scope), TomlEntry::default());
+        let mut entry = scope_entry(scope);
         entry
-            .put("task_queue", scope.task_queue)
-            .put("activity_type", scope.activity_type)
-            .put("workflow_type", scope.workflow_type)
-            .put("by_attribute", scope.by_attribute)
-            .put("by_fairness_key", scope.by_fairness_key)
             .put("permits", self.permits.count())
             .put("rate", (!self.rates.is_empty()).then(|| rates_value(&self.rates)))
             .put("keep", self.keeps_newest.then_some("newest"));

@@ -23,6 +23,8 @@ pub(super) struct Notification {
     format: Option<String>,
     events: Vec<NotifyOn>,
     pub(super) query: String,
+    /// For one on the server: whether it has the file's URL. None if they were not compared.
+    pub(super) has_same_url: Option<bool>,
 }
 
 fn event(name: &str) -> Result<NotifyOn, &'static str> {
@@ -70,6 +72,7 @@ impl Notification {
             query: section.text("query")?.unwrap_or_default().trim().to_owned(),
             variable,
             url,
+            has_same_url: None,
         })
     }
 
@@ -81,6 +84,7 @@ impl Notification {
             format: Some(info.format),
             events: info.events.iter().filter_map(|name| event(name).ok()).collect(),
             query: info.filter,
+            has_same_url: None,
         }
     }
 
@@ -106,11 +110,19 @@ impl Notification {
 
     /// What can be compared with the server's subscription.
     pub(super) fn comparable_entry(&self) -> TomlEntry {
-        self.entry_with("origin", self.origin.as_deref())
+        let mut entry = self.entry_with("origin", self.origin.as_deref());
+        entry.put("url", (self.has_same_url == Some(false)).then_some("(another URL)"));
+        entry
     }
 
-    pub(super) fn request(&self, namespace: String, name: &str) -> AddSubscriptionRequest {
+    pub(super) fn request(
+        &self,
+        namespace: String,
+        name: &str,
+        replace: bool,
+    ) -> AddSubscriptionRequest {
         AddSubscriptionRequest {
+            replace,
             namespace,
             name: name.to_owned(),
             url: self.url.clone().unwrap_or_default(),

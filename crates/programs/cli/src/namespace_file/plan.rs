@@ -1,5 +1,7 @@
 //! Decides what must change so that a namespace matches a file. It calls nothing.
 
+use std::collections::BTreeSet;
+
 use everspan_admin_api::SetConcurrencyLimitRequest;
 use everspan_types::{concurrency::ConcurrencyScope, retention::Retention};
 use serde_json::{Value, json};
@@ -10,6 +12,7 @@ use super::{
     entry::TomlEntry,
     limits::quota_value,
     notifications::Notification,
+    owners::{OwnedParts, Part},
     schedules::ScheduleDefinition,
 };
 use crate::{retention::RETENTION_DEFAULT, search_attributes::type_name};
@@ -41,6 +44,8 @@ pub(super) enum PlannedAction {
     DeleteNotification(String),
     DeleteLimit(ConcurrencyScope),
     DeleteAttribute(String),
+    /// Stores the keys of an owner's parts.
+    ListOwnedParts(String, BTreeSet<String>),
 }
 
 #[derive(Debug)]
@@ -55,11 +60,17 @@ pub(super) struct PlannedChange {
 }
 
 impl PlannedChange {
-    pub(super) fn to_text(&self) -> String {
+    pub(super) fn lines(&self) -> Vec<String> {
         let effect = self.effect.as_ref().map(|effect| format!(", and {effect}"));
-        let differences: String =
-            self.differences.iter().map(|line| format!("\n  {line}")).collect();
-        format!("{} {}{}{differences}", self.verb, self.subject, effect.unwrap_or_default())
+        let head = format!("{} {}{}", self.verb, self.subject, effect.unwrap_or_default());
+        std::iter::once(head)
+            .chain(self.differences.iter().map(|line| format!("  {line}")))
+            .collect()
+    }
+
+    pub(super) fn is_of_schedule(&self) -> bool {
+        use PlannedAction::{CreateSchedule, DeleteSchedule, UpdateSchedule};
+        matches!(self.action, CreateSchedule(..) | UpdateSchedule(..) | DeleteSchedule(_))
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -73,7 +84,23 @@ pub(super) struct ApplyPlan {
     pub(super) changes: Vec<PlannedChange>,
     /// What only pruning would delete.
     pub(super) omitted: Vec<String>,
+    /// What the file omits but cannot prune, because it has another owner or none.
+    pub(super) unowned: Vec<String>,
+    /// Where the namespace goes on differing from the file, or may.
+    pub(super) kept: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    pub(super) owner: Option<String>,
+    pub(super) is_for_other_server: bool,
+    owned_parts: OwnedParts,
     prunes: bool,
+}
+
+/// The first few of some names.
+pub(super) fn short_list(all: &[String]) -> String {
+    let (named, others) = all.split_at(all.len().min(NAMED_MAX));
+    let more =
+        if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+    named.join(", ") + &more
 }
 
 fn single(name: &str, value: impl Into<Value>) -> TomlEntry {
@@ -89,7 +116,14 @@ impl ApplyPlan {
         current: &CurrentNamespace,
         prunes: bool,
     ) -> Result<Self, String> {
-        let (mut plan, old) = (Self { prunes, ..Self::default() }, &current.definition);
+        let old = &current.definition;
+        let mut plan = Self {
+            prunes,
+            owner: desired.owner.clone(),
+            owned_parts: current.owned_parts.clone(),
+            is_for_other_server: current.is_other_server,
+            ..Self::default()
+        };
         plan.settings(name, &desired.settings, current)?;
         for (name, kind) in
             desired.attributes.iter().filter(|(name, _)| !old.attributes.contains_key(*name))
@@ -125,6 +159,13 @@ impl ApplyPlan {
         }
         for (name, new) in &desired.notifications {
             let old = old.notifications.get(name);
+            if old.is_some_and(|old| old.has_same_url.is_none()) {
+                let why = match new.url {
+                    Some(_) => "this server compares only its origin".to_owned(),
+                    None => format!("{} is not set", new.variable),
+                };
+                plan.kept.push(format!("notification {name} may have another URL: {why}"));
+            }
             let mut new = new.clone();
             new.origin = new.origin.or(old.and_then(|old| old.origin.clone()));
             let (entry, replaces) = (new.comparable_entry(), old.is_some());
@@ -136,23 +177,73 @@ impl ApplyPlan {
                 action,
             );
         }
+        plan.schedules(desired, current);
+        plan.deletions(desired, current);
+        plan.list_owned_parts(desired, old);
+        Ok(plan)
+    }
+
+    fn schedules(&mut self, desired: &Definition, current: &CurrentNamespace) {
+        let listed = current.listed_schedules.iter();
+        let left_paused: Vec<_> = listed
+            .filter(|(id, old)| {
+                old.is_paused && old.owner == self.owner && !desired.schedules.contains_key(*id)
+            })
+            .collect();
         for (id, new) in &desired.schedules {
-            let subject = format!("schedule {id}");
-            match old.schedules.get(id) {
+            let (subject, count) = (format!("schedule {id}"), self.changes.len());
+            let effect = match current.definition.schedules.get(id) {
                 Some(old) => {
+                    self.kept
+                        .extend(new.kept_of(old).iter().map(|kept| format!("{subject} {kept}")));
                     let action = PlannedAction::UpdateSchedule(id.clone(), new.clone());
-                    plan.put(subject, Some(old.entry(id)), &new.over(old).entry(id), action);
+                    let result = new.over(old);
+                    self.put(
+                        subject,
+                        Some(old.comparable_entry(id)),
+                        &result.comparable_entry(id),
+                        action,
+                    );
+                    (old.is_paused() && !result.is_paused()).then(|| format!("resume {id}"))
                 }
-                None => plan.put(
-                    subject,
-                    None,
-                    &new.entry(id),
-                    PlannedAction::CreateSchedule(id.clone(), new.clone()),
-                ),
+                None => {
+                    let action = PlannedAction::CreateSchedule(id.clone(), new.clone());
+                    self.put(subject, None, &new.comparable_entry(id), action);
+                    // A renamed schedule is a new one.
+                    let is_alike =
+                        |name: &str| !new.is_paused() && new.workflow_type() == Some(name);
+                    let paused = left_paused.iter().find(|(_, old)| is_alike(&old.workflow_type));
+                    paused.map(|(old, _)| {
+                        format!("run {id} although the schedule {old} of the same type is paused")
+                    })
+                }
+            };
+            if let Some(change) = self.changes.get_mut(count) {
+                change.effect = effect;
             }
         }
-        plan.deletions(desired, current);
-        Ok(plan)
+    }
+
+    fn list_owned_parts(&mut self, desired: &Definition, current: &Definition) {
+        let Some(owner) = self.owner.clone() else { return };
+        let (old, mut new) = (self.owned_parts.list(&owner), desired.part_keys());
+        if !self.prunes {
+            new.extend(old.intersection(&current.part_keys()).cloned());
+        }
+        let removed = old.difference(&new).map(|part| format!("- {part}"));
+        let differences: Vec<_> =
+            removed.chain(new.difference(&old).map(|part| format!("+ {part}"))).collect();
+        if !differences.is_empty() {
+            let subject = format!("list of what {owner} owns");
+            let action = PlannedAction::ListOwnedParts(owner, new);
+            self.changes.push(PlannedChange {
+                verb: "change",
+                subject,
+                differences,
+                effect: None,
+                action,
+            });
+        }
     }
 
     fn put(
@@ -170,17 +261,30 @@ impl ApplyPlan {
         }
     }
 
-    fn delete(&mut self, subject: String, action: PlannedAction) {
-        if self.prunes {
+    fn owns(&self, part: Part<'_>) -> bool {
+        self.owned_parts.is_only_of(self.owner.as_deref(), part)
+    }
+
+    /// Records a part that the file omits. Returns true if it is to be deleted.
+    fn omit(&mut self, subject: &str, is_owned: bool) -> bool {
+        match (is_owned, self.prunes) {
+            (true, false) => self.omitted.push(subject.to_owned()),
+            (false, true) => self.unowned.push(subject.to_owned()),
+            _ => {}
+        }
+        is_owned && self.prunes
+    }
+
+    fn delete(&mut self, subject: String, is_owned: bool, action: PlannedAction) {
+        if self.omit(&subject, is_owned) {
+            let differences = Vec::new();
             self.changes.push(PlannedChange {
                 verb: "delete",
                 subject,
-                differences: Vec::new(),
+                differences,
                 effect: None,
                 action,
             });
-        } else {
-            self.omitted.push(subject);
         }
     }
 
@@ -193,26 +297,27 @@ impl ApplyPlan {
         let fresh = Settings { retention: Some(RETENTION_DEFAULT), ..Settings::default() };
         let old = if current.exists { &current.definition.settings } else { &fresh };
         let mut new = desired.over(old);
-        if desired.retention_completed.is_none() && old.retention_completed.is_some() {
-            match self.prunes {
-                true => new.retention_completed = Some(None),
-                false => self.omitted.push("retention_completed".into()),
+        if desired.retention_completed.is_none()
+            && old.retention_completed.is_some()
+            && self.omit("retention_completed", self.owns(Part::CompletedRetention))
+        {
+            new.retention_completed = Some(None);
+        }
+        for (link, template) in
+            new.links.iter_mut().filter(|(link, _)| !desired.links.contains_key(*link))
+        {
+            if self.omit(&format!("link {link}"), self.owns(Part::Link(link))) {
+                template.clear();
             }
         }
-        for (link, template) in &mut new.links {
-            match (desired.links.contains_key(link), self.prunes) {
-                (true, _) => {}
-                (false, true) => template.clear(),
-                (false, false) => self.omitted.push(format!("link {link}")),
-            }
-        }
-        for (workflow_type, time) in &mut new.expected_durations {
-            match (desired.expected_durations.contains_key(workflow_type), self.prunes) {
-                (true, _) => {}
-                (false, true) => *time = None,
-                (false, false) => {
-                    self.omitted.push(format!("expected duration of {workflow_type}"))
-                }
+        for (kind, time) in &mut new.expected_durations {
+            if !desired.expected_durations.contains_key(kind)
+                && self.omit(
+                    &format!("expected duration of {kind}"),
+                    self.owns(Part::ExpectedDuration(kind)),
+                )
+            {
+                *time = None;
             }
         }
         new.periods().with_update(None, None).map_err(|error| error.to_string())?;
@@ -245,40 +350,53 @@ impl ApplyPlan {
     }
 
     fn deletions(&mut self, desired: &Definition, current: &CurrentNamespace) {
+        use PlannedAction as Action;
         let old = &current.definition;
-        for id in current.schedule_ids.iter().filter(|id| !desired.schedules.contains_key(*id)) {
-            self.delete(format!("schedule {id}"), PlannedAction::DeleteSchedule(id.clone()));
+        for (id, one) in
+            current.listed_schedules.iter().filter(|(id, _)| !desired.schedules.contains_key(*id))
+        {
+            self.delete(
+                format!("schedule {id}"),
+                one.owner == self.owner,
+                Action::DeleteSchedule(id.clone()),
+            );
         }
+        let mut delete = |subject: String, part: Part<'_>, action: Action| {
+            self.delete(subject, self.owns(part), action)
+        };
         for name in
             old.notifications.keys().filter(|name| !desired.notifications.contains_key(*name))
         {
-            self.delete(
+            delete(
                 format!("notification {name}"),
-                PlannedAction::DeleteNotification(name.clone()),
+                Part::Notification(name),
+                Action::DeleteNotification(name.clone()),
             );
         }
         for scope in old.limits.keys().filter(|scope| !desired.limits.contains_key(*scope)) {
-            self.delete(format!("limit on {scope}"), PlannedAction::DeleteLimit(scope.clone()));
-        }
-        for name in old.task_queues.keys().filter(|name| !desired.task_queues.contains_key(*name)) {
-            let action = PlannedAction::UpdateTaskQueue(name.clone(), false);
-            self.delete(format!("settings of the task queue {name}"), action);
-        }
-        for name in old.quotas.keys().filter(|name| !desired.quotas.contains_key(*name)) {
-            self.delete(format!("limit {name}"), PlannedAction::SetQuota(name.clone(), None));
-        }
-        for name in old.attributes.keys().filter(|name| !desired.attributes.contains_key(*name)) {
-            self.delete(
-                format!("search attribute {name}"),
-                PlannedAction::DeleteAttribute(name.clone()),
+            delete(
+                format!("limit on {scope}"),
+                Part::Limit(scope),
+                Action::DeleteLimit(scope.clone()),
             );
         }
-    }
-
-    pub(super) fn omitted_text(&self) -> String {
-        let (named, others) = self.omitted.split_at(self.omitted.len().min(NAMED_MAX));
-        let more =
-            if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
-        named.join(", ") + &more
+        for name in old.task_queues.keys().filter(|name| !desired.task_queues.contains_key(*name)) {
+            let action = Action::UpdateTaskQueue(name.clone(), false);
+            delete(format!("settings of the task queue {name}"), Part::TaskQueue(name), action);
+        }
+        for name in old.quotas.keys().filter(|name| !desired.quotas.contains_key(*name)) {
+            delete(
+                format!("limit {name}"),
+                Part::Quota(name),
+                Action::SetQuota(name.clone(), None),
+            );
+        }
+        for name in old.attributes.keys().filter(|name| !desired.attributes.contains_key(*name)) {
+            delete(
+                format!("search attribute {name}"),
+                Part::Attribute(name),
+                Action::DeleteAttribute(name.clone()),
+            );
+        }
     }
 }

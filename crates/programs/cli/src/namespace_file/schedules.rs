@@ -3,6 +3,7 @@
 //! What has no key, such as a pinned version, is in `extra` as the API's JSON of a `Schedule`. So an export loses nothing.
 
 mod times;
+mod warnings;
 mod workflow;
 
 use std::{collections::HashMap, time::Duration};
@@ -10,22 +11,22 @@ use std::{collections::HashMap, time::Duration};
 use clap::ValueEnum;
 use everspan_api_json::input::message_from_json;
 use everspan_proto::{
-    common::Payload,
+    common::{Memo, Payload},
     schedule::{
         Schedule, ScheduleAction, SchedulePolicies, ScheduleState, schedule_action::Action,
     },
     workflowservice::DescribeScheduleResponse,
 };
-use everspan_types::duration;
+use everspan_types::{Time, duration};
 
 use super::{
+    encodings::PayloadCounts,
     entry::TomlEntry,
-    payloads,
+    owners, payloads,
     section::{FileResult, Section},
 };
-use crate::{
-    api_client::{new_workflow::proto_duration, schedules::workflow_of},
-    schedule::overlap::OverlapPolicy,
+use crate::api_client::{
+    new_workflow::proto_duration, overlap::OverlapPolicy, schedules::workflow_of,
 };
 
 const KEYS: &str = "overlap_policy catchup_window pause_on_failure keep_original_workflow_id paused notes \
@@ -46,6 +47,11 @@ pub(super) struct ScheduleDefinition {
     paused: Option<bool>,
     notes: Option<String>,
     remaining_actions: Option<i64>,
+    /// The entry of its memo that names its owner.
+    pub(super) owner_mark: Option<Payload>,
+    /// True if the server stores a payload in plain that the codec would encode.
+    pub(super) is_stored_plain: bool,
+    text_warnings: Vec<String>,
 }
 
 fn read_fields(
@@ -95,15 +101,24 @@ impl ScheduleDefinition {
                 .switch("keep_original_workflow_id")?
                 .unwrap_or(false),
         };
+        let spec = times::read(section, extra.spec.unwrap_or_default())?;
+        let text_warnings = warnings::of_text(section, &spec);
+        let check_memo = |name: &str, _: &Payload| match name {
+            owners::MEMO_KEY => Err("use `owner`".to_owned()),
+            _ => Ok(()),
+        };
         let schedule = Schedule {
-            spec: Some(times::read(section, extra.spec.unwrap_or_default())?),
+            spec: Some(spec),
             action: Some(ScheduleAction { action: Some(Action::StartWorkflow(started)) }),
             policies: Some(policies),
             state: None,
         };
         Ok(Self {
             schedule,
-            memo: read_fields(section, "schedule_memo", &any_field)?,
+            owner_mark: None,
+            is_stored_plain: false,
+            text_warnings,
+            memo: read_fields(section, "schedule_memo", &check_memo)?,
             attributes: read_fields(section, "schedule_search_attributes", check)?,
             paused: section.switch("paused")?,
             notes: section.text("notes")?,
@@ -118,9 +133,13 @@ impl ScheduleDefinition {
         let state = schedule.state.take().unwrap_or_default();
         let mut attributes = found.search_attributes.unwrap_or_default().indexed_fields;
         attributes.retain(|name, _| !everspan_visibility::is_system_attribute(name));
+        let mut memo = found.memo.unwrap_or_default().fields;
         Self {
             schedule,
-            memo: found.memo.unwrap_or_default().fields,
+            owner_mark: memo.remove(owners::MEMO_KEY),
+            is_stored_plain: false,
+            text_warnings: Vec::new(),
+            memo,
             attributes,
             paused: Some(state.paused),
             notes: Some(state.notes),
@@ -141,8 +160,71 @@ impl ScheduleDefinition {
             paused: self.paused.or(old.paused),
             notes: self.notes.clone().filter(|_| !stays_paused).or(old.notes.clone()),
             remaining_actions: old.remaining_actions,
+            owner_mark: self.owner_mark.clone().or(old.owner_mark.clone()),
             ..self.clone()
         }
+    }
+
+    /// What [`Self::over`] keeps although this definition differs.
+    pub(super) fn kept_of(&self, old: &Self) -> Vec<String> {
+        let (new, mut kept) = (self.over(old), Vec::new());
+        if self.paused.is_none() && old.is_paused() {
+            kept.push("stays paused, because the file does not have `paused = false`".to_owned());
+        }
+        if let Some(notes) =
+            new.notes.as_ref().filter(|_| self.notes.is_some() && self.notes != new.notes)
+        {
+            kept.push(format!("keeps the notes {notes:?} while it is paused"));
+        }
+        if self.remaining_actions != old.remaining_actions {
+            let left = old.remaining_actions.map_or("unlimited".into(), |count| count.to_string());
+            kept.push(format!(
+                "keeps its remaining actions ({left}); `everspan schedule update` changes them"
+            ));
+        }
+        kept
+    }
+
+    /// Each completes a sentence that begins with the schedule.
+    pub(super) fn warnings(&self, now: Time) -> Vec<String> {
+        let times = self.schedule.spec.iter().flat_map(|spec| warnings::of_times(spec, now));
+        let is_spent = self.remaining_actions == Some(0);
+        let spent = is_spent.then(|| {
+            "never runs with `remaining_actions = 0`: omit the key for no limit".to_owned()
+        });
+        self.text_warnings.iter().cloned().chain(times).chain(spent).collect()
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused == Some(true)
+    }
+
+    pub(super) fn workflow_type(&self) -> Option<&str> {
+        Some(&workflow_of(&self.schedule)?.workflow_type.as_ref()?.name)
+    }
+
+    pub(super) fn owner(&self) -> Option<String> {
+        self.owner_mark.as_ref().map(owners::name_in)
+    }
+
+    /// The memo as it is stored.
+    pub(super) fn marked_memo(&self) -> HashMap<String, Payload> {
+        let mark = self.owner_mark.clone().map(|mark| (owners::MEMO_KEY.to_owned(), mark));
+        self.memo.clone().into_iter().chain(mark).collect()
+    }
+
+    /// Counts the payloads that the user gave it.
+    pub(super) fn payload_counts(&self) -> PayloadCounts {
+        let (schedule, memo) =
+            (Some(self.schedule.clone()), Some(Memo { fields: self.memo.clone() }));
+        PayloadCounts::of(&DescribeScheduleResponse { schedule, memo, ..Default::default() })
+    }
+
+    /// Its keys, and what else can differ between a file and the server.
+    pub(super) fn comparable_entry(&self, id: &str) -> TomlEntry {
+        let mut entry = self.entry(id);
+        entry.put("owner", self.owner()).put("stored_without_codec", self.is_stored_plain);
+        entry
     }
 
     pub(super) fn schedule(&self) -> Schedule {

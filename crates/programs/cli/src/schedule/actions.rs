@@ -11,12 +11,13 @@ use everspan_types::Time;
 use prost_types::Timestamp;
 use uuid::Uuid;
 
-use super::{ScheduleFlag, overlap::OverlapPolicy};
+use super::ScheduleFlag;
 use crate::{
     api_client::{
         error::{ClientError, Result},
         flags::{not_blank, timestamp},
         json::JsonObject,
+        overlap::OverlapPolicy,
         printer,
         session::Session,
     },

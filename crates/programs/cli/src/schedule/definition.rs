@@ -12,11 +12,11 @@ use everspan_proto::schedule::{
 use everspan_types::duration;
 use prost_types::Timestamp;
 
-use super::overlap::OverlapPolicy;
 use crate::api_client::{
     error::Result,
     flags::timestamp,
     new_workflow::{NewWorkflowFlags, proto_duration},
+    overlap::OverlapPolicy,
     schedules::workflow_of,
 };
 

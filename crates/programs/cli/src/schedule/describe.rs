@@ -1,18 +1,20 @@
 //! `everspan schedule describe` and `list`.
 
 use clap::Args;
+use everspan_api_json::output::message_to_json;
 use everspan_calendar::words;
 use everspan_client::terminal::Overflow;
 use everspan_proto::schedule::{ScheduleActionResult, ScheduleInfo, ScheduleListEntry};
 use everspan_types::duration;
 use everspan_types::stuck::stopping_failure;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
+use prost::{Message, Name};
 use prost_types::Timestamp;
 
-use super::overlap::OverlapPolicy;
 use crate::api_client::{
     error::Result,
     flags::TimeFormat,
+    overlap::OverlapPolicy,
     printer::{self, Printer},
     schedules::workflow_of,
     session::Session,
@@ -32,6 +34,11 @@ pub(crate) struct ListFlags {
     long: bool,
 }
 
+/// Temporal's CLI prints the payloads of schedules without shorthand.
+fn to_json<M: Message + Name>(message: &M) -> Result<String> {
+    Ok(message_to_json(message, false)?)
+}
+
 fn state(is_paused: bool) -> String {
     if is_paused { "Paused" } else { "Active" }.into()
 }
@@ -41,7 +48,7 @@ pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()>
     let all = session.list_schedules(flags.query.as_deref().unwrap_or_default()).await?;
     if out.is_json() {
         let mut json = out.json_list();
-        all.iter().try_for_each(|entry| json.print(&out.to_json(entry)?))?;
+        all.iter().try_for_each(|entry| json.print(&to_json(entry)?))?;
         return json.finish();
     }
     if all.is_empty() {
@@ -96,7 +103,7 @@ fn recent_runs(out: &Printer, info: &ScheduleInfo) -> String {
 pub(super) async fn print(session: &Session<'_>, id: &str) -> Result<()> {
     let (out, found) = (&session.out, session.describe_schedule(id).await?);
     if out.is_json() {
-        return out.json(&out.to_json(&found)?);
+        return out.json(&to_json(&found)?);
     }
     let (schedule, info) = (found.schedule.unwrap_or_default(), found.info.unwrap_or_default());
     let workflow = workflow_of(&schedule).cloned().unwrap_or_default();

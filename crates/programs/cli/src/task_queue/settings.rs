@@ -13,7 +13,7 @@ use crate::api_client::{
 };
 
 #[derive(Debug, Args)]
-pub(crate) struct UpdateFlags {
+pub(crate) struct QueueSettingFlags {
     /// Task queue
     #[arg(long, short = 't', value_name = "NAME", value_parser = not_blank)]
     task_queue: String,
@@ -23,7 +23,7 @@ pub(crate) struct UpdateFlags {
     retry_lost_activities: Option<bool>,
 }
 
-pub(super) async fn update(session: &Session<'_>, flags: &UpdateFlags) -> Result<()> {
+pub(super) async fn update(session: &Session<'_>, flags: &QueueSettingFlags) -> Result<()> {
     let request = session.with_headers(UpdateTaskQueueRequest {
         namespace: session.namespace(),
         task_queue: flags.task_queue.clone(),

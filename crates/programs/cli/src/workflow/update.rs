@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use everspan_proto::{
+    common::Payload,
     enums::UpdateWorkflowExecutionLifecycleStage as Stage,
     update::{Input, Meta, Outcome, Request, WaitPolicy, outcome::Value},
     workflowservice as api,
@@ -54,7 +55,13 @@ pub(super) async fn execute(session: &Session<'_>, flags: &UpdateFlags) -> Resul
     };
     out.line(&text::payloads(result.as_ref()))?;
     let object = JsonObject::default().text("name", &flags.name).text("updateId", &id);
+    let result = result.filter(|result| !matches!(&result.payloads[..], [only] if is_null(only)));
     out.json(&object.json("result", &out.result_to_json(result.as_ref())?).finish())
+}
+
+/// True for what a handler without a result returns.
+fn is_null(payload: &Payload) -> bool {
+    payload.metadata.get("encoding").is_some_and(|encoding| encoding[..] == *b"binary/null")
 }
 
 async fn send(session: &Session<'_>, flags: &UpdateFlags, id: &str) -> Result<Outcome> {

@@ -38,13 +38,7 @@ pub(super) async fn set(
     let (r, meta) = (request.get_ref(), &service.placement.meta);
     let caller = everspan_rpcs::caller_name(request.extensions()).unwrap_or_default();
     let serve = |namespace: Arc<Namespace>| async move {
-        let scope = scope_of(&meta.snapshot(), namespace.id, r.scope.as_ref(), r.number)?;
-        let change = ConcurrencyChange {
-            reason: r.reason.clone(),
-            identity: if r.identity.is_empty() { caller } else { &r.identity }.to_owned(),
-            ..ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action(r)?)
-        };
-        meta.change_concurrency(namespace.id, change).await?;
+        let scope = store(service, namespace.id, r, caller).await?;
         let limit = meta.counted_concurrency_limit(namespace.id, &scope, COUNTING_WAIT).await;
         let unseen = || Error::unavailable("the limit was set, but this node does not show it now");
         Ok(message(&*limit.ok_or_else(unseen)?, None))
@@ -53,23 +47,52 @@ pub(super) async fn set(
     service.frontend.serve_tenant(call, serve).await.map(Response::new)
 }
 
+/// Creates or changes a limit, and returns its scope.
+pub(super) async fn store(
+    service: &AdminService,
+    namespace: NamespaceId,
+    r: &admin::SetConcurrencyLimitRequest,
+    caller: &str,
+) -> Result<ConcurrencyScope> {
+    let meta = &service.placement.meta;
+    let scope = scope_of(&meta.snapshot(), namespace, r.scope.as_ref(), r.number)?;
+    let change = ConcurrencyChange {
+        reason: r.reason.clone(),
+        identity: if r.identity.is_empty() { caller } else { &r.identity }.to_owned(),
+        ..ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action(r)?)
+    };
+    meta.change_concurrency(namespace, change).await?;
+    Ok(scope)
+}
+
+/// Removes a limit, and returns it.
+pub(super) async fn delete(
+    service: &AdminService,
+    namespace: NamespaceId,
+    r: &admin::RemoveConcurrencyLimitRequest,
+) -> Result<Arc<ConcurrencyLimit>> {
+    let meta = &service.placement.meta;
+    let snapshot = meta.snapshot_if_led().await?;
+    let limit = find(&snapshot, namespace, r.scope.as_ref(), r.number)?;
+    if is_only_pause(&limit) {
+        return Err(Error::FailedPrecondition(format!(
+            "the {} are paused, and have no other limit; `everspan resume` ends the pause",
+            limit.scope
+        )));
+    }
+    let (now, scope) = (everspan_clock::now(), limit.scope.clone());
+    let change = ConcurrencyChange::new(now, scope, ConcurrencyAction::Remove);
+    meta.change_concurrency(namespace, change).await?;
+    Ok(limit)
+}
+
 pub(super) async fn remove(
     service: &AdminService,
     request: Request<admin::RemoveConcurrencyLimitRequest>,
 ) -> Result<Response<admin::ConcurrencyLimit>, Status> {
-    let (r, meta) = (request.get_ref(), &service.placement.meta);
+    let r = request.get_ref();
     let serve = |namespace: Arc<Namespace>| async move {
-        let snapshot = meta.snapshot_if_led().await?;
-        let limit = find(&snapshot, namespace.id, r.scope.as_ref(), r.number)?;
-        if is_only_pause(&limit) {
-            return Err(Error::FailedPrecondition(format!(
-                "the {} are paused, and have no other limit; `everspan resume` ends the pause",
-                limit.scope
-            )));
-        }
-        let (now, scope) = (everspan_clock::now(), limit.scope.clone());
-        let change = ConcurrencyChange::new(now, scope, ConcurrencyAction::Remove);
-        meta.change_concurrency(namespace.id, change).await?;
+        let limit = delete(service, namespace.id, r).await?;
         let is_configured = is_configured(service, &namespace, &limit);
         Ok(admin::ConcurrencyLimit { is_configured, ..message(&limit, None) })
     };

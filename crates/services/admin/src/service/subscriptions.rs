@@ -1,8 +1,10 @@
 //! Checks the callers of `everspan notify`. A subscription outlasts its creator's key, so a change needs `admin`.
 
+use std::sync::Arc;
+
 use everspan_admin_api as admin;
 use everspan_gateway::TenantCall;
-use everspan_meta::SubscriptionChange;
+use everspan_meta::{Namespace, SubscriptionChange};
 use tonic::{Request, Status};
 
 use super::AdminService;
@@ -29,7 +31,8 @@ pub(super) async fn list(
     request: &Request<admin::ListSubscriptionsRequest>,
 ) -> Result<admin::SubscriptionList, Status> {
     let call = call!(request, "ListSubscriptions", is_change: false);
-    frontend.serve_tenant_even_if_soft_deleted(call, |namespace| notifier.list(namespace.id)).await
+    let list = |namespace: Arc<Namespace>| notifier.list(namespace.id, &request.get_ref().urls);
+    frontend.serve_tenant_even_if_soft_deleted(call, list).await
 }
 
 pub(super) async fn remove(

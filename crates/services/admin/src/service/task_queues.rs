@@ -17,24 +17,38 @@ pub(super) async fn update(
     service: &AdminService,
     request: &Request<admin::UpdateTaskQueueRequest>,
 ) -> Result<admin::TaskQueueSettings, Status> {
-    let (r, meta) = (request.get_ref(), &service.placement.meta);
+    let r = request.get_ref();
     let serve = |namespace: Arc<Namespace>| async move {
-        let (name, length_max) = (&r.task_queue, service.limits.id_length_max);
-        if name.is_empty() || name.len() > length_max || name.starts_with(RESERVED_QUEUE) {
-            return Err(Error::invalid(format!(
-                "a task queue's name has 1 to {length_max} bytes, and does not begin with {RESERVED_QUEUE}"
-            )));
-        }
-        let missing = || Error::invalid("the request does not set `retry_lost_activities`");
-        let retries_lost_activities = r.retry_lost_activities.ok_or_else(missing)?;
-        let queue = QueueName::of_activities(namespace.id, name);
-        meta.set_queue_options(queue, QueueOptions { retries_lost_activities }).await?;
-        if !retries_lost_activities {
-            return Ok(admin::TaskQueueSettings { task_queue: name.clone(), ..Default::default() });
-        }
-        Ok(with_workers(service, namespace.id, name).await)
+        let name = &r.task_queue;
+        Ok(match store(service, namespace.id, r).await?.retries_lost_activities {
+            true => with_workers(service, namespace.id, name).await,
+            false => admin::TaskQueueSettings { task_queue: name.clone(), ..Default::default() },
+        })
     };
     service.frontend.serve_tenant(call!(request, "UpdateTaskQueue", is_change: true), serve).await
+}
+
+/// Stores a task queue's options, and returns them.
+pub(super) async fn store(
+    service: &AdminService,
+    namespace: NamespaceId,
+    r: &admin::UpdateTaskQueueRequest,
+) -> Result<QueueOptions, Error> {
+    let (name, length_max) = (&r.task_queue, service.limits.id_length_max);
+    if name.is_empty() || name.len() > length_max || name.starts_with(RESERVED_QUEUE) {
+        return Err(Error::invalid(format!(
+            "a task queue's name has 1 to {length_max} bytes, and does not begin with {RESERVED_QUEUE}"
+        )));
+    }
+    let missing = || Error::invalid("the request does not set `retry_lost_activities`");
+    let retries_lost_activities = r.retry_lost_activities.ok_or_else(missing)?;
+    let queue = QueueName::of_activities(namespace, name);
+    service
+        .placement
+        .meta
+        .set_queue_options(queue, QueueOptions { retries_lost_activities })
+        .await?;
+    Ok(QueueOptions { retries_lost_activities })
 }
 
 pub(super) async fn list(

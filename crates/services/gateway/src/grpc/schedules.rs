@@ -45,12 +45,21 @@ impl Frontend {
         cx: CallContext,
         mut r: api::CreateScheduleRequest,
     ) -> Result<api::CreateScheduleResponse> {
+        let namespace = self.check_new_schedule(&mut r, cx.now)?;
+        self.send_request(&cx, &namespace, &execution(&r.schedule_id), r).await
+    }
+
+    /// Validates and normalises the request, and returns its namespace.
+    pub(super) fn check_new_schedule(
+        &self,
+        r: &mut api::CreateScheduleRequest,
+        now: Time,
+    ) -> Result<Arc<Namespace>> {
         let namespace = self.namespace(&r.namespace)?;
         if r.schedule_id.is_empty() {
             return Err(Error::invalid("ScheduleId is not set on request."));
         }
-        let workflow_id = execution(&r.schedule_id);
-        validate::workflow_id(&workflow_id, self.limits())?;
+        validate::workflow_id(&execution(&r.schedule_id), self.limits())?;
         if r.request_id.is_empty() {
             return Err(Error::invalid("RequestId is not set on request."));
         }
@@ -58,13 +67,13 @@ impl Frontend {
         validate::identity(&r.identity, self.limits())?;
         let (schedule, memo) = (r.schedule.get_or_insert_default(), r.memo.as_ref());
         name_workflow(schedule, &r.schedule_id);
-        self.check_schedule(schedule, memo, &namespace, cx.now)?;
+        self.check_schedule(schedule, memo, &namespace, now)?;
         self.check_run_sizes(&r.namespace, schedule)?;
         if let Some(patch) = &r.initial_patch {
             self.check_patch(&r.namespace, patch)?;
         }
         check_attributes(r.search_attributes.as_mut(), &namespace)?;
-        self.send_request(&cx, &namespace, &workflow_id, r).await
+        Ok(namespace)
     }
 
     pub(crate) async fn update_schedule(

@@ -57,7 +57,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 async fn subscriptions(visit: &Visit, namespace: &str) -> Result<Vec<SubscriptionInfo>, Status> {
-    let request = ListSubscriptionsRequest { namespace: namespace.to_owned() };
+    let request = ListSubscriptionsRequest { namespace: namespace.to_owned(), urls: Vec::new() };
     Ok(visit.admin().list_subscriptions(request).await?.into_inner().subscriptions)
 }
 
@@ -194,6 +194,7 @@ impl EntryForm for AddSubscription {
         let FormRequest { visit, namespace, sent, .. } = request;
         let events = NotifyOn::ALL.map(NotifyOn::name).into_iter().filter(|on| sent.is_on(on));
         let add = AddSubscriptionRequest {
+            replace: false,
             namespace: namespace.clone(),
             name: sent.word("name").to_owned(),
             url: sent.word("url").to_owned(),
