@@ -69,6 +69,9 @@ class Files:
         self.engine = engine
         self.name = engine.buildah("from", "--quiet", image)
         self.root = pathlib.Path(engine.buildah("mount", self.name))
+        # Two runs at once would race to create these mount points.
+        for name in ("dev", "proc", "sys"):
+            (self.root / name).mkdir(exist_ok=True)
         self.image = json.loads(engine.buildah("inspect", self.name))["Docker"]
         # Otherwise buildah 1.28 sometimes mounts a volume of its own instead of the given one.
         engine.buildah("config", f"--volume={VOLUME}-", self.name)

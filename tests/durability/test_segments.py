@@ -148,9 +148,13 @@ async def test_single_node_restores_a_damaged_block(own: harness.Process) -> Non
         harness.add_search_attributes(own.address)
         await orders.change(own, 100)
         await stop_with_blocks(own, own.data_dir, orders)
-        with contextlib.closing(sqlite3.connect(file)) as db:
-            [block] = db.execute(f"SELECT v FROM rows WHERE {BLOCKS}").fetchone()
-        file.write_bytes(file.read_bytes().replace(block, block[:-1] + bytes([block[-1] ^ 1])))
+        with contextlib.closing(sqlite3.connect(file)) as db, db:
+            key, block = db.execute(f"SELECT k, v FROM rows WHERE {BLOCKS}").fetchone()
+            [parity] = db.execute("SELECT v FROM parity").fetchone()
+            damaged = block[:-1] + bytes([block[-1] ^ 1])
+            db.execute("UPDATE rows SET v = ? WHERE k = ?", (damaged, key))
+            # A trigger has deleted the parity, which damage on a disk would not do.
+            db.execute("INSERT INTO parity VALUES (1, ?)", (parity,))
         own.start()
         await orders.check(own)
         await orders.change(own, 50)

@@ -213,6 +213,8 @@ async def primary_with_standbys(sites: Sites, *names: str, **settings: str) -> l
     for site in made:
         site.start()
     await begin(made[0], "first")
+    # Otherwise the totals would be stored ten seconds later, as a change that no test expects.
+    made[0].command("stats")
     for site in made:
         await await_listed(site, {"first"})
     return made

@@ -450,7 +450,8 @@ async def test_a_distant_and_failing_store(sites: Sites, store_proxy: stores.Sto
     east.start()
     west.start()
     await begin(east, "first")
-    await await_listed(west, {"first"})
+    shipped = (await await_shipped(east.members[0]))["manifest"]
+    west.await_status(lambda status: status["standbys"][0]["manifest"] >= shipped)
 
     def delay(request: stores.Handler) -> None:
         time.sleep(0.45)
