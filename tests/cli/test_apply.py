@@ -9,11 +9,11 @@ import random
 import re
 import subprocess
 from collections.abc import Iterator
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from applying import GUIDE, SCHEDULE, Namespace
 from temporalio import client as sdk
 from temporalio import common
 
@@ -24,6 +24,36 @@ from support.timing import sized
 from temporal_server import TemporalServer
 
 pytestmark = pytest.mark.everspan
+
+URL = "http://127.0.0.1:9/secret-path"
+VARIABLES = {"OPS_WEBHOOK_URL": URL, "NOTIFY_OPS_URL": URL}
+GUIDE = (harness.ROOT / "docs/guides/apply.md").read_text().split("```toml\n")[1].split("```")[0]
+SCHEDULE = '[schedules.s]\ntype = "T"\ntask_queue = "q"\n'
+
+
+@dataclass
+class Namespace:
+    server: Process
+    name: str
+    file: pathlib.Path
+
+    def run(self, *words: object, code: int = 0, variables: dict[str, str] = VARIABLES) -> str:
+        flags = ("-n", self.name, "--address", self.server.address)
+        done = run_everspan(*words, *flags, environment=variables, input="")
+        assert done.returncode == code, done.stdout + done.stderr
+        return (
+            done.stdout if words[1] == "export" or "--json" in words else done.stdout + done.stderr
+        )
+
+    def apply(self, text: str, *flags: str, **more: Any) -> str:
+        self.file.write_text(text)
+        return self.run("apply", self.file, *(flags or ["--yes"]), **more)
+
+    def export(self) -> str:
+        return self.run("namespace", "export")
+
+    def json(self, *words: str) -> Any:
+        return json.loads(self.run(*words, "--json"))
 
 
 @pytest.fixture(scope="module")
@@ -464,6 +494,15 @@ def test_file_prunes_only_what_its_owner_alone_has_applied(shop: Namespace) -> N
     assert shop.export() == unowned
 
 
+def test_owners_learn_of_shared_parts_and_keep_each_others_attributes(shop: Namespace) -> None:
+    shop.apply('owner = "pay"\nsearch_attributes.N = "Int"\nlimits.open = 9')
+    mail = f'owner = "mail"\nlimits.open = 5\n{SCHEDULE}search_attributes.N = 1'
+    assert "the file of pay also sets limits.open" in shop.apply(mail)
+    plan = shop.apply('owner = "pay"', "--prune", "--yes")
+    assert "kept: search attribute N, because the schedule s sets it" in plan
+    assert shop.apply(mail).endswith("matches the file\n")
+
+
 def test_plan_lists_differences_that_it_keeps(shop: Namespace) -> None:
     text = f'{SCHEDULE}cron = "@yearly"\nnotes = "n"\nremaining_actions = 3'
     shop.apply(text)
@@ -531,6 +570,7 @@ def test_temporal_server_gets_what_it_supports(tmp_path: pathlib.Path) -> None:
         assert "Made 4 changes" in shop.apply(f'{text}cron = "0 3 * * *"')
         assert "matches the file" in shop.apply(f'{text}cron = "0 3 * * *"')
         assert "Made 1 change" in shop.apply(f'{text}cron = "0 4 * * *"')
+        assert "cannot change the `owner`" in shop.apply(text.replace("pay", "mail"), code=1)
         # Its lists of schedules are eventually consistent.
         until(lambda: 'cron = "0 4 * * *"' in shop.export(), shop.export)
         assert "delete schedule s" in shop.apply(text.split("[")[0], "--prune", "--yes")

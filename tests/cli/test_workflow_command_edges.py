@@ -346,7 +346,8 @@ def test_all_of_temporal_is_there_or_is_named(shell: Shell, temporal: pathlib.Pa
         for command in re.findall(r"^  (\S+)", commands[1] if commands else "", re.MULTILINE):
             if command in ("help", "completion", "server"):
                 continue
-            if re.search(rf"^  {command} |^Other commands:.* {command},", ours, re.MULTILINE):
+            listed = rf"^  {command} |^Other commands:.* {command},| {command}` is an alias"
+            if re.search(listed, ours, re.MULTILINE):
                 paths.append((*path, command))
             else:
                 assert named in shell.run(*path, command, code=2)[1], (path, command)

@@ -10,7 +10,8 @@ use super::inventory::{Inventory, python_test_file};
 const CHECKOUT_TESTS: &str = "everspan-tests";
 
 /// Rust packages whose tests read a document, besides `tidy` and `xtask`.
-const RUST_READERS: [(&str, &str); 2] = [
+const RUST_READERS: [(&str, &str); 3] = [
+    ("docs/guides/apply.md", "everspan-cli"),
     ("docs/reference/commands.md", "everspan-cli"),
     ("docs/reference/tables.md", "everspan-archive-format"),
 ];

@@ -130,6 +130,7 @@ async fn prepare(
     desired.mark_schedules();
     let mut plan = ApplyPlan::new(&session.namespace(), &desired, &current, args.prune)
         .map_err(ClientError::Input)?;
+    effects::keep_used_attributes(session, &mut plan, &desired, &current).await?;
     effects::add(session, &mut plan, &current.definition, args.dry_run).await?;
     if !plan.changes.is_empty() {
         server_check::check(session, &mut plan, args.dry_run).await?;

@@ -92,7 +92,7 @@ const EARLY_SWITCHES: &[&str] = &[
 
 /// Flags of `everspan operator`.
 #[derive(Debug, Args)]
-#[command(after_help = "Other commands: namespace, which is the same as `everspan namespace`")]
+#[command(after_help = "`operator namespace` is an alias of `everspan namespace`")]
 pub(crate) struct OperatorArgs {
     #[command(flatten)]
     client: ClientArgs,

@@ -8,9 +8,11 @@ use everspan_types::concurrency::{ConcurrencyScope, RATES_UNSUPPORTED, SEVERAL_R
 use tonic::Code;
 
 use super::{
+    current::CurrentNamespace,
     definition::Definition,
     limits::QUOTAS,
     plan::{ApplyPlan, PlannedAction},
+    schedules::ScheduleDefinition,
 };
 use crate::{
     api_client::{
@@ -20,6 +22,36 @@ use crate::{
     plural::pluralize,
     retention::{ApiClient, count_runs, expired_runs},
 };
+
+/// Takes the deletion of a search attribute out of a plan if a remaining schedule sets that attribute.
+pub(super) async fn keep_used_attributes(
+    session: &Session<'_>,
+    plan: &mut ApplyPlan,
+    desired: &Definition,
+    current: &CurrentNamespace,
+) -> Result<()> {
+    if !plan.changes.iter().any(|change| matches!(change.action, PlannedAction::DeleteAttribute(_)))
+    {
+        return Ok(());
+    }
+    let mut remaining = desired.schedules.clone();
+    for (id, listed) in &current.listed_schedules {
+        if listed.owner != desired.owner && !remaining.contains_key(id) {
+            let found = session.find_schedule(id).await?;
+            remaining.extend(found.map(|found| (id.clone(), ScheduleDefinition::of(found))));
+        }
+    }
+    plan.changes.retain(|change| {
+        let PlannedAction::DeleteAttribute(name) = &change.action else { return true };
+        let Some((id, _)) = remaining.iter().find(|(_, schedule)| schedule.sets_attribute(name))
+        else {
+            return true;
+        };
+        plan.kept.push(format!("search attribute {name}, because the schedule {id} sets it"));
+        false
+    });
+    Ok(())
+}
 
 /// Adds each change's effect.
 pub(super) async fn add(

@@ -75,7 +75,7 @@ async fn make_when_visible(
     };
     let deadline = Instant::now() + CACHE_WAIT_MAX;
     loop {
-        match make(session, change).await {
+        match make(session, plan, change).await {
             Err(error)
                 if plan.is_for_other_server && is_early(&error) && Instant::now() < deadline =>
             {
@@ -86,7 +86,7 @@ async fn make_when_visible(
     }
 }
 
-async fn make(session: &Session<'_>, change: &PlannedChange) -> Result<()> {
+async fn make(session: &Session<'_>, plan: &ApplyPlan, change: &PlannedChange) -> Result<()> {
     match &change.action {
         PlannedAction::PutNotification { name, new, replaces } => {
             put_notification(session, name, new, *replaces).await
@@ -96,8 +96,9 @@ async fn make(session: &Session<'_>, change: &PlannedChange) -> Result<()> {
             let request = |old| {
                 let old = ScheduleDefinition::of(old);
                 let new = new.over(&old);
-                // Temporal's server refuses most updates that have a memo.
-                let is_same = !session.has_codec() && new.marked_memo() == old.marked_memo();
+                // Temporal's server rejects an update that has a memo. With a codec, an equal one may be stored in plain.
+                let is_same =
+                    new.has_memo_of(&old) && (plan.is_for_other_server || !session.has_codec());
                 api::UpdateScheduleRequest {
                     schedule: Some(new.schedule()),
                     memo: (!is_same).then(|| Memo { fields: new.marked_memo() }),

@@ -106,7 +106,8 @@ pub(super) fn join(
 /// The error names a part that both have.
 fn merge(all: &mut Definition, one: Definition) -> std::result::Result<(), String> {
     let (settings, own) = (&mut all.settings, one.settings);
-    set(&mut all.owner, one.owner, "owner")?;
+    set(&mut all.owner, one.owner, "owner")
+        .map_err(|part| part + ": apply each owner's files separately")?;
     set(&mut settings.description, own.description, "description")?;
     set(&mut settings.email, own.email, "email")?;
     set(&mut settings.retention, own.retention, "retention")?;

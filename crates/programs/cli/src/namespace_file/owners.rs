@@ -60,6 +60,19 @@ impl OwnedParts {
         self.0.get(owner).cloned().unwrap_or_default()
     }
 
+    /// Those of `parts` that another owner sets too, each with that owner. Search attributes are omitted: they cannot change.
+    pub(super) fn conflicts<'p>(
+        &'p self,
+        owner: &'p str,
+        parts: &'p BTreeSet<String>,
+    ) -> impl Iterator<Item = (&'p String, &'p String)> {
+        let attributes = Part::Attribute("").key();
+        let others = self.0.iter().filter(move |(name, _)| *name != owner);
+        let shared =
+            others.flat_map(|(name, list)| list.intersection(parts).map(move |part| (part, name)));
+        shared.filter(move |(part, _)| !part.starts_with(&attributes))
+    }
+
     /// True if the part has this owner and no other, or none if `owner` is None.
     pub(super) fn is_only_of(&self, owner: Option<&str>, part: Part<'_>) -> bool {
         let key = part.key();

@@ -177,13 +177,17 @@ impl ApplyPlan {
                 action,
             );
         }
-        plan.schedules(desired, current);
+        plan.schedules(desired, current)?;
         plan.deletions(desired, current);
         plan.list_owned_parts(desired, old);
         Ok(plan)
     }
 
-    fn schedules(&mut self, desired: &Definition, current: &CurrentNamespace) {
+    fn schedules(
+        &mut self,
+        desired: &Definition,
+        current: &CurrentNamespace,
+    ) -> Result<(), String> {
         let listed = current.listed_schedules.iter();
         let left_paused: Vec<_> = listed
             .filter(|(id, old)| {
@@ -198,6 +202,12 @@ impl ApplyPlan {
                         .extend(new.kept_of(old).iter().map(|kept| format!("{subject} {kept}")));
                     let action = PlannedAction::UpdateSchedule(id.clone(), new.clone());
                     let result = new.over(old);
+                    if current.is_other_server && !result.has_memo_of(old) {
+                        return Err(format!(
+                            "this server cannot change the `owner` or `schedule_memo` of the schedule {id}: delete \
+                             the schedule first, or leave them as they are"
+                        ));
+                    }
                     self.put(
                         subject,
                         Some(old.comparable_entry(id)),
@@ -222,11 +232,15 @@ impl ApplyPlan {
                 change.effect = effect;
             }
         }
+        Ok(())
     }
 
     fn list_owned_parts(&mut self, desired: &Definition, current: &Definition) {
         let Some(owner) = self.owner.clone() else { return };
         let (old, mut new) = (self.owned_parts.list(&owner), desired.part_keys());
+        self.warnings.extend(self.owned_parts.conflicts(&owner, &new).map(|(part, other)| {
+            format!("the file of {other} also sets {part}, so each overwrites the other")
+        }));
         if !self.prunes {
             new.extend(old.intersection(&current.part_keys()).cloned());
         }

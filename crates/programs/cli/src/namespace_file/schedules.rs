@@ -213,6 +213,23 @@ impl ScheduleDefinition {
         self.memo.clone().into_iter().chain(mark).collect()
     }
 
+    /// True if both have the same memo and owner, however their JSON is written.
+    pub(super) fn has_memo_of(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|one| {
+            let mut entry = TomlEntry::default();
+            payloads::put_fields(&mut entry, "memo", &one.marked_memo());
+            entry
+        });
+        own == others
+    }
+
+    /// True if it sets a search attribute, on itself or on its workflows.
+    pub(super) fn sets_attribute(&self, name: &str) -> bool {
+        let of_runs = workflow_of(&self.schedule).and_then(|run| run.search_attributes.as_ref());
+        self.attributes.contains_key(name)
+            || of_runs.is_some_and(|all| all.indexed_fields.contains_key(name))
+    }
+
     /// Counts the payloads that the user gave it.
     pub(super) fn payload_counts(&self) -> PayloadCounts {
         let (schedule, memo) =
