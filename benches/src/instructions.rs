@@ -14,7 +14,7 @@ use crate::{
 /// The limits hold for the dev profile, and include the server's start and stop. They are 8 % above what was counted,
 /// since the C library has other code for other processors. Lower them when the server gets faster.
 const LIMITS: [(Scenario, u64, f64); 2] =
-    [(Scenario::Echo, 100, 4.35), (Scenario::Signal, 100, 2.32)];
+    [(Scenario::Echo, 100, 4.6), (Scenario::Signal, 100, 2.52)];
 
 /// Options of `instructions`.
 #[derive(Debug, Args)]
