@@ -58,10 +58,10 @@ fn document_without_readers_selects_only_the_checks_of_all_documents() {
 
 #[test]
 fn document_selects_tests_that_read_it_but_not_those_that_cite_it() {
-    let cargo = [TIDY, "server xtask"];
-    assert_runs(&["docs/guides/apply.md"], "ci/test_wording.py cli/test_apply.py", &cargo);
+    let (cargo, with_cli) = ([TIDY, "server xtask"], [TIDY, "cli server xtask"]);
+    assert_runs(&["docs/guides/apply.md"], "ci/test_wording.py cli/test_apply.py", &with_cli);
     assert_runs(&["README.md"], "ci/test_wording.py examples/test_tutorial.py", &cargo);
-    assert_runs(&["docs/reference/commands.md"], "ci/test_wording.py", &[TIDY, "cli server xtask"]);
+    assert_runs(&["docs/reference/commands.md"], "ci/test_wording.py", &with_cli);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn web_source_selects_its_folders_and_other_tests_that_request_the_web_ui() {
 #[test]
 fn several_files_select_the_union_of_their_tests_once() {
     let paths = ["docs/guides/apply.md", "tests/cli/test_sql.py", "crates/programs/sim/src/lib.rs"];
-    assert_runs(&paths, "ci/ cli/", &["server sim tests xtask"]);
+    assert_runs(&paths, "ci/ cli/", &["cli server sim tests xtask"]);
 }
 
 #[test]
