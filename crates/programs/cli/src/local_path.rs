@@ -37,7 +37,7 @@ pub(crate) fn read_text(mut source: impl Read) -> std::io::Result<String> {
     everspan_types::text::read(&raw).map_err(std::io::Error::other)
 }
 
-/// Like [`read_text`], but refuses a large file: parsed TOML takes a hundred times its size in memory.
+/// Like [`read_text`], but rejects a large file: parsed TOML takes a hundred times its size in memory.
 pub(crate) fn read_toml(source: impl Read) -> std::io::Result<String> {
     let mut raw = Vec::new();
     if source.take(TOML_BYTES_MAX as u64 + 1).read_to_end(&mut raw)? > TOML_BYTES_MAX {

@@ -113,7 +113,7 @@ impl Codec {
         Ok(converted)
     }
 
-    /// None if there are several payloads, and the server refuses their size.
+    /// None if there are several payloads, and the server rejects their size.
     async fn post(
         &self,
         operation: &str,

@@ -86,7 +86,7 @@ pub(super) struct ApplyPlan {
     pub(super) omitted: Vec<String>,
     /// What the file omits but cannot prune, because it has another owner or none.
     pub(super) unowned: Vec<String>,
-    /// Where the namespace goes on differing from the file, or may.
+    /// The differences from the file that remain, or may remain.
     pub(super) kept: Vec<String>,
     pub(super) warnings: Vec<String>,
     pub(super) owner: Option<String>,

@@ -23,7 +23,7 @@ const PRINTED_MAX: usize = 10;
 /// The messages by the change's position and by whether it lacks a role.
 type Problems = BTreeMap<(usize, bool), String>;
 
-/// Fails if the server would refuse a change. A dry run only warns of missing roles, since it often has fewer.
+/// Fails if the server would reject a change. A dry run only warns of missing roles, since it often has fewer.
 pub(super) async fn check(
     session: &Session<'_>,
     plan: &mut ApplyPlan,
