@@ -108,14 +108,16 @@ impl ShardStore {
     ) -> Result<&'r str> {
         let day = interval_key(namespace, Resolution::Day, row.start);
         let key = Bytes::from(series_key(&day, row.kind, &row.name));
-        if self.get(&key)?.is_some() {
+        if row.name == OTHER_TYPES || self.get(&key)?.is_some() {
             return Ok(&row.name);
         }
         let known = match names.entry(series_key(&day, row.kind, "")) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let stored = self.scan(entry.key(), &past(entry.key()), NAMES_MAX)?;
-                entry.insert(stored.into_iter().map(|(key, _)| key).collect())
+                let stored = self.scan(entry.key(), &past(entry.key()), NAMES_MAX + 1)?;
+                let others = series_key(&day, row.kind, OTHER_TYPES);
+                let keys = stored.into_iter().map(|(key, _)| key);
+                entry.insert(keys.filter(|key| *key != others).collect())
             }
         };
         if known.len() >= NAMES_MAX && !known.contains(&key) {

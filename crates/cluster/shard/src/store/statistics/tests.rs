@@ -128,6 +128,17 @@ fn flood_of_type_names_loses_no_count_and_displaces_no_known_type() {
     assert_eq!(setup.starts(MAIL, Resolution::Day), [("Send".to_owned(), 1)].into());
 }
 
+#[test]
+fn total_of_other_types_does_not_count_against_the_limit_on_names() {
+    let mut setup = Setup::new();
+    setup.start(T0, SHOP, OTHER_TYPES);
+    setup.send(T0, SHOP);
+    (0..NAMES_MAX).for_each(|n| setup.start(T0, SHOP, &format!("Order-{n}")));
+    setup.send(T0, SHOP);
+    let starts = setup.starts(SHOP, Resolution::Day);
+    assert_eq!((starts.len(), starts[OTHER_TYPES]), (NAMES_MAX + 1, 1));
+}
+
 fn setup_with_many_rows() -> Setup {
     let mut setup = Setup::new();
     for now in (0..8).map(|day| T0 + DAY * day) {
