@@ -13,7 +13,10 @@ use everspan_proto::{
 use everspan_shard::{PlainView, Shard, ShardMap, unpack_rows};
 use everspan_storage::{Batch, MemStore, Table};
 use everspan_types::{
-    Limits, RunId, ShardId, golden::RecordKind, splitmix::mix, wire::CHAINED_HISTORIES,
+    Limits, RunId, ShardId,
+    golden::RecordKind,
+    splitmix::mix,
+    wire::{CHAINED_HISTORIES, HISTORY_SKETCHES, PROTOCOL},
 };
 use prost::Message;
 use uuid::Uuid;
@@ -88,7 +91,7 @@ impl Written {
 
 #[test]
 fn growing_conversation_compresses_twentyfold_despite_other_events() {
-    let (mut run, mut conversation) = (Written::new(CHAINED_HISTORIES), text(0, 200_000));
+    let (mut run, mut conversation) = (Written::new(PROTOCOL), text(0, 200_000));
     for call in 1..=80 {
         run.add(&[&conversation]);
         let result = text(call, if call % 10 == 0 { 12_000 } else { 500 });
@@ -102,7 +105,7 @@ fn growing_conversation_compresses_twentyfold_despite_other_events() {
 
 #[test]
 fn interleaved_conversations_are_each_compressed_against_their_own_rows() {
-    let mut run = Written::new(CHAINED_HISTORIES);
+    let mut run = Written::new(PROTOCOL);
     let mut conversations = [text(1, 50_000), text(2, 50_000)];
     run.add(&[&conversations[0], &conversations[1]]);
     for call in 3..20 {
@@ -115,10 +118,73 @@ fn interleaved_conversations_are_each_compressed_against_their_own_rows() {
     run.check();
 }
 
+/// Runs agents that take turns or call at once, and returns how many times smaller the history is stored. Their
+/// conversations begin with `shared` common bytes and `own` different ones.
+fn team_ratio(agents: u64, (shared, own): (usize, usize), is_parallel: bool) -> usize {
+    let mut run = Written::new(PROTOCOL);
+    let start = |agent| [text(0, shared), text(agent, own)].concat();
+    let mut conversations: Vec<_> = (1..=agents).map(start).collect();
+    for call in 1..=40 {
+        let inputs: Vec<&[u8]> = conversations.iter().map(Vec::as_slice).collect();
+        inputs
+            .chunks(if is_parallel { inputs.len() } else { 1 })
+            .for_each(|some| _ = run.add(some));
+        for (agent, conversation) in (0..).zip(&mut conversations) {
+            conversation.extend(text(call * 100 + agent, 200));
+        }
+    }
+    run.check()
+}
+
+#[test]
+fn ten_agents_are_stored_about_as_well_as_one() {
+    for start in [(0, 40_000), (30_000, 10_000)] {
+        let one = team_ratio(1, start, false);
+        for is_parallel in [false, true] {
+            let ten = team_ratio(10, start, is_parallel);
+            assert!(one >= 40 && ten >= one * 9 / 10, "{start:?} {is_parallel}: {one}, {ten}");
+        }
+    }
+}
+
+#[test]
+fn sliding_window_is_stored_in_a_fraction_of_its_size() {
+    // Alone, this text compresses to a half.
+    for (messages, bytes, ratio_min) in [(20, 2_000, 7), (3, 30_000, 3)] {
+        let mut run = Written::new(PROTOCOL);
+        for call in 0..80 {
+            let window: Vec<_> = (call..call + messages).map(|n| text(n, bytes)).collect();
+            run.add(&[&window.concat()]);
+        }
+        let ratio = run.check();
+        assert!(ratio >= ratio_min, "{messages} messages: {ratio}");
+    }
+}
+
+#[test]
+fn conversations_after_many_unrelated_rows_are_compressed_again() {
+    let mut run = Written::new(PROTOCOL);
+    (100..200).for_each(|seed| _ = run.add(&[&text(seed, 9_000)]));
+    let round = |run: &mut Written| (1..=5).map(|n| run.add(&[&text(n, 9_000)])).sum::<usize>();
+    (0..5).for_each(|_| _ = round(&mut run));
+    let stored = round(&mut run);
+    assert!(stored < 2_000, "{stored}");
+}
+
+#[test]
+fn row_without_a_sketch_serves_as_base_after_an_upgrade() {
+    let (mut run, conversation) = (Written::new(CHAINED_HISTORIES), text(1, 50_000));
+    run.add(&[&conversation, &conversation]);
+    run.shard = run.shard.with_view(PlainView::with_protocol(|| HISTORY_SKETCHES));
+    assert!(run.add(&[&conversation]) < 1_000);
+    assert_eq!(run.rows.values().map(|row| row[0]).collect::<Vec<_>>(), [4, 4, 5]);
+    run.check();
+}
+
 #[test]
 fn random_delta_compressed_history_reads_back_unchanged() {
     for seed in 0..12 {
-        let (mut run, mut last) = (Written::new(CHAINED_HISTORIES), text(seed, 9_000));
+        let (mut run, mut last) = (Written::new(PROTOCOL), text(seed, 9_000));
         for step in 0..40 {
             let random = mix(seed << 16 | step);
             let size = usize::try_from(random % 20_000).unwrap();
@@ -136,7 +202,7 @@ fn random_delta_compressed_history_reads_back_unchanged() {
 
 #[test]
 fn delta_chain_restarts_after_its_maximum_length() {
-    let (mut run, same) = (Written::new(CHAINED_HISTORIES), text(1, 9_000));
+    let (mut run, same) = (Written::new(PROTOCOL), text(1, 9_000));
     let whole = (0..1_100).filter(|_| run.add(&[&same]) > 4_000).count();
     assert_eq!(whole, 2);
     run.check();
@@ -156,7 +222,7 @@ fn history_is_not_delta_compressed_if_encrypted_or_cluster_has_older_nodes() {
 
 #[test]
 fn delta_compressed_row_fails_to_decode_with_missing_or_wrong_base_row() {
-    let (mut run, mut other) = (Written::new(CHAINED_HISTORIES), Written::new(CHAINED_HISTORIES));
+    let (mut run, mut other) = (Written::new(PROTOCOL), Written::new(PROTOCOL));
     run.add(&[&text(1, 9_000), &text(1, 9_100)]);
     other.add(&[&text(2, 9_000)]);
     for base in [None, other.rows.get(&key(1))] {
@@ -167,10 +233,15 @@ fn delta_compressed_row_fails_to_decode_with_missing_or_wrong_base_row() {
 
 #[test]
 fn golden_delta_compressed_history_encoding_is_unchanged() {
-    let (mut run, conversation) = (Written::new(CHAINED_HISTORIES), text(1, 300).repeat(30));
+    check_golden(CHAINED_HISTORIES, "chained-history");
+    check_golden(HISTORY_SKETCHES, "sketched-history");
+}
+
+fn check_golden(protocol: u8, name: &'static str) {
+    let (mut run, conversation) = (Written::new(protocol), text(1, 300).repeat(30));
     run.add(&[&conversation, &[&conversation[..], b"more"].concat()]);
     let rows = run.rows.iter().map(|(key, row)| (key.to_vec(), row.to_vec())).collect::<Vec<_>>();
-    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "chained-history");
+    let manifest_dir = env!("CARGO_MANIFEST_DIR");
     let sample = History { events: run.events[1..].to_vec() }.encode_to_vec();
     RecordKind { manifest_dir, name, version: rows[1].1[0] }.check(&sample, &rows, |rows| {
         let (base, row) = (Bytes::from(rows[0].1.clone()), Bytes::from(rows[1].1.clone()));

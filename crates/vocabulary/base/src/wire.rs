@@ -24,7 +24,7 @@
 //! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
 //! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`]; [`CHAINED_HISTORIES`]; [`NAMESPACE_SIZES`]; [`ATTEMPT_ERRORS`]; [`EARLY_OFFERS`] |
-//! | 17 | [`SEGMENTS`]; [`TRAFFIC`]; [`PAUSES`]; [`WORKER_INSTANCES`]; [`BATCH_UPDATES`] |
+//! | 17 | [`SEGMENTS`]; [`TRAFFIC`]; [`PAUSES`]; [`WORKER_INSTANCES`]; [`BATCH_UPDATES`]; [`STATISTICS`]; [`HISTORY_SKETCHES`]; [`RUN_SIZES`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -223,6 +223,10 @@ pub const WORKER_INSTANCES: u8 = 17;
 pub const BATCH_UPDATES: u8 = 17;
 /// First protocol in which shards store the statistics of workflow and activity types.
 pub const STATISTICS: u8 = 17;
+/// First protocol in which a chained history row has a sketch of its content.
+pub const HISTORY_SKETCHES: u8 = 17;
+/// First protocol in which a shard reports all of a run's sizes that have a limit.
+pub const RUN_SIZES: u8 = 17;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

@@ -4,6 +4,7 @@ mod chained;
 mod compression;
 mod deep_failures;
 mod sealed;
+mod sketch;
 
 use std::ops::Range;
 
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::chained::{ChainedRow, RowReader};
 pub(crate) use self::{
-    chained::{CHAINED_BYTES_MIN, is_chained},
+    chained::{CHAINED_BYTES_MIN, chained_protocol, is_chained},
     compression::{compress, is_compressed, is_worth_compressing},
     sealed::{plain, unseal},
 };

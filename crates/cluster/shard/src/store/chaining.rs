@@ -15,7 +15,7 @@ use crate::{
 const SEARCHED_ROWS_MAX: usize = 4_096;
 /// The search for a similar history row to compress against ends after reading this many times the new row's size, plus
 /// [`SEARCHED_BYTES_MIN`].
-const SEARCHED_SIZES_MAX: usize = 4;
+const SEARCHED_SIZES_MAX: usize = 10;
 const SEARCHED_BYTES_MIN: usize = 2 << 20;
 
 impl ShardStore {
@@ -60,7 +60,7 @@ impl ShardStore {
             unread = unread.checked_sub(row.len())?;
             Some((keys::first_event(&key)?, row))
         });
-        history::reader(&self.table, pending, run).chain(row, earlier)
+        history::reader(&self.table, pending, run).chain(row, earlier, self.view.protocol())
     }
 
     /// The rows from `start` up to `end`, in descending order. Stops at the first read error.

@@ -2,10 +2,7 @@
 //! transfers of slots pass them on as they are.
 
 use everspan_storage::Batch;
-use everspan_types::{
-    Error, Result,
-    wire::{CHAINED_HISTORIES, COMPRESSED_HISTORIES},
-};
+use everspan_types::{Error, Result, wire::COMPRESSED_HISTORIES};
 
 use crate::{
     rows::{history, keys},
@@ -17,7 +14,7 @@ impl ShardStore {
     pub(crate) fn check_compressed(&self, batch: &Batch) -> Result<()> {
         let histories = batch.ops.iter().filter(|(key, _)| keys::is_history(key));
         let needed = histories.filter_map(|(_, row)| match row.as_deref()? {
-            row if history::is_chained(row) => Some(CHAINED_HISTORIES),
+            row if history::is_chained(row) => history::chained_protocol(row),
             row => history::is_compressed(row).then_some(COMPRESSED_HISTORIES),
         });
         if needed

@@ -4,20 +4,28 @@
 //! Similar rows are numbered from 0, which has no base. The base of row `n` is `n` without its last nonzero digit in
 //! radix 4, as in Subversion's skip-deltas. So most bases are recent, and a read needs at most five of them.
 //!
+//! A row stores a [sketch](super::sketch) of its content, so a new row can be compared with many earlier ones cheaply.
+//!
 //! A row names its base by event ID and depends only on the base's events. So a copy of a history stays readable under
 //! another run ID, and the base may have any stored form.
 
 use bytes::Bytes;
-use everspan_types::{Result, Time, decode, encode};
-use memchr::memmem;
+use everspan_types::{
+    Result, Time, decode, encode,
+    wire::{CHAINED_HISTORIES, HISTORY_SKETCHES, Tagged},
+};
 use serde::{Deserialize, Serialize};
 use zstd::zstd_safe::{CCtx, CParameter};
 
-use super::{EVENT_TAG, compression, decode_error, decode_event, events_in, sealed};
+use super::{
+    EVENT_TAG, compression, decode_error, decode_event, events_in, sealed, sketch::Fingerprints,
+};
 
 /// The first byte of a chained history row (one that is compressed against an earlier row). No other form begins with
 /// it.
 const CHAINED: u8 = 4;
+/// The first byte of a chained row that is followed by [`ChainedExtensions`].
+const SKETCHED: u8 = 5;
 /// Smallest history row that is compressed against an earlier row, in bytes.
 pub(crate) const CHAINED_BYTES_MIN: usize = 8 << 10;
 /// Largest history row that is compressed against an earlier row, in bytes. It bounds what a damaged row can allocate,
@@ -28,13 +36,14 @@ const RADIX: u16 = 4;
 const SERIES_MAX: u16 = RADIX.pow(5);
 /// Largest decompressed history row that a [`RowReader`] caches to decompress later rows, in bytes.
 const CACHED_BYTES_MAX: usize = 2 << 20;
-/// Number of samples of a history row that are looked up in an earlier row. That row must contain at least half of them
-/// to serve as the compression base.
-const SAMPLES: usize = 8;
-const SAMPLE_BYTES: usize = 48;
-/// Most earlier history rows that are tried as the compression base of a new one. A row that has no base itself counts
-/// twice, since that is typical of unrelated payloads.
-const COMPARISONS_MAX: usize = 4;
+/// Most earlier large rows that a new one is compared with: enough for 20 agents that take turns, and their tool results.
+const COMPARISONS_MAX: usize = 48;
+/// The same after [`COMPARISONS_MAX`] large rows in a row had no base, so that runs without repetition cost little. Every
+/// [`FULL_SEARCH_INTERVAL`]th row is still compared with all.
+const SHORT_COMPARISONS_MAX: usize = 2;
+const FULL_SEARCH_INTERVAL: u32 = 16;
+/// Most earlier rows without a stored sketch that are decompressed to compare them with a new one.
+const UNSKETCHED_MAX: usize = 2;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ChainedRow {
@@ -46,13 +55,41 @@ pub(super) struct ChainedRow {
     /// decompression needs.
     pub(super) last_event_time: Option<Time>,
     frame: Bytes,
+    /// Stored after the other fields, and only in the form [`SKETCHED`].
+    #[serde(skip)]
+    extensions: Option<ChainedExtensions>,
+}
+
+/// The part of a [`ChainedRow`] that may gain fields. Give a new field the next tag.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ChainedExtensions {
+    #[prost(fixed32, repeated, tag = "1")]
+    sketch: Vec<u32>,
+    /// The number of consecutive large rows up to this one that have no base.
+    #[prost(uint32, tag = "2")]
+    unrelated_rows: u32,
+}
+
+/// An earlier row, compared with the new one.
+struct SimilarRow {
+    id: i64,
+    stored: Bytes,
+    number: u16,
+    len: usize,
+    /// How many of its bytes the new row repeats.
+    shared: usize,
 }
 
 impl ChainedRow {
     /// Decodes a history row that is compressed against an earlier one. None for a row of another form.
     pub(super) fn of(row: &[u8]) -> Result<Option<Self>> {
-        let chained = is_chained(row).then(|| decode(CHAINED, row));
-        chained.transpose().map_err(|e| decode_error(&format!("a chained record: {e}")))
+        let chained = match row.first() {
+            Some(&CHAINED) => decode(CHAINED, row),
+            Some(&SKETCHED) => decode::<(Self, Tagged<ChainedExtensions>)>(SKETCHED, row)
+                .map(|(row, Tagged(extensions))| Self { extensions: Some(extensions), ..row }),
+            _ => return Ok(None),
+        };
+        chained.map(Some).map_err(|e| decode_error(&format!("a chained record: {e}")))
     }
 
     pub(super) fn plain_len(&self) -> Result<usize> {
@@ -61,7 +98,16 @@ impl ChainedRow {
 }
 
 pub(crate) fn is_chained(row: &[u8]) -> bool {
-    row.first() == Some(&CHAINED)
+    chained_protocol(row).is_some()
+}
+
+/// The protocol that a cluster needs to store a chained row. None for a row of another form.
+pub(crate) fn chained_protocol(row: &[u8]) -> Option<u8> {
+    match *row.first()? {
+        CHAINED => Some(CHAINED_HISTORIES),
+        SKETCHED => Some(HISTORY_SKETCHES),
+        _ => None,
+    }
 }
 
 /// Decompresses the history rows of one run, however they are stored.
@@ -126,6 +172,7 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         &mut self,
         row: &Bytes,
         earlier: impl Iterator<Item = (i64, Bytes)>,
+        protocol: u8,
     ) -> Option<Bytes> {
         let is_large = (CHAINED_BYTES_MIN..=CHAINED_BYTES_MAX).contains(&row.len());
         if !is_large || row[0] != EVENT_TAG || looks_random(row) {
@@ -137,41 +184,95 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         }
         let (_, last) = events_in(0, row).last()?.ok()?;
         let last_event_time = decode_event(last).ok()?.event_time.as_ref().map(Time::from_proto);
-        let (base, number, frame) = match self.find_base(row, earlier) {
+        let fingerprints = Fingerprints::of(row);
+        let (similar, unrelated_rows) = self.most_similar(row.len(), &fingerprints, earlier);
+        let base = similar.and_then(|similar| self.choose_base(row.len(), &fingerprints, similar));
+        let (base, number, frame) = match base {
             Some((base, number, prefix)) => (Some(base), number, compress_after(&prefix, row)?),
             None => (None, 0, compression::frame(row)?),
         };
         let frame = frame.into();
-        Some(encode(CHAINED, &ChainedRow { base, number, last_event_time, frame }).into())
+        let chained = ChainedRow { base, number, last_event_time, frame, extensions: None };
+        if protocol < HISTORY_SKETCHES {
+            return Some(encode(CHAINED, &chained).into());
+        }
+        let unrelated_rows = if base.is_some() { 0 } else { unrelated_rows.saturating_add(1) };
+        let extensions = ChainedExtensions { sketch: fingerprints.sketch, unrelated_rows };
+        Some(encode(SKETCHED, &(chained, Tagged(extensions))).into())
     }
 
-    /// Finds an earlier history row that is similar to `row`, as its compression base. Returns the base's event ID, the
-    /// new row's number in its series, and the base's decompressed bytes.
-    fn find_base(
+    /// Finds the earlier row of which a new row of `len` bytes repeats most. Also returns the latest value of
+    /// [`ChainedExtensions::unrelated_rows`].
+    fn most_similar(
         &mut self,
-        row: &[u8],
+        len: usize,
+        new: &Fingerprints,
         earlier: impl Iterator<Item = (i64, Bytes)>,
-    ) -> Option<(i64, u16, Bytes)> {
-        let (similar_size, mut comparisons) = (row.len() / 2..=row.len() * 2, 0);
-        for (id, previous) in earlier {
-            if !similar_size.contains(&super::plain_len(&previous).ok()?) {
-                continue;
+    ) -> (Option<SimilarRow>, u32) {
+        let (mut best, mut unrelated, mut unsketched) = (None::<SimilarRow>, None, 0);
+        // Reading a far larger base would cost more than it saves.
+        let sizes = (len / 8).max(CHAINED_BYTES_MIN / 2)..=len * 4;
+        let large = earlier.filter(|(_, row)| is_chained(row) || row.len() >= *sizes.start());
+        for (compared, (id, stored)) in (1..).zip(large) {
+            let Ok(chained) = ChainedRow::of(&stored) else { break };
+            let extensions = chained.as_ref().and_then(|row| row.extensions.as_ref());
+            unrelated = unrelated.or(extensions.map(|extensions| extensions.unrelated_rows));
+            unsketched += usize::from(extensions.is_none());
+            if (extensions.is_some() || unsketched <= UNSKETCHED_MAX)
+                && super::plain_len(&stored).is_ok_and(|len| sizes.contains(&len))
+                && let Some(row) = self.compare(new, id, stored, chained)
+                && row.shared > best.as_ref().map_or(len / 8, |best| best.shared)
+            {
+                // The new row only adds to this one, so no older row can be much better.
+                let is_extended = row.shared == row.len && row.shared >= len - len / 4;
+                best = Some(row);
+                if is_extended {
+                    break;
+                }
             }
-            let number = ChainedRow::of(&previous).ok()?.map_or(0, |row| row.number) + 1;
-            if number >= SERIES_MAX {
-                return None;
-            }
-            let (base, stored) = self.ancestor(id, previous, base_number(number)).ok()?;
-            let prefix = self.plain(base, &stored).ok()?;
-            if mostly_repeats(row, &prefix) {
-                return Some((base, number, prefix));
-            }
-            comparisons += if number == 1 { 2 } else { 1 };
-            if comparisons >= COMPARISONS_MAX {
+            if compared >= comparisons_max(unrelated.unwrap_or(0)) {
                 break;
             }
         }
-        None
+        (best, unrelated.unwrap_or(0))
+    }
+
+    /// Compares a stored row with the new one. `chained` is its decoded form. None if it is unreadable.
+    fn compare(
+        &mut self,
+        new: &Fingerprints,
+        id: i64,
+        stored: Bytes,
+        chained: Option<ChainedRow>,
+    ) -> Option<SimilarRow> {
+        let (len, number) = (super::plain_len(&stored).ok()?, chained.as_ref().map(|c| c.number));
+        let sketch = match chained.and_then(|row| row.extensions) {
+            Some(extensions) => extensions.sketch,
+            None => Fingerprints::of(&self.plain(id, &stored).ok()?).sketch,
+        };
+        let shared = new.shared_bytes(&sketch, len);
+        Some(SimilarRow { id, stored, number: number.unwrap_or(0), len, shared })
+    }
+
+    /// Places a new row after the most similar one in its series. Returns the base's event ID, the new row's number, and
+    /// the base's decompressed bytes. None if a new series is better.
+    fn choose_base(
+        &mut self,
+        len: usize,
+        new: &Fingerprints,
+        previous: SimilarRow,
+    ) -> Option<(i64, u16, Bytes)> {
+        // Content that is replaced this quickly, such as the latest screenshots, is only in the previous row.
+        let is_replaced = previous.shared <= previous.len - previous.len / 8;
+        let step = if is_replaced { (last_unit(previous.number) / RADIX).max(1) } else { 1 };
+        let number = previous.number.checked_add(step).filter(|number| *number < SERIES_MAX)?;
+        let (id, stored) = self.ancestor(previous.id, previous.stored, base_number(number)).ok()?;
+        let base = self.compare(new, id, stored.clone(), ChainedRow::of(&stored).ok()?)?;
+        // A base that the conversation has outgrown still helps. One that it has mostly dropped wastes the series.
+        if id != previous.id && base.shared < base.len.min(len) / 2 {
+            return None;
+        }
+        Some((id, number, self.plain(id, &stored).ok()?))
     }
 
     /// Follows the compression bases of a history row, and returns the first row on the way whose number in the series
@@ -189,18 +290,24 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
 /// The number of the row that row `number` of a series is compressed against: `number`, which is positive, with its
 /// last nonzero digit in radix 4 cleared.
 fn base_number(number: u16) -> u16 {
-    let unit = RADIX.pow(number.trailing_zeros() / RADIX.ilog2() + 1);
-    number - number % unit
+    number - number % (last_unit(number) * RADIX)
+}
+
+/// The place value of a row number's last nonzero digit in radix 4, or [`SERIES_MAX`] for 0.
+fn last_unit(number: u16) -> u16 {
+    RADIX.pow((number | SERIES_MAX).trailing_zeros() / RADIX.ilog2())
+}
+
+/// Most earlier rows that a new one is compared with, after this many consecutive rows without a base.
+fn comparisons_max(unrelated_rows: u32) -> usize {
+    let is_short = unrelated_rows as usize >= COMPARISONS_MAX
+        && !unrelated_rows.is_multiple_of(FULL_SEARCH_INTERVAL);
+    if is_short { SHORT_COMPARISONS_MAX } else { COMPARISONS_MAX }
 }
 
 /// Returns `count` evenly spaced slices of a row, each `bytes` long.
 fn samples(row: &[u8], count: usize, bytes: usize) -> impl Iterator<Item = &[u8]> {
     (0..count).map(move |n| &row[row.len() * (2 * n + 1) / (2 * count)..][..bytes])
-}
-
-fn mostly_repeats(row: &[u8], prefix: &[u8]) -> bool {
-    let samples = samples(row, SAMPLES, SAMPLE_BYTES);
-    samples.filter(|sample| memmem::find(prefix, sample).is_none()).nth(SAMPLES / 2).is_none()
 }
 
 /// True if samples of a row look incompressible. 512 random bytes have about 220 different values, and text has fewer
