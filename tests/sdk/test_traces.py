@@ -28,7 +28,7 @@ pytestmark = pytest.mark.everspan
 
 SPAN = "00f067aa0ba902b7"
 # Fields of a span in the protobuf of OpenTelemetry.
-TRACE_ID, SPAN_ID, PARENT, NAME = 1, 2, 4, 5
+TRACE_ID, SPAN_ID, PARENT, NAME, ATTRIBUTES, LINKS = 1, 2, 4, 5, 9, 13
 
 
 @dataclass
@@ -40,6 +40,13 @@ class Span:
     parent: str
     name: str
     raw: bytes
+
+    def text(self, key: str) -> str | None:
+        """The value of a string attribute."""
+        pairs = (
+            pair for pair in parts(self.raw, ATTRIBUTES) if next(parts(pair, 1)) == key.encode()
+        )
+        return next((next(parts(next(parts(pair, 2)), 1)).decode() for pair in pairs), None)
 
 
 @dataclass
@@ -248,3 +255,37 @@ async def test_a_run_is_one_trace(
     assert {span.parent for span in spans if not span.name.startswith("workflow")} == {run.id}
     assert all(b"queue_time_ms" in span.raw for span in spans if span.name.startswith("activity"))
     assert not any(b"secret" in span.raw for span in spans)
+
+
+async def test_all_runs_are_traced_with_summaries_error_types_links_and_unfinished_steps(
+    tmp_path: pathlib.Path, collector: tuple[Collector, str]
+) -> None:
+    received, address = collector
+    own = started(tmp_path, address, 0, EVERSPAN_TRACES_ALL_RUNS="true")
+    worker = RawWorker(await Client.connect(own.address), "agent")
+    await worker.start()
+    await worker.decide(command("continue_as_new_workflow_execution"))
+    summary = {"summary": {"metadata": {"encoding": b"json/plain"}, "data": b'"Planner"'}}
+    retry = {"initial_interval": {"nanos": 1_000_000}}
+    step = worker.activity("a", retry_policy=retry, heartbeat_timeout={"seconds": 5})
+    await worker.decide(step | {"user_metadata": summary})
+    failure = {"message": "secret", "application_failure_info": {"type": "RateLimited"}}
+    token = await worker.take_activity()
+    await worker.call("RespondActivityTaskFailed", task_token=token, failure=failure)
+    # The second attempt sends no heartbeat, so the third begins after its timeout.
+    await worker.take_activity()
+    await worker.take_activity(identity="hanging")
+    await worker.handle.terminate()
+    own.stop()
+
+    first, *attempts, second = received.spans
+    keys = ("everspan.summary", "everspan.outcome", "error.type")
+    assert [tuple(map(span.text, keys)) for span in attempts] == [
+        ("Planner", "failed", "RateLimited"),
+        ("Planner", "timed_out", "HeartbeatTimeout"),
+        ("Planner", "unfinished", None),
+    ]
+    assert attempts[-1].text("everspan.worker") == "hanging"
+    (link,) = parts(second.raw, LINKS)
+    assert [next(parts(link, n)).hex() for n in (TRACE_ID, SPAN_ID)] == [first.trace, first.id]
+    assert second.text("everspan.first_run_id") == first.text("everspan.run_id")

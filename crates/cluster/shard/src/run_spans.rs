@@ -17,13 +17,15 @@ pub struct SpanSampling {
     pub one_in: u32,
 }
 
-/// A span that has ended. It contains no payloads and no error messages.
+/// A span that has ended. It contains no inputs, results or error messages.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RunSpan {
     pub trace_id: u128,
     pub span_id: u64,
     /// The ID of the parent span; 0 for the root of a trace.
     pub parent_id: u64,
+    /// The trace ID and span ID of the run that this one continues, retries or follows by cron.
+    pub link: Option<(u128, u64)>,
     pub name: String,
     pub start: Time,
     pub end: Time,
@@ -59,6 +61,15 @@ impl RunTrace {
         let parent =
             info.parent.as_ref().map(|parent| span_id(parent.run_id, parent.initiated_event_id, 0));
         is_sampled.then_some(Self { trace_id: root.as_u128(), parent_id: parent.unwrap_or(0) })
+    }
+
+    /// The trace ID and span ID of the run before this one in its chain. A chain can last for years, so each of its
+    /// runs has its own trace, unless it is part of a parent's or a caller's.
+    pub(crate) fn previous_run(self, info: &Info) -> Option<(u128, u64)> {
+        let previous = Uuid::parse_str(&info.continued_run_id).ok()?;
+        let is_own = self.trace_id == info.run_id.0.as_u128();
+        let trace_id = if is_own { previous.as_u128() } else { self.trace_id };
+        Some((trace_id, span_id(RunId(previous), 0, 0)))
     }
 }
 

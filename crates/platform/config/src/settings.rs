@@ -465,6 +465,8 @@ settings! {
         /// Sampling rate: one in this many requests and runs without a trace context is traced. 0: none. Those with a
         /// trace context follow the caller's sampling decision.
         sampled_one_in: u32 = 100, in 0..=1_000_000_000;
+        /// Traces every run without a trace context. `sampled_one_in` then applies only to requests.
+        all_runs: bool = false;
     }
 
     /// Numbers of threads.

@@ -20,7 +20,8 @@ use opentelemetry::{
     InstrumentationScope, KeyValue,
     propagation::TextMapPropagator,
     trace::{
-        SpanContext, SpanKind, Status, TraceContextExt, TraceFlags, TraceState, TracerProvider,
+        Link, SpanContext, SpanKind, Status, TraceContextExt, TraceFlags, TraceState,
+        TracerProvider,
     },
 };
 use opentelemetry_http::{Bytes, HeaderExtractor, HttpClient, HttpError};
@@ -62,6 +63,7 @@ struct Traces {
     /// The spans of runs come with their IDs, which the provider cannot do. With their own queue, calls cannot displace them.
     runs: BatchSpanProcessor,
     sampled_one_in: u32,
+    run_sampling: SpanSampling,
     /// Calls without a trace context.
     calls: AtomicU32,
 }
@@ -100,7 +102,15 @@ pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
         .build();
     let tracer = provider.tracer(SERVICE);
     let sampled_one_in = config.traces.sampled_one_in;
-    let _ = TRACES.set(Traces { provider, runs, sampled_one_in, calls: AtomicU32::new(0) });
+    let run_sampling =
+        SpanSampling { one_in: if config.traces.all_runs { 1 } else { sampled_one_in } };
+    let _ = TRACES.set(Traces {
+        provider,
+        runs,
+        sampled_one_in,
+        run_sampling,
+        calls: AtomicU32::new(0),
+    });
     Ok(Some(tracer))
 }
 
@@ -127,7 +137,7 @@ pub(crate) fn call_spans() -> CallSpans {
 
 /// Which runs are traced; none without traces.
 pub(crate) fn span_sampling() -> Option<SpanSampling> {
-    TRACES.get().map(|traces| SpanSampling { one_in: traces.sampled_one_in })
+    TRACES.get().map(|traces| traces.run_sampling)
 }
 
 /// Queues the span of a run or a step.
@@ -137,6 +147,17 @@ pub(crate) fn export(span: RunSpan) {
     let (trace, id) = (span.trace_id.into(), span.span_id.into());
     let texts = span.texts.into_iter().map(|(key, text)| KeyValue::new(key, text));
     let numbers = span.numbers.into_iter().map(|(key, number)| KeyValue::new(key, number));
+    let mut links = SpanLinks::default();
+    links.links.extend(span.link.map(|(trace, id)| {
+        let flags = TraceFlags::SAMPLED;
+        Link::with_context(SpanContext::new(
+            trace.into(),
+            id.into(),
+            flags,
+            false,
+            TraceState::NONE,
+        ))
+    }));
     traces.runs.on_end(SpanData {
         span_context: SpanContext::new(trace, id, TraceFlags::SAMPLED, false, TraceState::NONE),
         parent_span_id: span.parent_id.into(),
@@ -148,7 +169,7 @@ pub(crate) fn export(span: RunSpan) {
         attributes: texts.chain(numbers).collect(),
         dropped_attributes_count: 0,
         events: SpanEvents::default(),
-        links: SpanLinks::default(),
+        links,
         status: if span.is_error { Status::error("") } else { Status::Unset },
         instrumentation_scope: InstrumentationScope::builder(SERVICE).build(),
     });

@@ -174,6 +174,12 @@ pub fn headline(failure: &Failure) -> String {
     join_type_and_message(&shorten(error_type), &shorten(&message))
 }
 
+/// Like [`FailureRecord::error_type`], without the cost of a cause.
+#[must_use]
+pub fn error_type(failure: &Failure) -> String {
+    shorten(error(failure).0)
+}
+
 /// A text at the length that records allow.
 #[must_use]
 pub fn shorten(text: &str) -> String {

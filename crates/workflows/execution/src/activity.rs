@@ -446,6 +446,8 @@ impl Transaction<'_> {
                 task_queue: activity.task_queue.clone(),
                 scheduled_time,
                 started_time: started.as_ref().map(|started| started.time),
+                is_timeout: !is_reported,
+                error_type: everspan_types::failure::error_type(failure),
                 error: AttemptError {
                     attempt,
                     time: self.ctx.now,

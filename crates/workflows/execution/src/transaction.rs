@@ -108,6 +108,10 @@ pub struct RetriedAttempt {
     /// When the attempt was offered to workers. `started_time` is when one took it.
     pub scheduled_time: Time,
     pub started_time: Option<Time>,
+    /// True if the server ended it at a timeout, and false if a worker reported its failure.
+    pub is_timeout: bool,
+    /// May be empty.
+    pub error_type: String,
     pub error: everspan_types::run_report::AttemptError,
 }
 

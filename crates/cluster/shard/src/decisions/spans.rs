@@ -1,12 +1,13 @@
 //! Builds tracing spans for the runs that a change closes, and for their activities, timers, children and Nexus
 //! operations.
 
-use everspan_execution::{RetriedAttempt, Transition, state::Info};
+use everspan_execution::{RetriedAttempt, State, Transition, state::Info};
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,
+    failure::Failure,
     history::{HistoryEvent, history_event::Attributes},
 };
-use everspan_types::Time;
+use everspan_types::{Time, failure};
 
 use crate::{
     outcome::{Effect, Outcome},
@@ -14,6 +15,11 @@ use crate::{
     run_spans::{RunSpan, RunTrace, SpanSampling, span_id},
     store::ShardStore,
 };
+
+/// The outcome of a step that was still pending when its run closed.
+const UNFINISHED: &str = "unfinished";
+/// Most such steps of a run that get a span.
+const UNFINISHED_MAX: usize = 200;
 
 /// For an event that ends an activity, timer, child or Nexus operation: the ID of the event that began it, the ID of
 /// its last attempt's start (or 0), and the outcome.
@@ -58,6 +64,37 @@ fn step_end(event: &HistoryEvent) -> Option<(i64, i64, &'static str)> {
     })
 }
 
+/// The failure in an event that ends a step or a run.
+fn failure_of(event: &HistoryEvent) -> Option<&Failure> {
+    use Attributes as A;
+    match event.attributes.as_ref()? {
+        A::ActivityTaskFailedEventAttributes(a) => a.failure.as_ref(),
+        A::ActivityTaskTimedOutEventAttributes(a) => a.failure.as_ref(),
+        A::ChildWorkflowExecutionFailedEventAttributes(a) => a.failure.as_ref(),
+        A::NexusOperationFailedEventAttributes(a) => a.failure.as_ref(),
+        A::NexusOperationTimedOutEventAttributes(a) => a.failure.as_ref(),
+        A::WorkflowExecutionFailedEventAttributes(a) => a.failure.as_ref(),
+        _ => None,
+    }
+}
+
+/// Adds OpenTelemetry's attribute for the class of an error. An error without a type is classed by its outcome.
+fn add_error_type(span: &mut RunSpan, error_type: Option<String>, outcome: &str) {
+    if span.is_error {
+        let error_type = error_type.filter(|name| !name.is_empty());
+        span.texts.push(("error.type", error_type.unwrap_or_else(|| outcome.to_owned())));
+    }
+}
+
+/// Adds the summary that the workflow's code gave a step or run, unless it is encoded. `first` is its first event.
+fn add_summary(span: &mut RunSpan, first: &HistoryEvent) {
+    let payload = first.user_metadata.as_ref().and_then(|metadata| metadata.summary.as_ref());
+    let is_json = |encoding: &bytes::Bytes| encoding == "json/plain";
+    let plain = payload.filter(|payload| payload.metadata.get("encoding").is_some_and(is_json));
+    let summary = plain.and_then(|payload| serde_json::from_slice::<String>(&payload.data).ok());
+    span.texts.extend(summary.map(|summary| ("everspan.summary", summary)));
+}
+
 fn time_of(event: &HistoryEvent) -> Time {
     event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto)
 }
@@ -84,6 +121,7 @@ impl SpanMaker<'_> {
             trace_id: self.trace.trace_id,
             span_id,
             parent_id: self::span_id(info.run_id, 0, 0),
+            link: None,
             name,
             start,
             end: end.max(start),
@@ -98,14 +136,22 @@ impl SpanMaker<'_> {
         }
     }
 
-    fn of_run(&self) -> RunSpan {
+    fn event(&self, id: i64) -> Option<HistoryEvent> {
+        self.store.event_with(&self.out.batch, self.info.run_id, id).ok()
+    }
+
+    /// The span of the run, which `last` closes.
+    fn of_run(&self, last: Option<&HistoryEvent>) -> RunSpan {
         let info = self.info;
         let status = Status::try_from(info.status).unwrap_or_default().as_str_name();
         let outcome = status.trim_start_matches("WORKFLOW_EXECUTION_STATUS_").to_lowercase();
         let times = (info.start_time, info.close_time.unwrap_or(info.start_time));
         let name = format!("workflow {}", info.workflow_type);
-        let span = self.span(name, span_id(info.run_id, 0, 0), times, &outcome);
-        RunSpan { parent_id: self.trace.parent_id, ..span }
+        let mut span = self.span(name, span_id(info.run_id, 0, 0), times, &outcome);
+        add_error_type(&mut span, last.and_then(failure_of).map(failure::error_type), &outcome);
+        self.event(1).inspect(|first| add_summary(&mut span, first));
+        span.texts.push(("everspan.first_run_id", info.first_run_id.to_string()));
+        RunSpan { parent_id: self.trace.parent_id, link: self.trace.previous_run(info), ..span }
     }
 
     fn of_retried(&self, attempt: &RetriedAttempt) -> RunSpan {
@@ -114,7 +160,10 @@ impl SpanMaker<'_> {
         let nanos = i64::try_from(error.time.since(Time::ZERO).as_nanos()).unwrap_or(1);
         let id = span_id(self.info.run_id, attempt.scheduled_event_id, nanos);
         let name = format!("activity {}", attempt.activity_type);
-        let mut span = self.span(name, id, (attempt.scheduled_time, error.time), "failed");
+        let outcome = if attempt.is_timeout { "timed_out" } else { "failed" };
+        let mut span = self.span(name, id, (attempt.scheduled_time, error.time), outcome);
+        add_error_type(&mut span, Some(attempt.error_type.clone()), outcome);
+        self.event(attempt.scheduled_event_id).inspect(|first| add_summary(&mut span, first));
         span.texts.push(("everspan.task_queue", attempt.task_queue.clone()));
         if let Some(started) = attempt.started_time {
             add_attempt(&mut span, error.attempt, started, &error.worker);
@@ -126,11 +175,42 @@ impl SpanMaker<'_> {
     /// first event cannot be read.
     fn of_step(&self, end: &HistoryEvent) -> Option<RunSpan> {
         let (first, started, outcome) = step_end(end)?;
-        let run = self.info.run_id;
-        let read = |id| self.store.event_with(&self.out.batch, run, id).ok();
-        let begin = read(first)?;
-        let times = (time_of(&begin), time_of(end));
-        let mut span = self.span(String::new(), span_id(run, first, 0), times, outcome);
+        let mut span = self.of_step_until(first, time_of(end), outcome)?;
+        add_error_type(&mut span, failure_of(end).map(failure::error_type), outcome);
+        if let Some(event) = (started > 0).then(|| self.event(started)).flatten()
+            && let Some(Attributes::ActivityTaskStartedEventAttributes(a)) = &event.attributes
+        {
+            add_attempt(&mut span, a.attempt, time_of(&event), &a.identity);
+        }
+        Some(span)
+    }
+
+    /// The spans of the steps that are still pending when their run closes. One of them is often the reason.
+    fn of_unfinished(&self, state: &State) -> Vec<RunSpan> {
+        let end = self.info.close_time.unwrap_or(self.info.start_time);
+        let steps = state.activities.values().map(|activity| activity.scheduled_event_id);
+        let steps = steps
+            .chain(state.children.values().map(|child| child.initiated_event_id))
+            .chain(state.nexus.iter().map(|(id, _)| *id))
+            .chain(state.timers.values().map(|timer| timer.started_event_id));
+        let span = |first: i64| {
+            let mut span = self.of_step_until(first, end, UNFINISHED)?;
+            if let Some(activity) = state.activities.get(&first)
+                && let Some(started) = &activity.started
+            {
+                add_attempt(&mut span, activity.attempt, started.time, &started.identity);
+            }
+            Some(span)
+        };
+        steps.take(UNFINISHED_MAX).filter_map(span).collect()
+    }
+
+    /// The span of the step that event `first` began. That of an activity covers only its last attempt.
+    fn of_step_until(&self, first: i64, end: Time, outcome: &str) -> Option<RunSpan> {
+        let (run, begin) = (self.info.run_id, self.event(first)?);
+        let mut span =
+            self.span(String::new(), span_id(run, first, 0), (time_of(&begin), end), outcome);
+        add_summary(&mut span, &begin);
         match begin.attributes? {
             Attributes::ActivityTaskScheduledEventAttributes(a) => {
                 span.name = format!("activity {}", a.activity_type?.name);
@@ -138,12 +218,6 @@ impl SpanMaker<'_> {
                 let errors = self.store.activity_errors(run, first).ok().flatten();
                 if let Some(previous) = errors.as_ref().and_then(|errors| errors.kept.last()) {
                     span.start = previous.retry_time.min(span.end);
-                }
-                if let Some(event) = (started > 0).then(|| read(started)).flatten()
-                    && let Some(Attributes::ActivityTaskStartedEventAttributes(a)) =
-                        &event.attributes
-                {
-                    add_attempt(&mut span, a.attempt, time_of(&event), &a.identity);
                 }
             }
             Attributes::TimerStartedEventAttributes(_) => span.name = "timer".into(),
@@ -195,7 +269,11 @@ impl Run {
         let maker = SpanMaker { info, trace, store, out };
         let retried = t.retried_attempts.iter().map(|attempt| maker.of_retried(attempt));
         let steps = t.events.iter().filter_map(|event| maker.of_step(event));
-        let spans: Vec<_> = retried.chain(steps).chain(t.closed.then(|| maker.of_run())).collect();
+        let mut spans: Vec<_> = retried.chain(steps).collect();
+        if t.closed {
+            spans.extend(maker.of_unfinished(&self.state));
+            spans.push(maker.of_run(t.events.last()));
+        }
         out.effects.extend(spans.into_iter().map(|span| Effect::Span(Box::new(span))));
     }
 }
