@@ -11,7 +11,10 @@ import statistics
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import english
@@ -21,7 +24,7 @@ from counters import Cost, cost
 from figures import cell, median_ratio
 from postgres import TemporalOnPostgres
 from processes import isolate, new_processes, require
-from servers import Everspan, Restate, Server, Temporal, go_worker, python_worker
+from servers import Everspan, Execute, Restate, Server, Temporal, go_worker, python_worker
 
 
 @dataclass(frozen=True)
@@ -37,7 +40,11 @@ WORKLOADS = [
     Workload("agent's loop", 200, 20_000),
 ]
 SERVERS = ["everspan", "temporal", "postgres", "restate"]
-SDKS = {"python": python_worker, "go": go_worker}
+SDKS: dict[str, Callable[[Path], AbstractAsyncContextManager[Execute]]] = {
+    "python": python_worker,
+    "go": go_worker,
+    "go-plain": partial(go_worker, gzip=False),
+}
 COLUMNS = ["CPU, ms", "latency, ms", "stored, kB", "written, kB", "dirtied, kB"]
 WARM_UP_WORKFLOWS = 5
 WORKFLOW_SECONDS_MAX = 300
@@ -139,7 +146,7 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.text and not arguments.text.is_file():
         parser.error(f"{arguments.text} is not a file")
     programs = [program for name in arguments.only for program in needs[name]]
-    require(parser, programs + (["go"] if arguments.sdk == "go" else []), arguments.dir)
+    require(parser, programs + (["go"] if arguments.sdk != "python" else []), arguments.dir)
     return arguments
 
 
@@ -149,7 +156,7 @@ def main() -> None:
     if not arguments.is_alone:
         if "restate" in arguments.only:
             restate.install()
-        if arguments.sdk == "go":
+        if arguments.sdk != "python":
             go_driver.build()
     isolate(arguments.is_alone)
     known: dict[str, Server] = {

@@ -83,10 +83,10 @@ async def connect(address: str) -> Client:
 
 
 @asynccontextmanager
-async def go_worker(text: Path) -> AsyncIterator[Execute]:
-    """A worker and a client with the SDK's default settings."""
+async def go_worker(text: Path, *, gzip: bool = True) -> AsyncIterator[Execute]:
+    """A worker and a client with the SDK's default settings, except for `gzip`."""
     await connect(ADDRESS)
-    async with go_driver.running("work", f"-text={text}", ADDRESS) as workers:
+    async with go_driver.running("work", f"-text={text}", f"-gzip={gzip}", ADDRESS) as workers:
 
         async def execute(steps: int, length: int) -> int:
             # The driver fails a workflow with any other result.

@@ -16,7 +16,9 @@ from temporalio.client import Client
 from support import http2
 
 GET_HISTORY = "/temporal.api.workflowservice.v1.WorkflowService/GetWorkflowExecutionHistory"
-INPUT = "much of the same " * 500
+INPUT = "much of the same " * 5_000
+# HTTP/2's default window is smaller than the smallest response that is compressed.
+INITIAL_WINDOW_SIZE, WINDOW_UPDATE, WINDOW = b"\x00\x04", 8, (1 << 20).to_bytes(4, "big")
 
 
 def call(address: str, request: bytes, is_compressed: bool) -> tuple[bool, bytes]:
@@ -30,7 +32,8 @@ def call(address: str, request: bytes, is_compressed: bool) -> tuple[bool, bytes
     with http2.connect(address) as connection:
         connection.sendall(
             http2.PREFACE
-            + http2.frame(http2.SETTINGS)
+            + http2.frame(http2.SETTINGS, 0, 0, INITIAL_WINDOW_SIZE + WINDOW)
+            + http2.frame(WINDOW_UPDATE, 0, 0, WINDOW)
             + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.header(GET_HISTORY, fields))
             + http2.frame(http2.DATA, http2.END_STREAM, 1, message)
         )

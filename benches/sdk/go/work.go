@@ -41,6 +41,7 @@ func work(arguments []string) error {
 	file := flags.String("text", "", "the file whose parts the activities return")
 	pollers := flags.Int("pollers", 0, "polls of each kind for each worker (0: the SDK's default)")
 	queued := flags.Bool("queued", false, "send activities through their queue, instead of eagerly")
+	gzip := flags.Bool("gzip", true, "compress requests, as the SDK does by default")
 	flags.Parse(arguments)
 	if flags.NArg() == 0 {
 		return errors.New("expected the address of a server")
@@ -53,7 +54,11 @@ func work(arguments []string) error {
 	logger := log.NewStructuredLogger(slog.New(handler))
 	var clients []client.Client
 	for _, address := range flags.Args() {
-		c, err := client.Dial(client.Options{HostPort: address, Logger: logger})
+		options := client.Options{HostPort: address, Logger: logger}
+		if !*gzip {
+			options.ConnectionOptions.GrpcCompression = &client.GrpcCompressionNone{}
+		}
+		c, err := client.Dial(options)
 		if err != nil {
 			return err
 		}

@@ -94,7 +94,7 @@ async fn long_messages_are_compressed_both_ways() {
     let mut client = client
         .send_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Gzip);
-    let description = "long ".repeat(1_000);
+    let description = "long ".repeat(14_000);
     let request = RegisterNamespaceRequest {
         namespace: "long".into(),
         description: description.clone(),

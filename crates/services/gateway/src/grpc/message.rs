@@ -29,9 +29,9 @@ use crate::{
 const HEADER: usize = 5;
 /// Largest response message, in bytes.
 pub(crate) const SENT_MAX: usize = 128 << 20;
-/// Smallest message that is compressed, in bytes. For a smaller one, setting up the compressor takes longer than
-/// sending the bytes that it saves.
-const COMPRESSED_MIN: usize = 4 << 10;
+/// Smallest response that is compressed, in bytes. That covers pages of long histories. Most tasks are smaller, and on a
+/// local network, compressing them takes longer than sending the bytes that it saves.
+const COMPRESSED_MIN: usize = 64 << 10;
 /// How many times a compressed request is expected to grow. One that grows more waits for memory a second time.
 const GZIP_RATIO: usize = 4;
 /// Longest wait for the rest of a refused request.
