@@ -35,6 +35,7 @@ DIFFERENT = {
     "cron_retries_first": "continue-as-new keeps the cron schedule and the last failure, which no "
     "SDK can pass on",
     "eager_activities": "an eager activity has its workflow's priority, as one from the queue has",
+    "failed_as_too_large": "the details of the termination name the remedy",
     "heirs_continuing_overridden_upgraded": "an override goes on wherever its version has workers",
     "list_groups_and_older_lists": "counts group by any keyword, and lists have ORDER BY",
     "newer_reset": "options that leave the retry policy alone leave the wait and the last failure",

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import json
 import os
+import pathlib
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
+import requests
 from raw_worker import RawWorker
+from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client, WorkflowFailureError
+from temporalio.contrib.workflow_streams import WorkflowStream, WorkflowStreamClient
 from temporalio.service import RPCError, RPCStatusCode
 
+from helpers import working
 from support import conversations
 from support.conversations import cli
 from support.harness import Process, process, run_everspan
+from support.polling import eventually
 from support.rpcs import raises_status, register_namespace
 
 pytestmark = pytest.mark.everspan
@@ -164,3 +171,115 @@ async def test_a_long_history_gets_time_for_its_replay(client: Client, name: str
         if event.HasField("workflow_task_scheduled_event_attributes")
     ]
     assert timeouts == [10, 13]
+
+
+async def test_lowering_the_payload_limit_asks_only_if_runs_are_open(
+    server: Process, tenant: Client, name: str
+) -> None:
+    cli(server, "limits", "set", "-n", name, "--payload-bytes", "1MiB")
+    for workflow_id in "abc":
+        await tenant.start_workflow("Raw", id=workflow_id, task_queue="q")
+    said = cli(server, "limits", "set", "-n", name, "--payload-bytes", "100KiB", code=1)
+    assert "(3 open runs in all)" in said and "not confirmed" in said
+    assert "8 MiB" in cli(server, "limits", "set", "-n", name, "--payload-bytes", "8MiB")
+
+
+@activity.defn
+async def large_step(given: str, wanted: int) -> str:
+    return "x" * wanted
+
+
+@workflow.defn
+class LargeStep:
+    @workflow.run
+    async def run(self, given: int, wanted: int) -> None:
+        arguments, timeout = ["x" * given, wanted], timedelta(seconds=60)
+        await workflow.execute_activity(large_step, args=arguments, start_to_close_timeout=timeout)
+
+
+@pytest.mark.parametrize("sizes", [[3_000_000, 1], [1, 3_000_000]], ids=["input", "result"])
+async def test_payload_that_the_sdk_rejects_is_sent_after_following_the_advice(
+    server: Process, tenant: Client, name: str, sizes: list[int]
+) -> None:
+    def stuck() -> list[dict]:
+        done = run_everspan("stuck", "-n", name, "--json", "--address", server.address)
+        return json.loads(done.stdout)["groups"]
+
+    retry_now = ["workflow", "retry", "--now", "-n", name, "-w", "large"]
+    advice = f'everspan limits set --namespace "{name}" --payload-bytes 8MiB'
+    async with working(tenant, "q", [LargeStep], [large_step]):
+        handle = await tenant.start_workflow(LargeStep.run, args=sizes, id="large", task_queue="q")
+        (group,) = await eventually(stuck, "the run is stuck")
+    assert "limit is 2 MiB" in group["message"] and "restart the workers" in group["message"]
+    described = cli(server, "workflow", "describe", "-n", name, "-w", "large")
+    assert group["message"].endswith(advice) and advice in described
+    assert "Workflow code" not in described and "Test a fix" not in described
+    page = requests.get(f"http://{server.http}/ui/{name}/workflows/large", timeout=30)
+    assert "--payload-bytes 8MiB" in page.text
+    cli(server, "limits", "set", "-n", name, "--payload-bytes", "8MiB")
+    restarted = await Client.connect(server.address, namespace=name)
+    cli(server, *retry_now)
+    async with working(restarted, "q", [LargeStep], [large_step]):
+        await handle.result()
+
+
+async def test_run_terminated_for_a_large_message_names_the_remedy(
+    server: Process, tenant: Client, name: str
+) -> None:
+    worker = RawWorker(tenant, "many")
+    await worker.start()
+    task = await worker.call("PollWorkflowTaskQueue", task_queue=worker.queue)
+    cause = "WORKFLOW_TASK_FAILED_CAUSE_GRPC_MESSAGE_TOO_LARGE"
+    await worker.call("RespondWorkflowTaskFailed", task_token=task.task_token, cause=cause)
+    page = requests.get(f"http://{server.http}/ui/{name}/workflows/many", timeout=30).text
+    for shown in (page, cli(server, "workflow", "describe", "-n", name, "-w", "many")):
+        assert "restart the workers" in shown and "--payload-bytes 8MiB" in shown
+
+
+@workflow.defn
+class Streaming:
+    def __init__(self) -> None:
+        self.stream = WorkflowStream()
+
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.wait_condition(lambda: False)
+
+
+async def read_words(client: Client, count: int) -> None:
+    """Publishes each word as a batch, and reads it before the next."""
+    async with WorkflowStreamClient.create(client, "agent") as stream:
+        offset = await stream.get_offset()
+        for _ in range(count):
+            stream.topic("words").publish("word")
+            await stream.flush()
+            offset = (await anext(stream.subscribe(from_offset=offset))).offset + 1
+
+
+@pytest.mark.parametrize("limited", ["updates", "signals"])
+async def test_stream_warns_before_its_limit_and_continues_after_following_the_advice(
+    tmp_path: pathlib.Path, limited: str
+) -> None:
+    server = process(tmp_path)
+    server.environment = {
+        f"EVERSPAN_LIMITS_{limited.upper()}_MAX": "20",
+        "EVERSPAN_LIMITS_SUGGEST_CONTINUE_AS_NEW_UPDATES": "18",
+    }
+    with server:
+        client = await Client.connect(server.address)
+        async with working(client, "q", [Streaming]):
+            await client.start_workflow(Streaming.run, id="agent", task_queue="q")
+            await read_words(client, 14)
+            assert "Warning" not in cli(server, "stuck")
+            await read_words(client, 1)
+            page = requests.get(f"http://{server.http}/ui/default/workflows/agent", timeout=30).text
+            for shown in (
+                page,
+                cli(server, "stuck"),
+                cli(server, "workflow", "describe", "-w", "agent"),
+            ):
+                assert f"has used 75% of its limit of 20 {limited}" in shown
+            with pytest.raises(RPCError) as rejected:
+                await read_words(client, 10)
+            follow_advice(server, rejected.value.message)
+            await read_words(client, 10)

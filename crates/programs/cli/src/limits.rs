@@ -1,7 +1,7 @@
 //! `everspan limits`: limits of single namespaces.
 
 mod concurrency;
-mod sizes;
+pub(crate) mod sizes;
 
 use std::str::FromStr;
 
@@ -44,7 +44,7 @@ pub(crate) enum LimitsCommand {
         /// The limits.
         #[command(flatten)]
         limits: LimitFlags,
-        /// Lower the limits on histories without confirmation
+        /// Lower size limits without confirmation
         #[arg(long, short = 'y')]
         yes: bool,
     },
@@ -59,7 +59,7 @@ pub(crate) enum LimitsCommand {
     Clear {
         #[command(flatten)]
         namespace: NamespaceFlag,
-        /// Lower the limits on histories without confirmation
+        /// Lower size limits without confirmation
         #[arg(long, short = 'y')]
         yes: bool,
     },

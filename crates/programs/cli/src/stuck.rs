@@ -14,6 +14,7 @@ use everspan_proto::workflowservice::workflow_service_client::WorkflowServiceCli
 use everspan_types::{
     concurrency::ConcurrencyScope,
     remedy::{RemedyCommands, flag, namespace_flag, pause_command, retry_lost_command},
+    size_limits::is_sdk_payload_error,
     stuck::{StuckCause, rough},
 };
 use serde::Serialize;
@@ -221,7 +222,10 @@ pub(crate) fn remedies(
     use StuckCause::{ActivityFails, CodeFails, WorkerGone};
     let has = |cause: StuckCause| groups.iter().any(|group| group.cause == cause.name());
     let mut found = Vec::new();
-    if has(CodeFails) {
+    if groups
+        .iter()
+        .any(|group| group.cause == CodeFails.name() && !is_sdk_payload_error(&group.detail))
+    {
         found.extend(targets.iter().map(|target| ("Test a fix", target.replay())));
     }
     if has(CodeFails) || has(ActivityFails) || has(WorkerGone) {

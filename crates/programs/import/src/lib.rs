@@ -46,6 +46,7 @@ mod report;
 pub mod restore;
 mod schedules;
 mod settings;
+mod size_limits;
 mod source;
 pub mod steps;
 mod target;

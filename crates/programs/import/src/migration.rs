@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use everspan_proto::enums::TaskQueueType;
+use everspan_types::size_limits::SizeOverrides;
 use parking_lot::Mutex;
 
 use crate::{duplicate_runs::DuplicateRunPolicy, remote::Remote, source::Source, target::Target};
@@ -47,13 +48,22 @@ pub struct Migration {
     pub options: Options,
     /// Task queues whose settings this server has.
     pub(crate) settled_queues: Mutex<HashSet<(String, TaskQueueType)>>,
+    /// The size limits that this server has once the settings are copied.
+    pub(crate) size_limits: Mutex<SizeOverrides>,
 }
 
 impl Migration {
     /// Prepares a migration. It makes no call.
     #[must_use]
     pub fn new(from: Remote, to: Remote, namespace: String, options: Options) -> Self {
-        Self { from, to, namespace, options, settled_queues: Mutex::default() }
+        Self {
+            from,
+            to,
+            namespace,
+            options,
+            settled_queues: Mutex::default(),
+            size_limits: Mutex::default(),
+        }
     }
 
     pub(crate) fn source(&self) -> Source<'_> {

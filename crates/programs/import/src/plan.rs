@@ -158,7 +158,8 @@ impl Migration {
             run_id: RunId(member.execution.run_id.parse().unwrap_or_default()),
             source: self.from.address().to_owned(),
         };
-        let (mut state, limits) = (State::for_import(run), Limits::default());
+        let limits = Limits::default().with_sizes(*self.size_limits.lock()).into_owned();
+        let mut state = State::for_import(run);
         let mut reader = HistoryReader::new(&self.from, &self.namespace, &member.execution);
         let mut queues = UsedQueues::default();
         while let Some(events) = reader.next().await? {

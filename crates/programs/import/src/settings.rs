@@ -1,4 +1,4 @@
-//! Settings that runs need: the namespace, search attributes, Nexus endpoints.
+//! Settings that runs need: the namespace, its size limits, search attributes, Nexus endpoints.
 
 use std::collections::BTreeMap;
 
@@ -165,6 +165,7 @@ impl Migration {
         } else {
             report.settings.push(self.make_namespace(is_plan).await?);
         }
+        self.copy_size_limits(is_plan, &mut report).await?;
         self.make_search_attributes(is_plan, on_target.is_some(), &mut report.settings).await?;
         self.make_concurrency_limits(is_plan, on_target.is_some(), &mut report.settings).await?;
         self.make_endpoints(is_plan, &mut report).await?;

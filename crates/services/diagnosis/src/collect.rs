@@ -184,6 +184,8 @@ impl Diagnosis {
             overdue::add_to(&mut listing, self.overdue(id).await);
         }
         listing.groups.extend(unled);
+        let limits = self.limits_in(namespace);
+        listing.groups.iter_mut().for_each(|group| group.add_payload_advice(&limits, namespace));
         Ok(listing)
     }
 
@@ -207,7 +209,7 @@ impl Diagnosis {
         subject: RpcSubject,
         (id, run_id): (&str, &str),
     ) -> Result<Vec<RunVerdict>> {
-        let namespace = self.meta.snapshot().namespace(namespace)?.id;
+        let (name, namespace) = (namespace, self.meta.snapshot().namespace(namespace)?.id);
         let workflow_id = match subject {
             RpcSubject::Activity => StandaloneKind::Activity.workflow_id(id),
             RpcSubject::Operation => StandaloneKind::Operation.workflow_id(id),
@@ -215,12 +217,14 @@ impl Diagnosis {
         };
         let call = BlockersCall { namespace, workflow_id, run_id: parse_run_id(run_id)? };
         let Some(run) = self.shards.blockers(call).await? else { return Ok(Vec::new()) };
-        if run.attempts.is_empty() && run.waiting.is_empty() {
-            return Ok(Verdicts::default().of_run(run));
-        }
-        let mut verdicts = self.recent_verdicts(namespace).await?.of_run(run);
+        let mut verdicts = if run.attempts.is_empty() && run.waiting.is_empty() {
+            Verdicts::default().of_run(run)
+        } else {
+            self.recent_verdicts(namespace).await?.of_run(run)
+        };
         for verdict in &mut verdicts {
             self.omit_retrying_queue(namespace, &mut verdict.group);
+            verdict.group.add_payload_advice(&self.limits_in(name), name);
         }
         Ok(verdicts)
     }
@@ -247,12 +251,33 @@ impl Diagnosis {
         }
     }
 
+    /// Everything about a workflow that has a limit. None if it is closed or missing, or while older nodes cannot say.
+    ///
+    /// # Errors
+    /// As for [`Self::run_verdicts`].
+    pub async fn run_size(
+        &self,
+        namespace: &str,
+        (workflow_id, run_id): (&str, &str),
+    ) -> Result<Option<RunSize>> {
+        let namespace = self.meta.snapshot().namespace(namespace)?.id;
+        let (workflow_id, run_id) = (workflow_id.into(), parse_run_id(run_id)?);
+        match self.shards.run_size(BlockersCall { namespace, workflow_id, run_id }).await {
+            Err(Error::FailedPrecondition(_)) => Ok(None),
+            size => size,
+        }
+    }
+
+    fn limits_in(&self, namespace: &str) -> std::borrow::Cow<'_, Limits> {
+        let snapshot = self.meta.snapshot();
+        let own = snapshot.by_name.get(namespace).map(|known| snapshot.size_overrides(known.id));
+        self.limits.with_sizes(own.unwrap_or_default())
+    }
+
     /// The warnings about those runs that are near their namespace's current limits, the nearest first.
     #[must_use]
     pub fn size_warnings(&self, namespace: &str, runs: &[RunSize]) -> Vec<StuckGroup> {
-        let snapshot = self.meta.snapshot();
-        let own = snapshot.by_name.get(namespace).map(|known| snapshot.size_overrides(known.id));
-        let limits = self.limits.with_sizes(own.unwrap_or_default());
+        let limits = self.limits_in(namespace);
         let mut near: Vec<_> =
             runs.iter().filter_map(|run| StuckGroup::near_limit(run, &limits, namespace)).collect();
         near.sort_by_key(|(_, percent)| Reverse(*percent));

@@ -78,7 +78,10 @@ impl CallbackRules<'_> {
             Some(Variant::Nexus(nexus)) => nexus,
             Some(Variant::Internal(_)) => return reject_variant("*common.Callback_Internal_"),
             Some(Variant::NexusHandler(_)) => {
-                return reject_variant("*common.Callback_NexusHandler_");
+                return Err(Error::invalid(
+                    "unsupported callback variant: Everspan does not support completion callbacks to Nexus \
+                     handlers. Use a callback with a URL",
+                ));
             }
             None => return reject_variant("<nil>"),
         };

@@ -13,9 +13,9 @@ use everspan_rpcs::{
     ReaderCredentials, Rpcs, Sender,
 };
 use everspan_types::{
+    near_limit::NearLimit,
     rpc::{Needs, RpcSubject},
     run_report::ActivityErrors,
-    size_limits::NearLimit,
     stuck::{RunVerdict, StuckListing},
 };
 use futures::future::{BoxFuture, LocalBoxFuture};
@@ -124,8 +124,23 @@ impl PageBackend for LocalServices {
         })
     }
 
-    fn near_limit(&self, namespace: &str, events: i64, bytes: i64) -> Option<NearLimit> {
-        self.api.frontend.limits_in(namespace).near_limit(events, bytes)
+    fn near_limit<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+        run: (&'a str, &'a str),
+    ) -> BoxFuture<'a, Option<NearLimit>> {
+        Box::pin(async move {
+            if !sender.may(Needs::Read, Some(namespace)) {
+                return None;
+            }
+            let size = self.api.frontend.diagnosis().run_size(namespace, run).await.ok()??;
+            self.api.frontend.limits_in(namespace).near_limit(&size)
+        })
+    }
+
+    fn payload_advice(&self, namespace: &str) -> String {
+        self.api.frontend.limits_in(namespace).payload_advice(namespace)
     }
 
     fn run_verdicts<'a>(

@@ -17,9 +17,9 @@ use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
 use everspan_proto::common::Execution;
 use everspan_types::{
+    near_limit::NearLimit,
     rpc::{Request, RpcSubject},
     run_report::ActivityErrors,
-    size_limits::NearLimit,
     stuck::{RunVerdict, StuckGroup, StuckListing},
 };
 use futures::future::{BoxFuture, LocalBoxFuture};
@@ -131,8 +131,16 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
         activity: i64,
     ) -> BoxFuture<'a, Option<ActivityErrors>>;
 
-    /// The limit of a namespace that a history of this size will soon reach, if any.
-    fn near_limit(&self, namespace: &str, events: i64, bytes: i64) -> Option<NearLimit>;
+    /// The limit that a run will soon reach, if any. None if the sender may not read the namespace.
+    fn near_limit<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+        run: (&'a str, &'a str),
+    ) -> BoxFuture<'a, Option<NearLimit>>;
+
+    /// The advice for a payload that an SDK found too large for a namespace.
+    fn payload_advice(&self, namespace: &str) -> String;
 
     /// The task queues of a namespace that workers poll, or in which tasks wait, by name. Reads no executions. Fails
     /// with `PERMISSION_DENIED` if the sender may not read the namespace.

@@ -114,7 +114,7 @@ fn group_item(namespace: &str, group: &StuckGroup, button: Option<Markup>, now: 
     // The title stays while the list is open, so it has no figure that changes.
     let title = match group.cause {
         StuckCause::WorkersBusy => format!("Waiting in queue {}", group.subject),
-        StuckCause::NearLimit => "Near a history limit".into(),
+        StuckCause::NearLimit => "Near a limit".into(),
         _ => StuckGroup { deadline: None, ..group.clone() }.sentence(now),
     };
     let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);

@@ -16,9 +16,9 @@ use everspan_rpcs::{
 use everspan_types::{
     Time,
     error_text::RATE_LIMIT,
+    near_limit::NearLimit,
     rpc::{Needs, Request, RpcClass, RpcSubject},
     run_report::ActivityErrors,
-    size_limits::NearLimit,
     stuck::{RunVerdict, StuckListing},
 };
 use futures::{
@@ -157,9 +157,14 @@ impl Visit {
         self.backend.activity_errors(&self.sender, namespace, run, activity).await
     }
 
-    /// The history size or length limit that a run with this many events and bytes will soon reach, if any.
-    pub(crate) fn near_limit(&self, namespace: &str, events: i64, bytes: i64) -> Option<NearLimit> {
-        self.backend.near_limit(namespace, events, bytes)
+    /// The limit that a run will soon reach, if any.
+    pub(crate) async fn near_limit(&self, namespace: &str, run: (&str, &str)) -> Option<NearLimit> {
+        self.backend.near_limit(&self.sender, namespace, run).await
+    }
+
+    /// The advice for a payload that an SDK found too large for a namespace.
+    pub(crate) fn payload_advice(&self, namespace: &str) -> String {
+        self.backend.payload_advice(namespace)
     }
 
     /// The task queues of a namespace that workers poll, or in which tasks wait, by name.

@@ -16,6 +16,7 @@ pub mod legacy;
 mod limits;
 pub mod link_template;
 pub mod lost_attempt;
+pub mod near_limit;
 pub mod notification;
 mod placed;
 mod poll_options;

@@ -77,7 +77,7 @@ pub struct PendingTimer {
     pub fire_time: Time,
 }
 
-/// The size of an open run's history.
+/// Everything about an open run that has a limit. A [`RunReport`] carries only the first five fields to another node.
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 pub struct RunSize {
     #[prost(string, tag = "1")]
@@ -91,6 +91,25 @@ pub struct RunSize {
     /// When the run started, in nanoseconds since 1970.
     #[prost(int64, tag = "5")]
     pub start_nanos: i64,
+    #[serde(skip)]
+    #[prost(int64, tag = "6")]
+    pub signals: i64,
+    #[serde(skip)]
+    #[prost(int64, tag = "7")]
+    pub updates: i64,
+    #[serde(skip)]
+    #[prost(int64, tag = "8")]
+    pub state_bytes: i64,
+    /// The number of pending activities. The next two fields also count pending work.
+    #[serde(skip)]
+    #[prost(int64, tag = "9")]
+    pub activities: i64,
+    #[serde(skip)]
+    #[prost(int64, tag = "10")]
+    pub children: i64,
+    #[serde(skip)]
+    #[prost(int64, tag = "11")]
+    pub operations: i64,
 }
 
 /// A shard's report on one run.

@@ -6,13 +6,19 @@ use everspan_proto::history::{HistoryEvent, history_event::Attributes};
 
 use crate::{Error, Limits, Result, amount, remedy};
 
+/// The reason with which a run is terminated if a worker cannot send its commands. The event's details have the remedy.
+pub const MESSAGE_TOO_LARGE: &str = "GrpcMessageTooLarge";
 /// Largest request that a payload limit can allow, in bytes.
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 /// The default limit on payloads, for which the default limits on requests are made.
 const PAYLOAD_BYTES_DEFAULT: usize = 2 << 20;
-/// A run has a warning from this share of a limit. The history of a growing conversation reaches it with 13% of its
-/// calls left.
-const WARNING_PERCENT: i64 = 75;
+/// A limit on events allows at least one signal for this many events, and one update for twice as many. A streamed batch
+/// takes a signal, an update and about nine events, so a stream reaches the limit on events first.
+const EVENTS_PER_SIGNAL: u64 = 4;
+/// What all SDKs put into the error about a payload that they did not send because of the server's limit.
+const SDK_PAYLOAD_ERRORS: [&str; 2] = ["[TMPRL1103]", "PayloadsTooLarge"];
+/// The same for the commands of a workflow task, which SDKs can send in pages.
+const SDK_COMMANDS_ERROR: &str = "Workflow task completion exceeds the namespace size limit";
 
 /// A limit that `everspan limits set` can raise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +50,7 @@ impl SizeKind {
     }
 
     /// The command that sets this limit comfortably above a size.
-    fn command(self, namespace: &str, size: u64) -> String {
+    pub(crate) fn command(self, namespace: &str, size: u64) -> String {
         let value = match self {
             Self::Payload => size.next_power_of_two().max(1 << 20),
             Self::HistoryBytes => size.saturating_mul(2).next_power_of_two().max(1 << 20),
@@ -162,11 +168,16 @@ impl Limits {
             to.history_events_max = i64::try_from(new).unwrap_or(i64::MAX);
             to.history_events_warn = scale(to.history_events_warn, new, old);
             to.suggest_continue_as_new_events = scale(to.suggest_continue_as_new_events, new, old);
+            let signals = i64::try_from(new / EVENTS_PER_SIGNAL).unwrap_or(i64::MAX);
+            let updates = usize::try_from(signals / 2).unwrap_or(usize::MAX);
             let new = new.max(old);
-            to.signals_max = scale(to.signals_max, new, old);
-            to.updates_max = scale(to.updates_max, new, old);
-            to.suggest_continue_as_new_updates =
-                scale(to.suggest_continue_as_new_updates, new, old);
+            to.signals_max = scale(to.signals_max, new, old).max(signals);
+            to.updates_max = scale(to.updates_max, new, old).max(updates);
+            to.suggest_continue_as_new_updates = scale(
+                to.suggest_continue_as_new_updates,
+                to.updates_max as u64,
+                self.updates_max as u64,
+            );
         }
         limits
     }
@@ -177,21 +188,61 @@ impl Limits {
         ExceededSize::of_payload(bytes, self.blob_size_max)
     }
 
-    /// The limit that a history has used most of, if that deserves a warning.
+    /// The advice for an error about the limit on signals or updates, which follow the limit on events.
     #[must_use]
-    pub fn near_limit(&self, events: i64, bytes: i64) -> Option<NearLimit> {
-        let all = [
-            NearLimit { kind: SizeKind::HistoryBytes, size: bytes, limit: self.history_bytes_max },
-            NearLimit {
-                kind: SizeKind::HistoryEvents,
-                size: events,
-                limit: self.history_events_max,
-            },
-        ];
-        all.into_iter()
-            .max_by_key(NearLimit::percent)
-            .filter(|near| near.percent() >= WARNING_PERCENT)
+    pub fn message_limit_advice(&self, namespace: &str) -> String {
+        let events = self.history_events_max.unsigned_abs();
+        format!("To raise it: {}", SizeKind::HistoryEvents.command(namespace, events))
     }
+
+    /// The advice for an error for which [`is_sdk_payload_error`] is true.
+    #[must_use]
+    pub fn sdk_error_advice(&self, error: &str, namespace: &str) -> String {
+        if !error.contains(SDK_COMMANDS_ERROR) {
+            return self.payload_advice(namespace);
+        }
+        let limit = self.workflow_task_completion_bytes_max as u64;
+        let advice = format!(
+            "The steps of one workflow task may total {}. Start fewer at once",
+            amount::exact_size(limit)
+        );
+        if limit >= REQUEST_BYTES_MAX as u64 {
+            return advice;
+        }
+        // The limit is at least twice that on payloads.
+        let command = SizeKind::Payload.command(namespace, limit / 2 + 1);
+        format!("{advice}, or raise the limit and restart the workers: {command}")
+    }
+
+    /// The advice for a payload or message that an SDK found too large. SDKs do not say how large it was.
+    #[must_use]
+    pub fn payload_advice(&self, namespace: &str) -> String {
+        let limit = self.blob_size_max as u64;
+        let shown = amount::exact_size(limit);
+        let highest = REQUEST_BYTES_MAX as u64 / 2;
+        if limit >= highest {
+            return format!(
+                "The payload limit is {shown}, and cannot be raised. Restart any worker that is older than this \
+                 limit, or pass a reference to the data"
+            );
+        }
+        let command = SizeKind::Payload.command(namespace, (limit * 4).min(highest));
+        format!(
+            "The payload limit is {shown}. SDKs read it at their start, so restart the workers after any change. To raise it: {command}"
+        )
+    }
+}
+
+/// True for the error by which an SDK reports that payloads exceed a limit of the server.
+#[must_use]
+pub fn is_sdk_payload_error(message: &str) -> bool {
+    SDK_PAYLOAD_ERRORS.iter().chain([&SDK_COMMANDS_ERROR]).any(|text| message.contains(text))
+}
+
+/// The advice for an error about a limit on pending work, which only the configuration can change.
+#[must_use]
+pub fn pending_limit_advice(setting: &str) -> String {
+    format!("Start fewer at once, or raise the setting limits.{setting}")
 }
 
 /// The limit on requests: the configured one, or enough for two payloads if their limit was raised.
@@ -245,41 +296,6 @@ impl ExceededSize {
     }
 }
 
-/// A history that will soon reach a limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NearLimit {
-    kind: SizeKind,
-    size: i64,
-    limit: i64,
-}
-
-impl NearLimit {
-    /// The used share of the limit.
-    #[must_use]
-    pub fn percent(&self) -> i64 {
-        self.size.saturating_mul(100) / self.limit.max(1)
-    }
-
-    /// The warning, without the run that is its subject.
-    #[must_use]
-    pub fn warning(&self) -> String {
-        let limit = match self.kind {
-            SizeKind::HistoryEvents => format!("{} events", self.limit),
-            _ => amount::exact_size(self.limit.unsigned_abs()),
-        };
-        format!(
-            "has used {}% of its history limit of {limit}. At the limit it is terminated, unless it continues as new first",
-            self.percent()
-        )
-    }
-
-    /// The command that raises the limit.
-    #[must_use]
-    pub fn command(&self, namespace: &str) -> String {
-        self.kind.command(namespace, self.limit.unsigned_abs())
-    }
-}
-
 /// True for the event by which a server, also Temporal's, terminated a run for the size of its history or of a payload.
 #[must_use]
 pub fn is_size_termination(event: &HistoryEvent) -> bool {
@@ -287,7 +303,7 @@ pub fn is_size_termination(event: &HistoryEvent) -> bool {
         "exceeds limit",
         "exceeds size limit",
         "exceeds the per-workflow limit",
-        "GrpcMessageTooLarge",
+        MESSAGE_TOO_LARGE,
     ];
     matches!(&event.attributes, Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a))
         if a.identity == "history-service" && REASONS.iter().any(|text| a.reason.contains(text)))
@@ -310,7 +326,8 @@ mod tests {
         assert!(matches!(configured.with_sizes(SizeOverrides::default()), Cow::Borrowed(_)));
         let raised = configured.with_sizes(AGENTS);
         assert_eq!((raised.blob_size_warn, raised.buffered_bytes_max), (8 << 20, 64 << 20));
-        assert_eq!((raised.suggest_continue_as_new_events, raised.signals_max), (40_000, 97_656));
+        assert_eq!((raised.suggest_continue_as_new_events, raised.signals_max), (40_000, 125_000));
+        assert_eq!((raised.updates_max, raised.suggest_continue_as_new_updates), (62_500, 56_250));
         assert_eq!(raised.suggest_continue_as_new_bytes, (4 << 30) / 50);
         let lower = SizeOverrides { history_events: Some(100), ..SizeOverrides::default() };
         let lowered = configured.with_sizes(lower);
@@ -359,9 +376,15 @@ mod tests {
             "Too large. It has 5000000 bytes, and the limit is 2097152. To raise it: \
              everspan limits set --namespace \"my agents\" --payload-bytes 8MiB"
         );
-        assert_eq!(limits.near_limit(38_399, 37 << 20), None);
-        let near = limits.near_limit(38_400, 45 << 20).unwrap();
-        assert!(near.warning().starts_with("has used 90% of its history limit of 50 MiB."));
-        assert_eq!(near.command("a"), "everspan limits set --namespace a --history-bytes 128MiB");
+        let advice = |payload_bytes| {
+            let own = SizeOverrides { payload_bytes, ..SizeOverrides::default() };
+            limits.with_sizes(own).payload_advice("a")
+        };
+        assert!(advice(None).ends_with("everspan limits set --namespace a --payload-bytes 8MiB"));
+        assert!(advice(Some(32 << 20)).ends_with("--payload-bytes 64MiB"));
+        assert!(advice(Some(64 << 20)).contains("cannot be raised"));
+        let advice =
+            limits.sdk_error_advice(&format!("RequestTooLarge: {SDK_COMMANDS_ERROR}"), "a");
+        assert!(advice.contains("total 40 MiB") && advice.ends_with("--payload-bytes 32MiB"));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::{
     Limits, TaskKind, Time, UNVERSIONED, concurrency::ConcurrencyScope, filter::quote,
-    run_report::RunSize,
+    run_report::RunSize, size_limits::is_sdk_payload_error,
 };
 
 /// The detail of the line that sums up the rarer errors of a step.
@@ -44,7 +44,7 @@ pub enum StuckCause {
     RateLimited,
     /// A bug in the server stops the execution whose ID is the subject.
     ServerError,
-    /// The history of the workflow whose ID is the subject will soon reach a limit. It is not stuck.
+    /// The workflow whose ID is the subject will soon reach a limit. It is not stuck.
     NearLimit,
     /// `everspan pause` holds the work that the subject describes. It is not stuck.
     Paused,
@@ -180,7 +180,7 @@ pub struct StuckListing {
     pub delays: Vec<StuckGroup>,
     /// Those with most skipped starts first.
     pub schedules: Vec<BlockedSchedule>,
-    /// Schedules that a failure has stopped, then runs that are near a limit of their history, the nearest first. Each
+    /// Schedules that a failure has stopped, then runs that are near a limit, the nearest first. Each
     /// group has one.
     pub warnings: Vec<StuckGroup>,
     /// Work that somebody has paused.
@@ -231,11 +231,11 @@ impl StuckGroup {
     /// The warning about a run, if it is near one of its namespace's limits, with the percentage that it has used.
     #[must_use]
     pub fn near_limit(run: &RunSize, limits: &Limits, namespace: &str) -> Option<(Self, i64)> {
-        let near = limits.near_limit(run.events, run.bytes)?;
+        let near = limits.near_limit(run)?;
         let group = Self {
             cause: StuckCause::NearLimit,
             subject: run.workflow_id.clone(),
-            detail: format!("{}. To raise the limit: {}", near.warning(), near.command(namespace)),
+            detail: format!("{}. To raise the limit: {}", near.warning(), near.remedy(namespace)),
             count: 1,
             since: Time::ZERO + Duration::from_nanos(run.start_nanos.unsigned_abs()),
             filter: format!(
@@ -245,6 +245,22 @@ impl StuckGroup {
             ..Self::default()
         };
         Some((group, near.percent()))
+    }
+
+    /// True if an SDK does not send a payload because of its size. The remedy is then a limit, not a fix of the code.
+    #[must_use]
+    pub fn is_payload_too_large(&self) -> bool {
+        use StuckCause::{ActivityFails, CodeFails, OperationFails};
+        matches!(self.cause, ActivityFails | CodeFails | OperationFails)
+            && is_sdk_payload_error(&self.detail)
+    }
+
+    /// Adds the limit and its remedy to the error about a payload that is too large.
+    pub fn add_payload_advice(&mut self, limits: &Limits, namespace: &str) {
+        if self.is_payload_too_large() {
+            let error = self.detail.trim_end_matches('.');
+            self.detail = format!("{error}. {}", limits.sdk_error_advice(error, namespace));
+        }
     }
 
     /// The words of its sentence before the subject, and after it.
@@ -278,6 +294,9 @@ impl StuckGroup {
                 (format!("No {worker} polls queue "), kind.unwrap_or_default() + &detail)
             }
             StuckCause::ActivityFails => fails(""),
+            StuckCause::CodeFails if self.is_payload_too_large() => {
+                ("Workflows of type ".to_owned(), format!(" send too much data{detail}"))
+            }
             StuckCause::CodeFails if !self.detail.is_empty() => {
                 ("Workflow code of ".to_owned(), format!(" fails: {}", code_error(&self.detail)))
             }

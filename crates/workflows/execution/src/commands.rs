@@ -297,12 +297,19 @@ fn check_memo(
 }
 
 /// Fails the workflow task if `count` pending items have already reached `limit`.
-fn check_count(count: usize, limit: usize, cause: Cause, of: &str) -> Result<(), CommandError> {
+fn check_count(
+    count: usize,
+    (limit, setting): (usize, &str),
+    cause: Cause,
+    of: &str,
+) -> Result<(), CommandError> {
     if count < limit {
         return Ok(());
     }
-    let reason =
-        format!("the number of {of}, {count}, has reached the per-workflow limit of {limit}");
+    let advice = everspan_types::size_limits::pending_limit_advice(setting);
+    let reason = format!(
+        "the number of {of}, {count}, has reached the per-workflow limit of {limit}. {advice}"
+    );
     Err(CommandError::task(cause, reason))
 }
 

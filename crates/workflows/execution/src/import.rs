@@ -100,7 +100,9 @@ impl State {
         let taken = taken.and_then(|()| {
             let count = self.info.next_event_id - 1;
             let (most, largest) = (limits.history_events_max, limits.history_bytes_max);
-            if count > most || size > largest {
+            // The events that terminate a run for its size may exceed the limits.
+            let is_size_end = events.last().is_some_and(everspan_types::size_limits::is_size_termination);
+            if (count > most || size > largest) && !is_size_end {
                 return Err(Error::FailedPrecondition(format!(
                     "the history has {count} events and {size} bytes, and this server allows {most} events \
                      (limits.history_events_max) and {largest} bytes (limits.history_bytes_max). \

@@ -136,7 +136,12 @@ impl Transaction<'_> {
             return Err(run_closed_error());
         }
         if self.state.info.signal_count >= self.ctx.limits.signals_max {
-            return Err(Error::invalid("exceeded workflow execution limit for signal events"));
+            let limits = self.ctx.limits;
+            return Err(Error::invalid(format!(
+                "exceeded workflow execution limit for signal events. The limit is {}. {}",
+                limits.signals_max,
+                limits.message_limit_advice(&self.state.info.namespace_name)
+            )));
         }
         self.check_not_closing()?;
         if !self.reserve_signal(signal.input.as_ref().map_or(0, prost::Message::encoded_len)) {

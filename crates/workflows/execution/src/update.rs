@@ -254,7 +254,8 @@ impl Transaction<'_> {
                  reached ({max}). Make sure any duplicate updates share an Update ID so the \
                  server can deduplicate them, and consider rejecting updates that you aren't \
                  going to process. You can also Continue-as-New to avoid this; we recommend you \
-                 check Continue-as-New Suggested in your Workflow."
+                 check Continue-as-New Suggested in your Workflow. {}",
+                self.ctx.limits.message_limit_advice(&self.state.info.namespace_name)
             )));
         }
         Ok(())

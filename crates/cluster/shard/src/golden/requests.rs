@@ -75,6 +75,7 @@ fn golden_shard_request_encoding_is_unchanged() {
         events: 3,
         bytes: 4,
         start_nanos: 5,
+        ..RunSize::default()
     };
     MessageSamples::default()
         .and(sent)
@@ -134,6 +135,25 @@ fn golden_shard_request_encoding_is_unchanged() {
             Tagged(()),
         )])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-requests");
+}
+
+#[test]
+fn golden_run_size_encoding_is_unchanged() {
+    let run = BlockersCall { namespace: NAMESPACE, workflow_id: "order".into(), run_id: Some(RUN) };
+    let request = ShardRequest::Read(ShardRead::RunSize(run));
+    let size = RunSize {
+        signals: 6,
+        updates: 7,
+        state_bytes: 8,
+        activities: 9,
+        children: 10,
+        operations: 11,
+        ..RunSize::default()
+    };
+    MessageSamples::default()
+        .and([SentRequest::new(ShardId(7), &request, Time::ZERO)])
+        .and([Some(Tagged(size))])
+        .check(env!("CARGO_MANIFEST_DIR"), "run-sizes");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_execution::{RunBlockers, RunDependency};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
-    run_report::RunReport,
+    run_report::{RunReport, RunSize},
     wire::{QUEUE_LISTS, QUEUE_REPORTS, STUCK_REPORTS},
 };
 use futures::future::try_join_all;
@@ -55,6 +55,23 @@ impl Shards {
     pub async fn run_report(&self, query: RunReportQuery) -> Result<Option<RunReport>> {
         let shard = self.of(query.run.namespace, &query.run.workflow_id);
         self.request_leader(shard, &requests::run_report(query), LEADER_SEARCH_TIMEOUT).await
+    }
+
+    /// Everything about a run that has a limit. None if it is closed or missing. While nodes of earlier releases are
+    /// there, it has only the size of the history.
+    ///
+    /// # Errors
+    /// As for [`Self::blockers`].
+    pub async fn run_size(&self, run: BlockersCall) -> Result<Option<RunSize>> {
+        let (shard, request) =
+            (self.of(run.namespace, &run.workflow_id), requests::run_size(run.clone()));
+        match self.request_leader(shard, &request, LEADER_SEARCH_TIMEOUT).await {
+            Err(everspan_types::Error::FailedPrecondition(_)) => {
+                let report = self.run_report(RunReportQuery { run, activity: Some(0) }).await?;
+                Ok(report.and_then(|report| report.size))
+            }
+            size => Ok(size?.map(|size| size.0)),
+        }
     }
 
     /// The next retryable attempts of lost worker processes, from each shard that has a leader. Call it after

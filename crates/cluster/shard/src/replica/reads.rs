@@ -4,7 +4,8 @@ use everspan_execution::{RunBlockers, RunDependency};
 use everspan_types::{
     NamespaceId, Result, RunId, Slots, Time,
     concurrency::{GateName, StartRate},
-    run_report::RunReport,
+    run_report::{RunReport, RunSize},
+    wire::Tagged,
 };
 
 use crate::{
@@ -37,6 +38,10 @@ impl<D: Driver> ReadHandlers for Replica<D> {
 
     fn run_report(&self, _: Time, query: RunReportQuery) -> Result<Option<RunReport>> {
         self.shard.store.run_report(&query)
+    }
+
+    fn run_size(&self, _: Time, run: BlockersCall) -> Result<Option<Tagged<RunSize>>> {
+        Ok(self.shard.store.run_size(&run)?.map(Tagged))
     }
 
     fn lost_attempts(&self, _: Time, query: LostAttemptsQuery) -> Result<Vec<LostAttempt>> {

@@ -33,9 +33,8 @@ pub(crate) fn run_size(state: &State) -> RunSize {
     RunSize {
         workflow_id: info.workflow_id.clone(),
         run_id: info.run_id.to_string(),
-        events: info.next_event_id - 1,
-        bytes: info.history_bytes,
         start_nanos: i64::try_from(info.start_time.since(Time::ZERO).as_nanos()).unwrap_or(0),
+        ..state.sizes()
     }
 }
 
@@ -93,6 +92,11 @@ impl ShardStore {
             })
         };
         self.read_run(&query.run, report)?.transpose()
+    }
+
+    /// Everything about a run that has a limit. None if it is closed or missing.
+    pub(crate) fn run_size(&self, run: &BlockersCall) -> Result<Option<RunSize>> {
+        Ok(self.read_run(run, |state| state.is_running().then(|| run_size(state)))?.flatten())
     }
 
     fn relevant_errors(&self, state: &State) -> Result<Vec<ActivityErrors>> {

@@ -277,8 +277,12 @@ impl StuckRuns {
         });
         let schedules = namespace
             .map(|_| self.schedules.heaviest(namespace, SCHEDULES_MAX, |g| g.value.skipped).0);
-        // The default limits allow a kilobyte for each event.
-        let weight = |size: &RunSize| size.bytes.max(size.events << 10).unsigned_abs();
+        // The default limits allow about 1 kB of history for each event, 5 kB for a signal, and 25 kB for the others.
+        let weight = |size: &RunSize| {
+            let others = size.updates.max(size.activities).max(size.children).max(size.operations);
+            let kilobytes = size.events.max(size.signals * 5).max(others * 25);
+            size.bytes.max(size.state_bytes * 6).max(kilobytes << 10).unsigned_abs()
+        };
         let large = namespace
             .map(|_| self.large_runs.heaviest(namespace, LARGE_RUNS_MAX, |g| weight(g.value)).0);
         let large_runs = large.into_iter().flatten().map(|group| group.value.clone()).collect();

@@ -4,12 +4,17 @@ use everspan_admin_api::{
     Limits, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
 };
 use everspan_client::{
-    connect::{Client, NodeArgs, user_message},
+    connect::{Client, KeyUse, NodeArgs, user_message},
     output::{cells, table},
 };
 use everspan_types::amount::exact_size;
 
-use crate::{backup::progress::inform, confirm::CommandTarget};
+use crate::{
+    backup::progress::inform,
+    confirm::CommandTarget,
+    plural::pluralize,
+    retention::{ApiClient, count_runs},
+};
 
 const FIELDS: [&str; 3] = ["payload_bytes", "history_bytes", "history_events"];
 
@@ -50,11 +55,31 @@ pub(super) async fn prepare(
     }
     // The server refuses 0.
     let is_lower = |n: usize| set[n].is_some_and(|new| new > 0 && Some(new) < in_force[n]);
-    if !(1..3).any(|n| is_lower(n) || (reset[n] && own[n].is_some())) {
+    let may_fall = |n: usize| is_lower(n) || (reset[n] && own[n].is_some());
+    if !(0..3).any(may_fall) {
         return Ok(());
     }
+    let connection = node.connection(false, KeyUse::Released).await.map_err(|e| e.to_string())?;
+    let running = count_running(&mut ApiClient::new(connection), &request.namespace).await;
+    let action = match ((1..3).any(may_fall), may_fall(0)) {
+        (false, _) if running == Some(0) => return Ok(()),
+        (false, _) => "Terminate or block any run that sends a payload above the new limit",
+        (true, false) => "Terminate any run above the new history limits at its next event",
+        (true, true) => "Terminate any run above the new history or payload limits",
+    };
     let target = CommandTarget::cluster(client, node).await.namespace(&request.namespace);
-    target.confirm("Terminate any run above the new history limits at its next event", yes)
+    target.confirm(&format!("{action} ({})", running_text(running)), yes)
+}
+
+/// The number of open executions, which a lower size limit puts at risk. None if they cannot be counted.
+pub(crate) async fn count_running(client: &mut ApiClient, namespace: &str) -> Option<i64> {
+    count_runs(client, namespace, "CloseTime IS NULL").await
+}
+
+/// The result of [`count_running`] in words.
+pub(crate) fn running_text(count: Option<i64>) -> String {
+    let runs = |count| format!("{} in all", pluralize(count, "open run"));
+    count.map_or("an unknown number of open runs".into(), runs)
 }
 
 /// A table of the namespaces with their own size limits, after an empty line. Empty if there is none.

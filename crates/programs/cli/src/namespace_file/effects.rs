@@ -19,6 +19,7 @@ use crate::{
         error::{ClientError, Result},
         session::Session,
     },
+    limits::sizes::{count_running, running_text},
     plural::pluralize,
     retention::{ApiClient, count_runs, expired_runs},
 };
@@ -76,8 +77,10 @@ pub(super) async fn add(
                     expired_runs(&mut client, &session.namespace(), settings.periods()).await
                 ))
             }
-            PlannedAction::SetQuota(name, limit) if !is_new && name.starts_with("history_") => {
-                lowered_history(session, name, *limit).await?
+            PlannedAction::SetQuota(name, limit)
+                if !is_new && (name.starts_with("history_") || name == "payload_bytes") =>
+            {
+                lowered_size(session, name, *limit).await?
             }
             PlannedAction::SetLimit(request) if !is_new => replaced_runs(session, request).await?,
             PlannedAction::DeleteAttribute(name) => {
@@ -179,8 +182,8 @@ async fn released_work(session: &Session<'_>, scope: &ConcurrencyScope) -> Resul
     })
 }
 
-/// Lists do not have the sizes of open runs, so this cannot count them.
-async fn lowered_history(
+/// The effect of lowering a limit on histories or payloads.
+async fn lowered_size(
     session: &Session<'_>,
     name: &str,
     limit: Option<u64>,
@@ -195,7 +198,14 @@ async fn lowered_history(
         .iter()
         .find(|(known, _)| *known == name)
         .and_then(|(_, field)| *field(&mut in_force));
-    Ok((limit < old).then(|| format!("terminate any run above the new {name}")))
+    if limit >= old {
+        return Ok(None);
+    }
+    let mut client = ApiClient::new(session.connection().await?);
+    let running = count_running(&mut client, &session.namespace()).await;
+    let is_harmless = name == "payload_bytes" && running == Some(0);
+    let running = running_text(running);
+    Ok((!is_harmless).then(|| format!("terminate any run above the new {name} ({running})")))
 }
 
 async fn replaced_runs(

@@ -47,6 +47,7 @@ pub(super) fn print_card(out: &Printer, close: &HistoryEvent) -> Result<()> {
         }
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => {
             fields.extend([("Reason", a.reason.clone()), ("By", a.identity.clone())]);
+            fields.push(("Details", text::payloads(a.details.as_ref())));
             if a.identity == RESETTER {
                 let hint =
                     "a new run replaced this one; `describe` without --run-id shows the latest";

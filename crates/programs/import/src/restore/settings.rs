@@ -21,9 +21,11 @@ pub(super) async fn pages(page: impl AsyncFn(Bytes) -> Result<Bytes>) -> Result<
 }
 
 impl Copying<'_> {
-    /// Copies what runs depend on: search attributes and concurrency limits.
+    /// Copies what runs depend on: raised size limits, search attributes and concurrency limits.
     pub(super) async fn copy_settings(&self) -> Result<()> {
         let (from, to) = (self.from, self.to);
+        let sizes = from.remote.own_size_limits(from.namespace).await?;
+        to.remote.raise_size_limits(to.namespace, sizes).await?;
         let attributes = async |remote: &Remote, namespace: &str| {
             let request = operator::ListSearchAttributesRequest { namespace: namespace.into() };
             remote.list_search_attributes(request).await.map(|found| found.custom_attributes)
@@ -39,7 +41,7 @@ impl Copying<'_> {
         self.copy_limits_without_permits().await
     }
 
-    /// Copies the namespace's own limits. They come last, because they would also hold the restore back.
+    /// Copies all of the namespace's own limits. Quotas and lowered limits come last, because they would hold the restore back.
     pub(super) async fn copy_limits(&self) -> Result<()> {
         let namespace = self.from.namespace.into();
         let request = ListNamespaceLimitsRequest { namespace, include_defaults: false };

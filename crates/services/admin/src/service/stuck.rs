@@ -45,8 +45,9 @@ pub(super) async fn list(
         .filter(|group| seen.insert(group.sentence(now)))
         .partition(|group| group.cause.is_stuck());
     let total = u64::from(!groups.is_empty());
-    let RunReport { size, errors, timers } =
+    let RunReport { errors, timers, .. } =
         frontend.diagnosis().run_report(namespace, run, None).await?;
+    let size = frontend.diagnosis().run_size(namespace, run).await?;
     let warnings = frontend.diagnosis().size_warnings(namespace, size.as_slice());
     let is_cut = limit_verdicts.is_partial;
     let listing =

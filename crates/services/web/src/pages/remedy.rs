@@ -1,7 +1,7 @@
 //! The next steps for stuck workflows: test a fix, deploy it, and retry immediately.
 
 use everspan_proto::workflowservice::DescribeWorkflowExecutionResponse;
-use everspan_types::remedy::RemedyCommands;
+use everspan_types::{remedy::RemedyCommands, size_limits::is_sdk_payload_error};
 use maud::{Markup, html};
 
 use super::batch_form;
@@ -23,6 +23,16 @@ pub(super) fn for_run(
     troubles: &[Trouble],
     may_write: bool,
 ) -> Markup {
+    let mut failures = described.pending_activities.iter().filter_map(|a| a.last_failure.as_ref());
+    if failures.any(|failure| is_sdk_payload_error(&everspan_types::failure::headline(failure))) {
+        return html! { div.remedy { p { (visit.payload_advice(&run.namespace)) } } };
+    }
+    // Such a headline ends with its own remedy.
+    let is_too_large =
+        |t: &Trouble| matches!(&t.blocker, Blocker::Code(h, _) if is_sdk_payload_error(h));
+    if troubles.iter().any(is_too_large) {
+        return Markup::default();
+    }
     let code_fails = troubles.iter().any(|trouble| matches!(trouble.blocker, Blocker::Code(..)));
     let is_waiting = |t: &&Trouble| matches!(&t.blocker, Blocker::Activity(a) if a.next.is_some());
     let waiting = troubles.iter().filter(is_waiting).count();

@@ -89,6 +89,13 @@ pub(crate) fn closed_state(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) 
                 },
             )
         }
+        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a))
+            if a.reason == everspan_types::size_limits::MESSAGE_TOO_LARGE =>
+        {
+            let details = a.details.as_ref().and_then(|details| details.payloads.first());
+            let advice = details.map(crate::pieces::payload::plain).unwrap_or_default();
+            with(&format!("{}. {advice}", a.reason))
+        }
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => {
             by(last.first(), &a.reason)
         }

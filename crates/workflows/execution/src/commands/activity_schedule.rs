@@ -63,16 +63,12 @@ pub(super) fn apply(
         CAUSE,
         "ScheduleActivityTaskCommandAttributes.Input exceeds size limit.",
     )?;
-    if tx.state.activities.len() >= limits.pending_activities_max {
-        return Err(CommandError::task(
-            Cause::PendingActivitiesLimitExceeded,
-            format!(
-                "the number of pending activities, {}, has reached the per-workflow limit of {}",
-                tx.state.activities.len(),
-                limits.pending_activities_max
-            ),
-        ));
-    }
+    super::check_count(
+        tx.state.activities.len(),
+        (limits.pending_activities_max, "pending_activities_max"),
+        Cause::PendingActivitiesLimitExceeded,
+        "pending activities",
+    )?;
     if tx.state.activities.by_activity_id(&a.activity_id).is_some() {
         return Err(CommandError::task(
             Cause::ScheduleActivityDuplicateId,

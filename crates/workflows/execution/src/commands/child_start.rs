@@ -238,7 +238,7 @@ fn request(
         .map_err(|e| CommandError::task(CAUSE, e))?;
     check_count(
         tx.state.children.len(),
-        tx.ctx.limits.pending_children_max,
+        (tx.ctx.limits.pending_children_max, "pending_children_max"),
         Cause::PendingChildWorkflowsLimitExceeded,
         "pending child workflow executions",
     )?;

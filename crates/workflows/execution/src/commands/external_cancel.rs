@@ -71,7 +71,7 @@ pub(super) fn apply(
     }
     check_count(
         tx.state.external_cancels.len(),
-        tx.ctx.limits.pending_external_cancels_max,
+        (tx.ctx.limits.pending_external_cancels_max, "pending_external_cancels_max"),
         Cause::PendingRequestCancelLimitExceeded,
         "pending requests to cancel external workflows",
     )?;

@@ -63,7 +63,7 @@ pub(super) fn apply(
     }
     check_count(
         tx.state.external_signals.len(),
-        tx.ctx.limits.pending_external_signals_max,
+        (tx.ctx.limits.pending_external_signals_max, "pending_external_signals_max"),
         Cause::PendingSignalsLimitExceeded,
         "pending signals to external workflows",
     )?;

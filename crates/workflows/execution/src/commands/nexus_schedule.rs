@@ -66,7 +66,8 @@ pub(super) fn apply(
         return Err(CommandError::task(
             Cause::PendingNexusOperationsLimitExceeded,
             format!(
-                "workflow has reached the pending nexus operation limit of {limit} for this namespace"
+                "workflow has reached the pending nexus operation limit of {limit} for this namespace. {}",
+                everspan_types::size_limits::pending_limit_advice("pending_nexus_operations_max")
             ),
         ));
     }

@@ -10,6 +10,7 @@ use everspan_proto::{
     workflowservice::TerminateWorkflowExecutionRequest,
 };
 use everspan_types::Result;
+use everspan_types::size_limits::MESSAGE_TOO_LARGE;
 
 use crate::{
     errors::run_closed_error,
@@ -22,6 +23,16 @@ const RESETTER_IDENTITY: &str = "history-resetter";
 /// Reasons of terminations that the server performs on a user's behalf.
 pub(crate) const REPLACED_BY_NEW_RUN: &str = "TerminateIfRunning WorkflowIdReusePolicy";
 pub(crate) const DELETED: &str = "Delete workflow execution";
+
+/// A text as the details of a termination.
+fn text_details(text: &str) -> Payloads {
+    let payload = everspan_proto::common::Payload {
+        metadata: [("encoding".to_owned(), bytes::Bytes::from_static(b"json/plain"))].into(),
+        data: crate::convert::json_string(text).into(),
+        ..Default::default()
+    };
+    Payloads { payloads: vec![payload] }
+}
 
 impl Transaction<'_> {
     /// Terminates the run at once, without involving a worker.
@@ -48,14 +59,7 @@ impl Transaction<'_> {
     pub fn terminate_for_new_run(&mut self, new_run_id: &str) {
         self.abandon_workflow_task();
         self.withdraw_all();
-        let details = Payloads {
-            payloads: vec![everspan_proto::common::Payload {
-                metadata: [("encoding".to_owned(), bytes::Bytes::from_static(b"json/plain"))]
-                    .into(),
-                data: format!("\"terminated by new runID: {new_run_id}\"").into(),
-                ..Default::default()
-            }],
-        };
+        let details = text_details(&format!("terminated by new runID: {new_run_id}"));
         let event =
             self.terminated_event(REPLACED_BY_NEW_RUN, Some(details), SERVER_IDENTITY, Vec::new());
         self.write_event(event);
@@ -64,7 +68,13 @@ impl Transaction<'_> {
     /// Terminates the run because its worker's response exceeds the size limit of messages.
     pub(crate) fn terminate_as_too_large(&mut self) {
         self.abandon_workflow_task();
-        self.write_terminated("GrpcMessageTooLarge", None, SERVER_IDENTITY);
+        // The SDKs' tests compare the whole reason, so the advice goes into the details.
+        let advice = self.ctx.limits.payload_advice(&self.state.info.namespace_name);
+        let details = text_details(&format!(
+            "The payloads of one workflow task were larger than a request may be, which is twice the payload \
+             limit. Start fewer steps at once, or raise that limit. {advice}"
+        ));
+        self.write_terminated(MESSAGE_TOO_LARGE, Some(details), SERVER_IDENTITY);
     }
 
     /// Terminates the run because it is about to be deleted.

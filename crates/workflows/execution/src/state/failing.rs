@@ -36,7 +36,7 @@ pub const LONG_ATTEMPTS: &str = "category=LongAttempt";
 pub const UPDATES: &str = "category=UpdatesBlocked";
 /// Attribute value for schedules that skip starts because their last workflow is still running.
 pub const SKIPS: &str = "category=ScheduleSkips";
-/// Attribute value for runs whose history is near a size limit.
+/// Attribute value for runs that are near one of their limits.
 pub const NEAR_LIMIT: &str = "category=NearLimit";
 /// Prefix of the attribute values that name a failing activity type.
 pub const TYPE: &str = "activityType=";
@@ -160,8 +160,7 @@ impl State {
         };
         let is_long = |activity: &Activity| long_at(activity).is_some_and(|at| at <= now);
         let matters = |activity| is_long(activity) || self.failing_since(activity).is_some();
-        let is_near_limit =
-            limits.near_limit(self.info.next_event_id - 1, self.info.history_bytes).is_some();
+        let is_near_limit = limits.near_limit(&self.sizes()).is_some();
         // A run may have thousands of activities. Most changes look only at those that they touched. A run without a
         // wake-up has just used it up, or has no started attempt.
         if !is_reported

@@ -8,6 +8,7 @@ use everspan_proto::common::{Memo, Payloads};
 use everspan_proto::failure::Failure;
 use everspan_types::{
     Error, Limits, Result,
+    run_report::RunSize,
     size_limits::{ExceededSize, SizeKind},
 };
 use prost::Message;
@@ -59,6 +60,23 @@ impl State {
             self.info.history_bytes,
             self.limited_bytes(limits),
         )
+    }
+
+    /// The numbers that the run's limits apply to, without its IDs and start time.
+    #[must_use]
+    pub fn sizes(&self) -> RunSize {
+        let signed = |size: usize| i64::try_from(size).unwrap_or(i64::MAX);
+        RunSize {
+            events: self.info.next_event_id - 1,
+            bytes: self.info.history_bytes,
+            signals: self.info.signal_count,
+            updates: signed(self.updates.len()),
+            state_bytes: if self.is_standalone() { 0 } else { signed(self.bytes()) },
+            activities: signed(self.activities.len()),
+            children: signed(self.children.len()),
+            operations: signed(self.nexus.len()),
+            ..RunSize::default()
+        }
     }
 
     /// The size that counts against `limits.state_bytes_max`. It is exact only near that limit.

@@ -15,8 +15,9 @@ use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, RunId, Slots, StartedTask, Time,
     concurrency::{GateName, StartRate},
     notification::{NotificationCall, NotificationResponse},
-    run_report::RunReport,
+    run_report::{RunReport, RunSize},
     wire,
+    wire::Tagged,
 };
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,8 @@ macros::shard_requests! {
             since WORKER_INSTANCES "cannot find the attempts of a worker process";
         /// The next totals of a namespace's workflow and activity types.
         Statistics(StatisticsQuery) -> StatisticsPage, Latest, since STATISTICS "keeps no statistics";
+        /// Everything about an open run that has a limit.
+        RunSize(BlockersCall) -> Option<Tagged<RunSize>>, Latest, since RUN_SIZES "reports only the size of histories";
     }
 
     // `Name fields -> Variant(Response);` A variant without a type is that of an earlier row.
