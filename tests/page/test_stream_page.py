@@ -10,7 +10,7 @@ from playwright.sync_api import Locator, Page, expect
 from temporalio import workflow
 from temporalio.contrib.workflow_streams import WorkflowStream, WorkflowStreamClient
 from temporalio.converter import PayloadConverter
-from temporalio.worker import UnsandboxedWorkflowRunner
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from shop import Shop
 from support.harness import Process
@@ -77,6 +77,7 @@ def test_words_appear_as_they_are_published(shop: Shop, tab: Page) -> None:
 
     rows = ["Completed", "Update completed", "Update accepted", "Stream", "Started"]
     expect(tab.locator("#events td.sub:visible")).to_have_text(rows, timeout=PATIENCE)
+    expect(tab.locator("#events tr", has_text="Update completed")).to_contain_text("approve")
     expect(tab.locator("#timeline")).not_to_contain_text("__temporal")
     tab.locator("#events").get_by_role("link", name="events").click()
     expect(tab.locator("tr.open")).to_contain_text("next_offset")
@@ -129,3 +130,27 @@ def test_the_events_of_pydantic_ai_appear_as_text(shop: Shop, tab: Page) -> None
     tab.goto(f"{LIST}/pydantic")
     shown = 'Reading it. → search({"page":1})'
     expect(topic(tab, "words")).to_have_text(shown, timeout=PATIENCE)
+
+
+def test_words_after_the_last_poll_appear_without_a_worker(shop: Shop, tab: Page) -> None:
+    """The workflow has published to the same topic, so polls have as many items as signals."""
+
+    async def say() -> None:
+        async with WorkflowStreamClient.create(shop.client, "cut-off") as stream:
+            runner = UnsandboxedWorkflowRunner()
+            async with Worker(
+                shop.client, task_queue="brief", workflows=[Agent], workflow_runner=runner
+            ):
+                handle = await shop.client.start_workflow(
+                    Agent.run, id="cut-off", task_queue="brief"
+                )
+                await anext(stream.subscribe())
+                stream.topic("status").publish(" of an answer.")
+                await stream.flush()
+                await anext(stream.subscribe(from_offset=1))
+            stream.topic("status").publish(" The end.")
+        await handle.terminate()
+
+    shop.do(say())
+    tab.goto(f"{LIST}/cut-off")
+    expect(topic(tab, "status")).to_have_text("thinking of an answer. The end.", timeout=PATIENCE)

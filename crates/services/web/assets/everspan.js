@@ -115,10 +115,23 @@ const copy = text => {
   document.oncopy = null;
 };
 
+// Safari writes to the clipboard only during the click, so it gets a promise of the text.
+const copyFetched = async address => {
+  const text = fetch(address).then(response => {
+    if (!response.ok || !response.headers.get("content-type").startsWith("text/plain")) throw new Error("no text");
+    return response.text();
+  });
+  if (!navigator.clipboard?.write) return copy(await text);
+  const blob = text.then(whole => new Blob([whole], { type: "text/plain" }));
+  return navigator.clipboard.write([new ClipboardItem({ "text/plain": blob })]);
+};
+
 addEventListener("click", async event => {
-  const button = event.target.closest("[data-copy]");
+  const button = event.target.closest("[data-copy], [data-copy-from]");
   if (button) {
-    await copy(button.dataset.copy);
+    const { copy: text, copyFrom } = button.dataset;
+    // If a large text cannot be copied, its own page shows the text or the error.
+    await (copyFrom ? copyFetched(copyFrom).catch(() => location.assign(copyFrom)) : copy(text));
     button.classList.add("done");
     setTimeout(() => button.classList.remove("done"), 1000);
   }

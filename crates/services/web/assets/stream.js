@@ -62,8 +62,18 @@ const workflowStream = (() => {
   };
 
   // Signals lack what the workflow published itself, and polls lack what nobody read. Each has the right order.
-  const itemsOf = ({ published, polled }) =>
-    published.length > polled.size ? published : [...polled].sort(([a], [b]) => a - b).map(([, item]) => item);
+  // So the text is what was polled, followed by the signals that came after the last poll.
+  const itemsOf = ({ published, polled }) => {
+    const read = [...polled].sort(([a], [b]) => a - b).map(([, item]) => item);
+    const signaled = new Set(published.map(item => item.line));
+    let [matched, startsLate] = [0, false];
+    for (const { line } of read) {
+      if (published[matched]?.line === line) matched++;
+      else startsLate ||= matched < published.length && signaled.has(line);
+    }
+    if (!startsLate) return read.concat(published.slice(matched));
+    return published.length > read.length ? published : read;
+  };
 
   const joined = items => {
     // Pieces of prose bring their spaces, if their script has any. Others, such as states, get a line each.

@@ -1,5 +1,6 @@
 //! HTML components that all pages share. They are pure: the caller passes the time.
 
+pub(crate) mod changes;
 pub(crate) mod encoded;
 pub(crate) mod form;
 pub(crate) mod json;

@@ -17,8 +17,8 @@ use maud::{Markup, html};
 
 use crate::{pieces::text, run::trouble::Trouble};
 
-/// Most steps (activities, timers and so on) that get a timeline row each. Beyond that, steps with the same name share
-/// a row.
+/// Most steps (activities, timers and so on) that get a timeline row each. Beyond that, steps with the same name and
+/// summary share a row, which expands when one of them is selected.
 const ROWS_MAX: usize = 40;
 
 /// What a timeline is drawn from.
@@ -50,9 +50,19 @@ impl Timeline<'_> {
             ol.time {
                 (draw::axis(&scale))
                 @for row in &rows {
-                    @let is_open = self.selected.is_some_and(|step| row.steps.contains(&step));
-                    (draw::row(row, &scale, &link((!is_open).then_some(row.event)), is_open))
-                    @if is_open { li #step { (panel(&row.steps)) } }
+                    @let open = self.selected.filter(|step| row.steps.contains(step));
+                    (draw::row(row, &scale, &link(open.is_none().then_some(row.event)), open.is_some(), false))
+                    @match open {
+                        Some(selected) if row.steps.len() > 1 => {
+                            @for member in group::members(row, selected, self) {
+                                @let is_open = member.event == selected;
+                                (draw::row(&member, &scale, &link((!is_open).then_some(member.event)), is_open, true))
+                                @if is_open { li #step { (panel(&row.steps)) } }
+                            }
+                        }
+                        Some(_) => { li #step { (panel(&row.steps)) } }
+                        None => {}
+                    }
                 }
                 (self.faults.draw(|time| scale.position(time)))
             }

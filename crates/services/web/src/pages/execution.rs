@@ -2,6 +2,7 @@
 
 mod facts;
 mod links;
+mod similar;
 mod step;
 mod troubles;
 
@@ -14,7 +15,7 @@ use everspan_proto::{
     history::HistoryEvent, workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::{filter::quote, link_template::LinkTemplates};
+use everspan_types::{filter::quote, link_template::LinkTemplates, near_limit::NearLimit};
 use futures::future;
 use maud::{Markup, html};
 
@@ -110,6 +111,7 @@ struct Shown<'s> {
     is_inactive: bool,
     faults: crate::faults::RunFaults,
     links: Option<&'s LinkTemplates>,
+    near_limit: Option<NearLimit>,
 }
 
 impl View for Execution {
@@ -152,7 +154,11 @@ impl View for Execution {
         if let Some(selected) = &mut seen.selected {
             selected.read_errors(visit, &run).await;
         }
-        let (shared, verdicts, mut waits) = futures::join!(
+        let near_limit = async {
+            if is_open { visit.near_limit(&run.namespace, (&run.id, &run.run)).await } else { None }
+        };
+        let (near_limit, shared, verdicts, mut waits) = futures::join!(
+            near_limit,
             reader::steps(visit, &run, length),
             watch::verdicts(visit, &run, &described),
             permits::troubles(visit, &run, &described, WaitDetail::Page),
@@ -190,6 +196,7 @@ impl View for Execution {
             is_inactive: standstill.is_some(),
             faults,
             links: self.links.as_ref(),
+            near_limit,
         };
         let screen = self.draw(visit, &shown, &seen, &read.steps);
         drop(read);
@@ -244,7 +251,7 @@ impl Execution {
         let running =
             parts.keep("running", progress::activities(shown.described, steps, visit.now));
         let work = parts.keep("work", shown.work(visit, may_write));
-        let limit = parts.keep("limit", shown.limit(visit));
+        let limit = parts.keep("limit", shown.limit());
         let timeline = parts.keep("timeline", self.timeline(visit, shown, seen, steps));
         let facts = parts.keep("facts", shown.facts(visit, seen, steps));
         let table = parts.keep("events", seen.table.draw(&self.params, shown.run, steps));
@@ -293,7 +300,7 @@ impl Execution {
             html! {
                 @if let Some(selected) = &seen.selected {
                     (selected.pager(row, steps, &self.params, shown.run))
-                    (selected.draw(shown, steps, visit.now))
+                    (selected.draw(shown, steps, &self.params, visit.now))
                     @if visit.may_write(&shown.run.namespace) { (selected.buttons(shown)) }
                 }
             }
@@ -412,15 +419,14 @@ impl Shown<'_> {
         Address::within(namespace, &["start"]).with("like", id).with("run", run).get()
     }
 
-    fn limit(&self, visit: &Visit) -> Markup {
-        let (namespace, info) = (&self.run.namespace, self.info);
-        let near = visit.near_limit(namespace, info.history_length, info.history_size_bytes);
+    fn limit(&self) -> Markup {
+        let namespace = &self.run.namespace;
         html! {
             div #limit {
-                @if let Some(near) = near.filter(|_| self.is_open) {
+                @if let Some(near) = self.near_limit {
                     p.strip {
                         (Mark::Stuck.silent())
-                        span { "This run " (near.warning()) ". To raise the limit: " code { (near.command(namespace)) } }
+                        span { "This run " (near.warning()) ". To raise the limit: " code { (near.remedy(namespace)) } }
                     }
                 }
             }

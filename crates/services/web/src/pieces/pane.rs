@@ -3,7 +3,7 @@
 use everspan_proto::common::Payload;
 use maud::{Markup, html};
 
-use super::{payload, text};
+use super::{changes::TextChanges, payload, text};
 
 /// Draws payloads under a heading, or the text `absent` if there are none. `rest` is the URL of their full text.
 pub(crate) fn data(title: &str, payloads: &[Payload], rest: Option<&str>, absent: &str) -> Markup {
@@ -11,10 +11,43 @@ pub(crate) fn data(title: &str, payloads: &[Payload], rest: Option<&str>, absent
         div {
             header {
                 h2 { (title) }
-                @if !payloads.is_empty() { (text::copy(&payload::whole(payloads), &title.to_lowercase())) }
+                @if !payloads.is_empty() { (copy_button(title, payloads, rest)) }
             }
             @if payloads.is_empty() { pre."data soft" { (absent) } } @else { (payload::block(payloads, rest)) }
         }
+    }
+}
+
+/// Draws payloads with only their changes unfolded. `since` is the URL of the step that they were compared with.
+pub(crate) fn changed_data(
+    title: &str,
+    payloads: &[Payload],
+    rest: &str,
+    (changes, since): (&TextChanges, &str),
+) -> Markup {
+    html! {
+        div {
+            header {
+                h2 {
+                    (title) " · "
+                    @if changes.new_bytes == 0 { "nothing" } @else { (text::size(changes.new_bytes)) }
+                    " new since " a.link href=(since) data-swap { "an earlier step" }
+                    " · " a.link href=(rest) { "Show all" }
+                }
+                (copy_button(title, payloads, Some(rest)))
+            }
+            (changes.draw())
+        }
+    }
+}
+
+/// A large text is fetched on demand, unless only the browser's codec can read it.
+fn copy_button(title: &str, payloads: &[Payload], rest: Option<&str>) -> Markup {
+    let bytes: usize = payloads.iter().map(|payload| payload.data.len()).sum();
+    let is_fetched = bytes > payload::SHOWN_MAX && !payloads.iter().any(payload::needs_codec);
+    match rest.filter(|_| is_fetched) {
+        Some(rest) => text::copy_from(rest, &title.to_lowercase()),
+        None => text::copy(&payload::whole(payloads), &title.to_lowercase()),
     }
 }
 

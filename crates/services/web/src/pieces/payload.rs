@@ -14,7 +14,7 @@ use super::{
 };
 
 /// Most bytes of a payload that a page shows. Callers can add a link to the full text.
-const SHOWN_MAX: usize = 16 << 10;
+pub(super) const SHOWN_MAX: usize = 16 << 10;
 /// Largest encoded payload in a row of a list, in bytes. A page has a hundred rows.
 pub(crate) const ENCODED_BRIEF_MAX: usize = 16 << 10;
 /// Most characters of a payload that a list row shows.
@@ -123,21 +123,16 @@ pub(crate) fn fields<'p>(
     all.into_iter().map(|(name, payload)| (name.as_str(), payload)).collect()
 }
 
-/// Draws payloads in a block, each truncated to [`SHOWN_MAX`]. `rest` is the URL of the full text.
+/// Draws payloads in a block, each shortened to [`SHOWN_MAX`]. `rest` is the URL of the full text.
 pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
     html! {
         pre.data {
             @for (n, payload) in payloads.iter().enumerate() {
                 @if n > 0 { "\n" }
                 @let text = full(payload);
-                @let head = text::head(&text, SHOWN_MAX);
-                @if head.len() < text.len() {
-                    (head) "…\n"
-                    @if let Some(rest) = rest {
-                        a.link href=(rest) { "All " (text::size(text.len())) }
-                    }
-                } @else {
-                    (text)
+                (text::without_middle(&text, SHOWN_MAX))
+                @if let Some(rest) = rest.filter(|_| text::head(&text, SHOWN_MAX).len() < text.len()) {
+                    "\n" a.link href=(rest) { "All " (text::size(text.len())) }
                 }
             }
         }

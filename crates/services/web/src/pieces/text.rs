@@ -42,6 +42,13 @@ pub(crate) fn copy(text: &str, what: &str) -> Markup {
     }
 }
 
+/// Like [`copy`], but the browser fetches the text from `address` when the button is clicked.
+pub(crate) fn copy_from(address: &str, what: &str) -> Markup {
+    html! {
+        button.copy type="button" data-copy-from=(address) aria-label={ "Copy " (what) } { (icon("copy")) }
+    }
+}
+
 /// Formats a number with thousands separators: "48,213".
 pub(crate) fn number(n: impl TryInto<u64>) -> String {
     let digits = n.try_into().unwrap_or(0).to_string();
@@ -105,6 +112,21 @@ pub(crate) fn head(text: &str, max: usize) -> &str {
     }
     let end = (0..=max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
+}
+
+/// The end of a text, with at most `max` bytes.
+pub(crate) fn tail(text: &str, max: usize) -> &str {
+    let start = (text.len().saturating_sub(max)..text.len()).find(|at| text.is_char_boundary(*at));
+    &text[start.unwrap_or(text.len())..]
+}
+
+/// A text of about `max` bytes at most. A longer one keeps its start and its end, and says how much is left out.
+pub(crate) fn without_middle(text: &str, max: usize) -> String {
+    if text.len() <= max || encoded::is_in(text) {
+        return text.to_owned();
+    }
+    let (start, end) = (head(text, max / 2), tail(text, max / 2));
+    format!("{start}\n… {} not shown …\n{end}", size(text.len() - start.len() - end.len()))
 }
 
 /// The first non-blank line of a text, trimmed.

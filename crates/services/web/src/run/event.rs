@@ -145,7 +145,7 @@ pub(crate) fn event_text<'e>(event: &'e HistoryEvent, steps: &RunSteps) -> Event
         .or_else(|| of_activity(event, attributes, steps))
         .or_else(|| of_child(attributes, steps))
         .or_else(|| of_operation(attributes, steps))
-        .or_else(|| of_others(attributes))
+        .or_else(|| of_others(attributes, steps))
         .unwrap_or_else(|| EventText::new("Changed", event.event_type().as_str_name()));
     let Some(caller) = &event.principal else { return text };
     let caller = principal(&caller.r#type, &caller.name);
@@ -392,7 +392,7 @@ fn of_operation<'e>(attributes: &'e Attributes, steps: &RunSteps) -> Option<Even
 }
 
 /// Describes signals, updates, markers, requests to other workflows, and changes of attributes and options.
-fn of_others(attributes: &Attributes) -> Option<EventText<'_>> {
+fn of_others<'e>(attributes: &'e Attributes, steps: &RunSteps) -> Option<EventText<'e>> {
     use Attributes as A;
     let id = |execution: Option<&everspan_proto::common::WorkflowExecution>| {
         execution.map(|e| format!("to {}", e.workflow_id)).unwrap_or_default()
@@ -417,7 +417,9 @@ fn of_others(attributes: &Attributes) -> Option<EventText<'_>> {
             EventText::new("Update rejected", "").failure(a.failure.as_ref())
         }
         A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
-            let name = a.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
+            let id = || a.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
+            let step = steps.by_event(a.accepted_event_id);
+            let name = step.map_or_else(id, |step| step.name.to_string());
             let text = EventText::new("Update completed", name);
             match a.outcome.as_ref().and_then(|outcome| outcome.value.as_ref()) {
                 Some(outcome::Value::Success(result)) => text.data(&result.payloads),

@@ -50,10 +50,11 @@ pub(super) fn axis(scale: &Scale) -> Markup {
     }
 }
 
-pub(super) fn row(row: &Row, scale: &Scale, to: &str, is_open: bool) -> Markup {
+/// Draws a row. `is_member` indents it below an expanded one.
+pub(super) fn row(row: &Row, scale: &Scale, to: &str, is_open: bool, is_member: bool) -> Markup {
     let (took, tone) = &row.took;
     html! {
-        li {
+        li class=[is_member.then_some("member")] {
             a href=(to) title={ (row.name) ": " (row.what) } data-swap aria-expanded=(is_open) {
                 (row.mark.silent()) b { (row.name) } span.soft { (row.what) }
             }

@@ -1,6 +1,10 @@
-//! The rows of a timeline: one for each step, or one for all steps of a name if there are too many.
+//! The rows of a timeline: one for each step, or one for all steps of a name and summary if there are too many.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use everspan_history::{RunStep, StepEnd, StepKind};
 use everspan_types::Time;
@@ -17,6 +21,9 @@ use crate::{
         trouble::{Blocker, FailingActivity, Trouble},
     },
 };
+
+/// Most steps of an expanded row that are listed at a time.
+const MEMBERS_MAX: usize = 10;
 
 /// A bar, line or dot in a timeline row.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -277,36 +284,74 @@ fn stream_row(steps: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     })
 }
 
-fn rows_of(steps: Vec<&RunStep>, of: &Timeline<'_>) -> (Vec<Row>, usize) {
+fn rows_of<'t>(steps: Vec<&'t RunStep>, of: &Timeline<'_>) -> (Vec<Row>, usize) {
     let names = ShortNames::of(&of.steps.all);
-    // The full name stays in the rest of the line, and so in its tooltip.
-    let shortened = |row: Row, step: &RunStep| match names.short(step) {
-        Some(short) => {
-            let what = row
-                .what
-                .strip_prefix(short)
-                .map_or(row.what.clone(), |rest| format!("{}{rest}", step.kind.name()));
-            Row { name: short.into(), what: format!("{what} · {}", row.name), ..row }
-        }
-        None => row,
-    };
     if steps.len() <= ROWS_MAX {
-        return (steps.iter().map(|step| shortened(row(step, of), step)).collect(), 0);
+        let rows = steps.iter().map(|step| labeled(row(step, of), step, names.short(step)));
+        return (rows.collect(), 0);
     }
-    let mut groups: BTreeMap<(StepKind, &str, Option<&str>), Vec<&RunStep>> = BTreeMap::new();
+    let by_summary = types_grouped_by_summary(&steps);
+    let summary = |step: &'t RunStep| {
+        step.summary.as_deref().filter(|_| by_summary.contains(&group_type(step)))
+    };
+    let mut groups: BTreeMap<_, Vec<&RunStep>> = BTreeMap::new();
     for step in steps {
-        // Timers have names of their own, so the kind groups them.
-        let name = if step.kind == StepKind::Timer { "" } else { type_or_name(step) };
-        groups.entry((step.kind, name, names.short(step))).or_default().push(step);
+        let label = summary(step).or(names.short(step));
+        groups.entry((group_type(step), label)).or_default().push(step);
     }
     let mut groups: Vec<Vec<&RunStep>> = groups.into_values().collect();
     groups.sort_by_key(|steps| steps.first().map(|step| step.first));
     let left_out = groups.len().saturating_sub(ROWS_MAX);
-    let rows = groups
-        .iter()
-        .take(ROWS_MAX)
-        .filter_map(|steps| Some(shortened(group_row(steps, of)?, steps.first()?)));
+    let rows = groups.iter().take(ROWS_MAX).filter_map(|steps| {
+        let (row, first) = (group_row(steps, of)?, *steps.first()?);
+        Some(labeled(row, first, summary(first).or(names.short(first))))
+    });
     (rows.collect(), left_out)
+}
+
+/// Names a row by `label`, if there is one. The full name stays in the rest of the line, and so in its tooltip.
+fn labeled(row: Row, step: &RunStep, label: Option<&str>) -> Row {
+    let Some(label) = label else { return row };
+    let rest = row.what.strip_prefix(label).filter(|_| row.steps.len() == 1);
+    let what = rest.map_or(row.what.clone(), |rest| format!("{}{rest}", step.kind.name()));
+    Row { name: label.into(), what: format!("{what} · {}", row.name), ..row }
+}
+
+/// What the steps of a grouped row have in common. Timers have names of their own, so the kind groups them.
+fn group_type(step: &RunStep) -> (StepKind, &str) {
+    (step.kind, if step.kind == StepKind::Timer { "" } else { type_or_name(step) })
+}
+
+/// The types whose summaries name a few roles, such as agents or tools, and not single steps, such as "page 17".
+fn types_grouped_by_summary<'s>(steps: &[&'s RunStep]) -> BTreeSet<(StepKind, &'s str)> {
+    let mut types: BTreeMap<_, (usize, BTreeSet<_>)> = BTreeMap::new();
+    for step in steps {
+        let (count, summaries) = types.entry(group_type(step)).or_default();
+        *count += 1;
+        summaries.insert(step.summary.as_deref());
+    }
+    let mut room = ROWS_MAX.saturating_sub(types.len());
+    let mut types: Vec<_> = types.into_iter().collect();
+    types.sort_by_key(|(_, (_, summaries))| summaries.len());
+    types.retain(|((kind, _), (count, summaries))| {
+        let more_rows = summaries.len() - 1;
+        let fits =
+            *kind != StepKind::Timer && (2..*count).contains(&summaries.len()) && more_rows <= room;
+        room -= if fits { more_rows } else { 0 };
+        fits
+    });
+    types.into_iter().map(|(group, _)| group).collect()
+}
+
+/// The rows for the single steps of an expanded row: the page of them that has the selected step.
+pub(super) fn members(group: &Row, selected: i64, of: &Timeline<'_>) -> Vec<Row> {
+    let first = group.steps.partition_point(|step| *step < selected) / MEMBERS_MAX * MEMBERS_MAX;
+    let page = group.steps.iter().enumerate().skip(first).take(MEMBERS_MAX);
+    let member = |(n, event): (usize, &i64)| {
+        let row = row(of.steps.by_event(*event)?, of);
+        Some(Row { name: format!("No. {}", text::number(n + 1)).into(), ..row })
+    };
+    page.filter_map(member).collect()
 }
 
 #[cfg(test)]

@@ -6,7 +6,10 @@ use everspan_types::{Time, run_report::ActivityErrors};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::Shown;
+use super::{
+    Shown,
+    similar::{self, InputChanges},
+};
 use crate::{
     fetch::reader,
     pages::{
@@ -27,6 +30,7 @@ pub(super) struct SelectedStep {
     pub(super) step: RunStep,
     events: Vec<HistoryEvent>,
     errors: Option<ActivityErrors>,
+    input_changes: Option<InputChanges>,
 }
 
 impl SelectedStep {
@@ -42,13 +46,19 @@ impl SelectedStep {
         let shared = reader::all_steps(visit, run, length).await?;
         let step = shared.get().steps.by_event(first).cloned();
         let Some(step) = step else { return Ok(None) };
-        let mut events = earlier.map(|earlier| earlier.events).unwrap_or_default();
+        let (is_compared, candidates) =
+            (earlier.is_some(), similar::candidates(&step, &shared.get().steps));
+        let (mut events, mut input_changes) =
+            earlier.map(|earlier| (earlier.events, earlier.input_changes)).unwrap_or_default();
         for id in event_ids(&step) {
             if !events.iter().any(|event| event.event_id == id) {
                 events.extend(reader::range(visit, run, id, id).await?);
             }
         }
-        Ok(Some(Self { step, events, errors: None }))
+        if let Some(first) = events.first().filter(|_| !is_compared) {
+            input_changes = similar::input_changes(visit, run, first, &candidates).await;
+        }
+        Ok(Some(Self { step, events, errors: None, input_changes }))
     }
 
     /// Fetches the errors of an activity's earlier attempts, which the history does not record.
@@ -82,10 +92,19 @@ impl SelectedStep {
         }
     }
 
-    pub(super) fn draw(&self, shown: &Shown<'_>, steps: &RunSteps, now: Time) -> Markup {
+    pub(super) fn draw(
+        &self,
+        shown: &Shown<'_>,
+        steps: &RunSteps,
+        params: &HistoryParameters,
+        now: Time,
+    ) -> Markup {
         let step = &self.step;
         let details = StepDetails::new(step, &self.events, shown.described);
         let whole = |event: i64| history::data_address(shown.run, event);
+        let input = details.input.unwrap_or_default();
+        // The data of a local activity's marker is its result.
+        let input_address = (step.kind != StepKind::LocalActivity).then(|| whole(step.first));
         let has_result =
             !matches!(step.kind, StepKind::Timer | StepKind::Signal | StepKind::SentSignal);
         let no_input = if details.input.is_some() { "None" } else { "Not recorded with this step" };
@@ -94,7 +113,12 @@ impl SelectedStep {
             (self.summary(&details, shown, steps, now))
             @if step.kind != StepKind::Timer {
                 div.panes {
-                    (pane::data("Input", details.input.unwrap_or_default(), Some(&whole(step.first)), no_input))
+                    @if let (Some(found), Some(address)) = (&self.input_changes, &input_address) {
+                        @let since = params.step_address(shown.run, Some(found.since));
+                        (pane::changed_data("Input", input, address, (&found.changes, &since)))
+                    } @else {
+                        (pane::data("Input", input, input_address.as_deref(), no_input))
+                    }
                     @if has_result && details.failure.is_none() {
                         (pane::data("Result", details.result, Some(&whole(step.last)), no_result))
                     }
