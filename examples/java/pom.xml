@@ -9,7 +9,7 @@
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <temporal.version>1.32.0</temporal.version>
+    <temporal.version>1.38.0</temporal.version>
     <build.dir>target</build.dir>
   </properties>
   <dependencies>

@@ -60,7 +60,8 @@ async def main() -> None:
         model_params=ModelActivityParameters(start_to_close_timeout=timedelta(minutes=1)),
         model_provider=None if os.environ.get("OPENAI_API_KEY") else mock(),
     )
-    client = await Client.connect(**config, plugins=[plugin])
+    config["plugins"] = [plugin]
+    client = await Client.connect(**config)
     async with Worker(
         client, task_queue=TASK_QUEUE, workflows=[AgentWorkflow], activities=[find_order]
     ):

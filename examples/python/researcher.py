@@ -139,7 +139,8 @@ async def ask(client: Client, topic: str) -> None:
 async def main(arguments: list[str]) -> None:
     config = ClientConfig.load_client_connect_config()
     config.setdefault("target_host", "127.0.0.1:7233")
-    client = await Client.connect(**config, plugins=[PydanticAIPlugin()])
+    config["plugins"] = [PydanticAIPlugin()]
+    client = await Client.connect(**config)
     match arguments:
         case ["work"]:
             await Worker(client, task_queue=TASK_QUEUE, workflows=[Research]).run()

@@ -122,13 +122,20 @@ class Normaliser:
                 if key in PARTLY_MEASURED
                 else self._walk(item, (*path, key), times)
                 for key, item in value.items()
-                if key not in DROPPED and not _depends_on_speed(key, value)
+                if key not in DROPPED
+                and not _depends_on_speed(key, value)
+                and not _is_newer(key, value)
             }
         if isinstance(value, list):
             return [self._walk(item, (*path, index), times) for index, item in enumerate(value)]
         if isinstance(value, str):
             return self.text(value)
         return value
+
+
+def _is_newer(key: str, fields: dict[str, Any]) -> bool:
+    """True for the event ID of an activity task, which the recorded server does not send yet."""
+    return key == "scheduledEventId" and "taskToken" in fields and "activityId" in fields
 
 
 def _depends_on_speed(key: str, attributes: dict[str, Any]) -> bool:

@@ -3,9 +3,9 @@ module everspan/tests/hello
 go 1.26.0
 
 require (
-	github.com/nexus-rpc/sdk-go v0.7.0
-	go.temporal.io/api v1.63.5
-	go.temporal.io/sdk v1.50.0
+	github.com/nexus-rpc/sdk-go v0.8.0
+	go.temporal.io/api v1.64.4
+	go.temporal.io/sdk v1.53.0
 )
 
 require (
