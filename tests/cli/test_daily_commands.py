@@ -36,14 +36,16 @@ async def client(server) -> Client:
 def test_the_guide_to_schedules(durable_server: Process) -> None:
     lines = (harness.ROOT / "docs/guides/schedules.md").read_text().splitlines()
     commands = [shlex.split(line)[1:] for line in lines if line.startswith("    everspan ")]
-    created, _, _, backfilled, described = (everspan(durable_server, *c) for c in commands)
+    create, trigger, describe, pause, backfill, *_ = commands
+    typed = (create, trigger, pause, backfill, describe)
+    created, _, _, backfilled, described = (everspan(durable_server, *c) for c in typed)
     assert "When Weekdays at 03:00 in Europe/Oslo Next " in created
     assert created.count("03:00:00 CE") == 5
     assert "backfill of 5 times" in backfilled
     assert "State Paused Notes stocktaking" in described and "Buffered 5" in described
-    assert "policy Skip drops this start" in everspan(durable_server, *commands[1])
+    assert "policy Skip drops this start" in everspan(durable_server, *trigger)
     listed = everspan(durable_server, "schedule", "list", "--long")
-    assert "Paused nightly Order Weekdays at 03:00" in listed and "stocktaking" in listed
+    assert "Paused nightly Report Weekdays at 03:00" in listed and "stocktaking" in listed
     everspan(durable_server, "schedule", "delete", "-s", "nightly")
     assert "no schedules found" in everspan(durable_server, "schedule", "list")
 

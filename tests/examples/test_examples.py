@@ -235,7 +235,7 @@ def test_the_guide_to_agents(durable_server: Process, python: str, tmp_path: pat
     """Pydantic AI streams under a rate limit, and its approval outlives the worker."""
     lines = (harness.ROOT / "docs/guides/agents.md").read_text().splitlines()
     commands = [line.split()[1:] for line in lines if line.startswith("    everspan ")]
-    describe, approve, result, rate_limit, _, _ = commands
+    describe, approve, result, rate_limit, _ = commands
     address, log = durable_server.address, tmp_path / "worker.log"
 
     def start_worker() -> subprocess.Popen[bytes]:

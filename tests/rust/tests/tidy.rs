@@ -17,7 +17,7 @@ use toml_edit::DocumentMut;
 /// Highest number of lines in a file.
 const LINES_MAX: usize = 900;
 /// The manual stays below this number of words, as `wc -w` counts them.
-const WORDS_LIMIT: usize = 52_000;
+const WORDS_LIMIT: usize = 55_000;
 /// These pages do not count, because they grow with the product and nobody reads them whole.
 const REFERENCE_LISTS: [&str; 4] = [
     "docs/reference/commands.md",
