@@ -1,14 +1,13 @@
-"""The parts of the API that the tests' SDK does not have yet."""
+"""Calls the API as the server describes it, including parts that the tests' SDK lacks."""
 
 from __future__ import annotations
 
-from functools import cache
 from typing import Any
 
 import grpc
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor import MethodDescriptor
-from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from guarded import file_of, metadata, parts, reflected
 from temporalio.api.operatorservice.v1 import service_pb2 as operator
 from temporalio.api.workflowservice.v1 import service_pb2 as workflow
@@ -23,23 +22,9 @@ SERVICES = (
 INTERRUPTED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
-@cache
 def all_rpcs() -> list[MethodDescriptor]:
-    """The RPCs of both services, without a server. The newer ones have empty responses."""
-    known = [method for service in SERVICES for method in service.methods]
-    file = FileDescriptorProto(
-        name="newer.proto", package="temporal.api.operatorservice.v1", syntax="proto3"
-    )
-    service = file.service.add(name="OperatorService")
-    for name in ("SoftDeleteNamespace", "RestoreNamespace", "DescribeNamespaceRestore"):
-        assert name not in SERVICES[1].methods_by_name, f"the SDK has {name} now"
-        request = file.message_type.add(name=f"{name}Request")
-        for number, field in enumerate(("namespace", "namespace_id"), 1):
-            request.field.add(name=field, number=number, type=FieldDescriptorProto.TYPE_STRING)
-        response = file.message_type.add(name=f"{name}Response")
-        service.method.add(name=name, input_type=request.name, output_type=response.name)
-    newer = descriptor_pool.DescriptorPool().AddSerializedFile(file.SerializeToString())
-    return known + list(newer.services_by_name["OperatorService"].methods)
+    """The RPCs of both services, without a server."""
+    return [method for service in SERVICES for method in service.methods]
 
 
 class Api:
