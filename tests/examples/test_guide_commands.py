@@ -23,16 +23,16 @@ GUIDES = harness.ROOT / "docs/guides"
 TIMEOUT = 90
 # Guides whose commands need other machines, services or packages, with the tests that cover them.
 TESTED_ELSEWHERE = {
-    "agents.md": "examples/test_examples.py",
-    "apply.md": "cli/test_apply.py",
-    "chaos.md": "sdk/test_faults.py",
-    "install.md": "deploy/test_release.py",
-    "moving.md": "moving/test_moving.py",
-    "notify.md": "notify/test_notify.py",
-    "replay.md": "replay/test_replay_command.py",
-    "sql.md": "cli/test_sql.py",
-    "testing.md": "sdk/test_time_skipping.py",
-    "web-ui.md": "page/test_links_page.py",
+    "agents": "examples/test_examples.py",
+    "apply": "cli/test_apply.py",
+    "chaos": "sdk/test_faults.py",
+    "install": "deploy/test_release.py",
+    "moving": "moving/test_moving.py",
+    "notify": "notify/test_notify.py",
+    "replay": "replay/test_replay_command.py",
+    "sql": "cli/test_sql.py",
+    "testing": "sdk/test_time_skipping.py",
+    "web-ui": "page/test_links_page.py",
 }
 TYPED = [
     "docs/guides/approval.md",
@@ -59,7 +59,12 @@ class Reader:
     def __init__(self, server: Process, root: pathlib.Path) -> None:
         self.server, self.folder = server, root / "examples"
         shutil.copytree(harness.ROOT / "examples/python", self.folder)
-        shop = (GUIDES / "tutorial.md").read_text().split("```python\n")[1].split("```")[0]
+        shop = (
+            (harness.ROOT / "docs/guides/tutorial.md")
+            .read_text()
+            .split("```python\n")[1]
+            .split("```")[0]
+        )
         (self.folder / "shop.py").write_text(shop)
         (root / "everspan").symlink_to(harness.binary().resolve())
         path = os.pathsep.join([str(root), os.path.dirname(sys.executable), os.environ["PATH"]])
@@ -122,8 +127,8 @@ def reader(tmp_path: pathlib.Path) -> Iterator[Reader]:
 
 
 def test_every_guide_with_commands_has_a_test() -> None:
-    with_commands = {path.name for path in GUIDES.glob("*.md") if commands(path.stem)}
-    assert with_commands == {os.path.basename(path) for path in TYPED} | set(TESTED_ELSEWHERE)
+    with_commands = {path.stem for path in GUIDES.glob("*.md") if commands(path.stem)}
+    assert with_commands == {pathlib.Path(path).stem for path in TYPED} | set(TESTED_ELSEWHERE)
     assert all((harness.ROOT / "tests" / path).exists() for path in TESTED_ELSEWHERE.values())
 
 

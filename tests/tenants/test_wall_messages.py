@@ -159,6 +159,10 @@ def batch_cases() -> Iterator[Case]:
         target = {"type": "EXECUTION_TYPE_ACTIVITY", "business_id": ids["activity_id"]}
         return {"target_executions": [target | {"run_id": ids["run_id"]}]}
 
+    def operations(ids: Ids) -> dict[str, Any]:
+        target = {"type": "EXECUTION_TYPE_NEXUS_OPERATION", "business_id": ids["operation_id"]}
+        return {"target_executions": [target | {"run_id": ids["run_id"]}]}
+
     def paused_activity(things: Things) -> None:
         things.workflow()
         things.call("PauseActivity", execution=things.execution, id=things.ids["activity_id"])
@@ -170,6 +174,8 @@ def batch_cases() -> Iterator[Case]:
             ("cancel_activities", "terminate_activities", "delete_activities")
         ):
             named, make = activities, Things.activity
+        elif "nexus_operations" in field.name:
+            named, make = operations, Things.operation
         ways = {"a batch": partial(by_batch, field.name, named)}
         yield Case(f"batch-{field.name}", kinds_in(named), make, ways, acts_later=True)
 

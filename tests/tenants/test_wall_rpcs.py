@@ -44,6 +44,7 @@ NOT_FILLED = {
     *"links resource_id poller_group_id worker_control_task_queue security_token".split(),
     *"failure continued_failure error time_skipping_config priority activity_options".split(),
     *"worker_version worker_version_stamp worker_version_capabilities deployment".split(),
+    *"eager_worker_control_task_queue initial_patch".split(),
     *"compute_config compute_config_scaling_groups".split(),
 }
 IDENTIFIER = re.compile(r"(^|_)(ids?|token|key|namespace|queues?)$")

@@ -431,8 +431,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn large_answers_are_compressed_for_clients_that_compress() {
+    #[tokio::test]
+    async fn large_answers_are_compressed_for_clients_that_compress() {
         let long = vec![7; COMPRESSED_MIN];
         let cases = [
             (Some(GZIP), "identity,deflate, gzip", &long[..], Some(GZIP)),
@@ -453,8 +453,7 @@ mod tests {
             assert_eq!(body.trailers().unwrap()[Status::GRPC_STATUS], "0");
             let framed = body.to_bytes();
             let answer = headers(ENCODING, encoding.unwrap_or("identity"));
-            let read =
-                read(&answer, Full::new(framed), COMPRESSED_MIN, &memory).now_or_never().unwrap();
+            let read = read(&answer, Full::new(framed), COMPRESSED_MIN, &memory).await;
             assert_eq!(read.unwrap(), message);
         }
     }
