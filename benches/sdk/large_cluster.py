@@ -30,6 +30,7 @@ BYTES_PER_WORKFLOW, BYTES_FIXED = 10_000, 4 << 30
 STALL_SECONDS_MAX = 900
 STEPS = {
     "fill": "Fill",
+    "downgrade": "Upgrade undone",
     "upgrade": "Rolling upgrade",
     "kill": "Kill and absence",
     "catch-up": "Catch-up",
@@ -165,11 +166,17 @@ class Scenario:
             self.cluster.start(3)
         await self.settle()
 
-    async def restart_all(self) -> None:
-        for node in INITIAL_NODES:
+    async def restart_all(self, nodes: tuple[int, ...] = INITIAL_NODES) -> None:
+        for node in nodes:
             await self.cluster.stop(node, signal.SIGTERM)
             self.cluster.start(node)
             await self.settle()
+
+    async def downgrade(self) -> None:
+        """Upgrades all nodes but one, so that the protocol stays, and takes that back."""
+        for binary in (str(shutil.which(self.options.server)), self.cluster.binary):
+            self.cluster.binary = binary
+            await self.restart_all(INITIAL_NODES[:-1])
 
     async def upgrade(self) -> None:
         before = self.cluster.status()["protocol"]
@@ -251,6 +258,7 @@ async def run(options: argparse.Namespace, cluster: LocalCluster) -> AsyncIterat
         await scenario.settle()
         steps = {
             "fill": scenario.fill,
+            **({"downgrade": scenario.downgrade} if options.upgrade_from else {}),
             **({"upgrade": scenario.upgrade} if options.upgrade_from else {}),
             "kill": scenario.kill,
             "catch-up": scenario.catch_up,
@@ -338,8 +346,9 @@ def main() -> None:
         parser().error("--steps needs fill, or --reuse with a filled --dir")
     if "kill" in options.steps and "catch-up" not in options.steps:
         parser().error("the step kill needs the step catch-up")
-    if "upgrade" in options.steps and options.steps != list(STEPS) and not options.upgrade_from:
-        parser().error("the step upgrade needs --upgrade-from")
+    changes_release = {"upgrade", "downgrade"} & set(options.steps)
+    if changes_release and options.steps != list(STEPS) and not options.upgrade_from:
+        parser().error("the steps upgrade and downgrade need --upgrade-from")
     if options.upgrade_from and "upgrade" not in options.steps and options.steps != ["fill"]:
         parser().error("add the step upgrade, or the later steps would test the older release")
     unfilled = max(options.workflows - filled, 0) if "fill" in options.steps else 0
