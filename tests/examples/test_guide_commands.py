@@ -49,8 +49,8 @@ COMMAND = re.compile(
 )
 
 
-def commands(guide: str) -> list[str]:
-    return ["".join(parts) for parts in COMMAND.findall((GUIDES / f"{guide}.md").read_text())]
+def commands(guide: str | pathlib.Path) -> list[str]:
+    return ["".join(parts) for parts in COMMAND.findall((harness.ROOT / guide).read_text())]
 
 
 class Reader:
@@ -127,13 +127,13 @@ def reader(tmp_path: pathlib.Path) -> Iterator[Reader]:
 
 
 def test_every_guide_with_commands_has_a_test() -> None:
-    with_commands = {path.stem for path in GUIDES.glob("*.md") if commands(path.stem)}
+    with_commands = {path.stem for path in GUIDES.glob("*.md") if commands(path)}
     assert with_commands == {pathlib.Path(path).stem for path in TYPED} | set(TESTED_ELSEWHERE)
     assert all((harness.ROOT / "tests" / path).exists() for path in TESTED_ELSEWHERE.values())
 
 
 def test_schedule_of_the_guide_completes_its_triggered_and_backfilled_runs(reader: Reader) -> None:
-    *typed, update, delete = commands("schedules")
+    *typed, update, delete = commands("docs/guides/schedules.md")
     created, *_ = reader.follow(typed)
     assert "When Weekdays at 03:00 in Europe/Oslo Next " in created
     count = """everspan workflow count --json --query "ExecutionStatus = 'Completed'" """
@@ -153,7 +153,7 @@ def test_time_at_a_clock_change_is_skipped_or_repeated(
 
 
 def test_pinned_workflow_of_the_guide_ends_on_its_first_version(reader: Reader) -> None:
-    typed = commands("versions")
+    typed = commands("docs/guides/versions.md")
     *_, result, _ = reader.follow(typed)
     assert "ended on v1" in result
     reader.run("everspan workflow query -w trial-2 --name status")
@@ -162,32 +162,36 @@ def test_pinned_workflow_of_the_guide_ends_on_its_first_version(reader: Reader) 
 
 
 def test_workflow_of_the_guide_is_found_by_its_search_attributes(reader: Reader) -> None:
-    _, _, listed, counted = reader.follow(commands("search-attributes"))
+    _, _, listed, counted = reader.follow(commands("docs/guides/search-attributes.md"))
     assert "order-8" in listed and "acme" in counted
 
 
 def test_request_of_the_guide_is_approved_from_another_terminal(reader: Reader) -> None:
-    status, _, result = reader.follow(commands("approval"))
+    status, _, result = reader.follow(commands("docs/guides/approval.md"))
     assert "open" in status and "a trip to Oslo: approved" in result
 
 
 def test_size_limits_of_the_guide_are_raised_and_restored(reader: Reader) -> None:
-    _, listed, restored = reader.follow(commands("sizes"))
+    _, listed, restored = reader.follow(commands("docs/guides/sizes.md"))
     assert "32 MiB 1 GiB 500000" in listed and "default: 2 MiB 1 GiB" in restored
 
 
 def test_concurrency_limits_of_the_guide_are_accepted(reader: Reader) -> None:
-    assert any("CallModel" in printed for printed in reader.follow(commands("limits")))
+    assert any(
+        "CallModel" in printed for printed in reader.follow(commands("docs/guides/limits.md"))
+    )
 
 
 def test_order_of_the_http_guide_completes(reader: Reader) -> None:
-    printed = reader.follow(["python shop.py", "python approval.py", *commands("http-api")])
+    printed = reader.follow(
+        ["python shop.py", "python approval.py", *commands("docs/guides/http-api.md")]
+    )
     assert any("approved" in text for text in printed) and "Posten" in printed[-1]
 
 
 def test_commands_of_the_workflows_guide_succeed(reader: Reader) -> None:
     reader.run("everspan namespace create shop")
-    typed = commands("workflows")
+    typed = commands("docs/guides/workflows.md")
     # The guide's later commands are for an order whose code has failed.
     stuck = [command for command in typed if " -w order-7" in command and "retry" in command]
     stuck += [command for command in typed if command.startswith("everspan replay")]
