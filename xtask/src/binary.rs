@@ -42,7 +42,6 @@ pub(crate) fn build_command(platform: Platform) -> Result<Command> {
         ])
         .env("CARGO_INCREMENTAL", "0")
         // Packages have no debug information. Zig makes it for C unless it is told not to.
-        .env("CARGO_PROFILE_DIST_DEBUG", "false")
         .env("CFLAGS", "-g0")
         // Zig would also strip the names of functions, which backtraces show.
         .env("CARGO_PROFILE_DIST_STRIP", "none");
