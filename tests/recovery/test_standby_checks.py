@@ -19,6 +19,7 @@ from temporalio.client import Client
 from sites import QUEUE, Collector, Site, Sites, await_listed, begin, listed
 from support import harness
 from support.cluster.failing_syncs import preloaded
+from support.conversations import cli
 from support.polling import until
 from support.timing import long_case
 from support.tools import release_0_4
@@ -182,18 +183,38 @@ async def test_a_promotion_checks_the_only_replica_on_another_node(sites: Sites)
     assert await histories(west) == whole
 
 
+def restart_with_hanging_database(sites: Sites, node: harness.Process) -> pathlib.Path:
+    """Returns a path. While it exists, the syncs of the node's database hang."""
+    hang = sites.directory / "hang"
+    node.environment = (
+        node.environment
+        | preloaded(sites.directory, "HANGING_SYNCS", hang)
+        | {"HANGING_FILE": "rows.db"}
+    )
+    node.restart()
+    return hang
+
+
+async def test_node_with_a_hanging_database_write_serves_new_metadata(sites: Sites) -> None:
+    east, west = await filled_sites(sites, count=3)
+    _, slow, _ = leader_first(west)
+    hang = restart_with_hanging_database(sites, slow)
+    with contextlib.ExitStack() as stack:
+        # The check holds the database's write lock while it waits for a sync.
+        hang.touch()
+        stack.callback(hang.unlink)
+        stack.enter_context(waiting_switch_over(east))
+        for name in ("first", "second"):
+            cli(east.members[0], "namespace", "create", name)
+            until(lambda name=name: name in cli(slow, "namespace", "list", "--command-timeout=30s"))
+
+
 @pytest.mark.long
 async def test_a_check_outlasts_its_command_and_the_meta_leader(sites: Sites) -> None:
     east, west = await filled_sites(sites, count=3)
     whole = await histories(east)
     leader, slow, _ = leader_first(west)
-    hang = sites.directory / "hang"
-    slow.environment = (
-        slow.environment
-        | preloaded(sites.directory, "HANGING_SYNCS", hang)
-        | {"HANGING_FILE": "rows.db"}
-    )
-    slow.restart()
+    hang = restart_with_hanging_database(sites, slow)
     with contextlib.ExitStack() as stack:
         # A check waits for a sync of the database.
         hang.touch()

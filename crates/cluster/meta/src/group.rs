@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use everspan_peers::{Peers, Topic};
 use everspan_replication::{Handle, RowsAt};
-use everspan_storage::{Fetch, Page, Store, Table};
+use everspan_storage::{Checkpoint, Fetch, Page, Store, Table};
 use everspan_types::{Error, Result, ShardId, wire};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{error, warn};
@@ -132,10 +132,7 @@ impl MetaGroup {
                     self.status.send_modify(|status| status.leader = leader);
                 }
                 MetaAction::Fetch(fetch) => self.fetch(fetch),
-                MetaAction::Checkpoint(checkpoint) => {
-                    let is_written = checkpoint.write(&*self.store, CHECKPOINT_BATCH).is_ok();
-                    let _ = self.inputs.send(Input::CheckpointDone(is_written));
-                }
+                MetaAction::Checkpoint(checkpoint) => self.write(checkpoint),
                 MetaAction::After(wait, own) => self.later(wait, own),
                 MetaAction::Fail(reason) => {
                     error!(reason, "the metadata Raft group failed");
@@ -160,6 +157,15 @@ impl MetaGroup {
                 status.changed_at = applied;
             }
             (status.applied, status.is_founded) = (applied, is_founded);
+        });
+    }
+
+    /// The write can wait long for the database's lock, and this task shares its thread with the node's requests.
+    fn write(&self, checkpoint: Checkpoint) {
+        let (store, inputs) = (self.store.clone(), self.inputs.clone());
+        tokio::task::spawn_blocking(move || {
+            let is_written = checkpoint.write(&*store, CHECKPOINT_BATCH).is_ok();
+            let _ = inputs.send(Input::CheckpointDone(is_written));
         });
     }
 
