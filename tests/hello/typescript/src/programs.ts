@@ -7,7 +7,9 @@ import { NativeConnection, Worker, bundleWorkflowCode } from '@temporalio/worker
 async function main(): Promise<void> {
   const { code } = await bundleWorkflowCode({ workflowsPath: require.resolve('./program') });
   const signal = JSON.stringify(process.env.ITEM_SIGNAL ?? 'item');
-  const workflowBundle = { code: `const PROGRAMS = ${process.env.PROGRAMS}, ITEM_SIGNAL = ${signal}; ${code}` };
+  const constants = `const PROGRAMS = ${process.env.PROGRAMS}, ITEM_SIGNAL = ${signal};`;
+  // The SDK expects its version in the first line of the bundle.
+  const workflowBundle = { code: code.replace('\n', () => `\n${constants} `) };
   const files = process.argv.slice(2);
   if (files.length > 0) {
     // This release of the SDK fails to read JSON histories: it brings two copies of protobufjs.
