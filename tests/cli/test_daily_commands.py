@@ -117,6 +117,16 @@ def test_schedule_update_reports_what_it_removes(durable_server: Process) -> Non
         assert line in told
 
 
+def test_schedule_create_warns_only_if_no_time_matches(durable_server: Process) -> None:
+    def create(id: str, *flags: str) -> str:
+        words = ("schedule", "create", "-s", id, "--type", "T", "-t", "q", *flags)
+        return everspan(durable_server, *words)
+
+    assert "has no future time" in create("never", "--cron", "0 3 30 2 *")
+    assert "has no future time" not in create("daily", "--cron", "0 3 * * *")
+    assert "has no future time" not in create("paused", "--cron", "0 3 * * *", "--paused")
+
+
 def test_an_update_keeps_the_pause_and_the_workflow_id(own: Cli, name: str) -> None:
     flags = ("-s", name, "--type", "T", "-t", "q")
     own.run("schedule", "create", *flags, "--interval", "1h", "-w", "w", "-i", "1")

@@ -189,6 +189,13 @@ def test_flags_may_come_first_and_from_variables(shell: Shell, name: str) -> Non
     assert "took longer than 200ms" in err
 
 
+def test_update_that_times_out_says_that_it_can_still_take_effect(shell: Shell, name: str) -> None:
+    shell.start(name, name)
+    update = ("workflow", "update", "execute", "-w", name, "--name", "decide")
+    _, err = shell.run(*update, "--command-timeout", "200ms", code=1)
+    assert "took longer than 200ms" in err and "can still take effect" in err
+
+
 def test_a_batch_job_waits_for_consent(shell: Shell, name: str) -> None:
     for n in range(3):
         shell.start(f"{name}-{n}", name)

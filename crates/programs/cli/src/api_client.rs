@@ -66,7 +66,7 @@ pub(crate) fn run_in<T>(
     runtime.block_on(command).map_err(|error| {
         match runtime.block_on(node.diagnose(&error.to_string())) {
             Some(message) => ClientError::Connect(message),
-            None => session.with_last_refusal(error),
+            None => session.explain_timeout(error),
         }
     })
 }

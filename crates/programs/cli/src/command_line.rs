@@ -145,7 +145,7 @@ pub(crate) enum Command {
     Notify(Box<crate::notify::NotifyArgs>),
     /// Manage search attributes, and check a server's health
     Operator(Box<OperatorArgs>),
-    /// Commands of `temporal worker` that SDKs run in tests
+    /// Choose the worker version on which new workflows start
     Worker(Box<WorkerArgs>),
     /// Last resort after losing a majority of replicas: make a stopped node's shards continue without them
     Recover(RecoverArgs),

@@ -102,6 +102,7 @@ async fn create(session: &Session<'_>, flags: &CreateFlags) -> Result<()> {
             .map(|indexed_fields| SearchAttributes { indexed_fields }),
     };
     session.call(&request).await?;
+    warn_if_never_due(id, &session.describe_schedule(id).await?);
     describe::print(session, id).await
 }
 
@@ -117,15 +118,18 @@ async fn update(session: &Session<'_>, flags: &UpdateFlags) -> Result<()> {
         })
         .await?;
     let after = session.describe_schedule(id).await?;
-    let has_future = after.info.as_ref().is_some_and(|info| !info.future_action_times.is_empty());
     // The update replaces the whole definition, so an omitted flag removes something. Standard output has the result.
-    for line in namespace_file::schedule_differences(id, before, after) {
+    for line in namespace_file::schedule_differences(id, before, after.clone()) {
         printer::warn(&line);
     }
-    if !has_future {
+    warn_if_never_due(id, &after);
+    describe::print(session, id).await
+}
+
+fn warn_if_never_due(id: &str, described: &api::DescribeScheduleResponse) {
+    if described.info.as_ref().is_none_or(|info| info.future_action_times.is_empty()) {
         printer::warn(&format!(
             "the schedule {id} has no future time, so it runs only when it is triggered"
         ));
     }
-    describe::print(session, id).await
 }

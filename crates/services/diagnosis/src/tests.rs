@@ -123,7 +123,8 @@ fn diagnosis_names_ramping_version_that_has_no_workers() {
         sentences(&stuck_listing(&facts, &idle, &[&one, &two])),
         [
             "No worker of version shop:2 polls queue q for activities: its workers have version shop:1. Start \
-             such a worker, or send unpinned runs to the others with `everspan worker deployment set-current-version`"
+             such a worker, or send unpinned runs to the others with `everspan worker deployment set-current-version`. \
+             Pinned runs move only with `temporal workflow update-options`"
         ]
     );
     assert!(sentences(&stuck_listing(&facts, &idle, &[&one])).is_empty());

@@ -44,7 +44,7 @@ const SUGGESTIONS_MAX: usize = 20;
 const VERSIONS_MAX: usize = 3;
 /// What to do if a queue's workers have another version than its tasks.
 const VERSION_REMEDY: &str = ". Start such a worker, or send unpinned runs to the others with `everspan worker deployment \
-     set-current-version`";
+     set-current-version`. Pinned runs move only with `temporal workflow update-options`";
 
 /// A queue whose oldest task has waited for long.
 #[derive(Clone, Debug, PartialEq)]

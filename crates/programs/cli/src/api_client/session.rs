@@ -220,12 +220,15 @@ impl<'f> Session<'f> {
         reply.map(tonic::Response::into_inner).map_err(ClientError::Call)
     }
 
-    /// Adds to a timeout why the command was still trying.
-    pub(crate) fn with_last_refusal(&self, error: ClientError) -> ClientError {
+    /// Adds to a timeout why the command was still trying, or else that its outcome is unknown.
+    pub(crate) fn explain_timeout(&self, error: ClientError) -> ClientError {
         match (&error, self.last_refusal.take()) {
             (ClientError::Timeout(..), Some(refusal)) => {
                 ClientError::Outcome(format!("{error}. The last attempt failed: {refusal}"))
             }
+            (ClientError::Timeout(..), None) => ClientError::Outcome(format!(
+                "{error}. A change that the server has accepted can still take effect"
+            )),
             _ => error,
         }
     }
