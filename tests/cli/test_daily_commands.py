@@ -36,7 +36,7 @@ async def client(server) -> Client:
 def test_the_guide_to_schedules(durable_server: Process) -> None:
     lines = (harness.ROOT / "docs/guides/schedules.md").read_text().splitlines()
     commands = [shlex.split(line)[1:] for line in lines if line.startswith("    everspan ")]
-    create, trigger, describe, pause, backfill, *_ = commands
+    create, trigger, describe, _, pause, backfill, *_ = commands
     typed = (create, trigger, pause, backfill, describe)
     created, _, _, backfilled, described = (everspan(durable_server, *c) for c in typed)
     assert "When Weekdays at 03:00 in Europe/Oslo Next " in created
