@@ -297,21 +297,19 @@ async def test_an_abandoned_activity_skips_no_time(
     env: WorkflowEnvironment, name: str, end: str
 ) -> None:
     """It sleeps on the test's clock, and its attempt ends: with its workflow, or by its timeout."""
-    is_asleep = asyncio.Event()
+    has_begun = asyncio.Event()
 
     @activity.defn(name="naps")
     async def naps() -> None:
-        sleep = asyncio.ensure_future(env.sleep(30 * DAY))
-        # No call tells that a sleep has begun. This one follows it on the same connection.
-        await asyncio.sleep(0)
-        await env.get_current_time()
-        is_asleep.set()
-        await sleep
+        has_begun.set()
+        await env.sleep(30 * DAY)
 
     async with working(env.client, name, [Naps, Sleeps], [naps]):
         before = await env.get_current_time()
         handle = await env.client.start_workflow(Naps.run, id=name, task_queue=name)
-        await asyncio.wait_for(is_asleep.wait(), MOMENT)
+        await asyncio.wait_for(has_begun.wait(), MOMENT)
+        # A running activity holds time, so this returns only after its sleep has reached the server.
+        await asyncio.wait_for(env.sleep(MINUTE), MOMENT)
         with contextlib.suppress(WorkflowFailureError):
             await getattr(handle, end)()
 
