@@ -79,7 +79,9 @@ pub(crate) fn run(args: &ScheduleArgs) -> Result<()> {
     api_client::run(&args.common, async |session| match &args.command {
         ScheduleCommand::Create(flags) => create(session, flags).await,
         ScheduleCommand::List(flags) => describe::list(session, flags).await,
-        ScheduleCommand::Describe(flag) => describe::print(session, &flag.schedule_id).await,
+        ScheduleCommand::Describe(ScheduleFlag { schedule_id: id }) => {
+            describe::print(&session.out, id, session.describe_schedule(id).await?)
+        }
         ScheduleCommand::Update(flags) => update(session, flags).await,
         ScheduleCommand::Toggle(flags) => actions::toggle(session, flags).await,
         ScheduleCommand::Trigger(flags) => actions::trigger(session, flags).await,
@@ -102,8 +104,7 @@ async fn create(session: &Session<'_>, flags: &CreateFlags) -> Result<()> {
             .map(|indexed_fields| SearchAttributes { indexed_fields }),
     };
     session.call(&request).await?;
-    warn_if_never_due(id, &session.describe_schedule(id).await?);
-    describe::print(session, id).await
+    print_changed(session, id, session.describe_schedule(id).await?)
 }
 
 async fn update(session: &Session<'_>, flags: &UpdateFlags) -> Result<()> {
@@ -122,14 +123,19 @@ async fn update(session: &Session<'_>, flags: &UpdateFlags) -> Result<()> {
     for line in namespace_file::schedule_differences(id, before, after.clone()) {
         printer::warn(&line);
     }
-    warn_if_never_due(id, &after);
-    describe::print(session, id).await
+    print_changed(session, id, after)
 }
 
-fn warn_if_never_due(id: &str, described: &api::DescribeScheduleResponse) {
+/// Prints a schedule that was just created or updated, and warns if it will never run by itself.
+fn print_changed(
+    session: &Session<'_>,
+    id: &str,
+    described: api::DescribeScheduleResponse,
+) -> Result<()> {
     if described.info.as_ref().is_none_or(|info| info.future_action_times.is_empty()) {
         printer::warn(&format!(
             "the schedule {id} has no future time, so it runs only when it is triggered"
         ));
     }
+    describe::print(&session.out, id, described)
 }

@@ -4,7 +4,10 @@ use clap::Args;
 use everspan_api_json::output::message_to_json;
 use everspan_calendar::words;
 use everspan_client::terminal::Overflow;
-use everspan_proto::schedule::{ScheduleActionResult, ScheduleInfo, ScheduleListEntry};
+use everspan_proto::{
+    schedule::{ScheduleActionResult, ScheduleInfo, ScheduleListEntry},
+    workflowservice::DescribeScheduleResponse,
+};
 use everspan_types::duration;
 use everspan_types::stuck::stopping_failure;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -100,8 +103,7 @@ fn recent_runs(out: &Printer, info: &ScheduleInfo) -> String {
     info.recent_actions.iter().rev().take(SHOWN_MAX).map(line).collect::<Vec<_>>().join("\n")
 }
 
-pub(super) async fn print(session: &Session<'_>, id: &str) -> Result<()> {
-    let (out, found) = (&session.out, session.describe_schedule(id).await?);
+pub(super) fn print(out: &Printer, id: &str, found: DescribeScheduleResponse) -> Result<()> {
     if out.is_json() {
         return out.json(&to_json(&found)?);
     }
