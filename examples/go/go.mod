@@ -1,11 +1,11 @@
 module everspan/examples
 
-go 1.26.0
+go 1.27.0
 
 require (
-	go.temporal.io/api v1.64.4
+	go.temporal.io/api v1.64.6
 	go.temporal.io/sdk v1.53.0
-	go.temporal.io/sdk/contrib/envconfig v1.0.2
+	go.temporal.io/sdk/contrib/envconfig v1.1.0
 )
 
 require (

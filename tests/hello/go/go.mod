@@ -1,10 +1,10 @@
 module everspan/tests/hello
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/nexus-rpc/sdk-go v0.8.0
-	go.temporal.io/api v1.64.4
+	go.temporal.io/api v1.64.6
 	go.temporal.io/sdk v1.53.0
 )
 
