@@ -23,7 +23,7 @@ INSTALL = {
     "ip": f"{APT} iproute2",
     "kube-apiserver": f"{CONDA} kubernetes-server=1.34.3",
     "kube-controller-manager": f"{CONDA} kubernetes-server=1.34.3",
-    "mvn": f"{APT} maven default-jdk-headless",
+    "mvn": "https://maven.apache.org/install.html, with Java 25",
     "node": f"{CONDA} nodejs",
     "npm": f"{CONDA} nodejs",
     "openssl": f"{APT} openssl",

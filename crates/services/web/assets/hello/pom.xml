@@ -4,14 +4,14 @@
   <artifactId>hello</artifactId>
   <version>1</version>
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <exec.mainClass>Hello</exec.mainClass>
   </properties>
   <dependencies>
     <dependency>
       <groupId>io.temporal</groupId>
       <artifactId>temporal-sdk</artifactId>
-      <version>1.38.0</version>
+      <version>1.42.0</version>
     </dependency>
   </dependencies>
 </project>
