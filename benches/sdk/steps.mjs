@@ -1,13 +1,7 @@
 // The workflow of steps.py, for Restate: node steps.mjs PORT TEXT_FILE
 import { readFileSync } from "node:fs";
+import * as restate from "@restatedev/restate-sdk";
 
-Promise.withResolvers ??= function () {
-  // Node.js 20 lacks it.
-  let resolve, reject;
-  const promise = new Promise((yes, no) => ([resolve, reject] = [yes, no]));
-  return { promise, resolve, reject };
-};
-const restate = await import("@restatedev/restate-sdk");
 const text = readFileSync(process.argv[3], "utf8");
 
 async function run(context, { steps, length }) {

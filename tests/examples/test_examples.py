@@ -212,7 +212,7 @@ def test_typescript(server: Server, typescript: pathlib.Path, example: str) -> N
 @pytest.mark.everspan
 def test_tests_in_typescript(typescript: pathlib.Path, installed: dict[str, str]) -> None:
     """The same."""
-    assert "# pass 5" in call(["npm", "test"], typescript, RUN_TIMEOUT, **installed)
+    assert " pass 5\n" in call(["npm", "test"], typescript, RUN_TIMEOUT, **installed)
 
 
 def test_java(server: Server) -> None:
