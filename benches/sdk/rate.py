@@ -80,7 +80,7 @@ def print_table(rounds: dict[str, list[Rounds]]) -> None:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     print("\nCPU time is per workflow. In brackets: median and range of the ratios to the first.\n")
     for row in rows:
-        print("|", " | ".join(map(str.rjust, row, widths)), "|", flush=True)
+        print("|", " | ".join(map(str.rjust, row, widths, strict=True)), "|", flush=True)
 
 
 async def compare(servers: list[Candidate], arguments: argparse.Namespace) -> list[str]:

@@ -58,7 +58,7 @@ async def when_ready(attempt: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await attempt()
-        except (OSError, RuntimeError, RPCError):
+        except OSError, RuntimeError, RPCError:
             if asyncio.get_running_loop().time() > deadline:
                 raise
             await asyncio.sleep(0.1)

@@ -241,7 +241,9 @@ async def run_lanes(title: str, count: int, make: Callable[[str], Lane]) -> list
         finally:
             lane.sites.end()
 
-    ends = await asyncio.gather(*map(run, range(count), lanes), return_exceptions=True)
+    ends = await asyncio.gather(
+        *map(run, range(len(lanes)), lanes, strict=True), return_exceptions=True
+    )
     rounds = [each for end in ends if isinstance(end, list) for each in end]
     if rounds:
         print(summary(title, rounds))

@@ -136,7 +136,7 @@ def page(url: str) -> dict[str, object] | None:
     try:
         with urllib.request.urlopen(url, timeout=10) as answer:
             return json.load(answer)
-    except (OSError, ValueError):  # or it ended while it answered
+    except OSError, ValueError:  # or it ended while it answered
         return None
 
 

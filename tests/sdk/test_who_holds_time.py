@@ -308,7 +308,7 @@ async def test_an_abandoned_activity_skips_no_time(
         before = await env.get_current_time()
         handle = await env.client.start_workflow(Naps.run, id=name, task_queue=name)
         await asyncio.wait_for(has_begun.wait(), MOMENT)
-        # A running activity holds time, so this returns only after its sleep has reached the server.
+        # A running activity holds time, so this returns only after its sleep has begun.
         await asyncio.wait_for(env.sleep(MINUTE), MOMENT)
         with contextlib.suppress(WorkflowFailureError):
             await getattr(handle, end)()

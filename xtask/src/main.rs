@@ -32,7 +32,7 @@ cargo xtask COMMAND
 
   test [FLAG…] [-- PYTEST…]
             run the quick tests on the build of `cargo run --profile quick`;
-            needs only Rust, a C compiler and Python 3.11 or newer
+            needs only Rust, a C compiler and Python 3.15 or newer
       --all      run every test, on a debug build; a missing tool skips its tests
       --rest     run only what --all adds to the quick tests
       --changed [REV]

@@ -8,15 +8,15 @@ use std::{
 
 use crate::{Result, files, output, root, run, succeeds, target_dir, without_package_variables};
 
-const ZIG: &str = "cargo-zigbuild==0.24.1\nziglang==0.17.1\n";
+const ZIG: &str = "cargo-zigbuild==0.25.1\nziglang==0.17.1\n";
 
 /// The name of an installed Python that is new enough, and can create a virtual environment.
 pub(crate) fn find_python() -> Result<&'static str> {
-    const NAMES: [&str; 5] = ["python3", "python3.14", "python3.13", "python3.12", "python3.11"];
+    const NAMES: [&str; 2] = ["python3", "python3.15"];
     let runs = |name, code| succeeds(Command::new(name).args(["-c", code]));
     let mut problem = None;
     for name in NAMES {
-        if runs(name, "import sys; sys.exit(sys.version_info < (3, 11))") {
+        if runs(name, "import sys; sys.exit(sys.version_info < (3, 15))") {
             if runs(name, "import venv, ensurepip") {
                 return Ok(name);
             }
@@ -27,8 +27,8 @@ pub(crate) fn find_python() -> Result<&'static str> {
         let version = output(Command::new("python3").arg("--version"));
         let found = version.as_deref().map_or("not in the PATH", str::trim);
         format!(
-            "Python 3.11 or newer is missing (python3 is {found}): install it with your package \
-             manager, or with `uv python install 3.13`"
+            "Python 3.15 or newer is missing (python3 is {found}): install it with your package \
+             manager, or with `uv python install 3.15`"
         )
     }))
 }
