@@ -142,7 +142,7 @@ async fn handshake(address: SocketAddr) -> crate::Result<SendRequest<Bytes>> {
     stream.set_nodelay(true)?;
     let (incoming, mut outgoing) = stream.into_split();
     // h2 flushes after almost every frame. Frames gather in this pipe until its task runs.
-    let (unsent, pipe) = io::simplex(WRITE_MAX);
+    let (unsent, pipe) = io::duplex(WRITE_MAX);
     let (sender, connection) = h2::client::Builder::new()
         .initial_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)

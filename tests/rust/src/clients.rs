@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore,
-    crypto::ring::default_provider,
+    crypto::ring,
     pki_types::ServerName,
     version::{TLS12, TLS13},
 };
@@ -35,7 +35,8 @@ const STATUS: &str = "/everspan.admin.v1.Admin/GetCluster";
 #[must_use]
 pub fn hellos() -> Vec<Vec<u8>> {
     let hello = |versions: &[&'static _]| {
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        #[expect(deprecated, reason = "the server uses ring too")]
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(versions)
             .ok()?
             .with_root_certificates(RootCertStore::empty())

@@ -26,7 +26,7 @@ use rcgen::{CertificateParams, KeyPair};
 use tokio::runtime::Runtime;
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned,
-    crypto::ring::{default_provider, sign::any_supported_type},
+    crypto::ring::{self, sign::any_supported_type},
     pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName},
     sign::{CertifiedKey, SigningKey, SingleCertAndKey},
 };
@@ -135,7 +135,8 @@ impl Server {
             Port::Grpc => (self.grpc, "h2"),
             Port::Http => (self.http, "http/1.1"),
         };
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        #[expect(deprecated, reason = "the server uses ring too")]
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map(|builder| builder.with_root_certificates(self.roots.clone()));
         let Ok(config) = config else { panic!("there is no TLS") };

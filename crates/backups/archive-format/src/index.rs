@@ -130,10 +130,13 @@ impl IndexFile {
             let (content, checksum) =
                 page.split_last_chunk().ok_or_else(|| damage_error(PART, "wrong length"))?;
             verify(PART, content, u32::from_be_bytes(*checksum))?;
-            entries.extend(content.chunks_exact(ENTRY_BYTES).map(|mut entry| IndexEntry {
-                workflow_hash: entry.get_u64(),
-                close_micros: entry.get_i64(),
-                run_hash: entry.get_u32(),
+            entries.extend(content.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| {
+                let mut entry = entry.as_slice();
+                IndexEntry {
+                    workflow_hash: entry.get_u64(),
+                    close_micros: entry.get_i64(),
+                    run_hash: entry.get_u32(),
+                }
             }));
         }
         Ok(entries)

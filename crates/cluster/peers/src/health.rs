@@ -254,7 +254,7 @@ mod tests {
     fn probation_doubles_each_time_a_node_becomes_slow_again() {
         let found = changes(3_600, |node, _, is_idle| slow_if(node == 0 && !is_idle));
         let away: Vec<u64> =
-            found.chunks_exact(2).map(|pair| (pair[1].0 - pair[0].0) / 30).collect();
+            found.as_chunks().0.iter().map(|[left, back]| (back.0 - left.0) / 30).collect();
         assert_eq!(away, [1, 2, 4, 8, 16, 32, 32]);
     }
 

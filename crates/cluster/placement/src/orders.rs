@@ -42,7 +42,7 @@ pub(crate) fn halves(
 pub(crate) fn merges(holders: &[(ShardId, Slots)], only: Option<ShardId>) -> Result<Vec<SlotMove>> {
     let merge = |(from, slots): (ShardId, Slots), to| SlotMove { slots, from, to };
     let merges: Vec<_> = match only {
-        None => holders.chunks_exact(2).map(|pair| merge(pair[1], pair[0].0)).collect(),
+        None => holders.as_chunks().0.iter().map(|[into, from]| merge(*from, into.0)).collect(),
         Some(only) => {
             let at = holders.iter().position(|(id, _)| *id == only);
             let at = at.ok_or_else(|| has_no_slots(only))?;

@@ -117,7 +117,7 @@ fn transfer_between_shards_rejects_rows_that_would_overwrite_run_with_same_id() 
     let (mut receiver, mut giver) = (Leader::new(), Leader::new());
     let (run, events) = receiver.original();
     giver.import(run, first(events, false)).unwrap();
-    for kind in [b'h', b'r'] {
+    for kind in *b"hr" {
         let mut rows = Batch::default();
         for (key, value) in
             giver.replica.shard.store.table.scan(&[kind], &[kind + 1], 99, false).unwrap()

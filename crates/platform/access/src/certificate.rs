@@ -36,8 +36,7 @@ impl CertificateSubject {
         let bad =
             |_| AccessError::Bad("the subject of the client's certificate cannot be read".into());
         let certificate = Certificate::from_der(certificate).map_err(bad)?;
-        let parts = certificate.tbs_certificate.subject.0.iter();
-        let attributes = parts.flat_map(|part| part.0.iter()).filter_map(|attribute| {
+        let attributes = certificate.tbs_certificate().subject().iter().filter_map(|attribute| {
             let value = &attribute.value;
             let is_text = matches!(
                 value.tag(),

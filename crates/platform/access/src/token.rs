@@ -107,7 +107,8 @@ fn algorithms(key: &Jwk) -> Option<Vec<Algorithm>> {
             _ => return None,
         },
         AlgorithmParameters::OctetKeyPair(_) => vec![Algorithm::EdDSA],
-        AlgorithmParameters::OctetKey(_) => return None,
+        // Shared secrets, and unknown types of key.
+        _ => return None,
     };
     let Some(named) = key.common.key_algorithm else { return Some(possible) };
     let named = Algorithm::from_str(&named.to_string()).ok()?;

@@ -103,7 +103,7 @@ pub fn skip(due: Option<Time>) -> SkipDecision {
         let next = skipping.next(now, monotonic_time(), due);
         if let SkipDecision::Skip(at) = next {
             let by = u64::try_from(at.since(now).as_nanos()).unwrap_or(u64::MAX);
-            let _ = SKIPPED.fetch_update(Relaxed, Relaxed, |all| Some(all.saturating_add(by)));
+            let _ = SKIPPED.try_update(Relaxed, Relaxed, |all| Some(all.saturating_add(by)));
             // Callers that sleep until then lock before anything else happens.
             skipping.wake(at, monotonic_time());
         }

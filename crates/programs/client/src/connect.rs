@@ -229,7 +229,7 @@ impl NodeArgs {
         let flags = [
             ("--profile", self.profile.as_deref().filter(|name| !name.is_empty())),
             ("--config-file", file.as_deref()),
-            ("--address", Some(self.address()).filter(|_| !is_default)),
+            ("--address", (!is_default).then(|| self.address())),
         ];
         let given = flags.into_iter().filter_map(|(name, value)| Some(remedy::flag(name, value?)));
         given.map(|flag| format!(" {flag}")).collect()

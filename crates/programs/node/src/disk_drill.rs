@@ -59,7 +59,9 @@ pub(crate) async fn run(
     let reason = format!("a drill: {reason}");
     let ended =
         timeout(STEP_TIMEOUT, reincarnation::reincarnate(&peers, data, config, &reason)).await;
-    Ok(ended.map_err(|_| "no majority of nodes agreed to discard this node's data")??)
+    let Err(error) =
+        ended.map_err(|_| "no majority of nodes agreed to discard this node's data")?;
+    Err(error.into())
 }
 
 /// Gives the peers' messages to a log that sends nothing, until one shows that it is old.

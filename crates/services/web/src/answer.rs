@@ -9,7 +9,7 @@ use actix_web::{
 };
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::{
     assets,
@@ -59,7 +59,7 @@ pub(crate) fn with_cookies(
     answer
 }
 
-fn html_response(visit: &Visit, screen: &Screen, document: Markup) -> HttpResponse {
+fn html_response(visit: &Visit, screen: &Screen, document: Html) -> HttpResponse {
     let mut answer = response_builder(visit, screen.status);
     if let Some(wait) = screen.refresh {
         answer.insert_header((header::REFRESH, wait.as_secs().to_string()));
@@ -92,17 +92,17 @@ pub(crate) async fn problem(
 }
 
 /// The placeholder in a page's HTML at which [`streamed_page`] inserts the HTML fragments that it streams.
-pub(crate) const GROWS_HERE: PreEscaped<&str> = PreEscaped("<!--here-->");
+pub(crate) const GROWS_HERE: Html = Html::from_already_escaped_const("<!--here-->");
 
 /// Responds with a page whose `pieces` are streamed in at [`GROWS_HERE`] as they become ready.
 pub(crate) fn streamed_page(
     visit: &Visit,
     frame: &Frame,
     screen: &Screen,
-    pieces: impl Stream<Item = Markup> + 'static,
+    pieces: impl Stream<Item = Html> + 'static,
 ) -> HttpResponse {
     let document = visit.html(frame::document(visit, frame, screen));
-    let (head, foot) = document.split_once(GROWS_HERE.0).unwrap_or((&document, ""));
+    let (head, foot) = document.split_once(&GROWS_HERE.into_string()).unwrap_or((&document, ""));
     let one = |text: &str| stream::iter([Bytes::from(text.to_owned())]);
     let reader = visit.clone();
     let pieces = pieces.map(move |piece| Bytes::from(reader.html(piece)));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use everspan_admin_api::{InjectedFaults, ListFaultsRequest, WorkflowFault};
 use everspan_proto::workflow::WorkflowExecutionInfo;
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     pieces::{mark::Mark, text, time},
@@ -27,7 +27,7 @@ async fn list(visit: &Visit, namespace: &str, workflow_id: &str) -> Option<Injec
 }
 
 /// The banner that says that fault injection is on in a namespace. Empty if it is off.
-pub(crate) async fn banner(visit: &Visit, namespace: &str) -> Markup {
+pub(crate) async fn banner(visit: &Visit, namespace: &str) -> Html {
     let faults = list(visit, namespace, "").await.filter(|faults| faults.is_on);
     html! {
         @if let Some(faults) = faults {
@@ -84,7 +84,7 @@ impl RunFaults {
     }
 
     /// Draws a timeline row for each kind of fault. `position` maps a time to a fraction of the timeline's width.
-    pub(crate) fn draw(&self, position: impl Fn(Time) -> f64) -> Markup {
+    pub(crate) fn draw(&self, position: impl Fn(Time) -> f64) -> Html {
         html! {
             @for (name, fired) in &self.rows {
                 li.faults {
@@ -104,7 +104,7 @@ impl RunFaults {
     }
 
     /// Draws a note if the timeline does not mark every injected fault that fired.
-    pub(crate) fn omissions(&self) -> Markup {
+    pub(crate) fn omissions(&self) -> Html {
         html! {
             @if self.rows.values().any(|fired| fired.len() > MARKS_MAX) {
                 p."soft small" { "A row marks the first " (MARKS_MAX) " times that its fault fired" }

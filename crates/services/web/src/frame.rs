@@ -9,7 +9,7 @@ use everspan_types::{
     rpc::Needs,
     stuck::{StuckCause, StuckListing},
 };
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::{
     assets,
@@ -86,14 +86,14 @@ const SIDEBAR: &[(SidebarEntry, &str, &str, &str)] = &[
 
 /// The parts of a page that live updates can replace: each element's ID and HTML.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Parts(pub(crate) Vec<(String, Markup)>);
+pub(crate) struct Parts(pub(crate) Vec<(String, String)>);
 
 impl Parts {
     /// Registers `html` for live updates, and returns it for use in the page. Its element must have this ID.
-    pub(crate) fn keep(&mut self, id: impl Into<String>, html: Markup) -> Markup {
-        let id = id.into();
-        debug_assert!(html.0.contains(&format!("id=\"{id}\"")), "{id} is not in {}", html.0);
-        self.0.push((id, html.clone()));
+    pub(crate) fn keep(&mut self, id: impl Into<String>, html: Html) -> Html {
+        let (id, text) = (id.into(), html.clone().into_string());
+        debug_assert!(text.contains(&format!("id=\"{id}\"")), "{id} is not in {text}");
+        self.0.push((id, text));
         html
     }
 }
@@ -103,7 +103,7 @@ impl Parts {
 pub(crate) struct Screen {
     pub(crate) title: String,
     pub(crate) entry: SidebarEntry,
-    pub(crate) main: Markup,
+    pub(crate) main: Html,
     pub(crate) parts: Parts,
     /// Names the page's layout variant, such as "empty". If a live update changes it, the browser reloads the page.
     pub(crate) form: &'static str,
@@ -115,7 +115,7 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    pub(crate) fn new(title: &str, entry: SidebarEntry, main: Markup) -> Self {
+    pub(crate) fn new(title: &str, entry: SidebarEntry, main: Html) -> Self {
         Self {
             title: title.to_owned(),
             entry,
@@ -147,7 +147,7 @@ pub(crate) struct Frame {
     /// Number of task queues with waiting tasks that no worker polls.
     unpolled: u64,
     /// The banner that says that fault injection is on; empty if it is off.
-    faults: Markup,
+    faults: Html,
     /// Number of schedules that skip starts because an earlier workflow of theirs is stuck.
     blocked: u64,
 }
@@ -192,7 +192,7 @@ fn health(cluster: &Cluster) -> (Mark, String) {
 pub(crate) const HEALTH: &str = "nodes-answer";
 
 /// Draws the number of connected nodes as a link to the cluster page.
-pub(crate) fn health_link(namespace: &str, cluster: &Cluster) -> Markup {
+pub(crate) fn health_link(namespace: &str, cluster: &Cluster) -> Html {
     let (mark, text) = health(cluster);
     html! { a id=(HEALTH) href=(Address::within(namespace, &["cluster"]).get()) { (mark.silent()) (text) } }
 }
@@ -244,7 +244,7 @@ impl Frame {
         }
     }
 
-    fn entries(&self, visit: &Visit, current: SidebarEntry) -> Markup {
+    fn entries(&self, visit: &Visit, current: SidebarEntry) -> Html {
         let item = |&(entry, image, name, segment): &(SidebarEntry, &str, &str, &str)| {
             let address = Address::within(&self.namespace, &[segment]).get();
             let here = (entry == current).then_some("page");
@@ -274,7 +274,7 @@ impl Frame {
     }
 
     /// Draws the sidebar's footer: cluster status, version and sign-out.
-    pub(crate) fn foot(&self, visit: &Visit) -> Markup {
+    pub(crate) fn foot(&self, visit: &Visit) -> Html {
         html! {
             div.health #health {
                 // Without the script, all times are in UTC.
@@ -292,7 +292,7 @@ impl Frame {
         }
     }
 
-    fn side(&self, visit: &Visit, current: SidebarEntry) -> Markup {
+    fn side(&self, visit: &Visit, current: SidebarEntry) -> Html {
         let segment = SIDEBAR.iter().find(|entry| entry.0 == current).map_or("workflows", |p| p.3);
         html! {
             header.side {
@@ -316,7 +316,7 @@ impl Frame {
     }
 }
 
-fn head(title: &str) -> Markup {
+fn head(title: &str) -> Html {
     html! {
         head {
             meta charset="utf-8";
@@ -330,7 +330,7 @@ fn head(title: &str) -> Markup {
 }
 
 /// Renders the complete HTML document, with the sidebar.
-pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup {
+pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Html {
     let live = screen.is_live.then(|| visit.now.as_nanos() / 1_000_000);
     let codec = visit.site.options.codec.as_ref();
     let token = codec.filter(|codec| codec.passes_token).map(|_| &visit.form_token.cookie);
@@ -342,7 +342,7 @@ pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup 
             body data-live=[live] data-form=(screen.form) data-namespace=(frame.namespace)
                 data-codec=[codec.map(|codec| codec.url.as_str())] data-codec-token=[token]
                 data-codec-credentials=[credentials] {
-                (PreEscaped(assets::ICONS))
+                (Html::from_already_escaped_const(assets::ICONS))
                 a.skip href="#main" { "Skip to content" }
                 (frame.side(visit, screen.entry))
                 main #main {
@@ -361,12 +361,12 @@ pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup 
 }
 
 /// Renders the complete HTML document, without the sidebar.
-pub(crate) fn plain_document(_: &Visit, screen: &Screen) -> Markup {
+pub(crate) fn plain_document(_: &Visit, screen: &Screen) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
             (head(&screen.title))
-            body.plain { (PreEscaped(assets::ICONS)) main #main { (screen.main) } }
+            body.plain { (Html::from_already_escaped_const(assets::ICONS)) main #main { (screen.main) } }
         }
     }
 }

@@ -69,12 +69,11 @@ impl SentParts {
     /// Builds a server-sent event with the page's HTML elements that changed since the last call; `None` if none did.
     fn news(&mut self, screen: &Screen) -> Option<String> {
         let is_other = self.0.replace(screen.form) != Some(screen.form);
-        let is_new = |(id, html): &&(String, maud::Markup)| {
-            let hash = hash(&html.0);
+        let is_new = |(id, html): &&(String, String)| {
+            let hash = hash(html);
             self.1.insert(id.clone(), hash) != Some(hash)
         };
-        let parts: Vec<_> =
-            screen.parts.0.iter().filter(is_new).map(|(id, html)| (id, &html.0)).collect();
+        let parts: Vec<_> = screen.parts.0.iter().filter(is_new).collect();
         let event = serde_json::json!([screen.form, parts]);
         (is_other || !parts.is_empty()).then(|| format!("data: {event}\n\n"))
     }
@@ -136,7 +135,7 @@ impl<V: View> Following<V> {
                     self.add_health(&visit, &mut screen).await;
                     screen.parts.keep(role::BANNER, role::banner(&visit));
                     for (_, part) in &mut screen.parts.0 {
-                        part.0 = visit.html(std::mem::take(part));
+                        *part = visit.html(maud::Html::from_already_escaped(std::mem::take(part)));
                     }
                     if let Some(news) = self.sent.news(&screen) {
                         return news;

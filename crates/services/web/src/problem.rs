@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 
 use crate::{
@@ -50,7 +50,7 @@ impl Problem {
         }
     }
 
-    fn draw(&self) -> Markup {
+    fn draw(&self) -> Html {
         html! {
             h1 { (self.title) }
             p.soft { (self.text) }

@@ -1,6 +1,6 @@
 //! The banner shown on every page of a cluster that is not the primary, such as a standby.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     pieces::{mark::Mark, text},
@@ -12,7 +12,7 @@ pub(crate) const BANNER: &str = "role";
 
 /// Draws the banner with the cluster's role, such as standby; empty on a primary. All users see it, since every refused
 /// call reveals the role anyway.
-pub(crate) fn banner(visit: &Visit) -> Markup {
+pub(crate) fn banner(visit: &Visit) -> Html {
     html! {
         div id=(BANNER) {
             @if let Some(role) = visit.role() {

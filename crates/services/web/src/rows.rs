@@ -1,6 +1,6 @@
 //! Lists whose rows keep their order during live updates.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{frame::Parts, paths::url_encode};
 
@@ -33,10 +33,10 @@ pub(crate) fn table(
     parts: &mut Parts,
     id: &str,
     is_other: bool,
-    heads: &Markup,
-    rows: Vec<(String, Markup)>,
-) -> Markup {
-    let rows: Vec<Markup> = rows.into_iter().map(|(id, row)| parts.keep(id, row)).collect();
+    heads: &Html,
+    rows: Vec<(String, Html)>,
+) -> Html {
+    let rows: Vec<Html> = rows.into_iter().map(|(id, row)| parts.keep(id, row)).collect();
     let table = html! {
         table.list id=(id) hidden[rows.is_empty()] {
             thead { tr { (heads) } }

@@ -5,7 +5,7 @@ use everspan_types::{
     concurrency::ConcurrencyScope,
     stuck::{BlockedSchedule, StuckCause, StuckGroup, StuckListing},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     listing::ExecutionKind,
@@ -68,12 +68,7 @@ fn about(count: u64, is_estimate: bool) -> String {
 }
 
 /// Draws one entry of the list of reasons why executions are stuck, with its count, age and link.
-pub(crate) fn item(
-    mark: Mark,
-    line: &Markup,
-    figures: (&str, Time, Time),
-    to: (&str, &str),
-) -> Markup {
+pub(crate) fn item(mark: Mark, line: &Html, figures: (&str, Time, Time), to: (&str, &str)) -> Html {
     let ((count, since, now), (address, label)) = (figures, to);
     html! {
         li {
@@ -89,15 +84,15 @@ pub(crate) fn item(
 }
 
 /// Draws the button that leads to the form `verb`, which is `pause` or `resume`.
-pub(crate) fn pause_button(namespace: &str, verb: &str, scope: &ConcurrencyScope) -> Markup {
-    let Some((flag, name)) = scope.pause_flag() else { return Markup::default() };
+pub(crate) fn pause_button(namespace: &str, verb: &str, scope: &ConcurrencyScope) -> Html {
+    let Some((flag, name)) = scope.pause_flag() else { return Html::default() };
     let work = format!("{}={name}", flag.trim_start_matches('-'));
     let (to, label) = (Address::within(namespace, &[verb, &work]).get(), text::capital(verb));
     html! { a.button href=(to) aria-label=(format!("{label} the {scope}")) { (label) "…" } }
 }
 
 /// The button that pauses or resumes a group's work. `paused` has the work that is paused already.
-fn group_button(namespace: &str, group: &StuckGroup, paused: &[StuckGroup]) -> Option<Markup> {
+fn group_button(namespace: &str, group: &StuckGroup, paused: &[StuckGroup]) -> Option<Html> {
     if let Some(scope) = &group.resume_scope {
         return Some(pause_button(namespace, "resume", scope));
     }
@@ -108,7 +103,7 @@ fn group_button(namespace: &str, group: &StuckGroup, paused: &[StuckGroup]) -> O
     (!paused.iter().any(is_held)).then(|| pause_button(namespace, "pause", &scope))
 }
 
-fn group_item(namespace: &str, group: &StuckGroup, button: Option<Markup>, now: Time) -> Markup {
+fn group_item(namespace: &str, group: &StuckGroup, button: Option<Html>, now: Time) -> Html {
     let needs_person = matches!(group.cause, StuckCause::NearLimit | StuckCause::ScheduleStopped);
     let mark = if group.cause.is_stuck() || needs_person { Mark::Stuck } else { Mark::Waits };
     // The title stays while the list is open, so it has no figure that changes.
@@ -125,7 +120,7 @@ fn group_item(namespace: &str, group: &StuckGroup, button: Option<Markup>, now: 
 }
 
 /// Draws the list entry for a blocked schedule. It links to the workflow that blocks it.
-pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Time) -> Markup {
+pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Time) -> Html {
     let BlockedSchedule { schedule_id, workflow_id, .. } = blocked;
     let schedule = Address::within(namespace, &["schedules", schedule_id]).get();
     let line = Sentence::new("Schedule ").link(schedule_id, schedule);
@@ -141,7 +136,7 @@ pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Tim
 }
 
 /// Draws a list of causes, with all but the first few collapsed.
-pub(crate) fn collapsible_list(items: &[Markup]) -> Markup {
+pub(crate) fn collapsible_list(items: &[Html]) -> Html {
     // The fold takes a line, too.
     let open = if items.len() > LINES_OPEN + 1 { LINES_OPEN } else { items.len() };
     let (first, rest) = items.split_at(open);
@@ -158,7 +153,7 @@ pub(crate) fn collapsible_list(items: &[Markup]) -> Markup {
 
 /// Draws the stuck executions by cause, the schedules that they block, the executions that are only delayed, and then
 /// the paused work.
-pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, may_write: bool, now: Time) -> Markup {
+pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, may_write: bool, now: Time) -> Html {
     let StuckListing {
         groups,
         total,
@@ -181,11 +176,11 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, may_write: bool, no
         let button = group_button(namespace, group, paused).filter(|_| may_write);
         group_item(namespace, group, button, now)
     };
-    let held: Vec<Markup> = paused.iter().take(LINES_MAX).map(of_group).collect();
+    let held: Vec<Html> = paused.iter().take(LINES_MAX).map(of_group).collect();
     let items = counted.iter().copied().take(LINES_MAX).map(of_group);
     let items = items.chain(schedules.iter().map(|one| schedule_item(namespace, one, now)));
     let items = items.chain(warnings.iter().map(of_group));
-    let items: Vec<Markup> = items.chain(delays.iter().take(LINES_MAX).map(of_group)).collect();
+    let items: Vec<Html> = items.chain(delays.iter().take(LINES_MAX).map(of_group)).collect();
     html! {
         div #why {
             @if *total > 0 {
@@ -214,7 +209,7 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, may_write: bool, no
 const TAB_FILTER_BYTES_MAX: usize = 2_500;
 
 /// The tab that leads to the stuck executions, if there are any.
-pub(crate) fn tab(namespace: &str, stuck: &StuckListing) -> Markup {
+pub(crate) fn tab(namespace: &str, stuck: &StuckListing) -> Html {
     let listed = stuck.groups.iter().filter(|group| !group.filter.is_empty());
     let (mut filter, mut taken) = (String::new(), 0);
     for group in listed.clone() {
@@ -238,7 +233,7 @@ pub(crate) fn tab(namespace: &str, stuck: &StuckListing) -> Markup {
 
 /// Draws links that apply a filter for stuck executions to standalone activities and Nexus operations, for when it
 /// finds no workflow.
-pub(crate) fn other_kinds(namespace: &str, filter: &str) -> Markup {
+pub(crate) fn other_kinds(namespace: &str, filter: &str) -> Html {
     let of = |segment| Address::within(namespace, &[segment]).with("query", filter).get();
     html! {
         @if filter.contains("EverspanReportedProblems") || filter.contains("EverspanWaitsInQueue") {

@@ -13,7 +13,7 @@ mod scale;
 
 use everspan_history::RunSteps;
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{pieces::text, run::trouble::Trouble};
 
@@ -42,8 +42,8 @@ impl Timeline<'_> {
     pub(crate) fn draw(
         &self,
         link: impl Fn(Option<i64>) -> String,
-        panel: impl Fn(&[i64]) -> Markup,
-    ) -> Markup {
+        panel: impl Fn(&[i64]) -> Html,
+    ) -> Html {
         let (rows, left_out) = group::rows(self);
         let scale = scale::Scale::new(&rows, self);
         html! {

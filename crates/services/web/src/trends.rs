@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use everspan_admin_api::{GetStatisticsRequest, Statistics};
 use everspan_types::{Time, statistics::Intervals};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use crate::{paths::Address, pieces::time, visit::Visit};
@@ -69,7 +69,7 @@ impl TrendRange {
     }
 
     /// Draws the tabs of all ranges, each of which leads to `page`.
-    pub(crate) fn tabs(self, page: &Address) -> Markup {
+    pub(crate) fn tabs(self, page: &Address) -> Html {
         html! {
             nav.tabs aria-label="Range" {
                 @for range in RANGES {
@@ -91,7 +91,7 @@ pub(crate) struct RangeStatistics {
 
 impl RangeStatistics {
     /// Draws the sentence that says since when runs are counted, unless that covers the whole range.
-    pub(crate) fn counting_note(&self) -> Markup {
+    pub(crate) fn counting_note(&self) -> Html {
         html! {
             @match self.counted_since {
                 Some(since) if since <= self.intervals.from => {}

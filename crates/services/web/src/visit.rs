@@ -25,7 +25,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use maud::Markup;
+use maud::Html;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
@@ -235,7 +235,7 @@ impl Visit {
     }
 
     /// Renders markup to the HTML for the browser, with embedded payloads resolved.
-    pub(crate) fn html(&self, markup: Markup) -> String {
+    pub(crate) fn html(&self, markup: Html) -> String {
         encoded::resolve(markup.into_string(), self.site.options.codec.is_some())
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 /// Most changes have at most one, which then needs no allocation.
-pub type Measurements = SmallVec<[Measurement; 1]>;
+pub type Measurements = SmallVec<Measurement, 1>;
 
 /// One observation for the metrics and the statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -45,7 +45,7 @@ impl Fetcher {
     pub(super) async fn next(&mut self) -> Result<Bytes, RestorePointError> {
         let sink = |expected: usize| Some(expected - expected / 64);
         let expected =
-            self.expected.fetch_update(Relaxed, Relaxed, sink).unwrap_or(FIRST_OBJECT_BYTES);
+            self.expected.try_update(Relaxed, Relaxed, sink).unwrap_or(FIRST_OBJECT_BYTES);
         let window = (buffer_bytes() / expected.max(1)).clamp(1, REQUESTS_MAX);
         for name in self.names.by_ref().take(window.saturating_sub(self.running.len())) {
             let (timeline, expected) = (self.timeline.clone(), self.expected.clone());

@@ -207,7 +207,6 @@ impl RowStream {
 impl Timeline {
     /// Streams the rows of a restore plan: first its snapshots, then its merged changes. Each shard's batches are in
     /// order. The shards match the plan's target only once the stream has ended without an error.
-    #[must_use]
     pub fn rows(
         &self,
         plan: Arc<RestorePlan>,

@@ -55,7 +55,7 @@ impl Peers {
     /// Tries another relay for a link whenever its heartbeats have `trouble`. Never returns.
     pub(super) async fn keep_route(self, connections: [GrpcConnection; 2], trouble: Arc<Notify>) {
         let node = connections[0].dialer.node;
-        for attempt in 0_usize.. {
+        for attempt in 0..=usize::MAX {
             trouble.notified().await;
             let others = self.statuses().into_keys().filter(|other| *other != node);
             let mut others: Vec<Dialer> =

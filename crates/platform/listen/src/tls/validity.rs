@@ -37,7 +37,8 @@ impl Validity {
     /// When a whole chain of certificates is valid. `None` if one cannot be read.
     pub(super) fn of(chain: &[CertificateDer<'_>]) -> Option<Self> {
         let each = chain.iter().map(|certificate| {
-            let validity = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
+            let certificate = Certificate::from_der(certificate).ok()?;
+            let validity = certificate.tbs_certificate().validity();
             let [from, until] = [validity.not_before, validity.not_after];
             Some(Self { from: from.to_unix_duration(), until: until.to_unix_duration() })
         });

@@ -45,7 +45,7 @@ impl FilterBudget {
 
     fn take(&self, bytes: usize) -> bool {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
-        self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 }
 

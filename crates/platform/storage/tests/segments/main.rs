@@ -27,7 +27,7 @@ const KEYS: RandomKeys =
     RandomKeys { contains: |key| matches!(key.first(), Some(b'c' | b'v')), range_from };
 
 fn range_from(key: &[u8]) -> Option<Range<Vec<u8>>> {
-    let kind = [b'c', b'v'].into_iter().find(|kind| key.first() <= Some(kind))?;
+    let kind = b"cv".iter().copied().find(|kind| key.first() <= Some(kind))?;
     Some(vec![kind]..vec![kind + 1])
 }
 

@@ -43,7 +43,7 @@ pub(super) fn read_quotas(section: Section<'_>) -> FileResult<BTreeMap<String, u
         let or_none = if is_quota { ", or \"none\"" } else { "" };
         let number =
             number.filter(|number| *number > 0).ok_or(format!("must be {expected}{or_none}"))?;
-        let own = |field| Some(number).filter(|_| name == field);
+        let own = |field| (name == field).then_some(number);
         let sizes = SizeOverrides {
             payload_bytes: own("payload_bytes"),
             history_bytes: own("history_bytes"),

@@ -135,7 +135,7 @@ impl Drop for Pulses {
 
 /// Calls a node for ever.
 async fn beat(client: NodeClient, series: String, log: Arc<Mutex<PulseLog>>) {
-    for count in 0_u64.. {
+    for count in 0..=u64::MAX {
         let number = count / (WORKFLOWS * SIGNALS_MAX) * WORKFLOWS + count % WORKFLOWS;
         let workflow_id = format!("{series}-{number}");
         log.lock().workflows.insert(workflow_id.clone());

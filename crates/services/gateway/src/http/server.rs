@@ -59,9 +59,8 @@ where
             ($on_connect:expr) => {{
                 let stopping = stopping.clone();
                 let app = app().into_factory().map_err(|error| error.error_response());
-                // No other constructor tells the web UI that its cookies need TLS.
-                let config =
-                    move |()| AppConfig::__priv_test_new(is_secure, addr.to_string(), addr);
+                // This tells the web UI whether its cookies need TLS.
+                let config = move |()| AppConfig::new(addr).with_secure(is_secure);
                 HttpService::build()
                     .graceful_shutdown_signal(move || {
                         let stopping = stopping.clone();

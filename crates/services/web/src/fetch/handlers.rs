@@ -7,7 +7,7 @@ use everspan_proto::{
     query::WorkflowQuery,
     workflowservice::{QueryWorkflowRequest, QueryWorkflowResponse},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use crate::{
@@ -46,7 +46,7 @@ impl CodeMetadata {
     }
 
     /// Renders the handlers in `list` as the options of a `datalist`, without the SDK's built-in ones.
-    pub(crate) fn options(&self, list: &str) -> Markup {
+    pub(crate) fn options(&self, list: &str) -> Html {
         html! {
             @for name in self.names(list) { @if !name.starts_with("__") { option value=(name) {} } }
             (payload::decoded_or(&self.0, PayloadFormat::Handlers(list), String::new()))
@@ -105,8 +105,8 @@ pub(crate) async fn suggestions(
     visit: &Visit,
     run: &RunName,
     params: &FormFields,
-    options: impl FnOnce(&CodeMetadata) -> Markup,
-) -> Markup {
+    options: impl FnOnce(&CodeMetadata) -> Html,
+) -> Html {
     let wait = if params.get(SUGGEST).is_empty() { FORM_WAIT } else { QUERY_MAX };
     match metadata(visit, run, wait).await {
         Some(known) => html! { datalist #names { (options(&known)) } },
@@ -124,7 +124,7 @@ mod tests {
                        "signalDefinitions":[{"name":"go"}]}}"#;
         let of =
             |text: &'static str| CodeMetadata(Payload { data: text.into(), ..Payload::default() });
-        assert_eq!(of(text).options(QUERIES).0, r#"<option value="state"></option>"#);
+        assert_eq!(of(text).options(QUERIES).into_string(), r#"<option value="state"></option>"#);
         assert_eq!(of(text).names(SIGNALS), ["go"]);
         assert!(of(text).names(UPDATES).is_empty() && of("no JSON").names(QUERIES).is_empty());
     }

@@ -3,7 +3,7 @@
 use actix_web::{HttpResponse, web};
 use everspan_proto::{activity::activity_execution_outcome::Value, workflowservice as api};
 use everspan_types::{Time, rpc::RpcSubject, stuck::StuckCause};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{change, confirmation::back, progress};
@@ -76,7 +76,7 @@ fn draw(
     found: &api::DescribeActivityExecutionResponse,
     state: &RunState,
     lost_start: Option<Time>,
-) -> Markup {
+) -> Html {
     let info = found.info.clone().unwrap_or_default();
     let may_change = is_open(activity_status(info.status())) && visit.may_write(&run.namespace);
     let address = ExecutionKind::Activity.address(&run.namespace, &run.id, &run.run);

@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, web};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_proto::workflowservice as api;
 use everspan_types::filter::quote;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 
 use crate::{
@@ -159,7 +159,7 @@ impl ArchivedList {
         address(&self.namespace, query).with("day", &self.params.day).with("state", state)
     }
 
-    fn bar(&self) -> Markup {
+    fn bar(&self) -> Html {
         let chosen = StateChoice::read(&self.params.state);
         html! {
             div.bar {
@@ -194,7 +194,7 @@ impl ArchivedList {
         }
     }
 
-    fn message(&self, title: &str, why: &str) -> Markup {
+    fn message(&self, title: &str, why: &str) -> Html {
         let ArchiveParameters { query, state, day, after } = &self.params;
         let is_filtered = [query, state, day, after].iter().any(|part| !part.is_empty());
         html! {
@@ -210,7 +210,7 @@ impl ArchivedList {
         }
     }
 
-    fn table(&self, visit: &Visit, page: &ListedPage, typed: &str) -> Markup {
+    fn table(&self, visit: &Visit, page: &ListedPage, typed: &str) -> Html {
         let first = self.address(typed, &self.params.state);
         let older = (!page.next.is_empty()).then(|| first.clone().with("after", &page.next).get());
         let newest = (!self.params.after.is_empty()).then(|| first.get());
@@ -257,7 +257,7 @@ impl ArchivedList {
         }
     }
 
-    fn row(&self, visit: &Visit, listed: &Listed) -> Markup {
+    fn row(&self, visit: &Visit, listed: &Listed) -> Html {
         let (state, took) = (bare(listed.status), listed.took.unwrap_or_default());
         let to = ExecutionKind::Workflow.address(&self.namespace, &listed.id, &listed.run);
         html! {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use everspan_proto::{
     common::Payload, enums::IndexedValueType as Kind, operatorservice::ListSearchAttributesRequest,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Number, Value};
 
 use crate::{
@@ -43,7 +43,7 @@ fn example(kind: Kind) -> &'static str {
     }
 }
 
-pub(super) fn fields(known: &BTreeMap<String, Kind>, typed: &BTreeMap<String, String>) -> Markup {
+pub(super) fn fields(known: &BTreeMap<String, Kind>, typed: &BTreeMap<String, String>) -> Html {
     html! {
         @if !known.is_empty() {
             details open[!typed.is_empty()] {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use actix_web::web;
 use everspan_proto::{enums::IndexedValueType as Kind, operatorservice as operator};
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -96,7 +96,7 @@ impl View for AttributeList {
 }
 
 impl AttributeList {
-    fn own(&self, own: &[(String, &str)], may_change: bool) -> Markup {
+    fn own(&self, own: &[(String, &str)], may_change: bool) -> Html {
         html! {
             div #own {
                 @if own.is_empty() {
@@ -111,7 +111,7 @@ impl AttributeList {
         }
     }
 
-    fn table(&self, attributes: &[(String, &str)], may_change: bool) -> Markup {
+    fn table(&self, attributes: &[(String, &str)], may_change: bool) -> Html {
         let with = |name: &str| {
             let filter = format!("`{name}` IS NOT NULL");
             Address::within(&self.namespace, &["workflows"]).with("query", &filter).get()

@@ -13,7 +13,7 @@ use everspan_proto::{
 };
 use everspan_rpcs::batch::ReplacedRuns;
 use everspan_types::retry_now;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     batch_reset,
@@ -122,12 +122,7 @@ pub(super) fn retry_address(namespace: &str, filter: &str) -> String {
 }
 
 /// Draws the "Change all" menu of batch operations above a filtered list.
-pub(super) fn menu(
-    namespace: &str,
-    kind: ExecutionKind,
-    filter: &str,
-    count: Option<u64>,
-) -> Markup {
+pub(super) fn menu(namespace: &str, kind: ExecutionKind, filter: &str, count: Option<u64>) -> Html {
     let bulks: Vec<Bulk> = Bulk::ALL.into_iter().filter(|bulk| bulk.is_for(kind)).collect();
     let to = |bulk: Bulk| bulk.address(namespace, kind, filter);
     html! {

@@ -6,7 +6,7 @@ use everspan_history::reset::{self, ResetBase, RetryPlan};
 use everspan_proto::workflowservice::ListWorkflowExecutionsRequest;
 use everspan_types::rpc::Needs;
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -53,7 +53,7 @@ async fn of_run(visit: &Visit, run: &RunName) -> Result<Option<ResetPreview>, St
 }
 
 /// Draws the effects and warnings of a batch reset of the `count` runs that match `filter`.
-pub(super) async fn preview(visit: &Visit, namespace: &str, filter: &str, count: u64) -> Markup {
+pub(super) async fn preview(visit: &Visit, namespace: &str, filter: &str, count: u64) -> Html {
     if visit.check(Needs::Write, Some(namespace)).is_err() {
         return html! {};
     }

@@ -8,7 +8,7 @@ use everspan_types::{
     Time, lost_attempt,
     retry_now::{self, RetryScope},
 };
-use maud::Markup;
+use maud::Html;
 use tonic::{Code, Status};
 
 use crate::{
@@ -58,11 +58,11 @@ pub(super) fn retry_now<'a>(
     visit: &Visit,
     to: &str,
     attempts: impl Iterator<Item = (&'a str, Time)>,
-) -> Markup {
+) -> Html {
     let attempts: Vec<_> =
         attempts.take(ATTEMPTS_MAX).map(|(id, at)| (id, at.as_nanos())).collect();
     if attempts.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     let attempts = serde_json::json!(attempts).to_string();
     form::button("Retry now", to, &visit.form_token, &[("attempts", &attempts)])

@@ -3,7 +3,7 @@
 //! GET shows the form. POST makes the change and returns to the list, or shows the form again with what was wrong.
 
 use actix_web::{HttpResponse, Resource, web};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::confirmation::{ConfirmationForm, Weight};
@@ -42,10 +42,10 @@ pub(super) struct FormRequest {
 /// The parts of a [`ConfirmationForm`] that differ between the forms that create, change or delete a list entry.
 pub(super) struct FormContent {
     pub(super) title: String,
-    pub(super) text: Markup,
+    pub(super) text: Html,
     /// URL that the form is sent to.
     pub(super) to: String,
-    pub(super) fields: Markup,
+    pub(super) fields: Html,
     pub(super) button: &'static str,
     pub(super) weight: Weight,
 }

@@ -5,7 +5,7 @@ mod limit;
 
 use actix_web::web;
 use everspan_admin_api::{ConcurrencyLimit, ConcurrencyScope, ListConcurrencyLimitsRequest};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::collection;
@@ -120,7 +120,7 @@ fn mark(holder_count: u64) -> Mark {
 
 /// Draws the table cells that say how much work a concurrency limit has admitted and queued. Each cell has its own
 /// label, because narrow screens hide the table header.
-fn counts(counts: Option<(u64, u64)>) -> Markup {
+fn counts(counts: Option<(u64, u64)>) -> Html {
     let (holders, waiters) = match counts {
         Some((holders, waiters)) => (text::number(holders), text::number(waiters)),
         None => ("?".to_owned(), "?".to_owned()),
@@ -158,7 +158,7 @@ impl View for LimitList {
 }
 
 impl LimitList {
-    fn table(&self, limits: &[ConcurrencyLimit]) -> Markup {
+    fn table(&self, limits: &[ConcurrencyLimit]) -> Html {
         html! {
             div #limits {
                 @if limits.is_empty() {
@@ -182,7 +182,7 @@ impl LimitList {
         }
     }
 
-    fn row(&self, limit: &ConcurrencyLimit) -> Markup {
+    fn row(&self, limit: &ConcurrencyLimit) -> Html {
         let (name, rule) = (text::capital(&limit.description), rule(limit));
         html! {
             tr {

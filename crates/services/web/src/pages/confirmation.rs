@@ -1,7 +1,7 @@
 //! Confirmation pages, and the forms for starting or sending something.
 
 use actix_web::HttpResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     answer,
@@ -24,15 +24,15 @@ pub(super) enum Weight {
 /// A page with a form that the user confirms or fills in to make a change.
 pub(super) struct ConfirmationForm<'q> {
     /// The breadcrumb links above the form.
-    pub(super) back: Markup,
+    pub(super) back: Html,
     pub(super) title: &'q str,
     /// Explains the effects: how much changes, what is kept, and what runs again.
-    pub(super) text: Markup,
+    pub(super) text: Html,
     /// Why the previous submission was refused; empty if there was none.
     pub(super) refused: &'q str,
     /// URL that the form is sent to.
     pub(super) to: &'q str,
-    pub(super) fields: Markup,
+    pub(super) fields: Html,
     /// Label and URL of the cancel link.
     pub(super) leave: (&'q str, &'q str),
     pub(super) button: &'q str,
@@ -82,7 +82,7 @@ impl ConfirmationForm<'_> {
 }
 
 /// Draws the breadcrumb links back to an execution.
-pub(super) fn back(kind: ExecutionKind, run: &RunName) -> Markup {
+pub(super) fn back(kind: ExecutionKind, run: &RunName) -> Html {
     let list = Address::within(&run.namespace, &[kind.segment()]).get();
     let execution = kind.address(&run.namespace, &run.id, &run.run);
     html! {

@@ -10,7 +10,7 @@ use everspan_proto::{
 };
 use everspan_types::{Time, Version, filter::quote};
 use futures::future;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::deployments::{routing, share};
 use crate::{
@@ -126,7 +126,7 @@ impl DeploymentPage {
         Screen::new(&self.name, SidebarEntry::Deployments, main).live(parts)
     }
 
-    fn head(&self, visit: &Visit, info: &WorkerDeploymentInfo) -> Markup {
+    fn head(&self, visit: &Visit, info: &WorkerDeploymentInfo) -> Html {
         let list = Address::within(&self.namespace, &["deployments"]).get();
         let config = info.routing_config.clone().unwrap_or_default();
         let (mark, _, line) = routing(&config);
@@ -163,12 +163,7 @@ impl DeploymentPage {
         }
     }
 
-    fn versions(
-        &self,
-        visit: &Visit,
-        info: &WorkerDeploymentInfo,
-        queues: &VersionQueues,
-    ) -> Markup {
+    fn versions(&self, visit: &Visit, info: &WorkerDeploymentInfo, queues: &VersionQueues) -> Html {
         let ramp =
             info.routing_config.as_ref().map_or(0.0, |config| config.ramping_version_percentage);
         let may_write = visit.may_write(&self.namespace);
@@ -211,7 +206,7 @@ impl DeploymentPage {
         list.with("query", &filter).with("title", &format!("Open workflows of {name}")).get()
     }
 
-    fn queue_links(&self, queues: &BTreeSet<String>) -> Markup {
+    fn queue_links(&self, queues: &BTreeSet<String>) -> Html {
         let more = queues.len().saturating_sub(QUEUES_MAX);
         html! {
             @if !queues.is_empty() { " · " @if queues.len() == 1 { "Queue " } @else { "Queues " } }
@@ -223,7 +218,7 @@ impl DeploymentPage {
         }
     }
 
-    fn acts(&self, version: &WorkerDeploymentVersionSummary) -> Markup {
+    fn acts(&self, version: &WorkerDeploymentVersionSummary) -> Html {
         let (id, status) = (build_id(version), version.status());
         let to = |order: &str| self.address(order).with("version", id).get();
         html! {

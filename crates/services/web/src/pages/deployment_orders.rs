@@ -7,7 +7,7 @@ use everspan_proto::{
     deployment::{RoutingConfig, WorkerDeploymentVersion},
     workflowservice as api,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -192,7 +192,7 @@ impl RoutingConfirmation {
         answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Deployments))
     }
 
-    fn fields(&self, errors: &FieldErrors, routing: &RoutingConfig) -> Markup {
+    fn fields(&self, errors: &FieldErrors, routing: &RoutingConfig) -> Html {
         let is_on = self.sent.is_on("anyway");
         let anyway = |label| form::tick("anyway", label, is_on);
         let ramping = routing.ramping_deployment_version.as_ref();

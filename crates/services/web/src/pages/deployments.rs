@@ -7,7 +7,7 @@ use everspan_proto::{
     workflowservice::{self as api, list_worker_deployments_response::WorkerDeploymentSummary},
 };
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     extract::Segments,
@@ -148,7 +148,7 @@ impl DeploymentList {
         Screen { form: if is_empty { "empty" } else { "" }, ..screen }
     }
 
-    fn row(&self, deployment: &WorkerDeploymentSummary, now: Time) -> (String, Markup) {
+    fn row(&self, deployment: &WorkerDeploymentSummary, now: Time) -> (String, Html) {
         let id = rows::row_id("deployment", &deployment.name);
         let config = deployment.routing_config.clone().unwrap_or_default();
         let (mark, tone, line) = routing(&config);

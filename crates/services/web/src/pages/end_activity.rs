@@ -3,7 +3,7 @@
 use actix_web::{HttpResponse, web};
 use everspan_proto::{common::Payloads, workflowservice as api};
 use everspan_types::failure::manual_failure;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::confirmation::{ConfirmationForm, Weight, back};
@@ -60,7 +60,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 /// Draws the buttons that complete or fail a pending activity. It can be failed only if a worker has started it.
-pub(super) fn buttons(run: &RunName, activity_id: &str, is_started: bool) -> Markup {
+pub(super) fn buttons(run: &RunName, activity_id: &str, is_started: bool) -> Html {
     html! {
         p.acts {
             @for end in ActivityEnd::ALL.into_iter().filter(|end| is_started || *end == ActivityEnd::Complete) {

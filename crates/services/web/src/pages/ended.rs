@@ -2,7 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice as api;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::confirmation::{ConfirmationForm, Weight, back};
@@ -54,7 +54,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 /// Explains what cancellation or termination does to this kind of execution.
-fn effect((kind, ending): (ExecutionKind, Ending)) -> Markup {
+fn effect((kind, ending): (ExecutionKind, Ending)) -> Html {
     let text = match (kind, ending) {
         (ExecutionKind::Workflow, Ending::Cancel) => {
             "The workflow receives a cancellation request. It can clean up first, or ignore the request and continue."

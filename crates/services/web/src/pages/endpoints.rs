@@ -9,7 +9,7 @@ use everspan_proto::{
     operatorservice as operator,
 };
 use everspan_types::{Time, rpc::Needs};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -96,7 +96,7 @@ impl View for EndpointList {
 }
 
 impl EndpointList {
-    fn table(&self, endpoints: &[Endpoint], now: Time, may_change: bool) -> Markup {
+    fn table(&self, endpoints: &[Endpoint], now: Time, may_change: bool) -> Html {
         html! {
             div #endpoints {
                 @if endpoints.is_empty() {

@@ -17,7 +17,7 @@ use everspan_proto::{
 };
 use everspan_types::{filter::quote, link_template::LinkTemplates, near_limit::NearLimit};
 use futures::future;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(super) use self::facts::is_own;
 use self::step::SelectedStep;
@@ -286,7 +286,7 @@ impl Execution {
         Screen::new(id, SidebarEntry::Executions, main).live(parts)
     }
 
-    fn timeline(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, steps: &RunSteps) -> Markup {
+    fn timeline(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, steps: &RunSteps) -> Html {
         let timeline = Timeline {
             steps,
             troubles: &shown.troubles,
@@ -331,7 +331,7 @@ impl Shown<'_> {
         paths::run(namespace, id, run, name)
     }
 
-    fn head(&self, visit: &Visit, may_write: bool, seen: &Seen) -> Markup {
+    fn head(&self, visit: &Visit, may_write: bool, seen: &Seen) -> Html {
         let RunName { namespace, id, .. } = self.run;
         let kind = self.info.r#type.as_ref().map(|t| t.name.as_str()).unwrap_or_default();
         let list = Address::within(namespace, &["workflows"]);
@@ -387,7 +387,7 @@ impl Shown<'_> {
     }
 
     /// Draws a notice if the run was read from the archive.
-    fn archive_notice(&self, source: reader::HistorySource) -> Markup {
+    fn archive_notice(&self, source: reader::HistorySource) -> Html {
         let consequence = match source {
             reader::HistorySource::Shard => return html! {},
             reader::HistorySource::Archive => "It can no longer be queried or reset",
@@ -419,7 +419,7 @@ impl Shown<'_> {
         Address::within(namespace, &["start"]).with("like", id).with("run", run).get()
     }
 
-    fn limit(&self) -> Markup {
+    fn limit(&self) -> Html {
         let namespace = &self.run.namespace;
         html! {
             div #limit {
@@ -434,7 +434,7 @@ impl Shown<'_> {
     }
 
     /// Draws the list of problems that block or delay the run.
-    fn work(&self, visit: &Visit, may_write: bool) -> Markup {
+    fn work(&self, visit: &Visit, may_write: bool) -> Html {
         let stuck = self.troubles.iter().filter(|trouble| trouble.is_stuck);
         let (count, since) = (stuck.clone().count(), stuck.map(|trouble| trouble.since).min());
         let reasons = if count == 1 { "reason" } else { "reasons" };

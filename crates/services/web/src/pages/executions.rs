@@ -360,20 +360,19 @@ mod tests {
             .into_string();
         assert!(first.contains("1–1") && first.matches("aria-disabled").count() == 2, "{first}");
         let unfinished = Found { rows: Vec::new(), ..one_row_result("t3") };
-        let html = page("", ListParameters::default()).pages(&unfinished, None, Time::ZERO);
-        assert!(html.0.contains("after=t3") && !html.0.contains('–'), "{}", html.0);
+        let html =
+            page("", ListParameters::default()).pages(&unfinished, None, Time::ZERO).into_string();
+        assert!(html.contains("after=t3") && !html.contains('–'), "{html}");
     }
 
     #[test]
     fn execution_row_links_to_run_and_escapes_names() {
         let mut parts = Parts::default();
-        let html = page("", ListParameters::default()).row(
-            &one_row_result("").rows[0],
-            Time::ZERO,
-            &mut parts,
-        );
-        assert!(html.0.contains("href=\"/ui/shop/workflows/a%2Fb/r1\""), "{}", html.0);
-        assert!(html.0.contains("&lt;b&gt;") && !html.0.contains("<b>&lt;"));
+        let html = page("", ListParameters::default())
+            .row(&one_row_result("").rows[0], Time::ZERO, &mut parts)
+            .into_string();
+        assert!(html.contains("href=\"/ui/shop/workflows/a%2Fb/r1\""), "{html}");
+        assert!(html.contains("&lt;b&gt;") && !html.contains("<b>&lt;"));
         assert_eq!(parts.0[0].0, "r-r1");
     }
 }

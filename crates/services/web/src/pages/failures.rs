@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::Instant;
 
 use crate::{
@@ -48,7 +48,7 @@ impl FailureSummary {
         }
     }
 
-    pub(super) fn draw(&self, visit: &Visit) -> Markup {
+    pub(super) fn draw(&self, visit: &Visit) -> Html {
         html! {
             div #failures {
                 @if let Some(scan) = self.scan.as_ref().filter(|scan| scan.read > 0 || !scan.is_done()) {
@@ -71,7 +71,7 @@ pub(super) fn causes(
     (namespace, filter): (&str, &str),
     scan: &FailureScan,
     count: usize,
-) -> Markup {
+) -> Html {
     let (shown, others) = scan.groups.split_at(scan.groups.len().min(count));
     let mut left_out = Vec::new();
     if !others.is_empty() {

@@ -1,6 +1,6 @@
 //! How to run a first workflow, in the user's programming language. A namespace without workflows shows this.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     frame::{Parts, Screen, SidebarEntry},
@@ -154,7 +154,7 @@ pub(super) fn screen(visit: &Visit, namespace: &str, sdk: &str) -> Screen {
 }
 
 /// Draws the quickstart's steps in the chosen language. `page` is the path segment that the language tabs link to.
-fn steps(address: &str, namespace: &str, page: &str, sdk: &str) -> Markup {
+fn steps(address: &str, namespace: &str, page: &str, sdk: &str) -> Html {
     let sdk = SDKS.iter().find(|known| known.key == sdk).unwrap_or(&SDKS[0]);
     html! {
         nav.tabs aria-label="Language" {
@@ -172,7 +172,7 @@ fn steps(address: &str, namespace: &str, page: &str, sdk: &str) -> Markup {
     }
 }
 
-fn draw(address: &str, namespace: &str, sdk: &str) -> Markup {
+fn draw(address: &str, namespace: &str, sdk: &str) -> Html {
     html! {
         div.first {
             svg.bridge viewBox="0 0 640 88" aria-hidden="true" { path d=(BRIDGE) {} }

@@ -4,7 +4,7 @@ use actix_web::{HttpResponse, web};
 use everspan_history::RunSteps;
 use everspan_proto::history::{History, HistoryEvent};
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use tonic::Status;
@@ -141,12 +141,7 @@ impl EventTable {
     }
 
     /// Draws the table of events.
-    pub(super) fn draw(
-        &self,
-        params: &HistoryParameters,
-        run: &RunName,
-        steps: &RunSteps,
-    ) -> Markup {
+    pub(super) fn draw(&self, params: &HistoryParameters, run: &RunName, steps: &RunSteps) -> Html {
         let start = steps.times.map(|(first, _)| first);
         let folds = folds_stream(&self.events, params, steps);
         let stretches = self.events.chunk_by(|a, b| is_foldable(a, steps) && is_foldable(b, steps));
@@ -186,7 +181,7 @@ fn folds_stream(events: &[HistoryEvent], params: &HistoryParameters, steps: &Run
         && !opened.is_some_and(|event| is_foldable(event, steps))
 }
 
-fn number_and_time(event: &HistoryEvent, start: Option<Time>) -> Markup {
+fn number_and_time(event: &HistoryEvent, start: Option<Time>) -> Html {
     let (id, at) = (event.event_id, time::read(event.event_time.as_ref()).unwrap_or_default());
     html! {
         td."n soft" { (id) }
@@ -196,7 +191,7 @@ fn number_and_time(event: &HistoryEvent, start: Option<Time>) -> Markup {
 }
 
 /// Draws one row for consecutive stream events and their workflow tasks. It links to the latest stream event.
-fn folded_row(count: usize, latest: &HistoryEvent, run: &RunName, start: Option<Time>) -> Markup {
+fn folded_row(count: usize, latest: &HistoryEvent, run: &RunName, start: Option<Time>) -> Html {
     html! {
         tr {
             (number_and_time(latest, start))
@@ -213,7 +208,7 @@ fn row(
     run: &RunName,
     steps: &RunSteps,
     start: Option<Time>,
-) -> Markup {
+) -> Html {
     let (id, described) = (event.event_id, event_text(event, steps));
     let is_open = params.event() == Some(id);
     let name = if described.name.is_empty() { described.what } else { described.name.as_str() };
@@ -259,8 +254,8 @@ pub(super) fn section(
     table: &EventTable,
     run: &RunName,
     steps: &RunSteps,
-    rows: Markup,
-) -> Markup {
+    rows: Html,
+) -> Html {
     let (first, last) = (
         table.events.last().map_or(0, |event| event.event_id),
         table.events.first().map_or(0, |event| event.event_id),

@@ -11,7 +11,7 @@ use everspan_admin_api::{
 };
 use everspan_types::{Time, rpc::Needs};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -113,7 +113,7 @@ impl View for KeyList {
 }
 
 impl KeyList {
-    fn table(&self, keys: &[ApiKey], now: Time) -> Markup {
+    fn table(&self, keys: &[ApiKey], now: Time) -> Html {
         html! {
             div #keys {
                 @if keys.is_empty() {
@@ -137,7 +137,7 @@ impl KeyList {
         }
     }
 
-    fn row(&self, key: &ApiKey, now: Time) -> Markup {
+    fn row(&self, key: &ApiKey, now: Time) -> Html {
         let is_soon = ends_soon(key, now);
         let (mark, tone) = match (key.is_expired, is_soon) {
             (true, _) => (Mark::Ended, Tone::Soft),
@@ -231,7 +231,7 @@ impl EntryForm for CreateKey {
 }
 
 /// Draws the page with a new key's secret, which is shown only this once.
-fn secret(created: &CreatedApiKey, list: &str) -> Markup {
+fn secret(created: &CreatedApiKey, list: &str) -> Html {
     let info = created.info.clone().unwrap_or_default();
     html! {
         div.first {

@@ -9,7 +9,7 @@ use everspan_admin_api::{
     SubscriptionRequest,
 };
 use everspan_types::{Time, notification::NotifyOn, rpc::Needs};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -110,14 +110,14 @@ impl View for SubscriptionsView {
     }
 }
 
-fn summary(one: &SubscriptionInfo) -> Markup {
+fn summary(one: &SubscriptionInfo) -> Html {
     html! {
         "Notifies " b { (one.origin) } " of " (one.events.join(", ")) " workflows"
         @if !one.filter.is_empty() { " with " code { (one.filter) } }
     }
 }
 
-fn backlog(one: &SubscriptionInfo) -> Markup {
+fn backlog(one: &SubscriptionInfo) -> Html {
     html! {
         @if !one.pause_reason.is_empty() { p.wait { "Paused: " (text::with_commands(&one.pause_reason)) } }
         @if one.waiting > 0 { p.wait { "Waiting events: " (text::number(one.waiting)) } }
@@ -126,7 +126,7 @@ fn backlog(one: &SubscriptionInfo) -> Markup {
     }
 }
 
-fn deliveries(all: &[NotificationDelivery], now: Time) -> Markup {
+fn deliveries(all: &[NotificationDelivery], now: Time) -> Html {
     html! {
         @if all.is_empty() {
             p.soft { "No delivery yet" }

@@ -5,7 +5,7 @@ use everspan_proto::workflowservice::{
     DescribeNexusOperationExecutionResponse, describe_nexus_operation_execution_response::Outcome,
 };
 use everspan_types::rpc::RpcSubject;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::confirmation::back;
 use crate::{
@@ -59,7 +59,7 @@ fn draw(
     run: &RunName,
     found: &DescribeNexusOperationExecutionResponse,
     state: &RunState,
-) -> Markup {
+) -> Html {
     let info = found.info.clone().unwrap_or_default();
     let may_change = is_open(operation_status(info.status())) && visit.may_write(&run.namespace);
     let address = ExecutionKind::Operation.address(&run.namespace, &run.id, &run.run);

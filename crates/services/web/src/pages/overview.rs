@@ -119,7 +119,7 @@ impl View for Overview {
 }
 
 impl Overview {
-    fn tables(&self, totals: &RangeStatistics) -> maud::Markup {
+    fn tables(&self, totals: &RangeStatistics) -> maud::Html {
         let (namespace, range, all) = (self.namespace.as_str(), self.range, &totals.statistics);
         let table = |kind| TypeTable { namespace, range, intervals: &totals.intervals, kind };
         let mut rows = all.workflow_types.iter().chain(&all.activity_types);

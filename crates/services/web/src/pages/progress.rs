@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use everspan_history::{RunSteps, StepKind};
 use everspan_proto::{sdk::UserMetadata, workflowservice::DescribeWorkflowExecutionResponse};
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     paths,
@@ -17,7 +17,7 @@ use crate::{
 const RUNNING_MAX: usize = 5;
 
 /// Draws the summary and details texts that an execution was started with, and the `current` details that its code set.
-pub(super) fn texts(metadata: Option<&UserMetadata>, current: &str) -> Markup {
+pub(super) fn texts(metadata: Option<&UserMetadata>, current: &str) -> Html {
     let summary = payload::prose(metadata.and_then(|m| m.summary.as_ref()));
     let details = payload::prose(metadata.and_then(|m| m.details.as_ref()));
     html! {
@@ -36,7 +36,7 @@ pub(super) fn about(
     run: &RunName,
     described: &DescribeWorkflowExecutionResponse,
     current: &str,
-) -> Markup {
+) -> Html {
     let metadata = described.execution_config.as_ref().and_then(|c| c.user_metadata.as_ref());
     let reset_to = described.workflow_extended_info.as_ref().map_or("", |e| &e.reset_run_id);
     html! {
@@ -58,7 +58,7 @@ pub(super) fn activities(
     described: &DescribeWorkflowExecutionResponse,
     steps: &RunSteps,
     now: Time,
-) -> Markup {
+) -> Html {
     let open = steps.all.iter().filter(|step| step.kind == StepKind::Activity && step.is_open());
     let summaries: HashMap<&str, &str> =
         open.filter_map(|step| Some((&*step.id, step.summary.as_deref()?))).collect();
@@ -75,7 +75,7 @@ pub(super) fn activities(
 }
 
 /// Draws running activities, each with its worker, heartbeat, progress and deadline.
-pub(super) fn list(running: &[RunningActivity<'_>], now: Time) -> Markup {
+pub(super) fn list(running: &[RunningActivity<'_>], now: Time) -> Html {
     let (shown, others) = running.split_at(running.len().min(RUNNING_MAX));
     html! {
         @if !shown.is_empty() {
@@ -87,7 +87,7 @@ pub(super) fn list(running: &[RunningActivity<'_>], now: Time) -> Markup {
     }
 }
 
-fn item(activity: &RunningActivity<'_>, now: Time) -> Markup {
+fn item(activity: &RunningActivity<'_>, now: Time) -> Html {
     html! {
         li {
             (Mark::Works.silent())
@@ -133,7 +133,7 @@ fn item(activity: &RunningActivity<'_>, now: Time) -> Markup {
     }
 }
 
-fn progress(activity: &RunningActivity<'_>) -> Markup {
+fn progress(activity: &RunningActivity<'_>) -> Html {
     html! {
         @if let Some(percent) = activity.percent() {
             div.meter {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Code;
 
 use super::confirmation::back;
@@ -76,11 +76,11 @@ async fn screen(run: RunName, params: FormFields, visit: Visit) -> HttpResponse 
     answer::page(&visit, &frame, &Screen::new(title, SidebarEntry::Executions, main))
 }
 
-async fn result(visit: &Visit, run: &RunName, params: &FormFields) -> Markup {
+async fn result(visit: &Visit, run: &RunName, params: &FormFields) -> Html {
     let refused = |text: &str| html! { p."strip refused" role="alert" { (text) } };
     let name = params.word("name");
     if name.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     let input = match params.payloads("input") {
         Ok(input) => input,

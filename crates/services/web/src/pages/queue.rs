@@ -16,7 +16,7 @@ use everspan_types::{
     filter::quote,
     stuck::{StuckCause, tasks_name},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -238,7 +238,7 @@ impl QueuePage {
         Screen::new(&self.name, SidebarEntry::Queues, main).live(parts)
     }
 
-    fn head(&self, visit: &Visit, whole: &ListedQueue) -> Markup {
+    fn head(&self, visit: &Visit, whole: &ListedQueue) -> Html {
         let list = Address::within(&self.namespace, &["queues"]).get();
         let state = state(whole, visit.now);
         html! {
@@ -255,7 +255,7 @@ impl QueuePage {
         }
     }
 
-    fn why(&self, whole: &ListedQueue, now: Time) -> Markup {
+    fn why(&self, whole: &ListedQueue, now: Time) -> Html {
         let state = state(whole, now);
         let hint = match verdict(whole, StuckCause::NoWorker) {
             Some(verdict) => stuck::hint(verdict).text(),
@@ -279,7 +279,7 @@ impl QueuePage {
         }
     }
 
-    fn waiting_section(&self, whole: &ListedQueue, now: Time) -> Markup {
+    fn waiting_section(&self, whole: &ListedQueue, now: Time) -> Html {
         let is_bare = state(whole, now).need == QueueNeed::Worker;
         let mark = if is_bare { Mark::Stuck } else { Mark::Waits };
         html! {
@@ -327,8 +327,8 @@ impl QueuePage {
         visit: &Visit,
         kinds: &[KindOfTasks],
         concurrency: &[ConcurrencyLimit],
-    ) -> Markup {
-        let mut rows: Vec<(TaskKind, Markup)> = kinds
+    ) -> Html {
+        let mut rows: Vec<(TaskKind, Html)> = kinds
             .iter()
             .flat_map(|kind| {
                 limits_of(&kind.described, visit.now).into_iter().map(|l| (kind.kind, l))
@@ -363,7 +363,7 @@ pub(super) fn capital(name: &str) -> String {
 }
 
 /// Draws the table of figures for each kind of task that is in use.
-fn tasks(kinds: &[KindOfTasks], now: Time) -> Markup {
+fn tasks(kinds: &[KindOfTasks], now: Time) -> Html {
     let is_used = |kind: &&KindOfTasks| {
         let figures = &kind.figures;
         figures.workers > 0 || figures.tasks > 0 || figures.added > 0.0
@@ -394,7 +394,7 @@ fn tasks(kinds: &[KindOfTasks], now: Time) -> Markup {
 }
 
 /// Describes the rate limits and fairness weights of one kind of task, one entry each.
-fn limits_of(described: &api::DescribeTaskQueueResponse, now: Time) -> Vec<Markup> {
+fn limits_of(described: &api::DescribeTaskQueueResponse, now: Time) -> Vec<Html> {
     let none = TaskQueueConfig::default();
     let config = described.config.as_ref().unwrap_or(&none);
     let mut all = Vec::new();

@@ -10,7 +10,7 @@ use everspan_proto::{
 };
 use everspan_types::TaskKind;
 use everspan_types::stuck::tasks_name;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     confirmation::{ConfirmationForm, Weight},
@@ -193,7 +193,7 @@ async fn confirmation_page(
     answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Queues))
 }
 
-fn fields(kind: TaskKind, typed: &TypedLimits, errors: &FieldErrors) -> Markup {
+fn fields(kind: TaskKind, typed: &TypedLimits, errors: &FieldErrors) -> Html {
     html! {
         input type="hidden" name="kind" value=(kind.name());
         @if kind == TaskKind::Workflow {

@@ -6,7 +6,7 @@ use everspan_proto::{
     worker::{WorkerHeartbeat, WorkerSlotsInfo},
 };
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::deployments;
 use crate::{
@@ -106,7 +106,7 @@ impl WorkerSection<'_> {
         workers: &[WorkerRow],
         versions: Option<&TaskQueueVersioningInfo>,
         now: Time,
-    ) -> Markup {
+    ) -> Html {
         let shows_all = self.shows_all || workers.len() <= WORKERS.0;
         let shown = if shows_all { workers } else { &workers[..WORKERS.0] };
         let all =
@@ -159,7 +159,7 @@ impl WorkerSection<'_> {
     }
 
     /// Describes which deployment versions get the queue's new work.
-    fn routing(&self, versions: &TaskQueueVersioningInfo) -> Markup {
+    fn routing(&self, versions: &TaskQueueVersioningInfo) -> Html {
         let config = RoutingConfig {
             current_deployment_version: versions.current_deployment_version.clone(),
             ramping_deployment_version: versions.ramping_deployment_version.clone(),
@@ -179,7 +179,7 @@ impl WorkerSection<'_> {
 }
 
 /// Draws a worker's build ID, with a note if its version is ramping or not current.
-fn version(build_id: &str, known: Option<&TaskQueueVersioningInfo>) -> Markup {
+fn version(build_id: &str, known: Option<&TaskQueueVersioningInfo>) -> Html {
     let ramps = known.and_then(|known| known.ramping_deployment_version.as_ref());
     let current = known.and_then(|known| known.current_deployment_version.as_ref());
     let is = |version: Option<&everspan_proto::deployment::WorkerDeploymentVersion>| {

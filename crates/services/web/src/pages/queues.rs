@@ -9,7 +9,7 @@ use everspan_types::{
     backlog::{LAG_MIN, time_to_drain},
     stuck::{StuckCause, StuckGroup},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::first;
 use crate::{
@@ -148,7 +148,7 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
 }
 
 /// Draws the table headers for a task queue's statistics.
-pub(super) fn figure_heads() -> Markup {
+pub(super) fn figure_heads() -> Html {
     html! {
         th { "State" }
         th."number n" { "Workers" }
@@ -160,7 +160,7 @@ pub(super) fn figure_heads() -> Markup {
 }
 
 /// Draws the table cells with a task queue's statistics.
-pub(super) fn figures(queue: &ListedQueue, state: &QueueState, now: Time) -> Markup {
+pub(super) fn figures(queue: &ListedQueue, state: &QueueState, now: Time) -> Html {
     let workers = if state.need == QueueNeed::Worker { state.tone.class() } else { "" };
     html! {
         td class={ "sub " (state.tone.class()) } title=(state.line) { (state.line) }
@@ -179,7 +179,7 @@ pub(super) fn figures(queue: &ListedQueue, state: &QueueState, now: Time) -> Mar
 
 impl QueueState {
     /// Draws the status icon for a task queue's table row.
-    pub(super) fn icon(&self) -> Markup {
+    pub(super) fn icon(&self) -> Html {
         self.mark.silent()
     }
 }
@@ -265,7 +265,7 @@ impl QueueList {
         address.with("skipped", &skipped).get()
     }
 
-    fn bar(&self) -> Markup {
+    fn bar(&self) -> Html {
         html! {
             div.bar {
                 form role="search" action=(self.address("", 0)) {
@@ -281,7 +281,7 @@ impl QueueList {
         }
     }
 
-    fn row(&self, state: &QueueState, queue: &ListedQueue, now: Time) -> (String, Markup) {
+    fn row(&self, state: &QueueState, queue: &ListedQueue, now: Time) -> (String, Html) {
         let id = rows::row_id("queue", &queue.name);
         let to = Address::within(&self.namespace, &["queues", &queue.name]).get();
         let row = html! {
@@ -294,7 +294,7 @@ impl QueueList {
         (id, row)
     }
 
-    fn pages(&self, count: usize, matches: usize) -> Markup {
+    fn pages(&self, count: usize, matches: usize) -> Html {
         let skipped = self.params.skipped as usize;
         let (first, last) = (skipped + 1, skipped + count);
         let before = skipped.saturating_sub(ROWS);
@@ -315,7 +315,7 @@ impl QueueList {
 }
 
 /// Draws the headline with the number of queues that need workers, and notes on missing data.
-fn why(queues: &[(QueueState, ListedQueue)], silent_shards: usize, is_cut: bool) -> Markup {
+fn why(queues: &[(QueueState, ListedQueue)], silent_shards: usize, is_cut: bool) -> Html {
     let count = |need| queues.iter().filter(|(state, _)| state.need == need).count();
     let (bare, behind) = (count(QueueNeed::Worker), count(QueueNeed::MoreWorkers));
     let number = |count: usize| text::number(count as u64);

@@ -2,7 +2,7 @@
 
 use everspan_proto::workflowservice::DescribeWorkflowExecutionResponse;
 use everspan_types::{remedy::RemedyCommands, size_limits::is_sdk_payload_error};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::batch_form;
 use crate::{
@@ -22,7 +22,7 @@ pub(super) fn for_run(
     described: &DescribeWorkflowExecutionResponse,
     troubles: &[Trouble],
     may_write: bool,
-) -> Markup {
+) -> Html {
     let mut failures = described.pending_activities.iter().filter_map(|a| a.last_failure.as_ref());
     if failures.any(|failure| is_sdk_payload_error(&everspan_types::failure::headline(failure))) {
         return html! { div.remedy { p { (visit.payload_advice(&run.namespace)) } } };
@@ -31,7 +31,7 @@ pub(super) fn for_run(
     let is_too_large =
         |t: &Trouble| matches!(&t.blocker, Blocker::Code(h, _) if is_sdk_payload_error(h));
     if troubles.iter().any(is_too_large) {
-        return Markup::default();
+        return Html::default();
     }
     let code_fails = troubles.iter().any(|trouble| matches!(trouble.blocker, Blocker::Code(..)));
     let is_waiting = |t: &&Trouble| matches!(&t.blocker, Blocker::Activity(a) if a.next.is_some());
@@ -39,7 +39,7 @@ pub(super) fn for_run(
     let is_paused =
         described.workflow_extended_info.as_ref().is_some_and(|info| info.pause_info.is_some());
     if is_paused || !code_fails && waiting < 2 {
-        return Markup::default();
+        return Html::default();
     }
     let task = described.pending_workflow_task.as_ref().filter(|task| task.attempt > 1);
     let started = task.and_then(|task| time::read(task.started_time.as_ref()));
@@ -60,11 +60,11 @@ pub(super) fn for_run(
 }
 
 /// Draws the suggested fixes above a workflow list, if its filter selects failing workflow code or failing activities.
-pub(super) fn for_filter(visit: &Visit, namespace: &str, filter: &str) -> Markup {
+pub(super) fn for_filter(visit: &Visit, namespace: &str, filter: &str) -> Html {
     let selects = |value: &str| filter.contains(&format!("EverspanReportedProblems = '{value}"));
     let code_fails = selects("category=WorkflowCodeFailed");
     if !code_fails && !selects("activityType=") {
-        return Markup::default();
+        return Html::default();
     }
     let action = html! {
         @if visit.may_write(namespace) {
@@ -74,7 +74,7 @@ pub(super) fn for_filter(visit: &Visit, namespace: &str, filter: &str) -> Markup
     steps(&RemedyCommands::for_filter(namespace, filter), code_fails, &action)
 }
 
-fn steps(commands: &RemedyCommands, code_fails: bool, action: &Markup) -> Markup {
+fn steps(commands: &RemedyCommands, code_fails: bool, action: &Html) -> Html {
     let command =
         |line: String, what| html! { div."cmd whole" { pre { (line) } (text::copy(&line, what)) } };
     html! {

@@ -14,7 +14,7 @@ use everspan_proto::{
     workflow::WorkflowExecutionInfo, workflowservice::DescribeWorkflowExecutionResponse,
 };
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::confirmation::{ConfirmationForm, Weight, back};
@@ -172,7 +172,7 @@ fn later_run_warning(run: &RunName, latest: &WorkflowExecutionInfo) -> Option<Se
 }
 
 /// Draws what a reset would do to the run's steps (activities, child workflows and so on), one line for each effect.
-pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
+pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Html {
     let words = |effect: ResetEffect| match effect {
         ResetEffect::RunsAgain => (Mark::Works, "Runs again"),
         ResetEffect::RunsTwice => (Mark::Stuck, "Completed, but runs again"),
@@ -273,7 +273,7 @@ impl ResetForm<'_> {
 
     /// Draws the selector of reset points, the latest first. It belongs to a separate form, which only reloads the
     /// preview.
-    fn choices(&self) -> Markup {
+    fn choices(&self) -> Html {
         let steps = self.base.steps;
         let choosable = resettable_steps(steps);
         let last_task = steps.first_and_last_task().map(|(_, last)| last);

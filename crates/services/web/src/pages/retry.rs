@@ -14,7 +14,7 @@ use everspan_history::reset::{
 };
 use everspan_types::rpc::Needs;
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -192,16 +192,16 @@ pub(super) fn total_effects<'p>(
 }
 
 /// Draws a hidden field with a JSON value. JSON keeps any ID intact on its way through the browser.
-fn hidden_json_field(name: &str, value: &serde_json::Value) -> Markup {
+fn hidden_json_field(name: &str, value: &serde_json::Value) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-fn member(to: &str, id: &str, remark: &Sentence) -> Markup {
+fn member(to: &str, id: &str, remark: &Sentence) -> Html {
     html! { li { a.link href=(to) { (id) } @if !remark.is_empty() { " " span.soft { (remark) } } } }
 }
 
 /// Draws the choice of the step to go back to. Its controls belong to the form [`STEP_FORM`], which reloads the page.
-fn step_choice<'p>(plans: impl Iterator<Item = &'p PlannedRetry>, chosen: &str) -> Markup {
+fn step_choice<'p>(plans: impl Iterator<Item = &'p PlannedRetry>, chosen: &str) -> Html {
     let mut seen = HashSet::new();
     let names = plans.flat_map(|plan| &plan.step_names).map(String::as_str).chain([chosen]);
     let names: Vec<&str> =
@@ -446,7 +446,7 @@ fn report(namespace: &str, sent: &FormFields, outcomes: &[(RunName, RetryOutcome
         text::many(outcomes.len(), "workflow")
     );
     let remaining: usize = sent.word("remaining").parse().unwrap_or(0);
-    let part = |id: &str, heading: &str, members: &[Markup]| {
+    let part = |id: &str, heading: &str, members: &[Html]| {
         html! {
             @if !members.is_empty() {
                 h2 { (heading) ": " (text::number(members.len())) }

@@ -10,7 +10,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::{Time, rpc::Needs};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -98,7 +98,7 @@ impl View for RuleList {
 }
 
 impl RuleList {
-    fn table(&self, rules: &[WorkflowRule], now: Time, may_change: bool) -> Markup {
+    fn table(&self, rules: &[WorkflowRule], now: Time, may_change: bool) -> Html {
         html! {
             div #rules {
                 @if rules.is_empty() {
@@ -121,7 +121,7 @@ impl RuleList {
         }
     }
 
-    fn row(&self, rule: &WorkflowRule, now: Time, may_change: bool) -> Markup {
+    fn row(&self, rule: &WorkflowRule, now: Time, may_change: bool) -> Html {
         let spec = spec(rule);
         let ends = time::read(spec.expiration_time.as_ref());
         let is_over = ends.is_some_and(|ends| ends <= now);

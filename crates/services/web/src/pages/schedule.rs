@@ -11,7 +11,7 @@ use everspan_proto::{
 };
 use everspan_types::{Time, stuck::BlockedSchedule};
 use futures::future;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::schedules::{ahead, draw_day, has_failed, mark, next_day, state_icon};
@@ -145,7 +145,7 @@ impl SchedulePage {
         Screen::new(&self.id, SidebarEntry::Schedules, main).live(parts)
     }
 
-    fn head(&self, visit: &Visit, shown: &ShownSchedule<'_>) -> Markup {
+    fn head(&self, visit: &Visit, shown: &ShownSchedule<'_>) -> Html {
         let list = Address::within(&self.namespace, &["schedules"]).get();
         let state = shown.schedule.state.clone().unwrap_or_default();
         html! {
@@ -188,7 +188,7 @@ impl SchedulePage {
     }
 
     /// Draws a warning if the schedule skips starts because of a stuck workflow, or if its last runs failed.
-    fn why(&self, shown: &ShownSchedule<'_>, now: Time) -> Markup {
+    fn why(&self, shown: &ShownSchedule<'_>, now: Time) -> Html {
         let latest = shown.info.recent_actions.iter().rev();
         let failed: Vec<_> = latest.take_while(|action| has_failed(action)).collect();
         let run = failed.first().and_then(|action| self.run(action));
@@ -218,7 +218,7 @@ impl SchedulePage {
         }
     }
 
-    fn running_now(&self, shown: &ShownSchedule<'_>, now: Time) -> Markup {
+    fn running_now(&self, shown: &ShownSchedule<'_>, now: Time) -> Html {
         let more = shown.info.running_workflows.len().saturating_sub(shown.running.len());
         html! {
             section #running hidden[shown.running.is_empty()] {
@@ -251,7 +251,7 @@ impl SchedulePage {
         }
     }
 
-    fn times(&self, shown: &ShownSchedule<'_>, now: Time) -> Markup {
+    fn times(&self, shown: &ShownSchedule<'_>, now: Time) -> Html {
         let next =
             if shown.is_paused { Vec::new() } else { ahead(&shown.info.future_action_times, now) };
         let latest: Vec<&ScheduleActionResult> = shown.info.recent_actions.iter().rev().collect();
@@ -310,7 +310,7 @@ impl SchedulePage {
 }
 
 /// Draws a schedule's input, workflow settings, policies and counters.
-fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Markup {
+fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Html {
     let ShownSchedule { schedule, info, .. } = shown;
     let none = NewWorkflowExecutionInfo::default();
     let action = action(schedule).unwrap_or(&none);

@@ -11,7 +11,7 @@ use everspan_proto::{
     taskqueue::TaskQueue,
     workflowservice as api,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 
 use super::{
@@ -269,7 +269,7 @@ impl ScheduleForm<'_> {
         answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Schedules))
     }
 
-    fn fields(&self, is_new: bool) -> Markup {
+    fn fields(&self, is_new: bool) -> Html {
         const MORE: [&str; 6] = ["workflow-id", "catch-up", "spread", "from", "until", "left"];
         let typed = self.typed;
         let wrong = |name| self.errors.of(name);

@@ -7,7 +7,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -134,7 +134,7 @@ async fn send(
 }
 
 /// Draws the selector of the overlap policy. `usual` is the schedule's own policy.
-fn overlap_choice(usual: Overlap, chosen: &str) -> Markup {
+fn overlap_choice(usual: Overlap, chosen: &str) -> Html {
     let usual = format!("The schedule's policy: {}", overlap::label(usual).to_lowercase());
     let mut options = vec![("", usual.as_str())];
     options.extend(overlap::choices());
@@ -223,12 +223,7 @@ impl ScheduleConfirmation {
         answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Schedules))
     }
 
-    fn range_fields(
-        &self,
-        errors: &FieldErrors,
-        count: Option<usize>,
-        overlaps: &Markup,
-    ) -> Markup {
+    fn range_fields(&self, errors: &FieldErrors, count: Option<usize>, overlaps: &Html) -> Html {
         let field = |name, label| {
             let field = Field::new(name, label).kind("datetime-local").value(self.sent.get(name));
             field.wrong(errors.of(name)).required()

@@ -12,7 +12,7 @@ use everspan_proto::{
 };
 use everspan_types::{Time, filter::quote, stuck::BlockedSchedule};
 use futures::future;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     counts::{self, CountQuery},
@@ -119,7 +119,7 @@ pub(super) async fn next_day(visit: &Visit, namespace: &str, id: &str) -> Vec<Ti
 }
 
 /// Draws a schedule's next 24 hours. If the server cut the list of times short, the rest of the day is filled in.
-pub(super) fn draw_day(times: &[Time], now: Time) -> Markup {
+pub(super) fn draw_day(times: &[Time], now: Time) -> Html {
     day::draw(times, times.len() >= TIMES_MAX, now)
 }
 
@@ -231,7 +231,7 @@ impl ScheduleList {
             && self.params.after.is_empty();
         let is_empty = entries.is_empty();
         let warn = |blocked| stuck::schedule_item(&self.namespace, blocked, visit.now);
-        let warnings: Vec<Markup> = self.blocked.iter().map(warn).collect();
+        let warnings: Vec<Html> = self.blocked.iter().map(warn).collect();
         let why = parts.keep("why", html! { div #why { (stuck::collapsible_list(&warnings)) } });
         let tabs = parts.keep("states", self.tabs(all, paused));
         let (entries, is_other) = self.order.keep(entries, |entry| &entry.schedule_id);
@@ -277,7 +277,7 @@ impl ScheduleList {
         Screen { form: if is_empty { "empty" } else { "" }, ..screen }
     }
 
-    fn bar(&self) -> Markup {
+    fn bar(&self) -> Html {
         html! {
             div.bar {
                 form role="search" action=(self.address().get()) {
@@ -296,7 +296,7 @@ impl ScheduleList {
         }
     }
 
-    fn tabs(&self, all: Option<u64>, paused: Option<u64>) -> Markup {
+    fn tabs(&self, all: Option<u64>, paused: Option<u64>) -> Html {
         let active = all.zip(paused).map(|(all, paused)| all.saturating_sub(paused));
         html! {
             nav.tabs #states aria-label="State" {
@@ -310,7 +310,7 @@ impl ScheduleList {
         }
     }
 
-    fn row(&self, entry: &ScheduleListEntry, now: Time) -> (String, Markup) {
+    fn row(&self, entry: &ScheduleListEntry, now: Time) -> (String, Html) {
         let none = ScheduleListInfo::default();
         let (id, info) =
             (rows::row_id("schedule", &entry.schedule_id), entry.info.as_ref().unwrap_or(&none));
@@ -340,7 +340,7 @@ impl ScheduleList {
         (id, row)
     }
 
-    fn pages(&self, next: &str) -> Markup {
+    fn pages(&self, next: &str) -> Html {
         let page = |after: &str| {
             let address = self.address().with("query", &self.params.query);
             address.with("state", &self.params.state).with("after", after).get()
@@ -356,7 +356,7 @@ impl ScheduleList {
 }
 
 /// Draws the icon that shows whether a schedule is active or paused.
-pub(super) fn state_icon(is_paused: bool) -> Markup {
+pub(super) fn state_icon(is_paused: bool) -> Html {
     let (name, label) = if is_paused { ("pause", "Paused") } else { ("clock", "Active") };
     html! { svg."i soft" role="img" aria-label=(label) { use href={ "#" (name) } {} } }
 }

@@ -1,7 +1,7 @@
 //! Draws the page on which a user signs in.
 
 use actix_web::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     frame::{Screen, SidebarEntry},
@@ -30,7 +30,7 @@ impl SignInPage<'_> {
         Screen { status, ..Screen::new(&title, SidebarEntry::None, main) }
     }
 
-    fn draw(&self, title: &str, has_provider: bool, form_token: &form::FormToken) -> Markup {
+    fn draw(&self, title: &str, has_provider: bool, form_token: &form::FormToken) -> Html {
         let start = Address::at(SIGN_IN_START).with("to", self.to).get();
         html! {
             div.sign {

@@ -9,7 +9,7 @@ use everspan_proto::{
     update::{Input, Meta, Request, WaitPolicy, outcome},
     workflowservice as api,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::{Instant, timeout_at};
 
 use super::confirmation::{ConfirmationForm, Weight, back};
@@ -62,7 +62,7 @@ async fn page(
     visit: &Visit,
     run: &RunName,
     message: &Message,
-    outcome: Result<Markup, &str>,
+    outcome: Result<Html, &str>,
 ) -> HttpResponse {
     draw(visit, run, &FormFields(Vec::new()), message, outcome).await
 }
@@ -72,7 +72,7 @@ async fn draw(
     run: &RunName,
     params: &FormFields,
     message: &Message,
-    outcome: Result<Markup, &str>,
+    outcome: Result<Html, &str>,
 ) -> HttpResponse {
     let (frame, names) = futures::join!(
         Frame::read(visit, Some(&run.namespace)),
@@ -97,14 +97,14 @@ async fn draw(
     answer::page(visit, &frame, &confirmation.screen(visit, SidebarEntry::Executions))
 }
 
-fn options(known: &CodeMetadata) -> Markup {
+fn options(known: &CodeMetadata) -> Html {
     html! {
         span data-kind="signal" { (known.options(handlers::SIGNALS)) }
         span data-kind="update" { (known.options(handlers::UPDATES)) }
     }
 }
 
-fn fields(message: &Message, names: &Markup) -> Markup {
+fn fields(message: &Message, names: &Html) -> Html {
     html! {
         label for="kind" { "Kind" }
         label {
@@ -158,7 +158,7 @@ async fn update(
     run: &RunName,
     name: &str,
     args: Option<Payloads>,
-) -> Result<Markup, String> {
+) -> Result<Html, String> {
     let meta = Meta { update_id: visit.request_id(), identity: visit.identity() };
     let input = Input { name: name.to_owned(), args, ..Input::default() };
     let mut request = api::UpdateWorkflowExecutionRequest {

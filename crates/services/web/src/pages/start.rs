@@ -10,7 +10,7 @@ use everspan_proto::{
     common::WorkflowType, history::history_event::Attributes, taskqueue::TaskQueue,
     workflowservice::StartWorkflowExecutionRequest as StartRequest,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -110,7 +110,7 @@ impl OriginalRun {
         payload::whole(payload::list(self.request.input.as_ref()))
     }
 
-    fn fields(&self, is_bare: bool) -> Markup {
+    fn fields(&self, is_bare: bool) -> Html {
         let attributes = self.request.search_attributes.iter().flat_map(|all| &all.indexed_fields);
         let memo = self.request.memo.iter().flat_map(|memo| &memo.fields);
         html! {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
 use everspan_history::RunSteps;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -46,7 +46,7 @@ pub(super) fn section(
     (run, length): (&RunName, i64),
     steps: &RunSteps,
     metadata: &CodeMetadata,
-) -> Markup {
+) -> Html {
     let address = paths::run(&run.namespace, &run.id, &run.run, "stream");
     let source = html! {
         div #stream-source hidden data-address=(address) data-events=(length) {

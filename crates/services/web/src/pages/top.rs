@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{GetClusterTrafficRequest, GetTrafficRequest, Traffic, TrafficRow};
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     extract::Segments,
@@ -89,7 +89,7 @@ impl View for TopPage {
 }
 
 impl TopPage {
-    fn screen(&self, about: &str, content: &Markup) -> Screen {
+    fn screen(&self, about: &str, content: &Html) -> Screen {
         let main = html! {
             div.head { div { h1 { (TITLE) } p { (about) } } }
             nav.tabs aria-label="Measure" {
@@ -117,7 +117,7 @@ struct RankedRow {
 
 /// Draws a table whose rows are sorted by weight, each with a bar. `heads` names the subject, its detail and the two
 /// figures.
-fn ranking(heads: [&str; 4], mut rows: Vec<RankedRow>) -> Markup {
+fn ranking(heads: [&str; 4], mut rows: Vec<RankedRow>) -> Html {
     rows.sort_by_key(|row| Reverse(row.weight));
     rows.truncate(ROWS);
     let heaviest = rows.first().map_or(0, |row| row.weight).max(1);
@@ -160,7 +160,7 @@ fn ranking(heads: [&str; 4], mut rows: Vec<RankedRow>) -> Markup {
     }
 }
 
-fn draw_traffic(traffic: Traffic, tab: TopTab) -> Markup {
+fn draw_traffic(traffic: Traffic, tab: TopTab) -> Html {
     let ranked = |rows: Vec<TrafficRow>, link: fn(&TrafficRow) -> Option<String>| {
         let ranked = |row: TrafficRow| RankedRow {
             link: link(&row),

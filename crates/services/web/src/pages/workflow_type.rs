@@ -7,7 +7,7 @@ mod runs;
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::TableColumn;
 use everspan_types::statistics::Intervals;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 
 pub(super) use self::{chart::took, runs::RunChoice};
@@ -63,13 +63,13 @@ async fn with_or_without_archive<'t, T>(
     }
 }
 
-fn warning(text: &str) -> Markup {
+fn warning(text: &str) -> Html {
     html! { p.strip role="status" { (Mark::Stuck.silent()) span { (text) } } }
 }
 
 /// Draws a warning if archived runs could not be read. Without an archive there is none: the failure was a shard's, and
 /// the second read got all runs.
-fn archive_warning(failure: Option<&Status>, sources: &RunSources) -> Markup {
+fn archive_warning(failure: Option<&Status>, sources: &RunSources) -> Html {
     let text = |why| format!("Archived runs are missing: {}", problem::words(why));
     failure.filter(|_| sources.has_archive).map(|why| warning(&text(why))).unwrap_or_default()
 }
@@ -137,7 +137,7 @@ mod tests {
         let failure = Status::unavailable("a shard has no leader");
         let warns = |has_archive| {
             let sources = RunSources { has_archive, ..RunSources::default() };
-            !archive_warning(Some(&failure), &sources).0.is_empty()
+            !archive_warning(Some(&failure), &sources).into_string().is_empty()
         };
         assert!(warns(true) && !warns(false));
     }

@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, ops::Range};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text;
 
@@ -39,7 +39,7 @@ pub(crate) fn similarity(old: &str, new: &str) -> usize {
 fn repeated(old: &str, new: &str) -> Vec<Range<usize>> {
     let (old_bytes, bytes) = (old.as_bytes(), new.as_bytes());
     let mut blocks: HashMap<&[u8], Vec<usize>> = HashMap::new();
-    for (n, block) in old_bytes.chunks_exact(BLOCK).enumerate() {
+    for (n, block) in old_bytes.as_chunks::<BLOCK>().0.iter().enumerate() {
         blocks.entry(block).or_default().push(n * BLOCK);
     }
     let (mut found, mut at, mut used, mut old_used) = (Vec::new(), 0, 0, 0);
@@ -124,7 +124,7 @@ impl TextChanges {
         Some(Self { passages, new_bytes })
     }
 
-    pub(crate) fn draw(&self) -> Markup {
+    pub(crate) fn draw(&self) -> Html {
         html! {
             div."data changes" {
                 @for passage in &self.passages {

@@ -1,7 +1,7 @@
 //! Form fields and the CSRF token.
 
 use everspan_proto::common::Payloads;
-use maud::{Markup, html};
+use maud::{Html, Output, ToHtml, html};
 use uuid::Uuid;
 
 use super::{encoded, payload};
@@ -122,17 +122,17 @@ impl<'f> Field<'f> {
     }
 }
 
-impl maud::Render for Field<'_> {
-    fn render(&self) -> Markup {
+impl ToHtml for Field<'_> {
+    fn append_html_to(&self, output: &mut Output) {
         let id = id(self.name);
         let list = (!self.list.is_empty()).then_some(self.list);
-        html! {
+        output.push(html! {
             label for=(id) { (self.label) }
             input.field id=(id) name=(self.name) type=(self.kind) value=(self.value)
                 placeholder=(self.placeholder) list=[list] required[self.is_required] autocomplete="off"
                 spellcheck="false" aria-invalid=[flag(self.wrong)] aria-describedby=[describes(&id, self.wrong)];
             (field_error(&id, self.wrong))
-        }
+        });
     }
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn choice(
     label: &str,
     choices: &[(impl AsRef<str>, impl AsRef<str>)],
     chosen: &str,
-) -> Markup {
+) -> Html {
     html! {
         label for=(id(name)) { (label) }
         span.choice {
@@ -169,12 +169,12 @@ fn describes(id: &str, wrong: &str) -> Option<String> {
     (!wrong.is_empty()).then(|| format!("{id}-wrong"))
 }
 
-fn field_error(id: &str, wrong: &str) -> Markup {
+fn field_error(id: &str, wrong: &str) -> Html {
     html! { @if !wrong.is_empty() { p.wrong id={ (id) "-wrong" } role="alert" { (wrong) } } }
 }
 
 /// Draws a multi-line text field. `wrong` is its validation error, or empty.
-pub(crate) fn lines(name: &str, label: &str, value: &str, wrong: &str) -> Markup {
+pub(crate) fn lines(name: &str, label: &str, value: &str, wrong: &str) -> Html {
     let id = id(name);
     html! {
         label for=(id) { (label) }
@@ -185,12 +185,12 @@ pub(crate) fn lines(name: &str, label: &str, value: &str, wrong: &str) -> Markup
 }
 
 /// Draws a form field for a JSON value.
-pub(crate) fn json(name: &str, label: &str, value: &str) -> Markup {
+pub(crate) fn json(name: &str, label: &str, value: &str) -> Html {
     json_or(name, label, value, "")
 }
 
 /// Draws a form field for a JSON value. `wrong` is its validation error, or empty.
-pub(crate) fn json_or(name: &str, label: &str, value: &str, wrong: &str) -> Markup {
+pub(crate) fn json_or(name: &str, label: &str, value: &str, wrong: &str) -> Html {
     html! {
         (lines(name, label, value, wrong))
         input type="hidden" name={ (name) (ENCODED) } data-encodes=(name);
@@ -198,12 +198,12 @@ pub(crate) fn json_or(name: &str, label: &str, value: &str, wrong: &str) -> Mark
 }
 
 /// Draws a checkbox. Browsers send "on" if it is checked, and otherwise nothing.
-pub(crate) fn tick(name: &str, label: &str, is_on: bool) -> Markup {
+pub(crate) fn tick(name: &str, label: &str, is_on: bool) -> Html {
     html! { label.tick { input type="checkbox" name=(name) checked[is_on]; (label) } }
 }
 
 /// Draws the hidden fields with the CSRF token and the form ID.
-pub(crate) fn token(token: &FormToken) -> Markup {
+pub(crate) fn token(token: &FormToken) -> Html {
     html! {
         input type="hidden" name=(TOKEN) value=(token.cookie);
         input type="hidden" name=(FORM_ID) value=(token.id);
@@ -223,7 +223,7 @@ pub(crate) fn button(
     to: &str,
     form_token: &FormToken,
     fields: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     html! {
         form method="post" action=(to) {
             (token(form_token))

@@ -1,7 +1,7 @@
 //! A one-sentence status, which may contain names and links.
 
 use everspan_types::Time;
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 
 use super::time;
 
@@ -71,9 +71,9 @@ impl Sentence {
     }
 }
 
-impl Render for Sentence {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for Sentence {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             @for word in &self.0 {
                 @match word {
                     Word::Plain(text) => (text),
@@ -82,7 +82,7 @@ impl Render for Sentence {
                     Word::Timestamp(time, now) => (time::timestamp(*time, *now)),
                 }
             }
-        }
+        });
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
     fn sentence_escapes_html_in_text_names_and_links() {
         let line = Sentence::new("<i>").strong("<b>").link("<a>", "/ui/x?a=\"".into());
         assert_eq!(
-            line.render().into_string(),
+            line.to_html().into_string(),
             "&lt;i&gt;<b>&lt;b&gt;</b><a href=\"/ui/x?a=&quot;\">&lt;a&gt;</a>"
         );
         assert_eq!(line.text(), "<i><b><a>");

@@ -1,9 +1,9 @@
 //! Icons, and the status indicators of executions.
 
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
 /// Draws an icon from `icons.svg`. It is decorative, so screen readers skip it.
-pub(crate) fn icon(name: &str) -> Markup {
+pub(crate) fn icon(name: &str) -> Html {
     html! { svg.i aria-hidden="true" { use href={ "#" (name) } {} } }
 }
 
@@ -38,18 +38,18 @@ impl Mark {
     }
 
     /// Draws the icon hidden from screen readers, for when the text beside it says the same.
-    pub(crate) fn silent(self) -> Markup {
+    pub(crate) fn silent(self) -> Html {
         let (icon, tone, _) = self.parts();
         html! { svg class={ "i " (tone) } aria-hidden="true" { use href={ "#" (icon) } {} } }
     }
 }
 
-impl Render for Mark {
-    fn render(&self) -> Markup {
+impl ToHtml for Mark {
+    fn append_html_to(&self, output: &mut Output) {
         let (icon, tone, label) = self.parts();
-        html! {
+        output.push(html! {
             svg class={ "i " (tone) } role="img" aria-label=(label) { use href={ "#" (icon) } {} }
-        }
+        });
     }
 }
 

@@ -2,7 +2,7 @@
 //! links are clickable, and they show their host, because any client can write them.
 
 use everspan_types::link_template::web_host;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{encoded, text};
 
@@ -70,12 +70,12 @@ fn inlines(mut text: &str) -> Vec<Inline<'_>> {
 }
 
 /// Draws a link to another site, which opens in a new tab.
-pub(crate) fn external_link(label: &str, address: &str) -> Markup {
+pub(crate) fn external_link(label: &str, address: &str) -> Html {
     html! { a.link href=(address) target="_blank" rel="noreferrer" { (label) } }
 }
 
 /// Renders Markdown as HTML.
-pub(crate) fn draw(source: &str) -> Markup {
+pub(crate) fn draw(source: &str) -> Html {
     html! {
         @for inline in inlines(&text::short(source.trim(), TEXT_MAX)) {
             @match inline {

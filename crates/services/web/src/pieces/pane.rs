@@ -1,12 +1,12 @@
 //! Boxes for an input, a result or a failure, each with a button that copies it.
 
 use everspan_proto::common::Payload;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{changes::TextChanges, payload, text};
 
 /// Draws payloads under a heading, or the text `absent` if there are none. `rest` is the URL of their full text.
-pub(crate) fn data(title: &str, payloads: &[Payload], rest: Option<&str>, absent: &str) -> Markup {
+pub(crate) fn data(title: &str, payloads: &[Payload], rest: Option<&str>, absent: &str) -> Html {
     html! {
         div {
             header {
@@ -24,7 +24,7 @@ pub(crate) fn changed_data(
     payloads: &[Payload],
     rest: &str,
     (changes, since): (&TextChanges, &str),
-) -> Markup {
+) -> Html {
     html! {
         div {
             header {
@@ -42,7 +42,7 @@ pub(crate) fn changed_data(
 }
 
 /// A large text is fetched on demand, unless only the browser's codec can read it.
-fn copy_button(title: &str, payloads: &[Payload], rest: Option<&str>) -> Markup {
+fn copy_button(title: &str, payloads: &[Payload], rest: Option<&str>) -> Html {
     let bytes: usize = payloads.iter().map(|payload| payload.data.len()).sum();
     let is_fetched = bytes > payload::SHOWN_MAX && !payloads.iter().any(payload::needs_codec);
     match rest.filter(|_| is_fetched) {
@@ -52,15 +52,15 @@ fn copy_button(title: &str, payloads: &[Payload], rest: Option<&str>) -> Markup 
 }
 
 /// Draws a failure's stack trace under a heading, across the full width of the surrounding grid.
-pub(crate) fn failure(title: &str, trace: &str) -> Markup {
+pub(crate) fn failure(title: &str, trace: &str) -> Html {
     html! { div.failure { header { h2 { (title) } } (stack_trace(trace)) } }
 }
 
 /// Draws a failure's stack trace, collapsed until the user clicks its title.
-pub(crate) fn collapsed_failure(title: &str, trace: &str) -> Markup {
+pub(crate) fn collapsed_failure(title: &str, trace: &str) -> Html {
     html! { details.trace { summary { (title) } (stack_trace(trace)) } }
 }
 
-fn stack_trace(trace: &str) -> Markup {
+fn stack_trace(trace: &str) -> Html {
     html! { div.stack { pre { (trace) } (text::copy(trace, "stack trace")) } }
 }

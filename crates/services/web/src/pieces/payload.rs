@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use everspan_proto::common::{Payload, Payloads};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     encoded::{PayloadFormat, embed},
@@ -124,7 +124,7 @@ pub(crate) fn fields<'p>(
 }
 
 /// Draws payloads in a block, each shortened to [`SHOWN_MAX`]. `rest` is the URL of the full text.
-pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
+pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Html {
     html! {
         pre.data {
             @for (n, payload) in payloads.iter().enumerate() {
@@ -140,7 +140,7 @@ pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
 }
 
 /// Draws payloads on one line.
-pub(crate) fn inline(payloads: &[Payload]) -> Markup {
+pub(crate) fn inline(payloads: &[Payload]) -> Html {
     html! {
         @for (n, payload) in payloads.iter().enumerate() {
             @if n > 0 { ", " }
@@ -150,7 +150,7 @@ pub(crate) fn inline(payloads: &[Payload]) -> Markup {
 }
 
 /// Renders the payload of a summary or details text, which SDKs write in Markdown. `None` if there is no text.
-pub(crate) fn prose(payload: Option<&Payload>) -> Option<Markup> {
+pub(crate) fn prose(payload: Option<&Payload>) -> Option<Html> {
     let text = display_text(payload?, PayloadFormat::Markdown);
     (!text.trim().is_empty()).then(|| markdown::draw(&text))
 }

@@ -1,6 +1,6 @@
 //! Renders user-supplied text: IDs truncated in the middle, numbers, and copy buttons.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{encoded, mark::icon};
 
@@ -21,13 +21,13 @@ fn halves(id: &str) -> (&str, &str) {
 }
 
 /// Draws an ID on one line, truncated in the middle if it does not fit.
-pub(crate) fn id(text: &str) -> Markup {
+pub(crate) fn id(text: &str) -> Html {
     let (start, end) = halves(text);
     html! { span.cut title=(text) { span { (start) } @if !end.is_empty() { span { (end) } } } }
 }
 
 /// Draws a server message, with the commands and settings between backticks formatted as code.
-pub(crate) fn with_commands(text: &str) -> Markup {
+pub(crate) fn with_commands(text: &str) -> Html {
     html! {
         @for (n, part) in text.split('`').enumerate() {
             @if n % 2 == 1 { code { (part) } } @else { (part) }
@@ -36,14 +36,14 @@ pub(crate) fn with_commands(text: &str) -> Markup {
 }
 
 /// Draws a button that copies `text` to the clipboard. `what` names the text for screen readers.
-pub(crate) fn copy(text: &str, what: &str) -> Markup {
+pub(crate) fn copy(text: &str, what: &str) -> Html {
     html! {
         button.copy type="button" data-copy=(text) aria-label={ "Copy " (what) } { (icon("copy")) }
     }
 }
 
 /// Like [`copy`], but the browser fetches the text from `address` when the button is clicked.
-pub(crate) fn copy_from(address: &str, what: &str) -> Markup {
+pub(crate) fn copy_from(address: &str, what: &str) -> Html {
     html! {
         button.copy type="button" data-copy-from=(address) aria-label={ "Copy " (what) } { (icon("copy")) }
     }

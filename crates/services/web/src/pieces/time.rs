@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_types::Time;
 pub(crate) use everspan_types::duration::in_words as exactly;
 use jiff::Timestamp;
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
@@ -89,12 +89,12 @@ impl LocalTime {
     }
 }
 
-impl Render for LocalTime {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for LocalTime {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             time datetime=(iso(self.time)) title=(full(self.time).in_utc()) data-time=(self.epoch_ms())
                 data-format=(self.format) { (self.in_utc()) }
-        }
+        });
     }
 }
 
@@ -172,13 +172,13 @@ fn shortest(time: Time, now: Time) -> LocalTime {
 
 /// Draws a time in its shortest format. The browser's script chooses the format again, because "today" depends on the
 /// time zone.
-pub(crate) fn exact(time: Time, now: Time) -> Markup {
+pub(crate) fn exact(time: Time, now: Time) -> Html {
     let exact = shortest(time, now);
     html! { time datetime=(iso(time)) title=(full(time).in_utc()) data-time=(exact.epoch_ms()) { (exact.in_utc()) } }
 }
 
 /// Draws a time both relative to `now` and exactly, so that the user can switch between the two.
-pub(crate) fn timestamp(time: Time, now: Time) -> Markup {
+pub(crate) fn timestamp(time: Time, now: Time) -> Html {
     let exact = shortest(time, now);
     html! {
         time datetime=(iso(time)) title=(full(time).in_utc()) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The time span of the chart of a schedule's upcoming starts.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
@@ -12,7 +12,7 @@ const LINES_MAX: u128 = 288;
 
 /// Draws a tick for each start in the next 24 hours. If `goes_on`, more times follow the last one, so the rest of the
 /// day is filled.
-pub(crate) fn draw(times: &[Time], goes_on: bool, now: Time) -> Markup {
+pub(crate) fn draw(times: &[Time], goes_on: bool, now: Time) -> Html {
     let slot = DAY.as_nanos() / LINES_MAX;
     let ahead = times.iter().filter(|time| **time > now).map(|time| time.since(now));
     let mut slots: Vec<u128> =

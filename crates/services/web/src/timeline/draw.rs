@@ -1,6 +1,6 @@
 //! Draws the timeline's rows and axis as SVG. Each row draws its part of the frame, and the parts join.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     group::{Piece, Row},
@@ -25,7 +25,7 @@ fn percent(part: f64) -> String {
     format!("{}%", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
-pub(super) fn axis(scale: &Scale) -> Markup {
+pub(super) fn axis(scale: &Scale) -> Html {
     html! {
         li.axis {
             span {}
@@ -51,7 +51,7 @@ pub(super) fn axis(scale: &Scale) -> Markup {
 }
 
 /// Draws a row. `is_member` indents it below an expanded one.
-pub(super) fn row(row: &Row, scale: &Scale, to: &str, is_open: bool, is_member: bool) -> Markup {
+pub(super) fn row(row: &Row, scale: &Scale, to: &str, is_open: bool, is_member: bool) -> Html {
     let (took, tone) = &row.took;
     html! {
         li class=[is_member.then_some("member")] {
@@ -107,7 +107,7 @@ fn shapes(pieces: &[Piece], scale: &Scale) -> Vec<Shape> {
 }
 
 impl Shape {
-    fn draw(&self) -> Markup {
+    fn draw(&self) -> Html {
         let bar = |class: &str, radius: &str| {
             let width = percent((self.to - self.from).max(BAR_MIN));
             html! {
@@ -127,7 +127,7 @@ impl Shape {
             Piece::Works(..) => bar("past on", "3"),
             Piece::Tries(..) if is_wide => bar("try past", "3"),
             Piece::Queued(..) if is_wide => line("timer"),
-            Piece::Tries(..) | Piece::Queued(..) => Markup::default(),
+            Piece::Tries(..) | Piece::Queued(..) => Html::default(),
             Piece::Failed(..) => bar("try", "1"),
             Piece::Rest(..) => line("rest"),
             Piece::NextTry(_) => bar("next-try", "2"),
@@ -169,7 +169,7 @@ mod tests {
         }
         let steps = steps_from_events(&events);
         let drawn = timeline(&steps, at(50_000))
-            .draw(|_| "/ui/x".into(), |_| Markup::default())
+            .draw(|_| "/ui/x".into(), |_| Html::default())
             .into_string();
         assert!(drawn.contains("activity, 5,000 times"));
         assert!(drawn.len() < 6_000, "{}", drawn.len());
@@ -179,7 +179,7 @@ mod tests {
     fn timeline_escapes_html_in_step_names() {
         let steps = steps_from_events(&[scheduled(5, 0, "<script>alert(1)</script>")]);
         let closed = Timeline { closed: Some(at(1)), ..timeline(&steps, at(1)) };
-        let drawn = closed.draw(|_| "/ui/x".into(), |_| Markup::default()).into_string();
+        let drawn = closed.draw(|_| "/ui/x".into(), |_| Html::default()).into_string();
         assert!(drawn.contains("&lt;script&gt;") && !drawn.contains("<script"), "{drawn}");
         assert!(!drawn.contains("now"), "a closed run has no now");
     }

@@ -236,8 +236,8 @@ impl<'a> PageReader<'a> {
             trunk = word(&bytes, 0);
         }
         for (map, bits) in listed {
-            for (at, entry) in self.read(map)?.chunks_exact(MAP_ENTRY).enumerate() {
-                if bits[at / 64] >> (at % 64) & 1 == 1 && entry != [FREE, 0, 0, 0, 0] {
+            for (at, entry) in self.read(map)?.as_chunks::<MAP_ENTRY>().0.iter().enumerate() {
+                if bits[at / 64] >> (at % 64) & 1 == 1 && *entry != [FREE, 0, 0, 0, 0] {
                     return Ok(Some(map + 1 + at));
                 }
             }

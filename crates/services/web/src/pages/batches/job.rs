@@ -6,7 +6,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::retry_now;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::labels::{mark, operation_label};
 use crate::{
@@ -55,12 +55,7 @@ impl BatchJob {
         Self { namespace, job, is_over: false }
     }
 
-    fn draw(
-        &self,
-        visit: &Visit,
-        job: &api::DescribeBatchOperationResponse,
-        title: &str,
-    ) -> Markup {
+    fn draw(&self, visit: &Visit, job: &api::DescribeBatchOperationResponse, title: &str) -> Html {
         let list = Address::within(&self.namespace, &["batches"]).get();
         let stop = Address::within(&self.namespace, &["batches", &self.job, "stop"]).get();
         let (all, done) = (job.total_operation_count, job.complete_operation_count);

@@ -2,7 +2,7 @@
 
 use everspan_proto::workflowservice as api;
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::labels::{mark, operation_label};
 use crate::{
@@ -52,7 +52,7 @@ impl View for BatchList {
 }
 
 impl BatchList {
-    fn table(&self, jobs: &[everspan_proto::batch::BatchOperationInfo], now: Time) -> Markup {
+    fn table(&self, jobs: &[everspan_proto::batch::BatchOperationInfo], now: Time) -> Html {
         html! {
             table.list #jobs hidden[jobs.is_empty()] {
                 thead {

@@ -2,7 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{GetNewNodeRequest, NewNode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 use url::Url;
 
@@ -96,7 +96,7 @@ fn file_name(new: &NewNode) -> String {
     format!("node-{}.toml", new.node)
 }
 
-fn steps(new: &NewNode, address: &str, file: &str) -> Markup {
+fn steps(new: &NewNode, address: &str, file: &str) -> Html {
     let (name, configuration) = (file_name(new), new.configuration(address));
     let command = format!("everspan server --config {name}");
     html! {

@@ -7,7 +7,7 @@ use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Cluster, Verified, VerifyRowsRequest};
 use everspan_types::rpc::Needs;
 use futures::stream;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{SEGMENT, map::fetch_cluster};
@@ -117,7 +117,7 @@ async fn compare_shard(visit: &Visit, shard: u32) -> Result<Compared, Status> {
     }
 }
 
-fn row(shard: u32, found: &Result<Compared, Status>) -> Markup {
+fn row(shard: u32, found: &Result<Compared, Status>) -> Html {
     let (mark, tone, line) = match found {
         Ok(compared) => compared.line(),
         Err(status) => (Mark::Stuck, Tone::Wait, text::capital(problem::words(status))),
@@ -134,7 +134,7 @@ fn row(shard: u32, found: &Result<Compared, Status>) -> Markup {
 }
 
 /// Draws the summary row after all shards are compared. `different` is the number of shards whose replicas differ.
-fn summary(different: usize) -> Markup {
+fn summary(different: usize) -> Html {
     let line = match different {
         0 => "All replicas have the same data, as far as they were compared.".to_owned(),
         n => format!(
@@ -184,7 +184,7 @@ async fn compare(Segments([namespace]): Segments<1>, Change { visit, .. }: Chang
 /// Compares the replicas of the next shard, and returns its result row. After the last shard, returns the summary row.
 async fn next_row(
     (visit, mut shards, different): (Visit, std::vec::IntoIter<u32>, Option<usize>),
-) -> Option<(Markup, (Visit, std::vec::IntoIter<u32>, Option<usize>))> {
+) -> Option<(Html, (Visit, std::vec::IntoIter<u32>, Option<usize>))> {
     let mut different = different?;
     let Some(shard) = shards.next() else {
         return Some((summary(different), (visit, shards, None)));

@@ -2,7 +2,7 @@
 
 use everspan_admin_api::BackupStatus;
 use everspan_types::Time;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     cluster::backup::{BackupFinding, of_backup, of_standby},
@@ -14,7 +14,7 @@ fn parse_time(text: &str) -> Option<Time> {
 }
 
 /// Draws the status of the backup or of a standby, with its details. `calm` is the icon to use if there is no problem.
-fn row(finding: &BackupFinding, calm: Mark, details: &[Markup]) -> Markup {
+fn row(finding: &BackupFinding, calm: Mark, details: &[Html]) -> Html {
     html! {
         li {
             (finding.mark.unwrap_or(calm).silent())
@@ -27,7 +27,7 @@ fn row(finding: &BackupFinding, calm: Mark, details: &[Markup]) -> Markup {
     }
 }
 
-fn details(status: &BackupStatus) -> Vec<Markup> {
+fn details(status: &BackupStatus) -> Vec<Html> {
     if status.store.is_empty() {
         return Vec::new();
     }
@@ -42,7 +42,7 @@ fn details(status: &BackupStatus) -> Vec<Markup> {
         lines.extend((!problem.is_empty()).then(|| text::capital(problem)));
     }
     lines.dedup();
-    let mut lines: Vec<Markup> = lines.iter().map(|line| text::with_commands(line)).collect();
+    let mut lines: Vec<Html> = lines.iter().map(|line| text::with_commands(line)).collect();
     if let Some((oldest, newest)) =
         parse_time(&status.oldest_moment).zip(parse_time(&status.newest_moment))
     {
@@ -66,7 +66,7 @@ fn details(status: &BackupStatus) -> Vec<Markup> {
 }
 
 /// Draws the continuous backup section, or a note if the status is unknown.
-pub(super) fn section(status: Option<&BackupStatus>) -> Markup {
+pub(super) fn section(status: Option<&BackupStatus>) -> Html {
     html! {
         section #backup {
             header { h2 { "Continuous backup" } }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use everspan_admin_api::{Cluster, Node, Shard, SlotMove};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::SEGMENT;
 use crate::{
@@ -49,7 +49,7 @@ impl<'c> Columns<'c> {
         Some(step.mul_add(at as f64, (step - GAP) / 2.0))
     }
 
-    fn pad(&self) -> Markup {
+    fn pad(&self) -> Html {
         html! { @for _ in 0..self.spare { span {} } }
     }
 }
@@ -70,7 +70,7 @@ impl MapPage<'_> {
 }
 
 /// Draws the map of nodes and shards.
-pub(super) fn map(page: &MapPage<'_>) -> Markup {
+pub(super) fn map(page: &MapPage<'_>) -> Html {
     let cluster = page.cluster;
     let columns = Columns::of(cluster);
     let has = |expected| {
@@ -110,7 +110,7 @@ pub(super) fn map(page: &MapPage<'_>) -> Markup {
 }
 
 /// Draws each move of slots (hash values of workflow IDs) as an arc between the columns of the two shards.
-fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Markup {
+fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Html {
     let sum = |of: fn(&SlotMove) -> u32| moves.iter().map(of).sum::<u32>();
     let (left, all) = (sum(|slots| slots.left), sum(|slots| slots.count));
     let arc = |slots: &SlotMove| {
@@ -137,7 +137,7 @@ fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Markup {
     }
 }
 
-pub(super) fn meter(part: u64, warns: bool, label: &str) -> Markup {
+pub(super) fn meter(part: u64, warns: bool, label: &str) -> Html {
     html! {
         div class=(if warns { "meter wait" } else { "meter" }) {
             svg aria-hidden="true" {
@@ -150,7 +150,7 @@ pub(super) fn meter(part: u64, warns: bool, label: &str) -> Markup {
 }
 
 /// Draws a node's disk and CPU usage, if it reports them.
-fn meters(node: &Node) -> Markup {
+fn meters(node: &Node) -> Html {
     if !node.is_there {
         let silence = node.silent_seconds.map(|s| time::about(Duration::from_secs(s)));
         return html! {
@@ -172,7 +172,7 @@ fn meters(node: &Node) -> Markup {
     }
 }
 
-fn row(page: &MapPage<'_>, node: &Node, columns: &Columns<'_>) -> Markup {
+fn row(page: &MapPage<'_>, node: &Node, columns: &Columns<'_>) -> Html {
     let leads = columns.shards.iter().filter(|shard| shard.leader == node.id);
     let leads: Vec<String> = leads.map(|shard| shard.id.to_string()).collect();
     let label = match leads.as_slice() {
@@ -202,7 +202,7 @@ fn row(page: &MapPage<'_>, node: &Node, columns: &Columns<'_>) -> Markup {
 }
 
 /// Draws the menu of operations on a node.
-fn menu(page: &MapPage<'_>, node: &Node) -> Markup {
+fn menu(page: &MapPage<'_>, node: &Node) -> Html {
     if !page.may_change || page.cluster.is_single_node {
         return html! { span {} };
     }
@@ -229,7 +229,7 @@ fn menu(page: &MapPage<'_>, node: &Node) -> Markup {
 }
 
 /// Draws a bar for each shard's request rate, relative to the busiest shard.
-fn loads(columns: &Columns<'_>) -> Markup {
+fn loads(columns: &Columns<'_>) -> Html {
     let calls: Vec<f64> =
         columns.shards.iter().map(|shard| shard.calls_per_second.unwrap_or(0.0)).collect();
     if columns.shards.iter().all(|shard| shard.calls_per_second.is_none()) {
@@ -267,7 +267,7 @@ fn rate(calls: f64) -> String {
 }
 
 /// Draws the table of shards.
-pub(super) fn table(cluster: &Cluster) -> Markup {
+pub(super) fn table(cluster: &Cluster) -> Html {
     let shards = cluster::notable(cluster, ROWS_MAX);
     let figure = |figure: Option<String>| figure.unwrap_or_else(|| "–".into());
     html! {

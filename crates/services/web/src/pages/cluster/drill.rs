@@ -3,7 +3,7 @@
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Cluster, DrillAction, Node, StartDrillRequest};
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{SEGMENT, map::fetch_cluster, order::is_refusal};
@@ -70,7 +70,7 @@ impl DrillChoice {
         })
     }
 
-    fn fields(&self, cluster: &Cluster, node: &Node) -> Markup {
+    fn fields(&self, cluster: &Cluster, node: &Node) -> Html {
         let mut drills = vec![
             ("cut-off", "It is cut off from the other nodes".to_owned()),
             ("stop", "It stops, and starts again".to_owned()),
@@ -90,7 +90,7 @@ impl DrillChoice {
 }
 
 /// Describes what a drill (a deliberate test outage) on this node would do, and what prevents it from starting.
-fn consequences(cluster: &Cluster, node: &Node) -> Markup {
+fn consequences(cluster: &Cluster, node: &Node) -> Html {
     let leads = cluster.shards.iter().filter(|shard| shard.leader == node.id).count();
     html! {
         p {

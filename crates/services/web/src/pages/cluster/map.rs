@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix_web::web;
 use everspan_admin_api::{BackupStatus, Cluster, GetClusterRequest};
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     SEGMENT,
@@ -111,7 +111,7 @@ impl View for ClusterMap {
 }
 
 impl MapPage<'_> {
-    fn head(&self) -> Markup {
+    fn head(&self) -> Html {
         let Cluster { name, shards, is_single_node, automatic_splits, .. } = self.cluster;
         let nodes = members(self.cluster).count();
         let mut zones: Vec<&str> = members(self.cluster).map(|node| node.zone.as_str()).collect();
@@ -172,7 +172,7 @@ impl MapPage<'_> {
         }
     }
 
-    fn reasons(&self, backup: Option<&BackupStatus>) -> Markup {
+    fn reasons(&self, backup: Option<&BackupStatus>) -> Html {
         let reasons = cluster::reasons(self.cluster, backup);
         let headline = cluster::headline(self.cluster, backup);
         html! {
@@ -231,7 +231,7 @@ impl MapPage<'_> {
         }
     }
 
-    fn what_a_cluster_adds(&self) -> Markup {
+    fn what_a_cluster_adds(&self) -> Html {
         let command = "everspan dev --nodes 3";
         html! {
             section.advice {

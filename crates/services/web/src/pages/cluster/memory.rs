@@ -1,7 +1,7 @@
 //! The breakdown of each node's memory use.
 
 use everspan_admin_api::{Cluster, NodeMemory};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{cluster::members, pieces::text};
 
@@ -18,7 +18,7 @@ fn parts(memory: &NodeMemory) -> [(&'static str, u64); 5] {
     ]
 }
 
-fn row(node: u64, memory: &NodeMemory) -> Markup {
+fn row(node: u64, memory: &NodeMemory) -> Html {
     let used: u64 = parts(memory).iter().map(|(_, bytes)| bytes).sum();
     let percent = used * 100 / memory.budget_bytes.max(1);
     let is_short = percent >= SHORT_PERCENT;
@@ -35,7 +35,7 @@ fn row(node: u64, memory: &NodeMemory) -> Markup {
     }
 }
 
-pub(super) fn section(cluster: &Cluster) -> Markup {
+pub(super) fn section(cluster: &Cluster) -> Html {
     let nodes = members(cluster).filter(|node| node.is_there);
     let nodes: Vec<_> = nodes.filter_map(|node| Some((node.id, node.memory.as_ref()?))).collect();
     html! {

@@ -6,7 +6,7 @@ use everspan_admin_api::{
     RemoveNodeRequest, SplitShardsRequest,
 };
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 
 use super::{SEGMENT, map::fetch_cluster};
@@ -71,7 +71,7 @@ struct OrderSubject {
 /// The title, text and button of a confirmation page.
 struct OrderWords {
     title: String,
-    text: Markup,
+    text: Html,
     button: String,
     weight: Weight,
 }
@@ -120,7 +120,7 @@ async fn confirmation_page(
 }
 
 /// Draws the selector for all shards or a single one. Shards are sorted busiest first.
-fn shard_field(cluster: &Cluster, order: ClusterOrder, chosen: u32) -> Markup {
+fn shard_field(cluster: &Cluster, order: ClusterOrder, chosen: u32) -> Html {
     let mut holders: Vec<_> = cluster.shards.iter().filter(|shard| shard.slots > 0).collect();
     let calls = |shard: &everspan_admin_api::Shard| shard.calls_per_second.unwrap_or(0.0);
     holders.sort_by(|a, b| calls(b).total_cmp(&calls(a)));
@@ -143,7 +143,7 @@ fn shard_field(cluster: &Cluster, order: ClusterOrder, chosen: u32) -> Markup {
 fn words(order: ClusterOrder, subject: &OrderSubject, cluster: &Cluster) -> Option<OrderWords> {
     let node = members(cluster).find(|node| node.id == subject.node);
     let holders = cluster.shards.iter().filter(|shard| shard.slots > 0).count();
-    let usual = |title: &str, text: Markup, button: &str| OrderWords {
+    let usual = |title: &str, text: Html, button: &str| OrderWords {
         title: title.to_owned(),
         text,
         button: button.to_owned(),

@@ -10,7 +10,7 @@ use everspan_types::{
     concurrency::{PermitCount, StartRates},
     rpc::Needs,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{LIST, TITLE, all, number_in, rule};
@@ -54,14 +54,14 @@ fn read_rates(text: &str) -> Result<StartRates, String> {
     text.parse::<StartRates>().map_err(|error| text::capital(&error.to_string()))
 }
 
-fn rate_field(label: &str, value: &str, wrong: &FieldErrors) -> Markup {
+fn rate_field(label: &str, value: &str, wrong: &FieldErrors) -> Html {
     html! {
         (Field::new("rate", label).value(value).wrong(wrong.of("rate")).placeholder(UNLIMITED))
         p."hint soft small" { "Starts per period, such as " code { "100/1m" } " or " code { "500/min + 100000/day" } "." }
     }
 }
 
-fn keep_field(chosen: &str, wrong: &FieldErrors) -> Markup {
+fn keep_field(chosen: &str, wrong: &FieldErrors) -> Html {
     let confirmation = wrong.of(TERMINATE);
     html! {
         (form::choice("keep", "Workflows that have not begun", &KEEPS, chosen))
@@ -137,12 +137,7 @@ impl<T: PartialEq> OverrideLines<T> {
 
     /// Draws the form field for a concurrency limit's per-key overrides. `present` holds the current ones, each as a
     /// key and its value as text.
-    fn draw(
-        &self,
-        request: &FormRequest,
-        present: &[(&str, String)],
-        wrong: &FieldErrors,
-    ) -> Markup {
+    fn draw(&self, request: &FormRequest, present: &[(&str, String)], wrong: &FieldErrors) -> Html {
         // Other keys would not survive as a line.
         let typable =
             present.iter().filter(|(key, _)| key.trim() == *key && !key.contains(char::is_control));

@@ -7,7 +7,7 @@ use everspan_admin_api::{
     GateMember,
 };
 use everspan_types::{Time, filter::quote};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{ADMITTED, LIST, TITLE, amount, counts, mark, number_in, rule};
 use crate::{
@@ -100,7 +100,7 @@ impl LimitPage {
         title: &str,
         limit: &ConcurrencyLimit,
         gate: Option<&Gate>,
-    ) -> Markup {
+    ) -> Html {
         let paused = limit.pause.as_ref().and_then(|_| limit.scope.as_ref()?.read().ok());
         let changed = limit.update_time.parse().ok().map(|at| Time::from_proto(&at));
         html! {
@@ -141,7 +141,7 @@ impl LimitPage {
 
     /// Draws links to the lists of executions that a concurrency limit has queued. `value` names the limit, and
     /// optionally a key, as in the search attribute [`WAITS_FOR`].
-    fn waiting_lists(&self, limit: &ConcurrencyLimit, value: &str) -> Markup {
+    fn waiting_lists(&self, limit: &ConcurrencyLimit, value: &str) -> Html {
         let filter = format!("{WAITS_FOR} = {} AND ExecutionStatus = 'Running'", quote(value));
         let list = |kind| Address::within(&self.namespace, &[kind]).with("query", &filter).get();
         let has_activities = limit.scope.as_ref().is_some_and(|scope| scope.counts_activities());
@@ -153,7 +153,7 @@ impl LimitPage {
         }
     }
 
-    fn keys(&self, limit: &ConcurrencyLimit, found: &ConcurrencyLimitDescription) -> Markup {
+    fn keys(&self, limit: &ConcurrencyLimit, found: &ConcurrencyLimitDescription) -> Html {
         let usage = limit.usage.unwrap_or_default();
         let has_rate = limit.has_rates();
         html! {
@@ -199,11 +199,11 @@ impl LimitPage {
         }
     }
 
-    fn key_cell(&self, key: &str) -> Markup {
+    fn key_cell(&self, key: &str) -> Html {
         html! { td.lead { a href=(self.address(&[]).with("key", key).get()) { (text::id(key)) } } }
     }
 
-    fn overrides(&self, limit: &ConcurrencyLimit) -> Markup {
+    fn overrides(&self, limit: &ConcurrencyLimit) -> Html {
         let (keys, has_rates) = (limit.overridden_keys(), !limit.rate_overrides.is_empty());
         html! {
             section #overrides hidden[keys.is_empty()] {
@@ -224,7 +224,7 @@ impl LimitPage {
         }
     }
 
-    fn gate(&self, limit: &ConcurrencyLimit, gate: &Gate) -> Markup {
+    fn gate(&self, limit: &ConcurrencyLimit, gate: &Gate) -> Html {
         html! {
             div #gate {
                 section {
@@ -244,7 +244,7 @@ impl LimitPage {
         }
     }
 
-    fn members(&self, members: &[GateMember], count: u64, mark: Mark) -> Markup {
+    fn members(&self, members: &[GateMember], count: u64, mark: Mark) -> Html {
         let rest = count.saturating_sub(members.len() as u64);
         html! {
             @if members.is_empty() {

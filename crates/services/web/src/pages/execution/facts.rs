@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use everspan_history::{RunSteps, next_run_id};
 use everspan_proto::{common::Payload, history::history_event::Attributes};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Seen, Shown};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Shown<'_> {
-    pub(super) fn facts(&self, visit: &Visit, seen: &Seen, steps: &RunSteps) -> Markup {
+    pub(super) fn facts(&self, visit: &Visit, seen: &Seen, steps: &RunSteps) -> Html {
         let input = seen.first.as_ref().map(|event| event_text(event, &RunSteps::default()).data);
         let last = seen.table.latest.first().filter(|_| !self.is_open);
         let none = RunSteps::default();
@@ -44,12 +44,12 @@ impl Shown<'_> {
         }
     }
 
-    fn fact_rows(&self, visit: &Visit, seen: &Seen, steps: &RunSteps) -> Vec<(String, Markup)> {
+    fn fact_rows(&self, visit: &Visit, seen: &Seen, steps: &RunSteps) -> Vec<(String, Html)> {
         let (info, now) = (self.info, visit.now);
         let namespace = &self.run.namespace;
-        let mut rows: Vec<(String, Markup)> = Vec::new();
+        let mut rows: Vec<(String, Html)> = Vec::new();
         let mut add =
-            |name: &str, value: Markup| rows.push((name.to_owned(), html! { dd { (value) } }));
+            |name: &str, value: Html| rows.push((name.to_owned(), html! { dd { (value) } }));
         let link = |text: &str, to: String| html! { a.link href=(to) { (text) } };
         let started = match seen.first.as_ref().and_then(|event| event.attributes.as_ref()) {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => Some(a),
@@ -76,7 +76,7 @@ impl Shown<'_> {
             html! { dd.id { (text::id(&self.run.run)) (text::copy(&self.run.run, "run ID")) } };
         rows.push(("Run".to_owned(), run));
         let mut add =
-            |name: &str, value: Markup| rows.push((name.to_owned(), html! { dd { (value) } }));
+            |name: &str, value: Html| rows.push((name.to_owned(), html! { dd { (value) } }));
         let other = |run: &str| paths::run(namespace, &self.run.id, run, "");
         if let Some(before) =
             started.map(|a| a.continued_execution_run_id.as_str()).filter(|r| !r.is_empty())

@@ -8,7 +8,7 @@ use everspan_types::{
     Time,
     link_template::{LinkTemplates, LinkValues},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Shown;
 use crate::{
@@ -44,12 +44,12 @@ impl Shown<'_> {
     }
 
     /// Draws the run's links, if it has any.
-    pub(super) fn run_links(&self, now: Time) -> Option<Markup> {
+    pub(super) fn run_links(&self, now: Time) -> Option<Html> {
         self.draw_links(&self.link_values(now))
     }
 
     /// Draws the links of a step, with that step's time range, if it has any.
-    pub(super) fn step_links(&self, step: &RunStep, worker: &str, now: Time) -> Option<Markup> {
+    pub(super) fn step_links(&self, step: &RunStep, worker: &str, now: Time) -> Option<Html> {
         let run = self.link_values(now);
         let mut values = LinkValues {
             task_queue: step.task_queue.as_deref().unwrap_or(run.task_queue),
@@ -65,7 +65,7 @@ impl Shown<'_> {
         self.draw_links(&values)
     }
 
-    fn draw_links(&self, values: &LinkValues<'_>) -> Option<Markup> {
+    fn draw_links(&self, values: &LinkValues<'_>) -> Option<Html> {
         let links = self.links?.fill(values);
         (!links.is_empty()).then(|| {
             html! {

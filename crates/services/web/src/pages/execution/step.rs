@@ -3,7 +3,7 @@
 use everspan_history::{RunStep, RunSteps, StepEnd, StepKind};
 use everspan_proto::{enums::PendingActivityState, history::HistoryEvent};
 use everspan_types::{Time, run_report::ActivityErrors};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -69,7 +69,7 @@ impl SelectedStep {
         }
     }
 
-    fn earlier_attempts(&self, now: Time) -> Markup {
+    fn earlier_attempts(&self, now: Time) -> Html {
         let Some(errors) = &self.errors else { return html! {} };
         html! {
             div.attempts {
@@ -98,7 +98,7 @@ impl SelectedStep {
         steps: &RunSteps,
         params: &HistoryParameters,
         now: Time,
-    ) -> Markup {
+    ) -> Html {
         let step = &self.step;
         let details = StepDetails::new(step, &self.events, shown.described);
         let whole = |event: i64| history::data_address(shown.run, event);
@@ -135,7 +135,7 @@ impl SelectedStep {
     }
 
     /// Draws the buttons to complete or fail the step, if it is a pending activity.
-    pub(super) fn buttons(&self, shown: &Shown<'_>) -> Markup {
+    pub(super) fn buttons(&self, shown: &Shown<'_>) -> Html {
         let is_pending =
             self.step.kind == StepKind::Activity && self.step.is_open() && shown.is_open;
         let mut all = shown.described.pending_activities.iter();
@@ -154,7 +154,7 @@ impl SelectedStep {
         shown: &Shown<'_>,
         steps: &RunSteps,
         now: Time,
-    ) -> Markup {
+    ) -> Html {
         let step = &self.step;
         let is_instant = step.last == step.first;
         let times = [
@@ -210,7 +210,7 @@ impl SelectedStep {
         steps: &RunSteps,
         params: &HistoryParameters,
         run: &RunName,
-    ) -> Markup {
+    ) -> Html {
         let (before, rest) = row.split_at(row.partition_point(|first| *first < self.step.first));
         let after = rest.get(1..).unwrap_or_default();
         let failed = after.iter().chain(before).find(|first| {

@@ -1,7 +1,7 @@
 //! Shows one problem on a workflow's page, with suggested fixes.
 
 use everspan_types::{Time, lost_attempt, stuck::StuckCause};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Shown;
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Shown<'_> {
-    pub(super) fn trouble(&self, trouble: &Trouble, visit: &Visit, may_write: bool) -> Markup {
+    pub(super) fn trouble(&self, trouble: &Trouble, visit: &Visit, may_write: bool) -> Html {
         let calm = if self.is_open { Mark::Waits } else { Mark::Failed };
         let mark = if trouble.is_stuck { Mark::Stuck } else { calm };
         let (line, hint, trace, acts) = match &trouble.blocker {
@@ -26,7 +26,7 @@ impl Shown<'_> {
                 stuck::line_with_link(&self.run.namespace, group, visit.now),
                 stuck::hint(group),
                 "",
-                Markup::default(),
+                Html::default(),
             ),
             Blocker::Code(headline, whole) => (
                 Sentence::new(format!("Workflow code fails: {headline}")),
@@ -34,15 +34,15 @@ impl Shown<'_> {
                     "Fix the code, and restart its workers. The task is retried automatically within ten minutes",
                 ),
                 whole.as_str(),
-                Markup::default(),
+                Html::default(),
             ),
             Blocker::Operation(..) | Blocker::Polls(_) => (
                 trouble.line(visit.now),
                 Sentence::new("It is retried automatically"),
                 "",
-                Markup::default(),
+                Html::default(),
             ),
-            Blocker::Permit(wait) => (wait.line(), wait.hint(), "", Markup::default()),
+            Blocker::Permit(wait) => (wait.line(), wait.hint(), "", Html::default()),
             Blocker::Paused(id, line) => {
                 let (to, fields) = (self.page("unpause-activity"), [("activity", id.as_str())]);
                 let resume = may_write
@@ -60,12 +60,12 @@ impl Shown<'_> {
                     .link(&child.id, to)
                     .plain(" is stuck: ")
                     .and(why.clone());
-                (line, Sentence::default(), "", Markup::default())
+                (line, Sentence::default(), "", Html::default())
             }
             Blocker::Activity(failing) => {
                 let line = Sentence::default().strong(&failing.name);
                 let line = line.plain(format!(" fails: {}", failing.failure));
-                let acts = if may_write { self.acts(failing, visit) } else { Markup::default() };
+                let acts = if may_write { self.acts(failing, visit) } else { Html::default() };
                 (line, tries(failing, visit.now), failing.trace.as_str(), acts)
             }
         };
@@ -84,7 +84,7 @@ impl Shown<'_> {
 
     /// Handles the activity attempts of a worker that is gone. Returns a note if some of them cannot be retried, and
     /// the button that retries the others.
-    fn lost_attempts(&self, worker: &str, last_sign: Time, visit: &Visit) -> (String, Markup) {
+    fn lost_attempts(&self, worker: &str, last_sign: Time, visit: &Visit) -> (String, Html) {
         let all = self.described.pending_activities.iter();
         let lost = all.filter(|activity| activity.last_worker_identity == worker);
         let lost = lost.filter_map(|a| Some((a, time::read(a.last_started_time.as_ref())?)));
@@ -100,7 +100,7 @@ impl Shown<'_> {
         (refused.unwrap_or_default(), change::retry_now(visit, &self.page("try-activity"), ready))
     }
 
-    fn acts(&self, failing: &FailingActivity, visit: &Visit) -> Markup {
+    fn acts(&self, failing: &FailingActivity, visit: &Visit) -> Html {
         let fields = [("activity", failing.id.as_str())];
         let button =
             |label, change| form::button(label, &self.page(change), &visit.form_token, &fields);

@@ -1,6 +1,6 @@
 //! Search attributes as columns of a list of workflows.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Executions;
 use crate::{listing::Listed, pieces::payload};
@@ -15,7 +15,7 @@ impl Executions {
     }
 
     /// Draws the menu that toggles each attribute's column. Adding one beyond [`COLUMNS_MAX`] drops the first.
-    pub(super) fn column_menu(&self, attributes: &[String]) -> Markup {
+    pub(super) fn column_menu(&self, attributes: &[String]) -> Html {
         let shown = self.columns();
         let toggled = |name: &str| {
             let mut names: Vec<&str> =
@@ -38,7 +38,7 @@ impl Executions {
         }
     }
 
-    pub(super) fn cells(&self, listed: &Listed) -> Markup {
+    pub(super) fn cells(&self, listed: &Listed) -> Html {
         let attributes = listed.info.as_ref().and_then(|info| info.search_attributes.as_ref());
         html! {
             @for name in self.columns() {

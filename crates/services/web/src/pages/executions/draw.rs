@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use everspan_types::{Time, filter::ListOrder, stuck::StuckListing};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{BACK_MAX, Executions, FAILED, Found, KnownRow, ROWS, sort};
 use crate::{
@@ -42,7 +42,7 @@ impl Executions {
             parts.keep("why", stuck::reasons(&self.namespace, stuck, may_write, visit.now));
         let newer = parts.keep("newer", self.newer(found));
         let tabs = parts.keep("states", self.tabs(counts, stuck));
-        let rows: Vec<Markup> =
+        let rows: Vec<Html> =
             found.rows.iter().map(|row| self.row(row, visit.now, &mut parts)).collect();
         let pages = self.pages(found, counts, visit.now);
         let main = html! {
@@ -99,7 +99,7 @@ impl Executions {
         title: &str,
         found: &Found,
         counts: Option<&StatusCounts>,
-    ) -> Markup {
+    ) -> Html {
         let may_write = visit.may_write(&self.namespace);
         let is_filtered = !self.search.is_all();
         let count = counts.map(|counts| self.count(self.search.state, counts));
@@ -132,7 +132,7 @@ impl Executions {
     }
 
     /// Draws the search form. `wrong` is the server's error message for an invalid filter, or empty.
-    fn bar(&self, wrong: &str, attributes: &[String]) -> Markup {
+    fn bar(&self, wrong: &str, attributes: &[String]) -> Html {
         let started = STARTED.iter().any(|(name, ..)| *name == self.search.started);
         let describes = (!wrong.is_empty()).then_some("wrong");
         let failed = self
@@ -198,7 +198,7 @@ impl Executions {
         state.count(counts)
     }
 
-    fn tabs(&self, counts: Option<&StatusCounts>, stuck: &StuckListing) -> Markup {
+    fn tabs(&self, counts: Option<&StatusCounts>, stuck: &StuckListing) -> Html {
         html! {
             nav.tabs #states aria-label="State" {
                 @for (state, name, label, _) in STATES {
@@ -217,7 +217,7 @@ impl Executions {
         }
     }
 
-    fn newer(&self, found: &Found) -> Markup {
+    fn newer(&self, found: &Found) -> Html {
         html! {
             div #newer {
                 @if found.newer > 0 {
@@ -233,7 +233,7 @@ impl Executions {
         }
     }
 
-    pub(super) fn row(&self, row: &KnownRow, now: Time, parts: &mut Parts) -> Markup {
+    pub(super) fn row(&self, row: &KnownRow, now: Time, parts: &mut Parts) -> Html {
         let KnownRow { listed, state } = row;
         let over = if is_open(listed.status) { "" } else { " soft" };
         let took = listed.took.unwrap_or_else(|| now.since(listed.started));
@@ -267,7 +267,7 @@ impl Executions {
         parts.keep(id, html)
     }
 
-    pub(super) fn pages(&self, found: &Found, counts: Option<&StatusCounts>, now: Time) -> Markup {
+    pub(super) fn pages(&self, found: &Found, counts: Option<&StatusCounts>, now: Time) -> Html {
         let rows = found.rows.len().min(ROWS as usize) as u64;
         let skipped = u64::from(self.params.skipped);
         let (first, last) = (skipped + 1, skipped + rows);
@@ -322,7 +322,7 @@ impl Executions {
     }
 
     /// Draws the message for a search without results.
-    fn nothing(&self, counts: Option<&StatusCounts>, has_archive: bool) -> Markup {
+    fn nothing(&self, counts: Option<&StatusCounts>, has_archive: bool) -> Html {
         let state = STATES.iter().find(|state| state.0 == self.search.state).map_or("", |s| s.2);
         let all = counts.map_or(0, |counts| counts.values().sum::<u64>());
         let here = self.search.state != StateChoice::All && all > 0;

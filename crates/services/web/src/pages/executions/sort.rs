@@ -1,7 +1,7 @@
 //! The sortable columns of a list of executions.
 
 use everspan_types::filter::ListOrder;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Each sort order with its name in URLs.
 const NAMES: [(&str, ListOrder); 4] = [
@@ -25,7 +25,7 @@ pub(super) fn name(order: ListOrder) -> &'static str {
 }
 
 /// Draws the headers of the sortable columns. Clicks cycle through descending, ascending and the default order.
-pub(super) fn headers(current: ListOrder, address: impl Fn(ListOrder) -> String) -> Markup {
+pub(super) fn headers(current: ListOrder, address: impl Fn(ListOrder) -> String) -> Html {
     let header = |(label, descending, ascending): (&str, ListOrder, ListOrder)| {
         let (direction, next, hint) = if current == descending {
             (Some("descending"), ascending, "Sort earliest first")

@@ -4,7 +4,7 @@ use actix_web::{HttpResponse, web};
 use everspan_admin_api::{ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest};
 use everspan_proto::{enums::ArchivalState, namespace::NamespaceConfig, workflowservice as api};
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{SETTINGS, settings_of};
@@ -35,7 +35,7 @@ pub(super) async fn status_of(visit: &Visit, namespace: &str) -> Result<ArchiveS
 }
 
 /// Draws the archive section of a namespace's settings.
-pub(super) fn section(visit: &Visit, status: &ArchiveStatus) -> Markup {
+pub(super) fn section(visit: &Visit, status: &ArchiveStatus) -> Html {
     let name = &status.namespace;
     let can_change = status.exists || !status.stores.is_empty();
     html! {

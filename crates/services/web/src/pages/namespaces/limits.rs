@@ -3,7 +3,7 @@
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Limits, NamespaceLimits, SetNamespaceLimitsRequest};
 use everspan_types::rpc::Needs;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{SETTINGS, limits_of, settings_of};
 use crate::{
@@ -55,7 +55,7 @@ fn limit_text(name: &str, limit: Option<u64>) -> String {
 }
 
 /// Draws the table of a namespace's limits and current usage.
-pub(super) fn table(limits: &NamespaceLimits) -> Markup {
+pub(super) fn table(limits: &NamespaceLimits) -> Html {
     let (mut own, mut in_force) =
         (limits.own.unwrap_or_default(), limits.in_force.unwrap_or_default());
     let used = |name: &str| match name {

@@ -7,7 +7,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_admin_api::NamespaceLimits;
 use everspan_proto::{enums::NamespaceState, workflowservice as api};
 use everspan_types::{retention::Retention, rpc::Needs};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{LIST, limits_of, settings_of};
 use crate::{
@@ -164,7 +164,7 @@ pub(super) fn retention_text(kept: Retention) -> String {
     }
 }
 
-fn headline(known: &[KnownNamespace]) -> Markup {
+fn headline(known: &[KnownNamespace]) -> Html {
     let full = known.iter().filter(|namespace| namespace.reached_limit().is_some()).count();
     html! {
         div #why {
@@ -178,7 +178,7 @@ fn headline(known: &[KnownNamespace]) -> Markup {
     }
 }
 
-fn table(known: &[KnownNamespace]) -> Markup {
+fn table(known: &[KnownNamespace]) -> Html {
     html! {
         table.list #namespaces {
             thead {

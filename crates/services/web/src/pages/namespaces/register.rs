@@ -11,7 +11,7 @@ use everspan_types::{
     retention::{COMPLETED_KEY, RETENTION_MIN, Retention},
     rpc::Needs,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{LIST, SETTINGS, list::retention_text, settings_of};
@@ -87,7 +87,7 @@ impl NamespaceWords {
         Retention { closed: closed.unwrap_or_default(), completed }
     }
 
-    fn fields(&self, wrong: &FieldErrors, has_name: bool) -> Markup {
+    fn fields(&self, wrong: &FieldErrors, has_name: bool) -> Html {
         html! {
             @if has_name {
                 (Field::new("name", "Name").value(&self.name).wrong(wrong.of("name")).required())

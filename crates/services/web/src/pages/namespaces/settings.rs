@@ -6,7 +6,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::{retention::COMPLETED_KEY, rpc::Needs};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -101,7 +101,7 @@ impl View for NamespaceSettings {
 }
 
 impl NamespaceSettings {
-    fn head(&self, visit: &Visit, known: &KnownNamespace) -> Markup {
+    fn head(&self, visit: &Visit, known: &KnownNamespace) -> Html {
         let name = &self.namespace;
         let (mark, tone, state) = known.state();
         html! {
@@ -135,7 +135,7 @@ impl NamespaceSettings {
 }
 
 /// Describes the most recent restore of a soft-deleted namespace.
-fn restore_summary(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit) -> Markup {
+fn restore_summary(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit) -> Html {
     let executions = usize::try_from(restore.total_execution_count).unwrap_or(0);
     html! {
         @if let Some(at) = time::read(restore.start_time.as_ref()) { (time::timestamp(at, visit.now)) " " }
@@ -149,7 +149,7 @@ fn restore_summary(restore: &operator::DescribeNamespaceRestoreResponse, visit: 
     }
 }
 
-fn about(info: &NamespaceInfo, known: &KnownNamespace, restored: Option<Markup>) -> Markup {
+fn about(info: &NamespaceInfo, known: &KnownNamespace, restored: Option<Html>) -> Html {
     let mut data: Vec<_> = info.data.iter().filter(|(key, _)| *key != COMPLETED_KEY).collect();
     data.sort_unstable();
     html! {

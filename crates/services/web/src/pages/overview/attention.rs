@@ -7,7 +7,7 @@ use everspan_types::{
     backlog::time_to_drain,
     stuck::{StuckCause, StuckListing},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     pages::queues::{self, BACKLOG_AGE_THRESHOLD, QueueNeed},
@@ -27,7 +27,7 @@ pub(super) fn draw(
     listing: &StuckListing,
     queues: Option<&QueueListing>,
     failures: Option<&[NewFailure]>,
-) -> Markup {
+) -> Html {
     let now = visit.now;
     let mut late: Vec<_> =
         queues.iter().flat_map(|all| &all.queues).filter(|queue| is_behind(queue, now)).collect();
@@ -77,7 +77,7 @@ fn is_behind(queue: &ListedQueue, now: Time) -> bool {
         && queues::verdict(queue, StuckCause::NoWorker).is_none()
 }
 
-fn backlog_item(namespace: &str, queue: &ListedQueue, now: Time) -> Markup {
+fn backlog_item(namespace: &str, queue: &ListedQueue, now: Time) -> Html {
     let state = queues::state(queue, now);
     let is_growing = state.need == QueueNeed::MoreWorkers;
     let drains = time_to_drain(queue.tasks, queue.added, queue.taken).is_some();
@@ -94,7 +94,7 @@ fn backlog_item(namespace: &str, queue: &ListedQueue, now: Time) -> Markup {
     )
 }
 
-fn failure_item(namespace: &str, failure: &NewFailure) -> Markup {
+fn failure_item(namespace: &str, failure: &NewFailure) -> Html {
     let title = format!("{}{}", failure.workflow_type, failure.words());
     let to = Address::within(namespace, &["workflows"]).with("query", &failure.filter);
     html! {

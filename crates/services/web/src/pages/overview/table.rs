@@ -8,7 +8,7 @@ use everspan_types::{
     filter::quote,
     statistics::{Intervals, OTHER_TYPES, SeriesKind},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     pages::workflow_type::{RunChoice, took},
@@ -43,7 +43,7 @@ struct Figure {
 }
 
 impl Figure {
-    fn draw(self, label: &str) -> Markup {
+    fn draw(self, label: &str) -> Html {
         html! {
             td.figure {
                 span.unit { (label) }
@@ -59,7 +59,7 @@ impl Figure {
 }
 
 /// Draws a bar for each interval, with the failures in red in front of the starts.
-fn small_chart(intervals: &[TypeFigures]) -> Markup {
+fn small_chart(intervals: &[TypeFigures]) -> Html {
     let begun = |figures: &TypeFigures| figures.started + figures.retried;
     let max = intervals.iter().map(|figures| begun(figures).max(figures.failed)).max().unwrap_or(0);
     let width = 100.0 / intervals.len().max(1) as f64;
@@ -82,7 +82,7 @@ fn small_chart(intervals: &[TypeFigures]) -> Markup {
 }
 
 impl TypeTable<'_> {
-    pub(super) fn draw(&self, rows: &[TypeStatistics]) -> Markup {
+    pub(super) fn draw(&self, rows: &[TypeStatistics]) -> Html {
         let (id, subject, heads) = match self.kind {
             SeriesKind::Workflow => {
                 ("workflow-types", "Workflow type", ["Open", "Starts", "Failed", "p95"])
@@ -116,7 +116,7 @@ impl TypeTable<'_> {
         (name != OTHER_TYPES).then(|| address.with("range", self.range.name))
     }
 
-    fn row(&self, row: &TypeStatistics, heads: [&str; 4]) -> Markup {
+    fn row(&self, row: &TypeStatistics, heads: [&str; 4]) -> Html {
         let (name, figures) = (row.name.as_str(), row.figures());
         let started = self.runs(name, [RunChoice::Started, RunChoice::AnyActivity]);
         let (page, first) = match self.kind {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_admin_api::{PART_BYTES_MAX, StoredHistory, storage::StorageScan};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -36,7 +36,7 @@ pub(super) async fn draw(
     visit: &Visit,
     namespace: &str,
     stored: &[StoredHistory],
-) -> Result<Markup, Status> {
+) -> Result<Html, Status> {
     let (scan, is_whole) = scan(visit, namespace).await?;
     let namespaces = stored.iter().map(|history| RankedRow {
         name: history.namespace.clone(),

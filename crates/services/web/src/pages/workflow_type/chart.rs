@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_types::{Time, statistics::Intervals};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     pieces::{text, time},
@@ -44,7 +44,7 @@ pub(in crate::pages) fn took(seconds: f64) -> String {
 }
 
 /// Formats the start of an interval. Intervals of whole days are labelled in UTC, whatever the user's time zone.
-pub(super) fn boundary(at: Time, step: Duration) -> Markup {
+pub(super) fn boundary(at: Time, step: Duration) -> Html {
     match step.as_secs() {
         86_400.. => html! { (time::date(at).in_utc()) },
         _ => html! { (time::day_and_minute(at)) },
@@ -67,7 +67,7 @@ impl Chart<'_> {
     }
 
     /// Draws a bar chart of counts. The CSS `class` gives the bars' colour.
-    pub(super) fn bars(&self, points: &[ChartPoint<usize>], class: &str) -> Markup {
+    pub(super) fn bars(&self, points: &[ChartPoint<usize>], class: &str) -> Html {
         let half = round_half(points.iter().map(|point| point.value).max().unwrap_or(0));
         let bar = |point: &ChartPoint<usize>| {
             let height = (point.value as f64 * 50.0 / half as f64).max(BAR_MIN);
@@ -86,7 +86,7 @@ impl Chart<'_> {
 
     /// Draws a chart of durations, with a dot for each median and a ring for each 95th percentile. Lines join
     /// neighbours.
-    pub(super) fn durations(&self, points: &[ChartPoint<Percentiles>]) -> Markup {
+    pub(super) fn durations(&self, points: &[ChartPoint<Percentiles>]) -> Html {
         let max = points.iter().map(|point| point.value.p95).fold(0.0, f64::max);
         let round = ROUND_SECONDS.into_iter().find(|half| half * 2.0 >= max);
         let half = round.unwrap_or_else(|| (max / 2.0 / 86_400.0).ceil() * 86_400.0);
@@ -109,7 +109,7 @@ impl Chart<'_> {
     }
 
     /// Wraps a chart point's SVG shapes in a link to its runs. The link covers the chart's full height.
-    fn link<V>(&self, point: &ChartPoint<V>, marks: Markup) -> Markup {
+    fn link<V>(&self, point: &ChartPoint<V>, marks: Html) -> Html {
         let Intervals { step, .. } = *self.intervals;
         let from = boundary(self.intervals.start(point.interval), step);
         html! {
@@ -121,7 +121,7 @@ impl Chart<'_> {
         }
     }
 
-    fn frame(&self, [top, middle]: [String; 2], marks: Markup) -> Markup {
+    fn frame(&self, [top, middle]: [String; 2], marks: Html) -> Html {
         let Intervals { step, count, .. } = *self.intervals;
         html! {
             div.chart {

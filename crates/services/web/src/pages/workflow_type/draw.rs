@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use everspan_admin_api::{TypeFigures, TypeStatistics};
 use everspan_types::{failure::shorten, filter::quote, statistics::Intervals};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{
@@ -41,11 +41,11 @@ fn has_runs(runs: &TypeFigures) -> bool {
 }
 
 /// Draws the message that replaces an empty chart or list.
-fn nothing(text: &str, is_partial: bool) -> Markup {
+fn nothing(text: &str, is_partial: bool) -> Html {
     html! { p.soft { (text) @if is_partial { ", in the runs loaded so far" } "." } }
 }
 
-fn more(types: usize) -> Markup {
+fn more(types: usize) -> Html {
     let rest = types.saturating_sub(RANKED_MAX);
     html! { @if rest > 0 { p."soft small searched" { "And " (text::many(rest, "more type")) "." } } }
 }
@@ -109,7 +109,7 @@ impl TypePage {
         own.intervals.iter().enumerate().filter_map(point).collect()
     }
 
-    fn charts(&self, trend: Trend<'_>) -> Markup {
+    fn charts(&self, trend: Trend<'_>) -> Html {
         let starts = self.points((trend, RunChoice::Started), |runs| {
             (runs.started > 0)
                 .then(|| (runs.started as usize, format!("{} started", text::number(runs.started))))
@@ -156,7 +156,7 @@ impl TypePage {
     }
 
     /// Draws the charts' figures as a table, for users who cannot hover over them.
-    fn table(&self, (own, intervals): Trend<'_>) -> Markup {
+    fn table(&self, (own, intervals): Trend<'_>) -> Html {
         let rows = own.intervals.iter().enumerate().rev().filter(|(_, runs)| has_runs(runs));
         let cell = |choice, number: usize, text: Option<String>| {
             let to = self.runs(choice, intervals, number..number + 1).get();
@@ -190,7 +190,7 @@ impl TypePage {
         }
     }
 
-    fn rankings(&self, activities: &ActivityRanking, intervals: &Intervals) -> Markup {
+    fn rankings(&self, activities: &ActivityRanking, intervals: &Intervals) -> Html {
         let (slowest, failing) = (activities.slowest(), activities.most_failing());
         let link = |choice, name: &str| {
             let to = self.runs(choice, intervals, 0..intervals.count).with("activity", name);
@@ -262,7 +262,7 @@ impl TypePage {
     }
 }
 
-fn totals(runs: &TypeFigures) -> Markup {
+fn totals(runs: &TypeFigures) -> Html {
     let duration = |seconds: Option<f64>| seconds.map_or_else(|| "–".into(), took);
     html! {
         dl.totals {

@@ -6,7 +6,7 @@ use std::{ops::Range, time::Duration};
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::TableColumn;
 use everspan_types::{Time, filter::quote, statistics::Intervals};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::{archive_warning, chart::took, warning, with_or_without_archive};
@@ -288,7 +288,7 @@ impl RunsPage {
         Screen::new(&title, SidebarEntry::Executions, main)
     }
 
-    fn row(&self, row: &RunRow, now: Time) -> Markup {
+    fn row(&self, row: &RunRow, now: Time) -> Html {
         let (mark, status) = match row.status.as_str() {
             "Running" => (Mark::Waits, "Running"),
             "Paused" => (Mark::Paused, "Paused"),
