@@ -31,6 +31,7 @@ class Authority:
         self._issued = 0
         openssl(
             *("req", "-x509", "-days", "2", *CURVE, "-subj", "/CN=authority"),
+            *("-addext", "keyUsage=critical,keyCertSign"),
             *("-keyout", self._key, "-out", self.certificate),
         )
 
