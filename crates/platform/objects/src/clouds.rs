@@ -121,7 +121,8 @@ impl Connection<'_> {
     }
 
     fn google(&self) -> Result<Arc<dyn ObjectStore>, StoreError> {
-        let mut builder = GoogleCloudStorageBuilder::new();
+        // Bulk deletion needs the JSON API, which compatible services and proxies may lack.
+        let mut builder = GoogleCloudStorageBuilder::new().with_disable_bulk_delete(true);
         let mut has_credentials = false;
         for (key, value) in self.settings(&["GOOGLE_"]) {
             match key {
