@@ -85,7 +85,7 @@ async def test_a_cluster_with_data_copies_only_what_it_must(
 async def test_segments_halve_the_database_writes_of_a_workflow_in_a_full_shard(
     driver: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`steady_state.py`, scaled down. Checkpoints depend on bytes, so speed does not matter."""
+    """`steady_state.py`, scaled down. Checkpoints begin after a number of bytes, not of seconds."""
     benchmark, server = module("steady_state"), str(harness.program("everspan"))
     monkeypatch.setattr(benchmark.go_driver, "PROGRAM", driver)
     options = benchmark.parser().parse_args(["--server", server])
@@ -99,7 +99,9 @@ async def test_segments_halve_the_database_writes_of_a_workflow_in_a_full_shard(
             small = {"STORAGE_CHECKPOINT_BYTES": 1 << 20, "CLUSTER_PROTOCOL_MAX": protocol}
             async with state.serving(small) as requests:
                 before = state.totals()
-                await state.add(requests, "fill", 3_000)
+                # A flood would outrun the checkpoints, which then grow and write less for each run.
+                for _ in range(300):
+                    await state.add(requests, "fill", 10)
                 written.append((state.totals() - before)["database"] / 3_000)
                 assert (await requests({"action": "count"}))["runs"] == runs
     plain, segmented = written
