@@ -47,6 +47,8 @@ NOT_FILLED = {
     *"eager_worker_control_task_queue initial_patch".split(),
     *"compute_config compute_config_scaling_groups".split(),
 }
+# Newer than the server's API, so it does not read them.
+UNKNOWN_FIELDS = {"RecordWorkerHeartbeat.version"}
 IDENTIFIER = re.compile(r"(^|_)(ids?|token|key|namespace|queues?)$")
 
 
@@ -75,7 +77,7 @@ def test_every_identifier_of_a_request_is_tried() -> None:
             for name in named
             if name not in filled and not name.endswith("_operation")
         ]
-    assert not missing, " ".join(missing)
+    assert set(missing) == UNKNOWN_FIELDS
 
 
 def test_a_new_namespace_has_nothing(world: World) -> None:
