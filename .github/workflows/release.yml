@@ -54,6 +54,9 @@ jobs:
           pattern: binary-*
           merge-multiple: true
           path: target/built
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: |
           sudo apt-get update
