@@ -30,7 +30,7 @@ pub(super) fn make(packer: &Packer, binary: &Binary) -> Result<PathBuf> {
     write_licences(binary, &about.join("licenses"))?;
 
     // The `wheel` tool writes RECORD, and keeps the binary's permissions.
-    let python = tools::python_with("wheel", "wheel==0.45.1\n")?;
+    let python = tools::python_with("wheel", "wheel==0.48.0\n")?;
     run(Command::new(&python)
         .args(["-m", "wheel", "pack"])
         .arg(&stage)
