@@ -357,7 +357,7 @@ def test_retention_waits_while_the_store_has_lost_runs(site: ArchiveSite) -> Non
 
 
 @pytest.mark.parametrize(
-    ("old", "spoken"), [(last_release, 16), (release_0_5, 14), (release_0_4, 13)]
+    ("old", "spoken"), [(last_release, 17), (release_0_5, 14), (release_0_4, 13)]
 )
 def test_an_archive_that_the_released_build_wrote(
     site: ArchiveSite, old: Callable[[], pathlib.Path], spoken: int

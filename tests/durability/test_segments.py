@@ -20,7 +20,7 @@ from nodes import cluster as make
 from support import harness
 from support.polling import until
 from support.segments import TINY_SEGMENTS
-from support.tools import last_release
+from support.tools import release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -119,12 +119,12 @@ async def test_lookups_and_lists_are_right_after_each_kill(own: harness.Process)
     assert query(own.data_dir, "PRAGMA user_version") == 2
 
 
-async def test_last_release_opens_the_data_only_while_the_protocol_is_held(
+async def test_release_without_segments_opens_the_data_only_while_the_protocol_is_held(
     own: harness.Process,
 ) -> None:
     orders = Orders()
-    own.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "16"
-    for release in (last_release(), None, last_release()):
+    own.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "14"
+    for release in (release_0_5(), None, release_0_5()):
         own.release = release
         with own:
             if not orders.stored:
@@ -136,7 +136,7 @@ async def test_last_release_opens_the_data_only_while_the_protocol_is_held(
         await orders.change(own, 40)
         own.restart()
         await orders.check(own)
-    own.release = last_release()
+    own.release = release_0_5()
     own.spawn()
     assert own.ends() != 0
     assert "the tables have format 2" in own.tail()
