@@ -142,14 +142,12 @@ def test_schedule_of_the_guide_completes_its_triggered_and_backfilled_runs(reade
     assert "no schedules found" in reader.run("everspan schedule list")
 
 
-@pytest.mark.parametrize(("day", "times"), [("2040-03-25", 0), ("2040-10-28", 2)])
-def test_time_at_a_clock_change_is_skipped_or_repeated(
-    reader: Reader, day: str, times: int
-) -> None:
+@pytest.mark.parametrize("day", ["2040-03-25", "2040-10-28"])
+def test_time_at_a_clock_change_is_due_once(reader: Reader, day: str) -> None:
     flags = f"--cron '30 2 * * *' --time-zone Europe/Oslo --start-time {day}T00:00:00+02:00"
     reader.run(f"everspan schedule create -s dst {flags} --type Report -t reports")
     described = json.loads(reader.run("everspan schedule describe -s dst --json"))
-    assert sum(time.startswith(day) for time in described["info"]["futureActionTimes"]) == times
+    assert sum(time.startswith(day) for time in described["info"]["futureActionTimes"]) == 1
 
 
 def test_pinned_workflow_of_the_guide_ends_on_its_first_version(reader: Reader) -> None:

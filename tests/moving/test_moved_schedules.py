@@ -17,7 +17,6 @@ from temporalio.client import (
     ScheduleHandle,
     ScheduleIntervalSpec,
     ScheduleSpec,
-    ScheduleState,
     ScheduleUpdate,
     ScheduleUpdateInput,
 )
@@ -372,36 +371,21 @@ async def test_an_edited_note_hides_no_schedule(move: Move, has_backfill: bool) 
 
 
 @from_temporal
-async def test_the_plan_names_what_may_run_twice(move: Move) -> None:
-    async with working(move.old):
-        await move.old.execute_workflow(Tick.run, id="done", task_queue="ticks")
+async def test_a_strict_plan_fails_if_a_schedule_id_is_taken(move: Move) -> None:
+    await move.create(DAY, Overlap.SKIP)
+    await move.run("--plan", "--strict")
     action = ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue="ticks")
-    hours = {"Europe/Berlin": 2, "Europe/London": 1, "Europe/Rome": 3, "America/New_York": 1}
-    for zone, hour in hours.items():
-        spec = ScheduleSpec(cron_expressions=[f"30 {hour} * * *"], time_zone_name=zone)
-        await move.old.create_schedule(
-            zone, Schedule(action, spec, state=ScheduleState(paused=True))
-        )
-
-    async def is_listed() -> bool:
-        schedules = [one async for one in await move.old.list_schedules()]
-        closed = await move.old.count_workflows("ExecutionStatus = 'Completed'")
-        return (len(schedules), closed.count) == (len(hours), 1)
-
-    await eventually(is_listed, "all in the lists")
-    plan = await move.run("--plan")
-    assert [one["schedule_id"] for one in plan["schedule_warnings"]] == [*hours][:2]
-    assert plan["closed_left"] == 1
-    await move.new.create_schedule(zone, Schedule(action, ScheduleSpec()))
-    assert (await move.run("--plan", "--strict", "--closed", fails=True))["closed_left"] == 0
+    await move.new.create_schedule("ticks", Schedule(action, ScheduleSpec()))
+    assert (await move.run("--plan", "--strict", fails=True))["refused_schedules"]
 
 
 @from_temporal
-async def test_a_schedule_keeps_its_times_in_the_repeated_hour(move: Move) -> None:
+async def test_a_migrated_schedule_runs_once_a_day_across_clock_changes(move: Move) -> None:
+    """Its next ten actions always include a change, about which the servers disagree."""
     action = ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue="ticks")
     zones = {"Europe/Berlin": 2, "Europe/London": 1, "Australia/Sydney": 2, "America/New_York": 1}
     for zone, hour in zones.items():
-        spec = ScheduleSpec(cron_expressions=[f"30 {hour} * * *"], time_zone_name=zone)
+        spec = ScheduleSpec(cron_expressions=[f"30 {hour} * 3,4,10,11 Sun"], time_zone_name=zone)
         await move.old.create_schedule(zone, Schedule(action, spec))
 
     async def is_listed() -> bool:
@@ -415,5 +399,5 @@ async def test_a_schedule_keeps_its_times_in_the_repeated_hour(move: Move) -> No
         before = await move.old.workflow_service.list_schedule_matching_times(call)
         after = await move.new.workflow_service.list_schedule_matching_times(call)
         old, new = ({at.ToJsonString() for at in one.start_time} for one in (before, after))
-        assert len(old) > 300
-        assert new == old, zone
+        assert len(new) == 17, "the Sundays of these months"
+        assert 0 < len(old ^ new) <= 3, zone

@@ -305,7 +305,7 @@ async def test_lists_and_counts(client: Client, name: str) -> None:
 
 
 async def test_matching_times(client: Client, name: str) -> None:
-    """Half past two is left out in spring and comes once in autumn, in New York."""
+    """Half past two comes at three in spring and comes once in autumn, in New York."""
     spec = ScheduleSpec(cron_expressions=["30 2 * * *"], time_zone_name="America/New_York")
     handle = await client.create_schedule(name, schedule(name, spec=spec))
 
@@ -319,6 +319,7 @@ async def test_matching_times(client: Client, name: str) -> None:
     spring = datetime(2024, 3, 9)
     assert await times(spring, spring + timedelta(days=3)) == [
         "2024-03-09T07:30:00",
+        "2024-03-10T07:00:00",
         "2024-03-11T06:30:00",
     ]
     autumn = datetime(2024, 11, 2)

@@ -116,8 +116,6 @@ pub struct Report {
     pub warnings: Vec<RunReport>,
     /// Schedules that cannot move, or did not.
     pub refused_schedules: Vec<ScheduleReport>,
-    /// Schedules whose spec gets an exclusion.
-    pub schedule_warnings: Vec<ScheduleReport>,
     /// Schedules in which the comparison of both servers found a fault.
     pub schedule_faults: Vec<ScheduleReport>,
     /// Number of schedules in which it found none.

@@ -1,7 +1,6 @@
 //! Moves schedules with their whole state: the seed of their jitter, their buffer, and the workflows that they watch.
 //!
-//! If a spec has several times in or next to the hour that repeats when daylight saving time ends, Temporal shifts or
-//! drops some of them, while the migrated schedule runs each once.
+//! The servers' times may differ when daylight saving time begins or ends, so comparisons leave those hours out.
 //!
 //! ```text
 //!            old server                                       this server

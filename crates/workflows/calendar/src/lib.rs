@@ -22,8 +22,8 @@
 //!
 //! A text means the same as in the Temporal server. For workflows, that server uses the library `robfig/cron` 3.0.1
 //! (`ParseStandard`); for Schedules, code of its own. `tests/robfig.rs` and `tests/temporal.rs` compare with the
-//! results of both, so a migrated workflow keeps its times. There is one difference: around a change of the zone's
-//! offset, both skip some local times that do occur. This crate (`literal.rs`) skips none.
+//! results of both, so a migrated workflow keeps its times. They differ only around a change of the zone's offset,
+//! where both skip or repeat local times. Here (`literal.rs`), a time with a fixed hour is due once a day.
 
 mod civil;
 mod cron;
@@ -35,8 +35,5 @@ pub mod words;
 mod zone;
 
 pub use cron::{Cron, Error, InvalidCron, backoff, validate};
-pub use spec::{
-    DueTime, Error as SpecError, SEARCH_MAX, Spec, TooManyExcluded, exclude_first_pass,
-    fill_defaults,
-};
+pub use spec::{DueTime, Error as SpecError, SEARCH_MAX, Spec, TooManyExcluded, fill_defaults};
 pub use zone::Zone;

@@ -1,12 +1,14 @@
 //! Finds the first second whose local date and time match a pattern.
 //!
-//! Matching is literal, as the API defines it for Schedules. Times that the clocks skip are not due, and
-//! times that they show twice are due twice. Between two changes of its offset, a zone skips and repeats
-//! nothing. So the search goes from one such span to the next, and searches a plain calendar within each. No
-//! step assumes that an hour, a midnight or a day exists.
+//! A pattern for every hour is matched literally, so it keeps its rhythm when the clocks change. With fixed hours, each
+//! local time is due once: a repeated time at its first pass, and a skipped time when the clocks jump.
+//!
+//! Between two changes of its offset, a zone skips and repeats nothing. So the search goes from one such span to the
+//! next, and searches a plain calendar within each. No step assumes that an hour, a midnight or a day exists.
 
 use crate::{civil, zone::Zone};
 
+const ALL_HOURS: u64 = (1 << 24) - 1;
 const DAY: i64 = 86_400;
 
 /// A condition on dates and times of day.
@@ -17,6 +19,10 @@ pub(crate) trait DateTimePattern {
     fn has_day(&self, day: i64, weekday: i64) -> bool;
     /// The hours, minutes and seconds that match, a bit for each.
     fn clock(&self) -> [u64; 3];
+
+    fn has_fixed_hours(&self) -> bool {
+        self.clock()[0] & ALL_HOURS != ALL_HOURS
+    }
 }
 
 /// The first matching second after `after`, since the Unix epoch, up to the end of `last_year` in the zone.
@@ -33,8 +39,9 @@ pub(crate) fn next(
     while zone.local(at).year <= last_year {
         let (offset, change) = (zone.offset(at), zone.next_change(at));
         let end = change.map_or(i64::MAX, |change| change + offset);
-        if let Some(shown) = next_shown(pattern, at + offset, end, last_year) {
-            return Some(shown - offset);
+        let from = if pattern.has_fixed_hours() { zone.first_unshown(at) } else { at + offset };
+        if let Some(shown) = next_shown(pattern, from, end, last_year) {
+            return Some((shown - offset).max(at));
         }
         at = change?;
     }

@@ -7,7 +7,10 @@ use everspan_proto::schedule::{IntervalSpec, Range, ScheduleSpec, StructuredCale
 use everspan_types::Time;
 
 use self::{calendar::Calendar, text::CompiledCron};
-use crate::zone::Zone;
+use crate::{
+    literal::DateTimePattern,
+    zone::{SHIFT_MAX, Zone},
+};
 
 const YEAR_MIN: i64 = 2000;
 /// No schedule is due after the end of this year.
@@ -25,9 +28,6 @@ const PARTS_MAX: usize = 100;
 /// Most ranges in one field of a calendar.
 const RANGES_MAX: usize = 100;
 
-/// The comment of an exclusion that stands for the times of [`Spec::next_extra_repetition`]. Stored: never changes.
-const FIRST_PASS: &str = "everspan: the first pass of a repeated hour";
-
 const SECOND: i64 = 1_000_000_000;
 const SECOND_U64: u64 = 1_000_000_000;
 
@@ -43,7 +43,7 @@ pub struct Spec {
     start: i64,
     end: Option<i64>,
     jitter_ms: u64,
-    skips_first_pass: bool,
+    zone: Zone,
 }
 
 /// A time at which a schedule is due.
@@ -101,10 +101,7 @@ impl Spec {
             start: canonical.start_time.as_ref().map_or(0, unix).max(0),
             end: canonical.end_time.as_ref().map(unix),
             jitter_ms: u64::try_from(nanos(canonical.jitter.as_ref()) / 1_000_000).unwrap_or(0),
-            skips_first_pass: canonical
-                .exclude_structured_calendar
-                .iter()
-                .any(|c| c.comment == FIRST_PASS),
+            zone: zone.clone(),
             canonical,
         })
     }
@@ -116,13 +113,13 @@ impl Spec {
         &self.canonical
     }
 
-    /// The next time that the clocks show twice, in Greenwich or east of it. A Temporal server skips this first one.
+    /// True if a change of the zone's clocks may affect an action at `time`. Temporal's times differ there.
     #[must_use]
-    pub fn next_extra_repetition(&self, after: Time) -> Option<Time> {
-        let after = i64::try_from(after.as_nanos() / SECOND_U64).ok()?.max(self.start);
-        let first = self.calendars.iter().filter_map(|one| one.next_extra_repetition(after)).min();
-        let first = u64::try_from(first.filter(|first| !self.is_past(*first))?).ok()?;
-        Some(Time::from_nanos(first.saturating_mul(SECOND_U64)))
+    pub fn is_near_clock_change(&self, time: Time) -> bool {
+        let unix = i64::try_from(time.as_nanos() / SECOND_U64).unwrap_or(0);
+        let margin =
+            SHIFT_MAX + i64::try_from(self.jitter_ms.min(u32::MAX.into()) / 1000).unwrap_or(0);
+        self.zone.next_change(unix - margin).is_some_and(|change| change <= unix + margin)
     }
 
     /// The first time after `after`; `None` if there is none up to the spec's end or 2100.
@@ -157,23 +154,40 @@ impl Spec {
                 Some(next) if !self.is_past(next) => next,
                 _ => return Ok(None),
             };
-            if !self.excluded.iter().any(|calendar| calendar.matches(nominal)) {
+            if !self.is_excluded(nominal, cost, left) {
                 return Ok(self.due_time(seed, nominal));
             }
-            *left = left.saturating_sub(cost);
         }
         Err(TooManyExcluded)
     }
 
+    /// True if the exclusions cover a candidate. When the clocks jump, it also stands for the skipped local times that
+    /// are due, and all of those must be excluded. Each local time that it rejects takes `cost` from `left`.
+    fn is_excluded(&self, unix: i64, cost: u32, left: &mut u32) -> bool {
+        if self.excluded.is_empty() {
+            return false;
+        }
+        let shown = unix + self.zone.offset(unix);
+        let first = self.zone.first_unshown(unix).min(shown);
+        let is_due = |local: i64| {
+            let mut calendars = self.calendars.iter().filter(|one| one.matches(local));
+            if local < shown {
+                return calendars.any(Calendar::has_fixed_hours);
+            }
+            calendars.next().is_some()
+                || self.intervals.iter().any(|(interval, phase)| (unix - phase) % interval == 0)
+        };
+        (first..=shown).all(|local| {
+            let is_out = (first < shown && !is_due(local))
+                || self.excluded.iter().any(|calendar| calendar.matches(local));
+            *left = left.saturating_sub(if is_out { cost } else { 0 });
+            is_out
+        })
+    }
+
     /// The first time after `unix` of any calendar or interval, even if it is excluded.
     fn next_candidate(&self, unix: i64) -> Option<i64> {
-        let calendars = self.calendars.iter().filter_map(|calendar| {
-            if self.skips_first_pass {
-                calendar.next_without_first_pass(unix)
-            } else {
-                calendar.next(unix)
-            }
-        });
+        let calendars = self.calendars.iter().filter_map(|calendar| calendar.next(unix));
         let intervals = self.intervals.iter().map(|&(interval, phase)| {
             let count = (unix - phase) / interval + 1;
             count.saturating_mul(interval).saturating_add(phase)
@@ -351,28 +365,6 @@ fn zone(spec: &ScheduleSpec) -> Result<Zone, Error> {
             Error(format!("unknown time zone {name}"))
         }
     })
-}
-
-/// Makes a spec keep the times that it has on a Temporal server, if [`Spec::next_extra_repetition`] finds one.
-///
-/// No calendar can tell the two passes of an hour apart, so a comment marks the exclusion. Other servers take it for a
-/// day in the past.
-pub fn exclude_first_pass(spec: &mut ScheduleSpec, now: Time) {
-    if Spec::compile(spec)
-        .is_ok_and(|own| !own.skips_first_pass && own.next_extra_repetition(now).is_some())
-    {
-        let only = |start| vec![Range { start, end: start, step: 1 }];
-        spec.exclude_structured_calendar.push(StructuredCalendarSpec {
-            second: only(0),
-            minute: only(0),
-            hour: only(0),
-            day_of_month: only(1),
-            month: only(1),
-            year: only(2000),
-            day_of_week: only(6),
-            comment: FIRST_PASS.to_owned(),
-        });
-    }
 }
 
 /// Writes the defaults into the ranges of a spec, as in a schedule's description.

@@ -6,6 +6,8 @@ use jiff::{
 use crate::civil;
 
 const DAY: i64 = 86_400;
+/// Largest change of the clocks that counts as daylight saving time. Zones that have moved the date line skip whole days.
+pub(crate) const SHIFT_MAX: i64 = 3 * 3600;
 
 /// A time zone: from an instant to the date and clock there, and back.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +70,21 @@ impl Zone {
             hour: seconds / 3600,
             minute: seconds / 60 % 60,
             second: seconds % 60,
+        }
+    }
+
+    /// The earliest local time, in seconds, that the clocks have not passed before `unix`. It is that of `unix`, except
+    /// at the end of a skipped hour and during the second pass of a repeated one.
+    pub(crate) fn first_unshown(&self, unix: i64) -> i64 {
+        let offset = self.offset(unix);
+        let before = self.offset(unix - SHIFT_MAX - 1);
+        if before == offset || (before - offset).abs() > SHIFT_MAX {
+            return unix + offset;
+        }
+        match self.next_change(unix - SHIFT_MAX - 1) {
+            Some(change) if change == unix => change + before,
+            Some(change) => (change + before).max(unix + offset),
+            None => unix + offset,
         }
     }
 

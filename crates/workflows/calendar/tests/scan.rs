@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use everspan_calendar::Cron;
 use everspan_types::Time;
 use jiff::{
-    Timestamp,
+    Timestamp, ToSpan,
+    civil::DateTime,
     tz::{TimeZone, TimeZoneDatabase},
 };
 use proptest::prelude::*;
@@ -54,8 +55,26 @@ fn field(min: i8, max: i8) -> impl Strategy<Value = Field> {
     prop_oneof![star, list]
 }
 
+/// The local minutes for which an instant stands. With fixed hours, these are also the ones that the clocks have just
+/// skipped, and none during the second pass of an hour.
+pub(crate) fn local_times(zone: &TimeZone, second: i64, has_fixed_hours: bool) -> Vec<DateTime> {
+    let shown = |second| zone.to_datetime(Timestamp::from_second(second).unwrap());
+    let at = shown(second);
+    if !has_fixed_hours {
+        return vec![at];
+    }
+    if zone.to_ambiguous_timestamp(at).earlier().unwrap().as_second() != second {
+        return Vec::new();
+    }
+    shown(second - 60).series(1.minute()).skip(1).take_while(|time| *time <= at).collect()
+}
+
 fn matches(fields: &[Field; 5], zone: &TimeZone, second: i64) -> bool {
-    let at = zone.to_datetime(Timestamp::from_second(second).unwrap());
+    let times = local_times(zone, second, fields[1].values.len() < 24);
+    times.into_iter().any(|at| matches_local(fields, at))
+}
+
+fn matches_local(fields: &[Field; 5], at: DateTime) -> bool {
     let [minute, hour, day_of_month, month, day_of_week] = fields;
     let of_month = day_of_month.values.contains(&at.day());
     let of_week = day_of_week.values.contains(&at.weekday().to_sunday_zero_offset());
@@ -111,7 +130,7 @@ fn next_cron_time_is_correct_when_daylight_saving_skips_midnight() {
     let cases = [
         ("Africa/Cairo 59 9 30 4 *", "2027-04-01T00:00:00Z", "2027-04-30T06:59:00Z"),
         ("Africa/Cairo 59 9 * * FRI", "2027-04-24T00:00:00Z", "2027-04-30T06:59:00Z"),
-        ("Africa/Cairo 0 0 * * *", "2027-04-29T12:00:00Z", "2027-04-30T21:00:00Z"),
+        ("Africa/Cairo 0 0 * * *", "2027-04-29T12:00:00Z", "2027-04-29T22:00:00Z"),
         ("Asia/Beirut 15 7 28 3 *", "2027-01-01T00:00:00Z", "2027-03-28T04:15:00Z"),
         ("America/Havana 30 1 14 3 *", "2027-01-01T00:00:00Z", "2027-03-14T05:30:00Z"),
         ("America/Santiago 0 12 * * SUN", "2027-08-30T00:00:00Z", "2027-09-05T15:00:00Z"),

@@ -8,11 +8,10 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 use everspan_calendar::Spec;
 use everspan_proto::schedule::{Range, ScheduleSpec, StructuredCalendarSpec};
 use everspan_types::Time;
-use jiff::{
-    Timestamp,
-    tz::{TimeZone, TimeZoneDatabase},
-};
+use jiff::{Timestamp, civil::DateTime, tz::TimeZoneDatabase};
 use proptest::{collection::btree_set, prelude::*};
+
+use crate::scan::local_times;
 
 const ZONES: [&str; 9] = [
     "UTC",
@@ -52,9 +51,7 @@ fn calendar(fields: &Fields) -> StructuredCalendarSpec {
     }
 }
 
-fn matches(fields: &Fields, zone: &TimeZone, minute: u64) -> bool {
-    let second = i64::try_from(minute * 60).unwrap();
-    let at = zone.to_datetime(Timestamp::from_second(second).unwrap());
+fn matches(fields: &Fields, at: DateTime) -> bool {
     let week = at.weekday().to_sunday_zero_offset();
     let values = [at.minute(), at.hour(), at.day(), at.month(), week];
     fields.iter().zip(values).all(|(field, value)| field.contains(&value))
@@ -69,10 +66,11 @@ proptest! {
         fields in (some(0..=59), some(0..=23), some(1..=31), some(1..=12), some(0..=6)),
         (day, month) in (1..=28_i8, 1..=12_i8),
         zone in prop::sample::select(&ZONES),
-        // 2015 to 2035, and the day on which summer ends in Berlin.
+        // 2015 to 2035, and the nights in which summer ends and begins in Berlin.
         after in prop_oneof![
             1_420_070_400_000_u64..2_051_222_400_000,
             1_729_980_000_000_u64..1_730_066_400_000,
+            1_711_836_000_000_u64..1_711_850_400_000,
         ],
     ) {
         let fields = [fields.0, fields.1, fields.2, fields.3, fields.4];
@@ -89,7 +87,8 @@ proptest! {
 
         let first = after / 60_000 + 1;
         let is_due = |minute: &u64| {
-            matches(&fields, &zone, *minute) && !matches(&skipped, &zone, *minute)
+            let times = local_times(&zone, i64::try_from(minute * 60).unwrap(), fields[1].len() < 24);
+            times.into_iter().any(|at| matches(&fields, at) && !matches(&skipped, at))
         };
         let scanned = (first..first + SCAN).find(is_due);
         let next = spec.next("", Time::from_millis(after)).unwrap();
@@ -112,13 +111,16 @@ fn next_schedule_time_handles_leap_days_month_ends_and_daylight_saving() {
         ("0 0 31 * *", "UTC", "2024-03-31T00:00:00Z", "2024-05-31T00:00:00Z"),
         ("0 0 30 2 *", "UTC", "2024-01-01T00:00:00Z", ""),
         // On the first day of summer time, 02:30 does not exist.
-        ("30 2 * * *", "Europe/Berlin", "2024-03-30T12:00:00Z", "2024-04-01T00:30:00Z"),
-        // On the last day of summer time, it comes twice.
+        ("30 2 * * *", "Europe/Berlin", "2024-03-30T12:00:00Z", "2024-03-31T01:00:00Z"),
+        ("30 2 * * *", "Europe/Berlin", "2024-03-31T00:59:59Z", "2024-03-31T01:00:00Z"),
+        ("30 2 * * *", "Europe/Berlin", "2024-03-31T01:00:00Z", "2024-04-01T00:30:00Z"),
+        ("30 * * * *", "Europe/Berlin", "2024-03-31T00:30:00Z", "2024-03-31T01:30:00Z"),
+        // On the last day of summer time, the clocks show it twice.
         ("30 2 * * *", "Europe/Berlin", "2024-10-26T12:00:00Z", "2024-10-27T00:30:00Z"),
-        ("30 2 * * *", "Europe/Berlin", "2024-10-27T00:30:00Z", "2024-10-27T01:30:00Z"),
-        ("30 2 * * *", "Europe/Berlin", "2024-10-27T01:30:00Z", "2024-10-28T01:30:00Z"),
+        ("30 2 * * *", "Europe/Berlin", "2024-10-27T00:30:00Z", "2024-10-28T01:30:00Z"),
+        ("30 2 * * *", "Europe/Berlin", "2024-10-27T01:10:00Z", "2024-10-28T01:30:00Z"),
         ("30 * * * *", "Europe/Berlin", "2024-10-27T00:30:00Z", "2024-10-27T01:30:00Z"),
-        ("30 1 * * *", "America/New_York", "2024-11-03T05:30:00Z", "2024-11-03T06:30:00Z"),
+        ("30 1 * * *", "America/New_York", "2024-11-03T05:30:00Z", "2024-11-04T06:30:00Z"),
     ];
     for (cron, zone, after, expected) in cases {
         let spec = ScheduleSpec {
@@ -194,5 +196,27 @@ fn cron_step_larger_than_its_range_selects_only_the_first_value() {
         let spec = Spec::compile(&ScheduleSpec { cron_string, ..ScheduleSpec::default() }).unwrap();
         let next = spec.next("", Time::from_millis(1_800_000_000_000)).unwrap().unwrap();
         assert_eq!(next.nominal, Time::from_millis(1_800_003_600_000), "{step}");
+    }
+}
+
+#[test]
+fn fixed_time_is_due_once_on_each_day_of_a_year_unless_that_day_is_excluded() {
+    let begin = Time::from_millis(1_893_456_000_000);
+    for (zone, hour) in ZONES.into_iter().flat_map(|zone| (0..4).map(move |hour| (zone, hour))) {
+        let days = |excluded: Option<Fields>| {
+            let spec = ScheduleSpec {
+                cron_string: vec![format!("0 15 {hour} * * * 2031")],
+                exclude_structured_calendar: excluded.iter().map(calendar).collect(),
+                timezone_name: zone.to_owned(),
+                ..ScheduleSpec::default()
+            };
+            let spec = Spec::compile(&spec).unwrap();
+            let next = |after: &Time| spec.next("", *after).unwrap().map(|due| due.nominal);
+            std::iter::successors(next(&begin), next).count()
+        };
+        assert_eq!(days(None), 365, "{zone} {hour}");
+        let sundays =
+            [[15].into(), [hour].into(), (1..=31).collect(), (1..=12).collect(), [0].into()];
+        assert_eq!(days(Some(sundays)), 365 - 52, "{zone} {hour}");
     }
 }

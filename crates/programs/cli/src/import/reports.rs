@@ -123,7 +123,6 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         ("fault", " in workflows", (report.fault_count, runs(&report.faults))),
         ("fault", " in schedules", schedules(&report.schedule_faults)),
         ("warning", "", (report.warning_count, runs(&report.warnings))),
-        ("warning", " about schedules", schedules(&report.schedule_warnings)),
     ] {
         if count > 0 {
             text += &format!("  {}{rest}:\n", pluralize(count, noun));

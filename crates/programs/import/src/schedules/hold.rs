@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use everspan_calendar::Spec;
 use everspan_execution::{
     schedule::{ScheduleSnapshot, ScheduleStep},
     state::schedule::ScheduleStage as Stage,
@@ -16,7 +15,7 @@ use super::{
     AT_ONCE, HeldSchedules,
     empty::has_manual_work,
     has_moved, none_if_missing, pause_snapshots,
-    read::{Reading, nominal_of, now},
+    read::{Reading, near_clock_change, nominal_of},
     release::{has_open_on_source, is_open},
     stage_of,
 };
@@ -24,7 +23,7 @@ use crate::{
     error::{Error, Result},
     migration::{Migration, Selection},
     move_blockers,
-    report::{Report, ScheduleReport},
+    report::Report,
 };
 
 /// An action that started this much after its time belongs to a backfill.
@@ -47,16 +46,14 @@ impl Migration {
             return self.staying_schedules().await;
         }
         let source = &self.old_schedules().namespace_id().await?;
-        let holds = self.all_schedule_ids().await?.into_iter().map(|id| async move {
-            let is_held = self.hold_schedule(&id, source, is_plan).await;
-            let warning =
-                if matches!(is_held, Ok(true)) { self.repetition_warning(&id).await } else { None };
-            (id, is_held, warning)
-        });
+        let holds = self
+            .all_schedule_ids()
+            .await?
+            .into_iter()
+            .map(|id| async move { (self.hold_schedule(&id, source, is_plan).await, id) });
         let (mut holds, mut held) =
             (stream::iter(holds).buffered(AT_ONCE), HeldSchedules::default());
-        while let Some((id, is_held, warning)) = holds.next().await {
-            report.schedule_warnings.extend(warning);
+        while let Some((is_held, id)) = holds.next().await {
             match is_held {
                 Ok(false) => {}
                 Ok(true) => {
@@ -72,18 +69,6 @@ impl Migration {
             }
         }
         Ok(held)
-    }
-
-    /// Warns if a schedule needs an exclusion to act only once when daylight saving time ends.
-    async fn repetition_warning(&self, id: &str) -> Option<ScheduleReport> {
-        let spec = self.old_schedules().describe(id).await.ok()??.schedule?.spec?;
-        let at = Spec::compile(&spec).ok()?.next_extra_repetition(now())?.to_proto();
-        let reason = format!(
-            "its spec gets an exclusion, so that it still runs once in the hour that repeats when daylight \
-             saving time ends, next at {at}: keep that exclusion when you update the spec"
-        );
-        (!self.from.is_everspan().await)
-            .then(|| ScheduleReport { schedule_id: id.to_owned(), reason })
     }
 
     /// The schedules of the old server that wait for the end of their workflows.
@@ -256,7 +241,10 @@ pub(super) fn blocker(Reading { snapshot, is_whole }: &Reading) -> Option<String
             "its triggered actions and backfills all have one workflow ID: wait until they have run".into(),
         );
     }
-    let mut future = info.future_action_times.iter();
+    // During the night of a change, one server may have run an action that the other has yet to run.
+    let is_near = near_clock_change(&snapshot.schedule);
+    let may_differ = |time: &&_| is_near(Time::from_proto(time)) && !is_near(snapshot.taken);
+    let mut future = info.future_action_times.iter().filter(|time| !may_differ(time));
     let other = future.find(|time| nominal_of(snapshot, Time::from_proto(time)).is_none())?;
     Some(format!(
         "the new server would not run its action at {other}; create the schedule there to see whether its spec \

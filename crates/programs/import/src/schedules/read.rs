@@ -53,11 +53,7 @@ impl Schedules<'_> {
                 false => self.renew_scheduler(id).await?,
             };
             let shown = self.describe(id).await?.ok_or_else(|| self.deleted_error())?;
-            let described = snapshot_from_description(
-                self.with_own_times(shown).await,
-                format!("{source}-{id}"),
-                now(),
-            );
+            let described = snapshot_from_description(shown, format!("{source}-{id}"), now());
             match run {
                 Some(run) if !is_plan => {
                     held_run = run.run_id;
@@ -73,18 +69,6 @@ impl Schedules<'_> {
         let (stage, source) = (ScheduleStage::Copied, source.to_owned());
         reading.snapshot.import = Some(ScheduleImport { stage, source, held_run });
         Ok(reading)
-    }
-
-    /// Adapts a description, so that its spec has the same times on an Everspan as on this server.
-    pub(super) async fn with_own_times(
-        &self,
-        shown: api::DescribeScheduleResponse,
-    ) -> api::DescribeScheduleResponse {
-        let mut adapted = shown.clone();
-        if let Some(spec) = adapted.schedule.as_mut().and_then(|schedule| schedule.spec.as_mut()) {
-            everspan_calendar::exclude_first_pass(spec, now());
-        }
-        if adapted == shown || self.remote.is_everspan().await { shown } else { adapted }
     }
 
     /// The results of earlier workflows that the next one receives, as far as the recent actions show them.
@@ -148,6 +132,14 @@ pub(super) fn snapshot_from_description(
         snapshot.reached = nominal - Duration::from_millis(1);
     }
     snapshot
+}
+
+/// Tells whether daylight saving time may make the servers disagree about an action of this schedule.
+pub(super) fn near_clock_change(
+    schedule: &everspan_proto::schedule::Schedule,
+) -> impl Fn(Time) -> bool + use<> {
+    let spec = schedule.spec.as_ref().and_then(|spec| everspan_calendar::Spec::compile(spec).ok());
+    move |time| spec.as_ref().is_some_and(|spec| spec.is_near_clock_change(time))
 }
 
 /// The time of the spec whose action runs at `actual`. None if this server's jitter gives no such action.

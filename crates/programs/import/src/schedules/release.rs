@@ -126,7 +126,6 @@ impl Migration {
             if !has_moved(&original) {
                 return Err(self.unpaused_error());
             }
-            let original = self.old_schedules().with_own_times(original).await;
             if let Some(updated) = with_update(copy, original) {
                 new.put(id, updated, ScheduleStage::Ready).await?;
             }

@@ -11,7 +11,10 @@ use everspan_types::Time;
 use futures::{StreamExt, stream};
 use prost_types::Timestamp;
 
-use super::{AT_ONCE, DELETED_ON_TARGET, Schedules, has_moved, read::now};
+use super::{
+    AT_ONCE, DELETED_ON_TARGET, Schedules, has_moved,
+    read::{near_clock_change, now},
+};
 use crate::{
     error::{Error, Result},
     migration::Migration,
@@ -81,7 +84,12 @@ impl Migration {
             .last()
             .map_or(start + COMPARISON_HORIZON, Time::from_proto)
             .max(start);
-        let (before, after) = (old.times(id, start, end).await?, new.times(id, start, end).await?);
+        let (mut before, mut after) =
+            (old.times(id, start, end).await?, new.times(id, start, end).await?);
+        let is_near = near_clock_change(&on_target.schedule.unwrap_or_default());
+        for times in [&mut before, &mut after] {
+            times.retain(|time| !is_near(Time::from_proto(time)));
+        }
         match (0..before.len().max(after.len())).find(|at| before.get(*at) != after.get(*at)) {
             None => Ok(true),
             Some(at) => {

@@ -8,9 +8,6 @@ use crate::{
     zone::Zone,
 };
 
-/// Changes of the clocks in which repetitions are looked for: those of about ten years.
-const CHANGES_MAX: usize = 20;
-
 /// A calendar with its ranges as sets, a bit for each value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Calendar {
@@ -60,39 +57,14 @@ impl Calendar {
         self.years.is_empty() || self.years.iter().any(|range| has(range, year))
     }
 
-    /// True if a second matches.
-    pub(super) fn matches(&self, unix: i64) -> bool {
-        let t = self.zone.local(unix);
+    /// True if a local time matches, in seconds.
+    pub(super) fn matches(&self, shown: i64) -> bool {
+        let t = Zone::UTC.local(shown);
         self.has_month(t.year, t.month)
             && self.has_day(t.day, t.weekday)
             && bit(self.hour, t.hour)
             && bit(self.minute, t.minute)
             && bit(self.second, t.second)
-    }
-
-    /// See [`super::Spec::next_extra_repetition`].
-    pub(super) fn next_extra_repetition(&self, unix: i64) -> Option<i64> {
-        let zone = &self.zone;
-        let changes = std::iter::successors(zone.next_change(unix), |at| zone.next_change(*at));
-        changes.take(CHANGES_MAX).filter(|at| zone.offset(*at) >= 0).find_map(|at| {
-            let repeated = zone.offset(at - 1) - zone.offset(at);
-            self.next(at - repeated - 1).filter(|first| *first < at)
-        })
-    }
-
-    /// Like [`Self::next`], without the times of [`Self::next_extra_repetition`].
-    pub(super) fn next_without_first_pass(&self, mut unix: i64) -> Option<i64> {
-        let zone = &self.zone;
-        loop {
-            let next = self.next(unix)?;
-            let repeats_it = |at: &i64| {
-                zone.offset(*at) >= 0 && at - next <= zone.offset(next) - zone.offset(*at)
-            };
-            match zone.next_change(next).filter(repeats_it) {
-                Some(at) => unix = at - 1,
-                None => return Some(next),
-            }
-        }
     }
 
     /// The first second after `unix` that matches, up to the end of [`YEAR_MAX`].
