@@ -73,6 +73,15 @@ class Program:
         for step in PROGRAMS[name]:
             if step == "timer":
                 await workflow.sleep(0.001)
+            elif step.startswith("sleep-"):
+                self.is_waiting = True
+                await workflow.sleep(int(step.removeprefix("sleep-")))
+            elif step == "patched-sleep":
+                if workflow.patched("sleep"):
+                    await workflow.sleep(1)
+            elif step == "two-timers":
+                self.is_waiting = True
+                await asyncio.gather(workflow.sleep(3_600), workflow.sleep(7_200))
             elif step == "local":
                 await workflow.execute_local_activity(pay, **OPTIONS)
             elif step == "patch":

@@ -224,3 +224,34 @@ def test_a_worker_that_does_not_arrive_is_ended(app: Application) -> None:
     until(is_gone, "the end of the worker's child")
     app.worker = ["no-such-worker"]
     assert "cannot start no-such-worker" in app.replay({}, code=1)
+
+
+@pytest.mark.parametrize("sdk", ["python", "go", "java", long_case("typescript")])
+async def test_timer_added_before_a_pending_one_breaks_but_an_edited_duration_passes(
+    app: Application, sdk: str
+) -> None:
+    app.worker = PYTHON if sdk == "python" else build_hello(sdk, "programs")
+    days, week = "sleep-259200", "sleep-604800"
+    changes = {
+        "same": ([days], [days]),
+        "added": ([days], ["timer", days]),
+        "added-later": (["pay", "local", days], ["pay", "local", "timer", days]),
+        "patched": ([days], ["patched-sleep", days]),
+        "edited": ([days, "local"], [week, "local"]),
+        "edited-loop": ([days, days], [week, week]),
+        "unclear": ([days, "sleep-60"], [week, "sleep-60"]),
+    }
+    if sdk == "python":
+        changes["parallel"] = (["two-timers"], ["two-timers"])
+    old, new = ({name: [*both[n], "wait"] for name, both in changes.items()} for n in (0, 1))
+    await app.run(old)
+    if sdk != "java":
+        await app.client.get_workflow_handle(f"{app.queue}_added").signal("item", "tea")
+    report = json.loads(app.replay(new, "--json", code=3))
+    broken = reasons_in(report["broken"])
+    assert set(broken) == {"added", "added-later"}, report
+    assert "before its pending timer of 3 d" in broken["added"]
+    assert set(reasons_in(report["edited_timers"])) == {"edited", "edited-loop"}
+    assert set(reasons_in(report["not_replayed"])) == {"unclear"}
+    new |= {name: old[name] for name in broken}
+    assert "a duration was edited in 3 runs" in app.replay(new, "--allow-partial", code=0)

@@ -72,7 +72,8 @@ pub(crate) struct ReplayArgs {
     /// Accept that the new code drops or does not handle this signal. Repeatable
     #[arg(long, value_name = "NAME")]
     ignore_signal: Vec<String>,
-    /// Accept an incomplete check for lost signals, as with a codec, --port or long histories in Go
+    /// Accept an incomplete check for lost signals, as with a codec, --port or long histories in Go, and a timer
+    /// that may have been either edited or added
     #[arg(long)]
     allow_partial: bool,
     /// Let the failing tasks of stuck workflows run their local activities for real, and take new patches

@@ -69,6 +69,7 @@ struct ReplayTally<'a> {
     paths: HashMap<WorkflowPath, PathRuns<'a>>,
     paths_with_problems: HashSet<WorkflowPath>,
     fixed: RunGroups,
+    edited_timers: RunGroups,
     broken: RunGroups,
     not_replayed: RunGroups,
     /// A worker caches runs by their IDs, so it must get each only once.
@@ -158,6 +159,7 @@ impl<'a> ReplaySession<'a> {
             outside_sample,
             worker_namespaces,
             fixed: tally.fixed.largest_first(),
+            edited_timers: tally.edited_timers.largest_first(),
             broken: tally.broken.largest_first(),
             not_replayed: tally.not_replayed.largest_first(),
             ..tally.report
@@ -274,6 +276,9 @@ impl ReplayTally<'_> {
             Ok(passed) => {
                 self.report.passed += 1;
                 self.report.signals_partly_checked += u64::from(!passed.are_signals_checked);
+                if let Some(edit) = passed.edited_timer {
+                    self.edited_timers.add(kind, name, &edit);
+                }
                 if let Some(step) = passed.next_step {
                     self.fixed.add(kind, name, &step.to_string());
                 }

@@ -115,14 +115,7 @@ pub(crate) fn with_pending_task(
         Some(index) => events.get(index)?.event_id,
         None => schedule_task(&mut events),
     };
-    let started_event_id = start_task(&mut events, scheduled_event_id);
-    let completed = WorkflowTaskCompletedEventAttributes {
-        scheduled_event_id,
-        started_event_id,
-        ..Default::default()
-    };
-    let completed = Attributes::WorkflowTaskCompletedEventAttributes(completed);
-    append(&mut events, EventType::WorkflowTaskCompleted, completed);
+    run_task(&mut events, scheduled_event_id);
     events[real..].iter_mut().for_each(|event| event.event_time = Some(now.into()));
     Some(events)
 }
@@ -145,18 +138,30 @@ pub(crate) fn append(
     event_id
 }
 
-fn schedule_task(events: &mut Vec<HistoryEvent>) -> i64 {
+pub(crate) fn schedule_task(events: &mut Vec<HistoryEvent>) -> i64 {
     let scheduled = Attributes::WorkflowTaskScheduledEventAttributes(Default::default());
     append(events, EventType::WorkflowTaskScheduled, scheduled)
 }
 
-fn start_task(events: &mut Vec<HistoryEvent>, scheduled_event_id: i64) -> i64 {
+pub(crate) fn start_task(events: &mut Vec<HistoryEvent>, scheduled_event_id: i64) -> i64 {
     let started = WorkflowTaskStartedEventAttributes { scheduled_event_id, ..Default::default() };
     let started = Attributes::WorkflowTaskStartedEventAttributes(started);
     append(events, EventType::WorkflowTaskStarted, started)
 }
 
-fn is_of_command(kind: EventType) -> bool {
+/// Appends the start and the completion of a task.
+pub(crate) fn run_task(events: &mut Vec<HistoryEvent>, scheduled_event_id: i64) {
+    let started_event_id = start_task(events, scheduled_event_id);
+    let completed = WorkflowTaskCompletedEventAttributes {
+        scheduled_event_id,
+        started_event_id,
+        ..Default::default()
+    };
+    let completed = Attributes::WorkflowTaskCompletedEventAttributes(completed);
+    append(events, EventType::WorkflowTaskCompleted, completed);
+}
+
+pub(crate) fn is_of_command(kind: EventType) -> bool {
     use EventType as E;
     matches!(
         kind,

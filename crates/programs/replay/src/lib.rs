@@ -23,6 +23,7 @@ mod report;
 mod server;
 mod signals;
 mod task;
+mod timers;
 mod verdict;
 mod worker;
 

@@ -17,7 +17,7 @@ pub struct ReplayOptions<'a> {
     pub timeout: Duration,
     /// Signals that the new code may drop.
     pub ignored_signals: &'a [String],
-    /// Passes a run whose signals can be checked only in part.
+    /// Passes a run whose signals or timers can be checked only in part.
     pub allows_partial: bool,
     /// Sends a failing task as an ordinary workflow task.
     pub runs_local_activities: bool,

@@ -32,6 +32,8 @@ pub struct ReplayReport {
     pub worker_namespaces: BTreeSet<String>,
     /// Passed runs that get past a failing task. The reason is their next step.
     pub fixed: Vec<RunGroup>,
+    /// Passed runs with a pending timer whose duration the new code has edited.
+    pub edited_timers: Vec<RunGroup>,
     /// Broken runs that are already stuck on a failing task.
     pub still_failing: u64,
     /// Passed runs whose signals could be checked only in part.

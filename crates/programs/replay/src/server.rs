@@ -213,6 +213,8 @@ impl ReplayServer {
                     TaskReply::of_commands(&r.commands)
                 };
                 self.reply(&r.task_token, reply);
+                // The worker then drops the run from its cache, and replays the next task from the start.
+                return Err(Status::not_found("this server only replays, and keeps no commands"));
             }
             _ if rpc.starts_with("Poll") || rpc == "GetWorkflowExecutionHistory" => {
                 sleep(POLL_TIMEOUT).await;

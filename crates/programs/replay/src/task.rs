@@ -145,6 +145,11 @@ fn last_start(events: &[HistoryEvent]) -> i64 {
     last_index(events, EventType::WorkflowTaskCompleted).map_or(0, |i| events[i].event_id - 1)
 }
 
+/// True for the result of a local activity in Go or Java.
+pub(crate) fn is_local_activity(event: &HistoryEvent) -> bool {
+    marker(event, GO_MARKER).is_some()
+}
+
 fn marker<'e>(event: &'e HistoryEvent, name: &str) -> Option<&'e MarkerRecordedEventAttributes> {
     match event.attributes.as_ref()? {
         Attributes::MarkerRecordedEventAttributes(a) if a.marker_name == name => Some(a),

@@ -1,6 +1,6 @@
-//! Checks one run: its history, the place where it waits, its pending task, and its signals.
+//! Checks one run: its history, the place where it waits, its pending task, its signals and its timers.
 //!
-//! A worker drops a run from its cache only after a failure. So probes come before the tasks that can succeed.
+//! A worker drops a run from its cache only after a failure. So probes come before the queries that can succeed.
 
 use std::time::SystemTime;
 
@@ -36,6 +36,8 @@ pub(crate) struct PassedRun {
     /// Set if the run is stuck on a failing task.
     pub(crate) next_step: Option<CodeStep>,
     pub(crate) are_signals_checked: bool,
+    /// How the duration of a pending timer was edited, in words.
+    pub(crate) edited_timer: Option<String>,
 }
 
 /// Why a run does not pass.
@@ -88,6 +90,10 @@ impl RunCheck<'_> {
         } else if !handled.is_empty() {
             self.check_history(handled).await?;
         }
+        let edited_timer = match events::is_closed(&self.run.events) {
+            true => None,
+            false => self.check_timers(handled).await?,
+        };
         let pending = events::with_pending_task(&self.run.events, SystemTime::now());
         let (mut next_step, mut replayable) = (None, pending.as_deref().unwrap_or(handled));
         if let Some(pending) = &pending {
@@ -109,7 +115,7 @@ impl RunCheck<'_> {
                 "it replays, but the check for lost signals is incomplete; --allow-partial accepts that".into(),
             ));
         }
-        Ok(PassedRun { next_step, are_signals_checked })
+        Ok(PassedRun { next_step, are_signals_checked, edited_timer })
     }
 
     /// A step beyond the history's end breaks each run that an old worker advances during the deployment.
@@ -221,7 +227,7 @@ impl RunCheck<'_> {
         }
     }
 
-    async fn next_step(&self, probe: HistoryProbe<'_>) -> Result<CodeStep, RunProblem> {
+    pub(crate) async fn next_step(&self, probe: HistoryProbe<'_>) -> Result<CodeStep, RunProblem> {
         let plain = HistoryProbe { finds_local_activity: false, ..probe };
         if self.sdk == SdkFamily::Go {
             return match self.next_command(probe).await {
@@ -286,7 +292,7 @@ impl RunCheck<'_> {
         }
     }
 
-    async fn send_with_retries(
+    pub(crate) async fn send_with_retries(
         &self,
         task: impl Fn() -> PolledTask,
     ) -> Result<TaskReply, RunProblem> {
@@ -299,7 +305,7 @@ impl RunCheck<'_> {
         self.send(task()).await
     }
 
-    async fn send(&self, task: PolledTask) -> Result<TaskReply, RunProblem> {
+    pub(crate) async fn send(&self, task: PolledTask) -> Result<TaskReply, RunProblem> {
         let queue = &self.path.task_queue;
         let task = PolledTask {
             workflow_execution: Some(self.run.execution.clone()),

@@ -44,6 +44,15 @@ func Program(ctx workflow.Context, name string) error {
 		switch step {
 		case "timer":
 			must(workflow.Sleep(ctx, time.Millisecond))
+		case "sleep-60", "sleep-259200", "sleep-604800":
+			waits = true
+			duration, err := time.ParseDuration(step[len("sleep-"):] + "s")
+			must(err)
+			must(workflow.Sleep(ctx, duration))
+		case "patched-sleep":
+			if workflow.GetVersion(ctx, "sleep", workflow.DefaultVersion, 1) == 1 {
+				must(workflow.Sleep(ctx, time.Second))
+			}
 		case "local":
 			must(workflow.ExecuteLocalActivity(ctx, "pay").Get(ctx, nil))
 		case "patch":

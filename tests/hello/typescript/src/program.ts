@@ -17,6 +17,11 @@ export async function Program(name: string): Promise<void> {
   for (const step of PROGRAMS[name] ?? []) {
     if (step === 'timer') {
       await workflow.sleep(1);
+    } else if (step.startsWith('sleep-')) {
+      waits = true;
+      await workflow.sleep(Number(step.slice('sleep-'.length)) * 1000);
+    } else if (step === 'patched-sleep') {
+      if (workflow.patched('sleep')) await workflow.sleep(1000);
     } else if (step === 'local') {
       await workflow.scheduleLocalActivity('pay', [], options);
     } else if (step === 'patch') {

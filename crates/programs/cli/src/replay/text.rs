@@ -102,6 +102,11 @@ pub(super) fn text(report: &ReplayReport, wording: ReplayWording) -> String {
     for (count, why) in left_out.into_iter().filter(|(count, _)| *count > 0) {
         text += &format!("Left out: {} {why}.\n", runs(count));
     }
+    if !report.edited_timers.is_empty() {
+        text +=
+            &format!("Note: a duration was edited in {}.\n", runs(count(&report.edited_timers)));
+        text += &lines(&report.edited_timers, problem_line);
+    }
     if report.signals_partly_checked > 0 {
         text += &format!(
             "Note: the check for lost signals was incomplete for {}. This happens with a codec, with a worker that \

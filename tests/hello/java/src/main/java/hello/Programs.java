@@ -51,6 +51,15 @@ public class Programs {
       for (JsonElement step : PROGRAMS.getAsJsonArray(name)) {
         switch (step.getAsString()) {
           case "timer" -> Workflow.sleep(1);
+          case "sleep-60", "sleep-259200", "sleep-604800" -> {
+            waits = true;
+            Workflow.sleep(Duration.ofSeconds(Long.parseLong(step.getAsString().substring("sleep-".length()))));
+          }
+          case "patched-sleep" -> {
+            if (Workflow.getVersion("sleep", Workflow.DEFAULT_VERSION, 1) == 1) {
+              Workflow.sleep(1_000);
+            }
+          }
           case "local" -> local.execute("pay", Boolean.class);
           case "patch" -> {
             if (Workflow.getVersion("patch", Workflow.DEFAULT_VERSION, 1) == 1) {
