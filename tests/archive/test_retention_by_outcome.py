@@ -250,7 +250,7 @@ async def test_the_copy_of_a_replaced_run_is_not_retried(site: ArchiveSite) -> N
 
     with process(site.directory) as target:
         to = ("--address", target.address, "--namespace", "shop")
-        done = run_everspan("import", "--closed", "--from", site.node.address, *to)
+        done = run_everspan("import", "--from", site.node.address, *to)
         assert done.returncode == 0, done
         await assert_only_broken_is_retried(target.address, "shop")
         for name in "before-expiry", "after-expiry":

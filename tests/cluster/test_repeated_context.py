@@ -93,9 +93,7 @@ async def test_every_copy_has_the_same_events(tmp_path: pathlib.Path) -> None:
         run(cluster, "verify")
         run(cluster, "backup", "--to", str(tmp_path / "all.backup"))
         with process(tmp_path / "imported") as imported:
-            run_everspan(
-                "import", "--from", node.address, "--to", imported.address, "--closed", check=True
-            )
+            run_everspan("import", "--from", node.address, "--to", imported.address, check=True)
             await check(imported.address)
     with process(tmp_path / "restored") as restored:
         cli(restored, "cluster", "restore", "--from", tmp_path / "all.backup")

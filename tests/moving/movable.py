@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from datetime import timedelta
 from typing import Any
 
@@ -24,16 +23,6 @@ async def flaky(until: int) -> list[Any]:
     if info.attempt < until:
         raise ApplicationError(f"attempt {info.attempt}")
     return seen
-
-
-@activity.defn
-async def slow() -> int:
-    """Goes on until its worker ends; the second attempt succeeds."""
-    if activity.info().attempt > 1:
-        return activity.info().attempt
-    while True:
-        activity.heartbeat("here")
-        await asyncio.sleep(0.1)
 
 
 @workflow.defn
@@ -186,4 +175,4 @@ class Broken:
 
 
 WORKFLOWS = [Waits, Sleeps, Acts, Parent, Breeds, Chain, Busy, Broken]
-ACTIVITIES = [flaky, slow, one]
+ACTIVITIES = [flaky, one]

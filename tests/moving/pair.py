@@ -13,6 +13,8 @@ import pytest
 from support.harness import Server, binary
 
 COMMAND_MAX = 120.0
+# The activities of the shared workflows that stay open until a client completes them.
+ASYNC_ACTIVITIES = ("cross", "hold")
 
 
 @dataclass
@@ -48,6 +50,7 @@ class Pair:
             "--to",
             self.new.address,
             *namespace,
+            *(f"--async-activity={name}" for name in ASYNC_ACTIVITIES),
             *flags,
         ]
 

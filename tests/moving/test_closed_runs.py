@@ -13,7 +13,7 @@ async def test_a_repeated_start_finds_its_run(pair: Pair, name: str) -> None:
         first = await move.old.workflow_service.start_workflow_execution(start)
         await move.old.get_workflow_handle("w").terminate()
         # The look, the events, and the description.
-        await move.kill_after("ImportRun", 3, "--closed")
-        await move.run("--closed")
+        await move.kill_after("ImportRun", 3)
+        await move.run()
         again = await move.new.workflow_service.start_workflow_execution(start)
         assert again.run_id == first.run_id

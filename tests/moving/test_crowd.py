@@ -277,6 +277,8 @@ async def test_a_crowd_moves(pair: Pair, name: str) -> None:
         await each(pinned, check_pinned)
         await each(crowd, lambda party: check(new, party))
     counted = await new.count_workflows(f"TaskQueue STARTS_WITH '{name}' GROUP BY ExecutionStatus")
-    assert [(list(g.group_values), g.count) for g in counted.groups] == [(["Completed"], len(ids))]
+    by_status = {group.group_values[0]: group.count for group in counted.groups}
+    # The others are the copies of earlier runs.
+    assert by_status["Completed"] == len(ids) and "Running" not in by_status
     signals, paused = sum(len(p.words) for p in crowd), sum(p.is_paused for p in crowd)
     print(f"{len(ids)} workflows, {paused} paused; {signals} signals, {kills} kills")

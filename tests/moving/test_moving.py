@@ -98,24 +98,6 @@ async def test_retries_go_on_with_attempts_and_heartbeats(pair: Pair, name: str)
         assert await moved.result() == [1, 2, 3, 4, 5]
 
 
-async def test_an_activity_under_way_gets_another_attempt(pair: Pair, name: str) -> None:
-    old, new = await clients(pair)
-    async with workers(old):
-        handle = await old.start_workflow(Acts.run, args=["slow", 0], id=name, task_queue=QUEUE)
-
-        async def is_started() -> bool:
-            pending = (await handle.describe()).raw_description.pending_activities
-            return bool(pending) and bool(pending[0].heartbeat_details.payloads)
-
-        await eventually(is_started, "a heartbeat")
-        assert pair.plan(*only(name))["started_activities"] == 1
-        # Its worker goes on, and learns from the old server that the workflow ended.
-        assert pair.run(*only(name))["runs"] == 1
-    moved = new.get_workflow_handle(name)
-    async with workers(new):
-        assert await moved.result() == 2
-
-
 async def test_a_paused_activity_stays_paused(pair: Pair, name: str) -> None:
     pair.needs("PauseActivity")
     old, new = await clients(pair)
@@ -191,7 +173,7 @@ async def test_a_chain_keeps_its_first_run(pair: Pair, name: str) -> None:
 
         await eventually(is_last, "the last run")
     was = (await latest.describe()).raw_description.workflow_execution_info
-    report = pair.run(*only(name), "--closed")
+    report = pair.run(*only(name))
     assert (report["runs"], report["closed"]) == (1, 2), report
     moved = new.get_workflow_handle(name)
     info = (await moved.describe()).raw_description.workflow_execution_info

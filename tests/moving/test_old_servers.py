@@ -71,7 +71,7 @@ async def test_a_token_of_the_old_server_completes_its_activity(pair: Pair, name
     async with working(old, name, [Approval], [ask]):
         await old.start_workflow(Approval.run, id=name, task_queue=name)
         token = await tokens.get()
-    assert pair.run(*only(name))["started_activities"] == 1
+    assert pair.run(*only(name), "--async-activity", "ask")["started_activities"] == 1
 
     with pytest.raises(RPCError) as refused:
         request = RespondActivityTaskCompletedRequest(task_token=token)
@@ -97,7 +97,7 @@ async def test_a_reset_does_not_confuse_the_old_servers_tokens(pair: Pair, name:
     failure = {"application_failure_info": {}}
     await old.call("RespondActivityTaskFailed", task_token=stale, failure=failure)
     running = await old.take_activity()
-    assert pair.run(*only(name))["started_activities"] == 1
+    assert pair.run(*only(name), "--async-activity", "step")["started_activities"] == 1
 
     await new.call("ResetActivity", execution={"workflow_id": name}, id="a")
     with pytest.raises(RPCError):
@@ -160,7 +160,7 @@ async def test_a_run_that_went_back_is_no_fault_as_a_closed_copy(pair: Pair, nam
     assert (report["returned"], report["verified"], report["remaining"]) == (1, 1, 1)
     assert "timeout" in report["warnings"][0]["reason"]
 
-    assert pair.run("--closed", *only(name))["closed"] == 1
+    assert pair.run(*only(name))["closed"] == 1
     assert pair.run("--verify", *only(name))["verified"] == 2
 
 

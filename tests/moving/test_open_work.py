@@ -161,6 +161,6 @@ async def test_a_closed_child_remembers_its_reset(server: Server, pair: Pair) ->
         await child.terminate()
         await await_event(parent, "WORKFLOW_EXECUTION_FAILED")
     servers = "--from", server.address, "--to", pair.new.address
-    everspan("import", *servers, "-n", old.namespace, "--closed")
+    everspan("import", *servers, "-n", old.namespace)
     new = await Client.connect(pair.new.address)
     assert await new.workflow_service.reset_workflow_execution(reset) == first

@@ -97,7 +97,8 @@ async def test_a_retry_warns_of_open_activities(
     with released:
         client = await Client.connect(released.address, namespace=old.namespace)
         await fail_beside_an_activity(old, "moved")
-        _, *move = Pair(pair.old, released).command("--namespace", old.namespace, "--closed")
+        servers = ["--from", pair.old.address, "--to", released.address]
+        move = ["import", *servers, "--namespace", old.namespace, "--closed"]
         await asyncio.to_thread(subprocess.run, [str(release_0_4()), *move], check=True, timeout=60)
         await fail_beside_an_activity(old, "file")
         command(old, "export", "-w", "file", str(tmp_path / "file.json"))

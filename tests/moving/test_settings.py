@@ -126,31 +126,26 @@ async def test_a_service_that_shows_nothing_beyond_the_namespace(pair: Pair, nam
     assert [run.id async for run in new.list_workflows(query)] == [name]
 
 
-async def test_another_retention_here_is_named_or_raised(pair: Pair, name: str) -> None:
+async def test_a_shorter_retention_here_is_raised(pair: Pair, name: str) -> None:
     for server, days in (pair.old, 30), (pair.new, 1):
         await register_namespace(
             await Client.connect(server.address), name, retention_seconds=days * 86_400
         )
         await connect(server.address, name)
-    for flags in ["--plan"], []:
-        [line] = pair.run("--namespace", name, *flags)["differing_settings"]
-        assert "24 h on the new server, and 720 h" in line
     for flags, days in (["--plan"], 1), ([], 30):
-        report = pair.run("--namespace", name, "--closed", *flags)
+        report = pair.run("--namespace", name, *flags)
         assert "720 h instead of 24 h" in report["settings"][0] and not report["differing_settings"]
         config = Api(pair.new.address, name).call("DescribeNamespace").config
         assert config.workflow_execution_retention_ttl.seconds == days * 86_400
 
 
-async def test_the_retention_of_completed_runs_is_named_or_raised(pair: Pair, name: str) -> None:
+async def test_the_retention_of_completed_runs_is_raised(pair: Pair, name: str) -> None:
     data = {"everspan.retention.completed": "1h"}
     for server, own in (pair.old, {}), (pair.new, data):
         await register_namespace(await Client.connect(server.address), name, data=own)
         await connect(server.address, name)
-    [line] = pair.run("--namespace", name)["differing_settings"]
-    assert "completed runs is 1h on the new server, and off" in line
     for flags, kept in (["--plan"], data), ([], {}):
-        report = pair.run("--namespace", name, "--closed", *flags)
+        report = pair.run("--namespace", name, *flags)
         assert "off instead of 1h" in report["settings"][0]
         assert Api(pair.new.address, name).call("DescribeNamespace").namespace_info.data == kept
 

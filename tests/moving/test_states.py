@@ -33,7 +33,7 @@ from support.rpcs import reset_request
 async def test_workers_may_go_on(pair: Pair, name: str) -> None:
     """Workers and clients of both servers work all the time, and nothing is lost or done twice."""
     old, new = await clients(pair)
-    count, many = 60, 6
+    count, many, moved = 60, 6, asyncio.Event()
     async with workers(old), workers(new):
         for number in range(many):
             await old.start_workflow(Busy.run, count, id=f"{name}-{number}", task_queue=QUEUE)
@@ -41,6 +41,8 @@ async def test_workers_may_go_on(pair: Pair, name: str) -> None:
         async def talk(number: int) -> None:
             at, sent = old, 0
             while sent < count:
+                if sent == count - 1:
+                    await moved.wait()
                 try:
                     await at.get_workflow_handle(f"{name}-{number}").signal(Busy.hear)
                 except RPCError as error:
@@ -53,6 +55,7 @@ async def test_workers_may_go_on(pair: Pair, name: str) -> None:
         await await_event(old.get_workflow_handle(f"{name}-0"), "ACTIVITY_TASK_COMPLETED", 5)
         report = await asyncio.to_thread(pair.run, *only(name))
         assert report["runs"] + report["refused"] == many, report
+        moved.set()
         await talking
         for number in range(many):
             assert await new.get_workflow_handle(f"{name}-{number}").result() == [count, count]

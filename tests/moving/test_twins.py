@@ -27,7 +27,7 @@ async def test_the_signals_of_a_twin_reach_its_workflow_once(pair: Pair, name: s
         in pair.run("--verify", *only(name), fails=True)["faults"][0]["reason"]
     )
     assert pair.plan(*only(name))["merged"] == 1
-    report = pair.run("--closed", *only(name))
+    report = pair.run(*only(name))
     assert (report["runs"], report["merged"], report["closed"]) == (0, 1, 0)
     assert pair.run(*only(name))["verified"] == 2
     assert await finish(new, name) == ["first", "second", "third", "end"]

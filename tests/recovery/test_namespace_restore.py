@@ -354,6 +354,26 @@ async def test_concurrency_limits_come_back_with_their_lines(site: Restorer) -> 
     assert config.queue_rate_limit.rate_limit.requests_per_second == 7
 
 
+async def test_pauses_and_rules_come_back(site: Restorer) -> None:
+    client = await site.namespace("held")
+    original, restored = (Limits(site.server.http, n, KEY) for n in ("held", "held-restored"))
+    original.call("PauseWork", scope={"workflow_type": "any"}, reason="too much")
+    rule = {
+        "id": "refunds",
+        "activity_start": {"predicate": "ActivityType = 'refund'"},
+        "actions": [{"activity_pause": {}}],
+    }
+    await client.workflow_service.create_workflow_rule(
+        api.CreateWorkflowRuleRequest(namespace="held", spec=rule)
+    )
+    await client.start_workflow("any", id="waits", task_queue="nobody")
+    await site.restore(await site.backup(), "held")
+    restored.await_gate(0, 1, workflow_type="any")
+    request = api.ListWorkflowRulesRequest(namespace="held-restored")
+    rules = (await client.workflow_service.list_workflow_rules(request)).rules
+    assert [one.spec.id for one in rules] == ["refunds"]
+
+
 async def test_holders_come_back_before_their_waiters(site: Restorer) -> None:
     client = await site.namespace("mutex")
     original, restored = (Limits(site.server.http, n, KEY) for n in ("mutex", "mutex-restored"))

@@ -94,6 +94,7 @@ class Importer:
         namespaces = [f"--namespace={namespace}" for namespace in self.old.namespaces]
         process = await asyncio.create_subprocess_exec(
             *[binary(), "import", "--from", old, "--to", new, "--json", *namespaces, *flags],
+            *["--async-activity", "hand_out_token"],
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
         )

@@ -140,8 +140,12 @@ class Move:
 
     async def completed(self) -> list[datetime]:
         """The times of the workflows that completed, on either server."""
-        both = [await times(client, "Completed") for client in (self.old, self.new)]
-        return sorted(both[0] + both[1])
+        query = "WorkflowType = 'Tick' AND ExecutionStatus = 'Completed'"
+        # The copy of a closed run has its run ID.
+        ids = {
+            r.run_id: r.id for one in (self.old, self.new) async for r in one.list_workflows(query)
+        }
+        return sorted(datetime.strptime(name, "tick-%Y-%m-%dT%H:%M:%S%z") for name in ids.values())
 
     async def work_off(self, client: Client, wanted: list[datetime]) -> None:
         """Checks that the schedule runs these times once each, and no others."""

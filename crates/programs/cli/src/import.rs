@@ -68,8 +68,7 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
             migration.check_roles().await.map_err(|e| e.to_string())?;
         }
     }
-    let selection =
-        Selection { query: args.query.clone().unwrap_or_default(), closed: args.closed };
+    let selection = Selection { query: args.query.clone().unwrap_or_default() };
     let progress = Progress::new(args.output.is_json());
     let mut reports: Vec<Report> = Vec::new();
     for migration in &migrations {

@@ -33,6 +33,7 @@ impl Migration {
                 DuplicateRunAction::Move | DuplicateRunAction::Refuse(_) => {}
             }
         }
+        self.check_idle(open())?;
         // A duplicate run cannot be copied while the run that it replaces is open, so its history is checked without a
         // copy.
         for member in open().filter(|_| !replacing.is_empty()) {
@@ -60,6 +61,25 @@ impl Migration {
                 .map_err(|error| about(member, error))?;
         }
         Ok(())
+    }
+
+    /// Checks that no worker is running an activity of the open runs among these.
+    pub(crate) fn check_idle<'m>(
+        &self,
+        members: impl IntoIterator<Item = &'m Member>,
+    ) -> Result<()> {
+        let mut open = members.into_iter().filter(|member| member.on_source == SourceStatus::Open);
+        open.try_for_each(|member| match self.running_activity(member) {
+            Some(activity_type) => Err(Error::RunningActivity {
+                workflow_id: member.execution.workflow_id.clone(),
+                activity_type: activity_type.to_owned(),
+            }),
+            None => Ok(()),
+        })
+    }
+
+    pub(crate) fn running_activity<'m>(&self, member: &'m Member) -> Option<&'m str> {
+        move_blockers::running_activity(&member.description, &self.options.async_activities)
     }
 
     /// Checks that no move to another server has ended one of these runs. Its copy here would run beside that one.

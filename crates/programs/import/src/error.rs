@@ -17,6 +17,12 @@ pub enum Error {
     /// The command is invalid, or cannot continue.
     #[error("{0}")]
     Invalid(String),
+    /// A workflow cannot move until a worker of the old server has finished its activity.
+    #[error(
+        "the activity {activity_type:?} of the workflow {workflow_id:?} is running: repeat the command when it has \
+         finished, or pass --async-activity {activity_type:?} if another service completes it"
+    )]
+    RunningActivity { workflow_id: String, activity_type: String },
     #[error("{path}: {reason}")]
     File { path: String, reason: String },
 }

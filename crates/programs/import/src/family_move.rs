@@ -176,6 +176,7 @@ impl Migration {
                 Step::Confirm => {
                     has_changed = self.read_again(runs).await?;
                     self.check_blockers(members(runs), held)?;
+                    self.check_idle(members(runs))?;
                     checks = Checks::Confirmed;
                     if let Some(what) = in_progress(runs) {
                         pauses += 1;
@@ -192,7 +193,11 @@ impl Migration {
                 }
                 Step::End(at) => {
                     self.end(runs, at).await?;
-                    has_changed = runs[at].member.on_source != SourceStatus::Ended;
+                    let member = &runs[at].member;
+                    has_changed = member.on_source != SourceStatus::Ended;
+                    if let Some(name) = self.running_activity(member).filter(|_| !has_changed) {
+                        moved.interrupted.push((member.execution.clone(), name.to_owned()));
+                    }
                 }
                 Step::Complete(at) => self.complete(runs, at).await?,
                 Step::Begin(_) if self.must_begin_last(runs).await? => {

@@ -40,6 +40,7 @@ mod migration;
 pub mod move_blockers;
 mod movement;
 mod pace;
+mod pauses;
 mod plan;
 mod remote;
 mod report;

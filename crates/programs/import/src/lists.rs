@@ -177,11 +177,6 @@ pub(crate) fn only_closed(query: &str) -> String {
     with(query, "CloseTime IS NOT NULL")
 }
 
-/// Narrows a filter to closed runs that were neither terminated nor continued.
-pub(crate) fn only_finished(query: &str) -> String {
-    with(query, "ExecutionStatus IN ('Completed', 'Failed', 'Canceled', 'TimedOut')")
-}
-
 fn with(query: &str, condition: &str) -> String {
     match query.trim() {
         "" => condition.to_owned(),

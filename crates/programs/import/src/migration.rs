@@ -13,8 +13,6 @@ use crate::{duplicate_runs::DuplicateRunPolicy, remote::Remote, source::Source, 
 pub struct Selection {
     /// A list filter; empty for all. Schedules move only with all workflows.
     pub query: String,
-    /// True to copy closed runs, too.
-    pub closed: bool,
 }
 
 impl Selection {
@@ -30,11 +28,13 @@ impl Selection {
 }
 
 /// Options that override refusals of a migration.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     pub duplicate_runs: DuplicateRunPolicy,
     /// True to move runs without the fields that this release does not know.
     pub drops_unknown_fields: bool,
+    /// Activity types that another service completes by token or ID. No worker runs their started attempts.
+    pub async_activities: Vec<String>,
 }
 
 /// A migration of one namespace between two servers.

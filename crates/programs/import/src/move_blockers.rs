@@ -47,6 +47,18 @@ pub fn in_progress(description: &DescribeWorkflowExecutionResponse) -> Option<St
     Some(format!("its child {:?} is starting", child.workflow_id))
 }
 
+/// The type of an activity that a worker is running, if any. The old server would reject its result once the run has
+/// ended there, and the activity would run again. The types in `completed_elsewhere` do not count.
+pub(crate) fn running_activity<'d>(
+    description: &'d DescribeWorkflowExecutionResponse,
+    completed_elsewhere: &[String],
+) -> Option<&'d str> {
+    let started = description.pending_activities.iter().filter(|activity| is_started(activity));
+    started
+        .map(|activity| activity.activity_type.as_ref().map_or("", |kind| &kind.name))
+        .find(|name| completed_elsewhere.iter().all(|other| other != name))
+}
+
 pub(crate) fn started_activities(description: &DescribeWorkflowExecutionResponse) -> u64 {
     description.pending_activities.iter().filter(|activity| is_started(activity)).count() as u64
 }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -39,6 +40,10 @@ const WITNESSES: usize = 16;
 /// How long the command waits for that.
 const LIST_LAG_MAX: Duration = Duration::from_secs(300);
 
+/// How long after its last progress the command waits for running activities.
+const ACTIVITY_WAIT: Duration = Duration::from_secs(30);
+const ACTIVITY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What the families of one command share.
 struct Movement {
     held: HeldSchedules,
@@ -51,6 +56,8 @@ struct Movement {
     /// The runs that a user's filter matched. It may no longer match them once they have ended.
     selected: Option<Mutex<Vec<WorkflowExecution>>>,
     ended_last: Mutex<VecDeque<WorkflowExecution>>,
+    /// True if the current pass has left a family behind because of a running activity.
+    awaits_activity: AtomicBool,
 }
 
 impl Migration {
@@ -61,7 +68,7 @@ impl Migration {
     /// If a server does not answer, or refuses the caller. The command can be repeated.
     pub async fn run(&self, selection: &Selection, progress: impl Fn(&Report)) -> Result<Report> {
         let began = Instant::now();
-        let mut report = self.settings(false, selection.closed).await?;
+        let mut report = self.settings(false).await?;
         let movement = Movement {
             held: self.hold_schedules(selection, false, &mut report).await?,
             report: Mutex::new(report),
@@ -69,6 +76,7 @@ impl Migration {
             ready: Mutex::default(),
             selected: (!selection.is_whole()).then(Mutex::default),
             ended_last: Mutex::default(),
+            awaits_activity: AtomicBool::default(),
         };
         let move_one = async |run: WorkflowExecution| {
             self.move_one(run, &movement).await?;
@@ -84,7 +92,8 @@ impl Migration {
         lists::for_each(&self.to, &self.namespace, &lists::incomplete_imports(), &settle).await?;
         let report = &movement.report;
         let passes = Box::pin(async {
-            for _ in 0..PASSES_MAX {
+            let (mut passes, mut last_progress) = (0, Instant::now());
+            while passes < PASSES_MAX {
                 let before = report.lock().runs;
                 // Each pass finds the refused runs again: here if they have ended on the old server, or else there.
                 report.lock().forget_refusals();
@@ -94,9 +103,17 @@ impl Migration {
                 let (from, namespace, query) = (&self.from, &self.namespace, &selection.query);
                 lists::for_each_open(from, namespace, query, CopyRule::Skip, &move_one).await?;
                 self.begin_ready(&movement).await?;
-                if report.lock().runs == before {
+                let awaits_activity = movement.awaits_activity.swap(false, Ordering::Relaxed);
+                let has_progressed = report.lock().runs != before;
+                if has_progressed {
+                    last_progress = Instant::now();
+                }
+                if awaits_activity && last_progress.elapsed() < ACTIVITY_WAIT {
+                    sleep(ACTIVITY_POLL_INTERVAL).await;
+                } else if !has_progressed {
                     break;
                 }
+                passes += usize::from(has_progressed);
             }
             Ok(())
         });
@@ -124,11 +141,9 @@ impl Migration {
             verification.compare_open_listed(selection, began).await?;
         }
         verification.finish(selection).await?;
-        if selection.closed {
-            self.copy_closed(&selection.query, report, &progress).await?;
-        }
-        let closed_left = self.count_closed_left(selection).await;
-        Ok(Report { closed_left, ..movement.report.into_inner() })
+        // Without them, an ID reuse policy would let finished work run again.
+        self.copy_closed(&selection.query, report, &progress).await?;
+        Ok(movement.report.into_inner())
     }
 
     /// Begins the runs that may request permits, oldest first, once the gates have counted all holders.
@@ -213,6 +228,9 @@ impl Migration {
         match moved {
             Err(error) if error.is_of_all() => return Err(error),
             Err(error) => {
+                if matches!(error, Error::RunningActivity { .. }) {
+                    movement.awaits_activity.store(true, Ordering::Relaxed);
+                }
                 for run in refused {
                     report.refuse(&run.workflow_id, &run.run_id, error.to_string());
                 }
@@ -221,7 +239,8 @@ impl Migration {
                 report.add_family(&moved);
                 movement.ready.lock().extend(moved.ready);
                 let mut ended_last = movement.ended_last.lock();
-                ended_last.extend(moved.top.clone().filter(|_| moved.runs > 0));
+                // A run that has just closed by itself must be listed as closed too, or it would not be copied.
+                ended_last.extend(moved.top.clone());
                 if ended_last.len() > WITNESSES {
                     ended_last.pop_front();
                 }

@@ -56,7 +56,7 @@ impl Migration {
     /// If a server does not answer, or refuses the caller.
     pub async fn plan(&self, selection: &Selection, progress: impl Fn(&Report)) -> Result<Report> {
         let begin = Instant::now();
-        let mut report = self.settings(true, selection.closed).await?;
+        let mut report = self.settings(true).await?;
         let held = self.hold_schedules(selection, true, &mut report).await?;
         let findings = Mutex::new(Findings { report, known: HashSet::new() });
         let plan_one = async |run: WorkflowExecution| {
@@ -68,11 +68,8 @@ impl Migration {
         let copies =
             lists::for_each_open(from, namespace, query, CopyRule::Skip, &plan_one).await?;
         findings.lock().report.inactive_copies = copies;
-        if selection.closed {
-            findings.lock().report.closed = self.count_closed(&selection.query).await?;
-        }
         let mut report = findings.into_inner().report;
-        report.closed_left = self.count_closed_left(selection).await;
+        report.closed = self.count_closed(&selection.query).await?;
         self.find_workers(&mut report.task_queues).await?;
         report.seconds = begin.elapsed().as_secs().saturating_mul(MOVE_FACTOR) + 1;
         Ok(report)
@@ -176,16 +173,6 @@ impl Migration {
             bytes: count(info.history_bytes),
             queues,
         })
-    }
-
-    /// See [`Report::closed_left`]. It is 0 if the old server cannot count.
-    pub(crate) async fn count_closed_left(&self, selection: &Selection) -> u64 {
-        if selection.closed {
-            return 0;
-        }
-        let (namespace, query) = (self.namespace.clone(), lists::only_finished(&selection.query));
-        let request = api::CountWorkflowExecutionsRequest { namespace, query };
-        self.from.count_workflow_executions(request).await.map_or(0, |all| all.count.unsigned_abs())
     }
 
     async fn count_closed(&self, query: &str) -> Result<u64> {

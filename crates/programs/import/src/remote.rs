@@ -6,8 +6,9 @@ use everspan_admin_api::{
     AdminClient, AllNamespaceLimits, CheckRunIdsRequest, CheckedRunIds, ConcurrencyLimit,
     ConcurrencyLimitList, ExportStandaloneRequest, ExportedStandalone, ImportRunRequest,
     ImportScheduleRequest, ImportedRun, ImportedSchedule, ListConcurrencyLimitsRequest,
-    ListNamespaceLimitsRequest, NamespaceLimits, RemoveConcurrencyLimitRequest,
-    SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
+    ListNamespaceLimitsRequest, NamespaceLimits, PauseWorkRequest, PausedWork,
+    RemoveConcurrencyLimitRequest, ResumeWorkRequest, SetConcurrencyLimitRequest,
+    SetNamespaceLimitsRequest,
 };
 use everspan_client::connect::Access;
 use everspan_execution::import::RESET_REQUEST_FEATURE;
@@ -315,6 +316,10 @@ impl Remote {
             -> api::ListWorkerDeploymentsResponse;
         workflows.list_workflow_rules(api::ListWorkflowRulesRequest)
             -> api::ListWorkflowRulesResponse;
+        workflows.create_workflow_rule(api::CreateWorkflowRuleRequest)
+            -> api::CreateWorkflowRuleResponse;
+        admin.pause_work(PauseWorkRequest) -> PausedWork;
+        admin.resume_work(ResumeWorkRequest) -> PausedWork;
         admin.list_namespace_limits(ListNamespaceLimitsRequest) -> AllNamespaceLimits;
         admin.set_namespace_limits(SetNamespaceLimitsRequest) -> NamespaceLimits;
         admin.list_concurrency_limits(ListConcurrencyLimitsRequest) -> ConcurrencyLimitList;

@@ -47,6 +47,8 @@ pub(crate) struct MovedFamily {
     pub(crate) ready: Vec<(Time, WorkflowExecution)>,
     pub(crate) events: u64,
     pub(crate) started_activities: u64,
+    /// The runs of which a worker started an activity between their last check and their end, with its type.
+    pub(crate) interrupted: Vec<(WorkflowExecution, String)>,
     /// Duplicate runs that were ended.
     pub(crate) merged: u64,
 }
@@ -74,8 +76,6 @@ pub struct Report {
     pub relatives: u64,
     /// Closed runs that were or would be copied.
     pub closed: u64,
-    /// Finished runs that the command does not copy. Terminated ones do not count, since a move terminates runs too.
-    pub closed_left: u64,
     /// Inactive copies on the old server. They stay there.
     pub inactive_copies: u64,
     /// Duplicate runs that were or would be ended. Their signals go to the workflows that have moved.
@@ -87,8 +87,7 @@ pub struct Report {
     pub events: u64,
     /// Size of all histories.
     pub bytes: u64,
-    /// Activities that a worker of the old server is running. Their attempt times out here, unless it is completed
-    /// here.
+    /// Started activities. A move waits for them, unless another service completes them.
     pub started_activities: u64,
     pub task_queues: BTreeMap<String, QueueReport>,
     /// Number of runs that cannot move, or did not.
@@ -137,6 +136,13 @@ impl Report {
         self.events += moved.events;
         self.started_activities += moved.started_activities;
         self.merged += moved.merged;
+        for (run, activity_type) in &moved.interrupted {
+            let reason = format!(
+                "a worker of the old server started its activity {activity_type:?} while it moved: the attempt will \
+                 time out, and follow its retry policy"
+            );
+            self.warn(run, reason);
+        }
     }
 
     pub(crate) fn fault(&mut self, run: &WorkflowExecution, reason: String) {

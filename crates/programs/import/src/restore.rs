@@ -46,6 +46,7 @@ pub use self::{
 use crate::{
     error::{Error, Result, none_if_missing},
     lists,
+    pauses::Pauses,
     remote::Remote,
     source::{Source, execution},
     target::Target,
@@ -209,6 +210,9 @@ impl NamespaceRestore {
         if copying.copy_runs(&selected).await? {
             if selected.is_whole() {
                 copying.copy_closed_standalones().await?;
+            }
+            if !copying.has_begun {
+                Pauses::missing(from, copying.to).await?.copy_to(copying.to).await?;
             }
             claim::advance(&self.to, order, RestoreStage::Beginning, 0).await?;
             copying.record(|report| report.stage = RestoreStage::Beginning);

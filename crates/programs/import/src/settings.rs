@@ -1,4 +1,4 @@
-//! Settings that runs need: the namespace, its size limits, search attributes, Nexus endpoints.
+//! Settings that runs need: the namespace, its size limits, search attributes, pauses, Nexus endpoints.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use tonic::Code;
 use crate::{
     error::{Error, Result, none_if_missing},
     migration::Migration,
+    pauses::Pauses,
     remote::Remote,
     report::Report,
     source::execution,
@@ -137,7 +138,7 @@ impl Migration {
     ///
     /// # Errors
     /// If a server does not answer or refuses the caller, or if a search attribute has another type here.
-    pub(crate) async fn settings(&self, is_plan: bool, copies_closed: bool) -> Result<Report> {
+    pub(crate) async fn settings(&self, is_plan: bool) -> Result<Report> {
         let mut report = Report { namespace: self.namespace.clone(), ..Report::default() };
         let on_target = self.namespace_of(&self.to).await?;
         let on_source = self.namespace_of(&self.from).await?.unwrap_or_default();
@@ -147,7 +148,7 @@ impl Migration {
         }
         if let Some(on_target) = &on_target {
             let (old, new) = (retention_hours(&on_source), retention_hours(on_target));
-            if copies_closed && retention_seconds(on_target) < retention_seconds(&on_source) {
+            if retention_seconds(on_target) < retention_seconds(&on_source) {
                 if !is_plan {
                     self.copy_retention(&on_source).await?;
                 }
@@ -161,13 +162,18 @@ impl Migration {
                 report.differing_settings.push(line);
             }
             let both = [&on_source, on_target].map(Retention::from_description);
-            self.compare_completed_retention(both, is_plan, copies_closed, &mut report).await?;
+            self.compare_completed_retention(both, is_plan, &mut report).await?;
         } else {
             report.settings.push(self.make_namespace(is_plan).await?);
         }
         self.copy_size_limits(is_plan, &mut report).await?;
         self.make_search_attributes(is_plan, on_target.is_some(), &mut report.settings).await?;
         self.make_concurrency_limits(is_plan, on_target.is_some(), &mut report.settings).await?;
+        let pauses = Pauses::missing(self.source(), self.target()).await?;
+        report.settings.extend(pauses.descriptions());
+        if !is_plan {
+            pauses.copy_to(self.target()).await?;
+        }
         self.make_endpoints(is_plan, &mut report).await?;
         Ok(report)
     }
@@ -177,11 +183,10 @@ impl Migration {
         &self,
         [source, target]: [Retention; 2],
         is_plan: bool,
-        copies_closed: bool,
         report: &mut Report,
     ) -> Result<()> {
         let (old, new) = (source.completed_entry(), target.completed_entry());
-        if copies_closed && target.completed.is_some_and(|kept| kept < source.shortest()) {
+        if target.completed.is_some_and(|kept| kept < source.shortest()) {
             report.settings.push(format!(
                 "the retention of completed runs {old} instead of {new}, which would delete copied workflows"
             ));

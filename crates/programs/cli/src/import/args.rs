@@ -120,9 +120,10 @@ pub(crate) struct ImportArgs {
     /// Only workflows that match this filter, with their parents and children
     #[arg(long, short = 'q', value_name = "FILTER", requires = "from-address")]
     pub(crate) query: Option<String>,
-    /// Copy closed workflows, too
-    #[arg(long, requires = "from-address")]
-    pub(crate) closed: bool,
+    /// Activity type that another service completes by token or ID; repeatable. Workflows that wait for it are
+    /// migrated at once, and that service must then use the new address
+    #[arg(long, value_name = "TYPE", requires = "from-address")]
+    pub(crate) async_activity: Vec<String>,
     /// Dry run: report what can and cannot be migrated
     #[arg(long, requires = "from-address")]
     pub(crate) plan: bool,
@@ -130,10 +131,10 @@ pub(crate) struct ImportArgs {
     #[arg(long, requires = "plan", conflicts_with_all = ["undo", "verify"])]
     pub(crate) strict: bool,
     /// Return workflows to the source server, unless they have made progress here
-    #[arg(long, requires = "from-address", conflicts_with_all = ["plan", "closed"])]
+    #[arg(long, requires = "from-address", conflicts_with = "plan")]
     pub(crate) undo: bool,
     /// Only compare the two servers, as every migration does at its end
-    #[arg(long, requires = "from-address", conflicts_with_all = ["plan", "closed", "undo"])]
+    #[arg(long, requires = "from-address", conflicts_with_all = ["plan", "undo"])]
     pub(crate) verify: bool,
     /// What to do if a client starts an already migrated workflow again on the source server: terminate the duplicate
     /// (end), migrate it if the first run has closed (run), or terminate the first run and migrate the duplicate
@@ -182,7 +183,11 @@ impl ImportArgs {
             Some(DuplicateRunFlag::Run) => DuplicateRunPolicy::Run,
             Some(DuplicateRunFlag::Replace) => DuplicateRunPolicy::Replace,
         };
-        Options { duplicate_runs, drops_unknown_fields: self.drop_unknown_fields }
+        Options {
+            duplicate_runs,
+            drops_unknown_fields: self.drop_unknown_fields,
+            async_activities: self.async_activity.clone(),
+        }
     }
 
     pub(super) fn mode(&self) -> Mode {

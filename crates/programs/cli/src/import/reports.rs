@@ -44,7 +44,7 @@ impl Progress {
         self.line(|| {
             let Report { namespace, runs, closed, refused, verified, .. } = report;
             format!(
-                "{namespace}: {runs} open and {}, {refused} rejected, {verified} verified",
+                "{namespace}: {runs} open and {}, {refused} waiting or rejected, {verified} verified",
                 pluralize(closed, "closed workflow")
             )
         });
@@ -88,12 +88,6 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
     if report.closed > 0 {
         let verb = if is_plan { "can be copied" } else { "copied" };
         text += &format!("  {} {verb}\n", pluralize(report.closed, "closed workflow"));
-    }
-    if report.closed_left > 0 {
-        text += &format!(
-            "  {} left out. Unless --closed copies them, their IDs can start again despite REJECT_DUPLICATE\n",
-            pluralize(report.closed_left, "closed workflow")
-        );
     }
     if report.inactive_copies > 0 {
         text += &format!(
@@ -166,7 +160,7 @@ fn plan(report: &Report) -> String {
     );
     if report.started_activities > 0 {
         text += &format!(
-            "  {} in progress. Stop the workers and wait for them, or their attempts time out here\n",
+            "  {} in progress. The migration waits 30 s for them, except for the types in --async-activity\n",
             counted_as(report.started_activities, "activity is", "activities are")
         );
     }

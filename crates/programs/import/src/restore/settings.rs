@@ -79,19 +79,6 @@ impl Copying<'_> {
         })
         .await?;
         pages(async |next_page_token| {
-            let request = api::ListWorkflowRulesRequest { namespace: namespace(), next_page_token };
-            let page = remote.list_workflow_rules(request).await?;
-            for spec in page.rules.iter().filter_map(|rule| rule.spec.as_ref()) {
-                warn(
-                    "workflow rule",
-                    &spec.id,
-                    "create it in the new namespace if it should apply",
-                );
-            }
-            Ok(page.next_page_token)
-        })
-        .await?;
-        pages(async |next_page_token| {
             let request = operator::ListNexusEndpointsRequest {
                 page_size: PAGE,
                 next_page_token,
