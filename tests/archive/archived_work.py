@@ -125,7 +125,9 @@ def archive_shop(node: harness.Process, directory: pathlib.Path) -> ArchivedShop
     shop, other = Namespace([node.address], "default"), Namespace([node.address], "other")
     on, hour = "ARCHIVAL_STATE_ENABLED", {"seconds": 3600}
     config = {"history_archival_state": on, "visibility_archival_state": on}
-    shop.call("UpdateNamespace", config=config | {"workflow_execution_retention_ttl": hour})
+    shop.call("UpdateNamespace", config=config)
+    shorten = ("namespace", "update", "default", "--retention", "1h", "--yes")
+    harness.run_everspan(*shorten, "--address", node.address, check=True)
     other.call(
         "RegisterNamespace", workflow_execution_retention_period=hour, visibility_archival_state=on
     )

@@ -72,21 +72,23 @@ def test_each_node_reads_and_a_deletion_survives_a_failover(tmp_path: pathlib.Pa
         shop.await_archived(13)
         clock.jump()
         becomes(shop.live, 0)
+        before = shop.archived()
         for node in cluster.nodes:
             through = Namespace([node.address], shop.name)
             assert through.history(kept) == history and len(through.archived()) == 13
             assert series(node, 'everspan_archive_reads_total{kind="history",outcome="ok"}') >= 1
             assert series(node, 'everspan_archive_read_seconds_count{kind="scan"}') >= 1
 
-        shop.close(shop.start("ann-new"))
-        shop.await_archived(14)
-        job = shop.delete_all("WorkflowId STARTS_WITH 'ann'", per_second=6)
+        for number in range(13):
+            shop.close(shop.start(f"bob-{number}"))
+        shop.await_archived(26)
+        job = shop.delete_all("WorkflowId STARTS_WITH 'bob'", per_second=6)
         done = 'everspan_batch_executions_total{outcome="done"}'
         becomes(lambda: any(series(node, done) >= 3 for node in cluster.nodes), True)
         max(cluster.nodes, key=lambda node: series(node, done)).kill9()
         becomes(lambda: shop.progress(job), (True, 13, 13, 0))
-        shop.await_archived(1)
-        assert shop.archived() == [kept.run_id]
+        shop.await_archived(13)
+        assert shop.archived() == before
 
 
 def test_each_node_erases(tmp_path: pathlib.Path) -> None:
@@ -226,6 +228,7 @@ def test_a_restored_copy_leaves_the_archive_alone(tmp_path: pathlib.Path) -> Non
         original.await_archived(2)
         cluster(servers[0], "backup", "--to", backup)
         cluster(servers[1], "restore", "--from", backup)
+        cluster(servers[1], "thaw")
         copy, before = Namespace([servers[1].address], original.name), objects_in(store)
         copy.call("DeleteWorkflowExecution", workflow_execution=first)
         [third] = copy.closed(1)

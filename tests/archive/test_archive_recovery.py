@@ -42,7 +42,8 @@ def test_deleted_runs_come_back_for_a_week(site: ArchiveSite) -> None:
     site.run("workflow", "delete", "-w", runs[3].workflow_id)
     shop.await_archived(3)
     site.pass_days(6)
-    shop.delete_all("WorkflowType = 'Order'")
+    for run in runs[:3]:
+        site.run("workflow", "delete", "-w", run.workflow_id)
     shop.await_archived(0)
     assert (shop.archived(), site.stored()) == ([], ids(runs))
     assert shop.refusal("DescribeWorkflowExecution", execution=runs[0])[0] == "NOT_FOUND"
@@ -144,13 +145,14 @@ def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: ArchiveSite) ->
     site.run("archive", "retention", "forever")
     site.run("workflow", "erase", "-w", "person", "-y")
     shop.close(twice)
-    shop.delete_all("WorkflowId STARTS_WITH 'order'")
+    for run in old:
+        site.run("workflow", "delete", "-w", run.workflow_id)
     becomes(shop.archived, [twice.run_id])
     site.delete_namespace(shop)
     site.pass_days(3)
 
     shop = site.start()
-    site.run("cluster", "restore", "--from", site.directory / "backup", "--frozen")
+    site.run("cluster", "restore", "--from", site.directory / "backup")
     assert shop.live() == 1, "only the archive knows of the erasure"
     site.run("cluster", "promote")
     assert shop.status()["retention_days"] == 0

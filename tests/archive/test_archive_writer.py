@@ -7,6 +7,7 @@ import pathlib
 import re
 import shutil
 import subprocess
+import time
 import uuid
 import zlib
 from collections.abc import Iterator
@@ -28,12 +29,11 @@ from archives import (
     histories_in,
     objects_in,
     run_ids_in,
-    series,
 )
 from nodes import PATIENCE
 from support import harness
 from support.conversations import words
-from support.polling import becomes
+from support.polling import becomes, until
 
 pytestmark = pytest.mark.everspan
 
@@ -159,6 +159,9 @@ def test_a_store_that_is_gone(site: ArchiveSite) -> None:
     becomes(lambda: site.gauge("everspan_archive_oldest_pending_seconds", shop) > 24 * HOUR, True)
     assert site.gauge("everspan_archive_pending_runs", shop) == 3
 
+    # Otherwise the restart would look like a jump of the clock.
+    mark = site.node.data_dir / "everspan.clock"
+    until(lambda: int(mark.read_text().split()[0]) / 1e9 > time.time() + site.clock.ahead - HOUR)
     # A restarted node finds an empty directory where the store was mounted.
     site.node.restart()
     becomes(lambda: "no longer has the archive" in shop.status()["problem"], True)
@@ -222,8 +225,7 @@ def test_erasure_leaves_no_byte(site: ArchiveSite) -> None:
     becomes(folder.exists, False)
 
 
-def test_a_deletion_by_filter_reaches_the_archive(site: ArchiveSite) -> None:
-    """The command names both numbers. The job waits for the store, and counts each run once."""
+def test_a_deletion_by_filter_reaches_only_the_copies_of_counted_runs(site: ArchiveSite) -> None:
     shop, other = site.namespace().register(), site.namespace().register()
     old = [shop.close(shop.start(f"ann-{n % 2}")) for n in range(3)]
     kept, foreign = shop.closed(1), [other.close(other.start("ann-0"))]
@@ -242,22 +244,15 @@ def test_a_deletion_by_filter_reaches_the_archive(site: ArchiveSite) -> None:
 
     asked = delete(shop, "-q", query)
     assert asked.returncode == 1 and "Delete 2 runs" in asked.stderr
-    assert "4 from the archive" in asked.stderr
     plain = site.namespace().register(None)
     assert f"0 runs in the namespace {plain.name} of" in delete(plain, "-q", query).stderr
     assert old[2].run_id in delete(shop, "-w", "ann-0").stdout
     shop.await_archived(4)
 
-    failed = 'everspan_archive_reads_total{kind="scan",outcome="unavailable"}'
-    before, folder = series(site.node, failed), site.store / shop.id
-    away = folder.rename(site.store / f"away-{shop.name}")
     job = shop.delete_all(query)
-    becomes(lambda: series(site.node, failed) > before, True)
-    assert shop.live() == 0 and not shop.progress(job)[0]
-    away.rename(folder)
-    becomes(lambda: shop.progress(job), (True, 4, 4, 0))
-    shop.await_archived(1)
-    assert (shop.archived(), other.archived()) == (ids(kept), ids(foreign))
+    becomes(lambda: shop.progress(job), (True, 2, 2, 0))
+    shop.await_archived(3)
+    assert (shop.archived(), other.archived()) == (ids([*kept, *old[:2]]), ids(foreign))
 
 
 def test_a_deletion_without_a_run_id_goes_on_to_the_earlier_run(site: ArchiveSite) -> None:

@@ -176,7 +176,8 @@ def test_only_pruning_deletes(shop: Namespace) -> None:
     assert shop.export() == before
     shop.apply(without_override, "--prune", "--yes")
     assert "acme =" not in shop.export()
-    shop.run("workflow", "start", "--type", "T", "-t", "q", "--search-attribute", 'Customer="a"')
+    shop.run("workflow", "start", "--type", "T", "-tq", "-ww", "--search-attribute", 'Customer="a"')
+    shop.run("workflow", "terminate", "-w", "w")
     assert "is empty" in shop.apply("# The template step failed.\n", "--prune", "--yes", code=1)
     pruned = shop.apply(f'namespace = "{shop.name}"', "--prune", "--yes")
     assert pruned.count("delete ") == 6 and "make Customer unsearchable in 1 run" in pruned
@@ -436,19 +437,20 @@ def test_dry_run_leaves_an_existing_namespace_unchanged(shop: Namespace) -> None
     assert (shop.export(), shop.json("notify", "list")) == (before, subscriptions)
 
 
-def test_plan_names_its_target_and_warns_of_an_overridden_namespace(shop: Namespace) -> None:
+def test_plan_names_its_target_and_a_contradicting_namespace_needs_the_flag(
+    shop: Namespace,
+) -> None:
     shop.file.write_text(
         f'namespace = "{shop.name}"\n[schedules."a\\ndelete b"]\ntype = "T"\ntask_queue = "q"'
     )
     words = ("apply", shop.file, "--dry-run", "--address", shop.server.address)
-    done = run_everspan(*words, environment={"TEMPORAL_NAMESPACE": "staging"})
-    assert done.stdout.startswith(f"Plan for the namespace {shop.name} at {shop.server.address}\n")
-    assert f"namespace {shop.name} overrides staging" in done.stderr
-    assert "\ndelete b" not in done.stdout + done.stderr
-    assert (
-        "overrides"
-        not in run_everspan(*words, environment={"TEMPORAL_NAMESPACE": shop.name}).stderr
-    )
+    staging = {"TEMPORAL_NAMESPACE": "staging"}
+    refused = run_everspan(*words, environment=staging)
+    assert (refused.returncode, refused.stdout) == (1, "") and "Pass --namespace" in refused.stderr
+    for flags, variables in [(["-n", shop.name], staging), ([], {"TEMPORAL_NAMESPACE": shop.name})]:
+        done = run_everspan(*words, *flags, environment=variables)
+        heading = f"Plan for the namespace {shop.name} at {shop.server.address}\n"
+        assert done.stdout.startswith(heading) and "\ndelete b" not in done.stdout + done.stderr
 
 
 def test_pruning_counts_buffered_starts_and_queued_workflows(shop: Namespace) -> None:
@@ -494,13 +496,42 @@ def test_file_prunes_only_what_its_owner_alone_has_applied(shop: Namespace) -> N
     assert shop.export() == unowned
 
 
-def test_owners_learn_of_shared_parts_and_keep_each_others_attributes(shop: Namespace) -> None:
+def test_owner_takes_over_a_part_and_keeps_the_other_s_attributes(shop: Namespace) -> None:
     shop.apply('owner = "pay"\nsearch_attributes.N = "Int"\nlimits.open = 9')
     mail = f'owner = "mail"\nlimits.open = 5\n{SCHEDULE}search_attributes.N = 1'
-    assert "the file of pay also sets limits.open" in shop.apply(mail)
+    assert "limits.open belongs to pay" in shop.apply(mail, code=1)
+    shop.apply(mail, "--take-over", "--yes")
     plan = shop.apply('owner = "pay"', "--prune", "--yes")
     assert "kept: search attribute N, because the schedule s sets it" in plan
     assert shop.apply(mail).endswith("matches the file\n")
+
+
+@pytest.mark.parametrize(
+    ("change", "conflict"),
+    [(f'{SCHEDULE}cron = "0 4 * * *"', "the schedule s"), ('retention = "1d"', "retention")],
+)
+def test_another_owner_s_part_changes_only_with_take_over(
+    shop: Namespace, change: str, conflict: str
+) -> None:
+    shop.apply(f'owner = "pay"\nretention = "30d"\n{SCHEDULE}')
+    before = shop.export()
+    for owner in ('owner = "mail"\n', ""):
+        assert f"{conflict} belongs to pay" in shop.apply(owner + change, code=1)
+    shop.apply('owner = "mail"\nretention = "30d"')
+    assert shop.export() == before
+    shop.apply(f'owner = "mail"\n{change}', "--take-over", "--yes")
+    assert shop.export() != before
+    assert "matches the file" in shop.apply(f'owner = "mail"\n{change}')
+
+
+def test_pruning_keeps_an_attribute_while_a_workflow_is_open(shop: Namespace) -> None:
+    shop.apply('owner = "pay"\nsearch_attributes.Tier = "Int"')
+    shop.run("workflow", "start", "--type", "T", "-t", "q", "-w", "open")
+    assert "1 open workflow may still set it" in shop.apply('owner = "pay"', "--prune", "--yes")
+    assert "Tier" in shop.export()
+    shop.run("workflow", "terminate", "-w", "open")
+    shop.apply('owner = "pay"', "--prune", "--yes")
+    assert "Tier" not in shop.export()
 
 
 def test_plan_lists_differences_that_it_keeps(shop: Namespace) -> None:
@@ -574,5 +605,7 @@ def test_temporal_server_gets_what_it_supports(tmp_path: pathlib.Path) -> None:
         # Its lists of schedules are eventually consistent.
         until(lambda: 'cron = "0 4 * * *"' in shop.export(), shop.export)
         assert "delete schedule s" in shop.apply(text.split("[")[0], "--prune", "--yes")
+        pruned = shop.apply('owner = "pay"', "--prune", "--yes")
+        assert "other namespaces of this server may share it" in pruned and "N = " in shop.export()
     finally:
         server.stop()

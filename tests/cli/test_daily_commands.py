@@ -218,6 +218,6 @@ def test_a_batch_job_in_its_own_namespace(durable_server: Process) -> None:
     assert f"Failed {suggested[3]} Signal" in run("batch", "list")
     assert "there is no batch job j" in run("batch", "describe", "--job-id", "j", code=1)
     assert "already ended" in run(*stop, code=1)
-    assert "5 runs (5 running), 0 schedules" in run("namespace", "delete", code=1)
+    assert "5 runs (5 open), 0 schedules" in run("namespace", "delete", code=1)
     run("namespace", "delete", "--yes")
     assert "not found" in run("namespace", "describe", code=1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
+import pathlib
 import re
 import socket
 import subprocess
@@ -115,7 +116,7 @@ RESET = "--reason r -t FirstWorkflowTask"
 ASKS = {
     "apply": ("shorter.toml", "0 closed runs"),
     "archive retention": ("1d", "0 runs of 2"),
-    "namespace delete": ("", "5 runs (3 running)"),
+    "namespace delete": ("", "5 runs (3 open)"),
     "namespace update": ("--retention 1h", "0 closed runs"),
     "workflow cancel": (ALL, "3 open workflows"),
     "workflow delete": (ALL, "5 runs"),
@@ -139,8 +140,8 @@ DESTROYS_NO_WORK = {
     "archive": "abandon status take-over undelete",
     "backup": "list new-key reencrypt status take-over verify",
     "batch": "describe list terminate update",
-    "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore set-nodes "
-    "shards split "
+    "cluster": "add-node allow-anonymous backup drain drill merge nodes rebalance remove-node "
+    "restore set-nodes shards split "
     "status switch-over thaw transfer-leader unshipped verify",
     "keys": "create list revoke",
     "limits": "clear list set",
@@ -425,6 +426,21 @@ def recorder() -> Iterator[HeaderRecorder]:
 def test_headers_reach_the_server(node: Process, recorder: HeaderRecorder, line: str) -> None:
     run(node, f"--address {recorder.address} {line} --grpc-meta a=b --api-key k --tls=false")
     assert (recorder.headers["a"], recorder.headers["authorization"]) == ("b", "Bearer k")
+
+
+@pytest.mark.parametrize("line", CALLS)
+def test_the_variables_select_the_profile(
+    node: Process, recorder: HeaderRecorder, line: str, tmp_path: pathlib.Path
+) -> None:
+    file = tmp_path / "temporal.toml"
+    file.write_text(
+        f'[profile.default]\naddress = "{node.address}"\n'
+        f'[profile.production]\naddress = "{recorder.address}"\nnamespace = "shop"\n'
+        'grpc_meta = { a = "b" }\n'
+    )
+    variables = {"TEMPORAL_CONFIG_FILE": str(file), "TEMPORAL_PROFILE": "production"}
+    done = run_everspan(*line.split(), environment=variables, cwd=node.log.parent, input="")
+    assert done.returncode != 0 and recorder.headers.get("a") == "b", done.stderr
 
 
 def test_an_import_with_two_servers_ignores_the_variables(

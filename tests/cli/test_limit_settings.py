@@ -274,6 +274,7 @@ def test_declared_limits_wait_for_the_upgrade_and_survive_a_backup(tmp_path: pat
             own.address,
             check=True,
         )
+        run_everspan("cluster", "thaw", "--address", own.address, check=True)
         assert [settings(limit) for limit in as_json(own, "list")] == expected
 
 

@@ -194,6 +194,7 @@ def test_a_profile_yields_to_flags_and_variables(
     assert dead in run("schedule", "list", "--config-file", str(file), code=1)
     assert "covers all namespaces" in run("limits", "list", "--profile", "prod")
     assert "did you mean `prod`" in run("stuck", "--profile", "prd", code=1)
-    released = ("limits", "list", "--address", durable_server.address)
-    assert "ignores TEMPORAL_PROFILE" in run(*released, TEMPORAL_PROFILE="missing")
-    assert "ignores" in run("workflow", "count", "--address", durable_server.address)
+    assert dead in run("stuck", code=1), "the default profile"
+    own = ("limits", "list", "--address", durable_server.address)
+    assert "missing" in run(*own, code=1, TEMPORAL_PROFILE="missing")
+    run(*own, "--disable-config-file", TEMPORAL_PROFILE="missing")

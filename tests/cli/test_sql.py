@@ -42,6 +42,7 @@ from temporalio.worker import Worker
 from archives import Clock, settings
 from support.harness import Process, admin_key_setting, binary, process
 from support.polling import becomes, eventually
+from support.rpcs import CONFIRMED_RETENTION
 
 pytestmark = pytest.mark.everspan
 
@@ -98,7 +99,7 @@ class Sleeps:
 
 async def configure(client: Client, **fields: Any) -> None:
     request = UpdateNamespaceRequest(namespace=client.namespace, config=NamespaceConfig(**fields))
-    await client.workflow_service.update_namespace(request)
+    await client.workflow_service.update_namespace(request, metadata=CONFIRMED_RETENTION)
 
 
 @dataclass

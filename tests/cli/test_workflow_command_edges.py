@@ -169,7 +169,6 @@ def test_mistakes_are_named(shell: Shell, name: str, tmp_path: pathlib.Path) -> 
         (2, "--workflow-id", (*reset, "-q", "a = 1", "-t", "LastContinuedAsNew")),
         (2, "--follow", ("show", "-w", name, "--reverse", "-f")),
         (1, "nothing responds", ("list", "--address", f"127.0.0.1:{free_port()}")),
-        (1, "does not use TLS", ("list", "--api-key", "secret")),
         (1, "not found", ("describe", "-w", name)),
     ]:
         out, err = shell.run("workflow", *words, code=code)
@@ -381,6 +380,6 @@ def test_settings_of_temporal_are_not_ignored(shell: Shell, tmp_path: pathlib.Pa
     file = tmp_path / ".config/temporalio/temporal.yaml"
     file.parent.mkdir(parents=True)
     file.write_text("env:\n  default:\n    namespace: other\n")
-    _, warning = shell.run("workflow", "count")
-    assert str(file) in warning and "the namespace default at" in warning
-    assert shell.run("workflow", "count", "--disable-config-file")[1] == ""
+    _, err = shell.run("workflow", "count", code=1)
+    assert str(file) in err and "Pass --namespace" in err
+    assert shell.run("workflow", "count", "-n", "default")[1] == ""

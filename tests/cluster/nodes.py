@@ -267,6 +267,7 @@ data_dir = "{node.data}"
 address = "{node.address}"
 [http]
 address = "{node.http}"
+{"" if host == "127.0.0.1" else "[auth]\nallow_anonymous = true"}
 [search_attributes]
 create = [{attributes}]
 [cluster]

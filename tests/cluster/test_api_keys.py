@@ -102,6 +102,7 @@ async def test_all_nodes_know_them(tmp_path: pathlib.Path, guarded: dict[str, st
         own = create(new.nodes[0])
         done = new.command("restore", "--from", backup)
         assert done.returncode == 0, done.stderr
+        assert new.command("promote").returncode == 0
         await until_all(new, kept, True)
         await until_all(new, own, True)
         for node in new.nodes:

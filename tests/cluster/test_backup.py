@@ -125,6 +125,7 @@ async def test_a_cluster_goes_on_elsewhere(tmp_path: pathlib.Path) -> None:
         address = new.nodes[2].address
         said = await asyncio.to_thread(works, address, "restore", "--from", str(backup))
         assert said.startswith("restored: ") and "everspan cluster promote" in said
+        await asyncio.to_thread(works, address, "promote")
         assert new.look()["id"] != identity
         client = await Client.connect(new.nodes[0].address)
         async with worker(client, queue):
@@ -199,6 +200,7 @@ async def test_a_single_node(tmp_path: pathlib.Path) -> None:
         assert "4 shards" in works("nowhere:1", "restore", "--check", "--from", str(backup))
 
         works(other.address, "restore", "--from", str(backup))
+        works(other.address, "promote")
         client = await Client.connect(other.address)
         assert (await client.count_workflows("TaskQueue = 'queue'")).count == 20
         history = await client.get_workflow_handle("large").fetch_history()

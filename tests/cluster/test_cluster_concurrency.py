@@ -155,6 +155,7 @@ async def test_limits_hold_through_a_kill_a_split_and_a_restore(tmp_path: pathli
 
     with make(tmp_path / "new") as new:
         works(new.nodes[0].address, "restore", "--from", str(backup))
+        works(new.nodes[0].address, "promote")
         client = await Client.connect(new.nodes[1].address)
         steps.allowed = 1_000_000
         async with steps.worker(client):

@@ -71,6 +71,7 @@ async def test_the_index_comes_with_the_last_node(tmp_path: pathlib.Path) -> Non
             ).wait()
             == 0
         )
+        harness.run_everspan("cluster", "thaw", "--address", restored.address, check=True)
         client = await Client.connect(restored.address)
         await assert_found_by_ancestors_and_start(client)
         until(lambda: restored.log.read_text().count(INDEXED) == 4, restored.tail)

@@ -97,6 +97,7 @@ async def test_every_copy_has_the_same_events(tmp_path: pathlib.Path) -> None:
             await check(imported.address)
     with process(tmp_path / "restored") as restored:
         cli(restored, "cluster", "restore", "--from", tmp_path / "all.backup")
+        cli(restored, "cluster", "promote")
         await check(restored.address)
 
 

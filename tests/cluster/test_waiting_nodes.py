@@ -168,7 +168,7 @@ def test_configured_namespaces_follow_a_thaw(tmp_path: pathlib.Path) -> None:
         assert old.command("backup", "--to", backup).returncode == 0
     with make(tmp_path / "new", count=1) as new:
         url = f"http://{new.nodes[0].http}/api/v1/namespaces/late"
-        assert new.command("restore", "--from", backup, "--frozen").returncode == 0
+        assert new.command("restore", "--from", backup).returncode == 0
         new.nodes[0].environment = late
         new.nodes[0].restart()
         assert requests.get(url, timeout=10).status_code == 404

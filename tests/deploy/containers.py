@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from support.polling import until
 
 VOLUME = "/var/lib/everspan"
+ANONYMOUS = "--env=EVERSPAN_AUTH_ALLOW_ANONYMOUS=true"
 
 
 def obstacle() -> str | None:

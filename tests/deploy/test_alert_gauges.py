@@ -100,7 +100,7 @@ class IdleCluster:
     shop: str = ""
     # When a run of `shop` closed. The store of its archive is gone.
     closed: float = 0
-    # When the restored cluster began. The store has the backup of the one before.
+    # When the restored cluster was thawed. The store has the backup of the one before.
     restored: float | None = None
 
     @property
@@ -195,11 +195,12 @@ def restore(site: IdleCluster) -> None:
     site.command("backup", "--to", backup)
     site.cluster.stop()
     directory.mkdir()
-    site.restored = site.now()
     shards, site.cluster = site.cluster.shards, make(directory, environment=site.environment)
     site.cluster.start()
     site.await_count("backlog")
     site.command("restore", "--from", backup)
+    site.command("thaw")
+    site.restored = site.now()
     site.cluster.shards = shards
 
 

@@ -69,12 +69,21 @@ def test_the_user_owns_only_the_volume(files: Files) -> None:
 def test_a_server_is_reachable_and_healthy(
     files: Files, client: ReadmeClient, tmp_path: pathlib.Path, command: str
 ) -> None:
-    with Container(files, tmp_path / "volume").started(*command.split()) as container:
+    flags = [] if command else [containers.ANONYMOUS]
+    with Container(files, tmp_path / "volume", *flags).started(*command.split()) as container:
         container.wait_until_healthy()
         client.run()
         assert container.stop(signal.Signals[container.config["StopSignal"]]) == 0
     assert container.check().returncode == 1
     assert (tmp_path / "volume/everspan.lock").exists() == (not command)
+
+
+def test_a_server_without_authentication_or_consent_names_the_variable(
+    files: Files, tmp_path: pathlib.Path
+) -> None:
+    with Container(files, tmp_path / "volume").started() as container:
+        assert container.process.wait(60) == 1
+    assert "EVERSPAN_AUTH_ALLOW_ANONYMOUS=true" in container.log.read_text()
 
 
 def test_dev_keeps_its_data_in_the_volume_across_a_kill(

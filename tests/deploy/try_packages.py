@@ -167,7 +167,9 @@ def try_image(package: Package, directory: Path) -> None:
             with server(program, directory) as client:
                 client.run()
         else:
-            with containers.Container(files, directory / "volume").started() as container:
+            with containers.Container(
+                files, directory / "volume", containers.ANONYMOUS
+            ).started() as container:
                 container.wait_until_healthy()
                 ReadmeClient("127.0.0.2:7233", engine.enter).run()
 

@@ -124,6 +124,7 @@ async def test_histories_survive_a_kill_a_reset_and_a_restore(
     for server in (restored, limited):
         server.start()
         command(server, "restore", "--from", str(tmp_path / "backup"))
+        command(server, "thaw")
         assert await checked_history(server.address, "one") == history
         server.stop()
     directories = [tmp_path / str(n) for n in range(3)]
@@ -167,7 +168,7 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
     server.release, server.environment = None, {}
     server.restart()
     command(server, "backup", "--to", str(tmp_path / "newer"))
-    with pytest.raises(AssertionError, match="the backup needs protocol 17"):
+    with pytest.raises(AssertionError, match="the backup needs protocol 18"):
         command(restored, "restore", "--from", str(tmp_path / "newer"))
     server.release = release_0_4()
     with pytest.raises(pytest.fail.Exception, match="protocol"):

@@ -121,6 +121,7 @@ async def test_runs_go_on_in_the_new_forms(tmp_path: pathlib.Path) -> None:
 
     with restored:
         command(restored, "restore", "--from", str(tmp_path / "backup"))
+        command(restored, "promote")
         assert await checked_history(restored.address, "closed") == history
         await work(restored, open=2)
         await check(restored, old=4, closed=6, open=5)

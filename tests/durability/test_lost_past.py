@@ -189,6 +189,7 @@ class Nodes:
         node.start()
         if backup:
             everspan("cluster", "restore", "--from", backup, "--address", node.address)
+            everspan("cluster", "promote", "--address", node.address)
         return node
 
     def backup(self) -> pathlib.Path:

@@ -286,4 +286,5 @@ def test_power_cut_of_a_backup_and_a_restore(
         # It serves nobody until it has all: only its process is waited for.
         with other.killed_afterwards():
             run(*restore)
+            run(*everspan, other.address, "promote")
             check(other.address, acknowledged)

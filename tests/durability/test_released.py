@@ -75,6 +75,7 @@ async def test_released_backup(commit: str, shards: str, tmp_path: pathlib.Path)
     with own.killed_afterwards():
         command = [harness.binary(), "cluster", "--address", own.address, "restore"]
         subprocess.run([*command, "--from", tmp_path / "backup"], check=True, timeout=60)
+        subprocess.run([*command[:-1], "promote"], check=True, timeout=60)
         client = await Client.connect(own.address)
         assert await look(client) == wanted
         await asyncio.wait_for(go_on(client), 60)

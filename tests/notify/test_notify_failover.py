@@ -114,6 +114,7 @@ async def test_a_standby_and_a_restored_copy_send_once_promoted(tmp_path: pathli
         await orders(east.address, ids)
         works(east.address, "backup", "--to", backup)
         works(copy.address, "restore", "--from", backup)
+        works(copy.address, "thaw")
         west.await_following()
         becomes(lambda: waiting(west.address), len(ids))
         east.kill()

@@ -72,6 +72,7 @@ class Issuer:
             "EVERSPAN_OPENID_CLIENT_ID": CLIENT,
             "EVERSPAN_OPENID_CLIENT_SECRET_FILE": str(secret),
             "EVERSPAN_AUTH_JWT_KEYS": f"{self.address}/keys",
+            "EVERSPAN_AUTH_JWT_AUDIENCES": f"{CLIENT},temporal",
         }
 
     def close(self) -> None:

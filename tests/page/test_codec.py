@@ -221,3 +221,21 @@ def test_the_codec_gets_credentials(tmp_path: Path, browser: Browser, codec: Cod
         assert codec.last_headers["authorization"] == f"Bearer {key}"
         assert codec.last_headers["cookie"] == "session=s" and key not in tab.content()
         assert context.request.post("/ui/codec-token", form={"form-token": "x"}).status == 403
+
+
+def test_form_without_javascript_stores_no_plain_payload(browser: Browser, shown: Process) -> None:
+    url = f"http://{shown.http}"
+    with browser.new_context(base_url=url, java_script_enabled=False) as context:
+        tab = context.new_page()
+        tab.goto("/ui/default/start")
+        for label, text in {"Workflow type": "Bare", "Task queue": "nobody", INPUT: "7"}.items():
+            field(tab, label).fill(text)
+        press(tab, "Start")
+        expect(tab.locator("main")).to_contain_text("needs JavaScript. Nothing was stored")
+        field(tab, INPUT).fill("")
+        press(tab, "Start")
+        expect(tab.locator("#head")).to_contain_text("Bare")
+    found = requests.get(
+        f"{url}/api/v1/namespaces/default/workflow-count?query=WorkflowType='Bare'"
+    )
+    assert found.json()["count"] == "1"

@@ -520,6 +520,10 @@ def test_compensated_runs_are_retried_together_from_a_chosen_step(shop: Shop, ta
     expect(tab.locator("#warned li")).to_have_count(2)
     form_field(tab, "Go back to").select_option("reserve")
     expect(tab.get_by_role("heading", name="2 workflows from the first reserve")).to_be_visible()
+    tab.go_back()
+    expect(form_field(tab, "Go back to")).to_have_value("")
+    tab.go_forward()
+    expect(form_field(tab, "Go back to")).to_have_value("reserve")
     REPAIRED.update(names)
     press(tab, "Retry 2 workflows")
     assert [closed(shop, name) for name in names] == [Status.COMPLETED] * 2

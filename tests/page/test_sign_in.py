@@ -109,6 +109,21 @@ def test_somebody_signs_in_and_out(
     assert not cookies(context, "everspan-renewal") and not cookies(context, "everspan-identity")
 
 
+def test_back_button_shows_no_data_after_signing_out(context: BrowserContext) -> None:
+    tab = context.new_page()
+    enter(tab, "ada")
+    tab.goto(START)
+    tab.get_by_label("Workflow type", exact=True).fill("Confidential")
+    tab.get_by_label("Task queue", exact=True).fill("nobody")
+    tab.get_by_role("button", name="Start").click()
+    expect(tab.locator("#head")).to_contain_text("Confidential")
+    tab.get_by_role("button", name="Sign out").click()
+    expect(tab.get_by_role("link", name=CONTINUE)).to_be_visible()
+    tab.go_back()
+    expect(tab.get_by_role("link", name=CONTINUE)).to_be_visible()
+    assert "Confidential" not in tab.content()
+
+
 def test_a_role_allows_what_it_does_elsewhere(context: BrowserContext) -> None:
     """Somebody who may only look gets no buttons. Long tokens take several cookies."""
     tab = context.new_page()

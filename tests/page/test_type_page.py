@@ -20,6 +20,7 @@ from shop import Shop
 from steps import QUEUE, Steps, act
 from support.harness import Process, process
 from support.polling import until
+from support.rpcs import CONFIRMED_RETENTION
 
 PAGE = "/ui/default/types/Steps"
 RUNS = {
@@ -119,7 +120,7 @@ def test_live_and_archived_runs_give_the_same_figures(
         workflow_execution_retention_ttl=timedelta(hours=1),
     )
     request = UpdateNamespaceRequest(namespace="default", config=config)
-    shop.do(shop.client.workflow_service.update_namespace(request))
+    shop.do(shop.client.workflow_service.update_namespace(request, metadata=CONFIRMED_RETENTION))
     clock.jump()
 
     def has_expired() -> bool:

@@ -146,8 +146,7 @@ class Operator:
         return name
 
     def try_a_restore(self) -> None:
-        frozen = self.random.choice([[], ["--frozen"]])
-        self.run(self.start_empty(), "cluster", "restore", "--from", str(self.store), *frozen)
+        self.run(self.start_empty(), "cluster", "restore", "--from", str(self.store))
 
     def start_a_standby(self) -> None:
         name = self._spare()
@@ -164,7 +163,7 @@ class Operator:
         self.log.append(f"{time.time():.1f} {self.owner} is lost")
         lost.kill()
         for name in self.random.sample(list(self.running()), len(self.running())):
-            self.run(name, "cluster", "promote")
+            self.run(name, "cluster", "promote", "--old-primary-stopped")
         if has_standby:
             mount.unlink()
             mount.mkdir()

@@ -128,6 +128,7 @@ async def test_no_backup_has_a_completion_without_its_signal(tmp_path: pathlib.P
     (tmp_path / "new").mkdir()
     with harness.process(tmp_path / "new") as new:
         await everspan(new.address, "restore", "--from", backup)
+        await everspan(new.address, "promote")
         client = await Client.connect(new.address)
         for n in range(SENDERS):
             completed = await count(client, f"sender-{n}", "activity_task_completed")

@@ -322,10 +322,8 @@ async def test_a_restored_cluster_has_a_backup_again(tmp_path: pathlib.Path, tar
         await await_status(new, "blocked" if target == "store" else "working")
         done = run_everspan("cluster", "--address", new.address, "restore", "--from", store)
         assert done.returncode == 0, done.stderr
-        if target == "store":
-            await await_status(new, "blocked")
-            done = run_everspan("backup", "take-over", "--address", new.address)
-            assert done.returncode == 0, done.stderr
+        done = run_everspan("cluster", "promote", "--old-primary-stopped", "--address", new.address)
+        assert done.returncode == 0, done.stderr
         await chain.extend(new, 6)
         await await_shipped(new)
     assert await restored_links(tmp_path, tmp_path / target) == 18

@@ -23,7 +23,7 @@ def test_a_restore_without_backup_storage_is_not_promoted_silently(sites: Sites)
     new = sites.site("new", 2)
     new.start()
     assert warnings(new) == []
-    new.does("cluster", "restore", "--from", str(sites.store), "--frozen")
+    new.does("cluster", "restore", "--from", str(sites.store))
     promoted = new.command("cluster", "promote")
     assert promoted.returncode == 0 and "backup.to is not set" in promoted.stderr
     assert warnings(new) == ["backup_ended"]

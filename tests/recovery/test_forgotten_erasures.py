@@ -58,7 +58,7 @@ async def test_a_restore_finds_a_forgotten_erasure_or_refuses(sites: Sites) -> N
     seed.kill()
     fill_record(sites.store, uuid.UUID(described.namespace_info.id).bytes)
     east = started("full", EVERSPAN_BACKUP_TO=str(sites.store))
-    east.does("cluster", "restore", "--from", str(sites.store), "--frozen")
+    east.does("cluster", "restore", "--from", str(sites.store))
     east.does("cluster", "promote", "--accept-loss")
     shop, files = Namespace([east.address]).register(None), str(sites.directory / "files")
     shop.start("erased")
@@ -79,6 +79,7 @@ async def test_a_restore_finds_a_forgotten_erasure_or_refuses(sites: Sites) -> N
     east.kill()
     whole = started("whole")
     whole.does(*early)
+    whole.does("cluster", "thaw")
     assert await listed(whole) == {"first"}
 
     for manifest in sites.store.glob("manifests/*/[0-9]*"):

@@ -169,7 +169,7 @@ async def test_nothing_moves_until_the_thaw(tmp_path: pathlib.Path) -> None:
         old.kill9()
         assert role(new) == ("primary", 200, SERVING)
         assert "was not frozen" in works(new.address, "thaw")
-        said = works(new.address, "restore", "--from", str(backup), "--frozen")
+        said = works(new.address, "restore", "--from", str(backup))
         assert "everspan cluster thaw" in said
         client = await Client.connect(new.address)
         restored = await everything(client)
@@ -212,8 +212,8 @@ async def test_nothing_moves_until_the_thaw(tmp_path: pathlib.Path) -> None:
                 )
 
             await eventually(goes_on)
-        done = everspan(new.address, "restore", "--from", str(backup), "--frozen")
-        assert done.returncode == 1 and "is not frozen" in done.stderr
+        done = everspan(new.address, "restore", "--from", str(backup))
+        assert done.returncode == 0 and "frozen" not in done.stdout, "a repetition stops nothing"
     finally:
         for process in (old, new):
             if process.running:
@@ -227,7 +227,7 @@ async def test_what_is_stopped_while_frozen_does_not_go_on(sites: Sites) -> None
     await back_up_work_in_progress(old.members[0], backup)
     old.kill()
     new.start()
-    new.does("cluster", "restore", "--from", str(backup), "--frozen")
+    new.does("cluster", "restore", "--from", str(backup))
     client = await Client.connect(new.address)
     schedule, before = client.get_schedule_handle("often"), await everything(client)
     stop = StopBatchOperationRequest(namespace="default", job_id="batch", reason="a mistake")

@@ -88,7 +88,7 @@ async def test_a_restore_to_an_earlier_moment(sites: Sites) -> None:
 
     new = sites.site("new", 2, EVERSPAN_BACKUP_TO=str(sites.store))
     new.start()
-    new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment), "--frozen")
+    new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment))
     assert await listed(new) == {"first", "signalled"}
     assert "frozen" in new.refuses("workflow", "delete", "-w", "first")
     lost = new.does("cluster", "promote", "--accept-loss")["lost"]
@@ -110,8 +110,7 @@ async def test_a_restore_to_an_earlier_moment(sites: Sites) -> None:
     await client.workflow_service.update_schedule(update)
 
 
-@pytest.mark.parametrize("flags", [[], ["--frozen"]], ids=["running", "frozen"])
-async def test_no_worker_gets_an_erased_run(sites: Sites, flags: list[str]) -> None:
+async def test_no_worker_gets_an_erased_run(sites: Sites) -> None:
     [east] = await primary_with_standbys(sites)
     client = await Client.connect(east.address)
     async with working(client, QUEUE, WORKFLOWS):
@@ -133,7 +132,7 @@ async def test_no_worker_gets_an_erased_run(sites: Sites, flags: list[str]) -> N
         return ""
 
     first = asyncio.create_task(eventually(polled))
-    words = ["--from", str(sites.store), "--at", str(moment), *flags]
+    words = ["--from", str(sites.store), "--at", str(moment)]
     await asyncio.to_thread(new.does, "cluster", "restore", *words)
     assert await listed(new) == {"first", "parent"}
     new.does("cluster", "thaw")
@@ -206,9 +205,8 @@ def test_no_worker_gets_a_run_whose_erasure_only_the_archive_knows(
 
     store_proxy.inject(poll_first, only="GET .*roots")
     new.does("cluster", "restore", "--from", files)
-    if is_blocked:
-        new.does("cluster", "promote", "--accept-loss")
-        until(lambda: polled and restored.live() == 0, "the run stays")
+    new.does("cluster", *(["promote", "--accept-loss"] if is_blocked else ["thaw"]))
+    until(lambda: polled and restored.live() == 0, "the run stays")
     assert polled == {""} and restored.live() == 0
 
 
@@ -310,7 +308,7 @@ async def test_an_early_client_does_not_spoil_a_restore(sites: Sites, count: int
     with pytest.raises(RPCError, match="frozen"):
         await begin(new, "early")
     new.does("cluster", "restore", "--from", str(sites.store))
-    new.does("cluster", "promote")
+    new.does("cluster", "promote", "--old-primary-stopped")
     new.members[0].restart()
     await begin(new, "later")
     await await_listed(new, {"first", "later"})

@@ -180,6 +180,7 @@ async def test_a_moment_before_a_wrong_batch_has_the_workflows(
     restore = ["cluster", "restore", *timeline.flags(), "--address", new.address]
     ran = everspan(*restore, "--at", timeline.before.isoformat())
     assert ran.stdout.startswith("restored: ") and " UTC, restore point " in ran.stdout
+    everspan("cluster", "thaw", "--address", new.address)
     client = await Client.connect(new.address)
     assert (await count(client, "Running"), await count(client, "Terminated")) == (ORDERS, 0)
     async with working(client, "orders", [Listener]):
@@ -194,7 +195,7 @@ async def test_a_moment_before_a_wrong_batch_has_the_workflows(
 async def test_an_interrupted_restore_of_the_newest_moment_goes_on(
     timeline: Timeline, new: harness.Process, copy: pathlib.Path
 ) -> None:
-    restore = ["cluster", "restore", *timeline.flags(copy), "--address", new.address, "--frozen"]
+    restore = ["cluster", "restore", *timeline.flags(copy), "--address", new.address]
     # After its check the command prints its command line, and waits there for room in the pipe.
     reader, writer = os.pipe()
     size = fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)

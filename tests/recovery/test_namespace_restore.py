@@ -699,7 +699,7 @@ async def test_mistakes_change_nothing(site: Restorer) -> None:
         ([*words, "--query", "Nonsense ="], 1, "--query: "),
         ([*words, "--query", "WorkflowId = 'two'"], 1, "matches no workflow"),
         ([*words, "--query", " "], 2, "it is empty"),
-        ([*words, "--frozen"], 2, "cannot be used with"),
+        ([*words, "--check"], 2, "cannot be used with"),
         (words[:-2], 2, "--as"),
         (elsewhere, 1, "set --scratch-dir"),
     ]:

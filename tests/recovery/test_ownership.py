@@ -210,13 +210,13 @@ async def test_one_command_puts_a_restored_cluster_in_charge(sites: Sites, write
     await await_shipped(east.members[0])
 
     new.start()
-    new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment), "--frozen")
+    new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment))
     if writer == "this build":
         for command in ("promote", "thaw"):
             assert "seems to be alive" in new.refuses("cluster", command)
     assert new.status()["role"] == "frozen"
     east.kill()
-    done = new.does("cluster", "promote")
+    done = new.does("cluster", "promote", "--old-primary-stopped")
     assert (done["took_backup"], done["archives"]) == (True, [shop.name])
     assert is_primary(new.members[0]) and new.does("cluster", "promote")["was_primary"]
     restored = Namespace([new.address], shop.name)
@@ -244,15 +244,17 @@ async def test_a_standby_and_a_restored_cluster_are_promoted_at_once(sites: Site
     west.await_following()
     east.kill()
     new.start()
-    new.does("cluster", "restore", "--from", str(sites.store), "--frozen")
-    promotions = [asyncio.to_thread(site.command, "cluster", "promote") for site in (west, new)]
+    new.does("cluster", "restore", "--from", str(sites.store))
+    promotions = [
+        asyncio.to_thread(site.command, "cluster", "promote", "--old-primary-stopped")
+        for site in (west, new)
+    ]
     done = await asyncio.gather(*promotions)
     assert sorted(one.returncode for one in done) == [0, 1], done
     assert [site.takes_changes() for site in (west, new)] == [not one.returncode for one in done]
 
 
-@pytest.mark.parametrize("flags", [long_case([]), ["--frozen"]], ids=["running", "frozen"])
-async def test_a_restored_cluster_waits_for_the_lease(sites: Sites, flags: list[str]) -> None:
+async def test_a_restored_cluster_waits_for_the_lease(sites: Sites) -> None:
     lease, mount = {"EVERSPAN_BACKUP_LEASE_MS": "8000"}, sites.directory / "mount"
     mount.symlink_to(sites.store)
     east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(mount), **lease)
@@ -262,7 +264,7 @@ async def test_a_restored_cluster_waits_for_the_lease(sites: Sites, flags: list[
     await_heartbeats(sites.store / "heartbeats", 1)
     new.start()
     mount.unlink()
-    new.does("cluster", "restore", "--from", str(sites.store), *flags)
+    new.does("cluster", "restore", "--from", str(sites.store))
     new.refuses("cluster", "thaw")
     promotion = asyncio.to_thread(new.does, "cluster", "promote", "--accept-loss")
     promoting = asyncio.create_task(promotion)
@@ -372,6 +374,7 @@ async def test_a_restored_cluster_whose_original_has_gone_on(sites: Sites) -> No
     new.start()
     assert not new.takes_changes(), "it may be the primary without its data directory"
     restored = new.does("cluster", "restore", "--from", str(sites.store))
+    new.does("cluster", "thaw")
     assert new.takes_changes() and not is_primary(new.members[0])
     east.start()
     await begin(east, "second")
@@ -395,6 +398,7 @@ async def test_a_recovered_trial_does_not_replace_its_original(sites: Sites) -> 
     trial = sites.site("trial", 1, 3, EVERSPAN_BACKUP_TO=str(sites.store), **clock.environment)
     trial.start()
     trial.does("cluster", "restore", "--from", str(sites.store))
+    trial.does("cluster", "thaw")
     trial.does("cluster", "verify")
     trial.kill()
     east.start()
@@ -464,7 +468,7 @@ async def test_a_distant_and_failing_store(sites: Sites, store_proxy: stores.Sto
     await await_listed(east, {"first", "second"})
     west.kill()
     store_proxy.fail(only="PUT .*/probes/", times=8)
-    assert east.does("cluster", "promote")["epoch"] == 3
+    assert east.does("cluster", "promote", "--old-primary-stopped")["epoch"] == 3
 
 
 async def test_expiry_spares_the_moment_of_a_restore(sites: Sites) -> None:
@@ -567,7 +571,7 @@ async def test_a_recovery_spares_running_nodes_and_leaves_a_choice(sites: Sites)
         start()
         assert not Site([left]).takes_changes() and not is_primary(left)
     east.await_status(lambda status: "is recovered" in status["detail"])
-    assert west.does("cluster", "promote")["manifest"] == last
+    assert west.does("cluster", "promote", "--old-primary-stopped")["manifest"] == last
     east.await_role("fenced")
     assert await listed(west) == {"late"}
     left.restart()

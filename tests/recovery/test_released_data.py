@@ -101,6 +101,7 @@ async def test_data_backups_and_limits_open_whole(sites: Sites) -> None:
         restored = sites.site(f"from-{backup.name}", 2)
         restored.start()
         restored.does("cluster", "restore", "--from", str(backup))
+        restored.does("cluster", "thaw")
         await assert_whole(restored, runs)
         restored.kill()
 

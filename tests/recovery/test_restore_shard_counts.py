@@ -121,9 +121,11 @@ async def test_into_a_single_node(backup: pathlib.Path, count: int, tmp_path: pa
     third.start()
     try:
         works(node.address, "restore", "--from", str(backup))
+        works(node.address, "thaw")
         node.restart()
         assert f"{max(count, 4)} shards" in works(node.address, "backup", "--to", f"{tmp_path}/own")
         works(third.address, "restore", "--from", f"{tmp_path}/own")
+        works(third.address, "thaw")
         clients = [await Client.connect(one.address) for one in (node, third)]
         await asyncio.gather(*(assert_all_end(client) for client in clients))
     finally:
@@ -139,8 +141,9 @@ async def test_into_a_cluster_that_then_splits_and_merges(
     cluster = make(tmp_path, nodes, environment={"EVERSPAN_SHARDS_COUNT": str(count)})
     cluster.shards = count
     with cluster:
-        flags = ["--frozen"] if is_frozen else []
-        works(cluster.nodes[0].address, "restore", "--from", str(backup), *flags)
+        works(cluster.nodes[0].address, "restore", "--from", str(backup))
+        if not is_frozen:
+            works(cluster.nodes[0].address, "thaw")
         seen = cluster.look()
         assert [shard["slots"] for shard in seen["shards"]] == [4096] * 4 + [0] * (count - 4)
         assert seen["role"] == ("frozen" if is_frozen else "primary")
@@ -185,7 +188,7 @@ async def test_a_split_goes_on_after_the_thaw(tmp_path: pathlib.Path) -> None:
 
     for number in sorted(range(before + 1, after), key=lambda n: abs(2 * n - before - after)):
         with continuous.single(tmp_path / f"at-{number}", {"EVERSPAN_SHARDS_COUNT": "2"}) as new:
-            works(new.address, "restore", "--from", str(store), "--at", str(number), "--frozen")
+            works(new.address, "restore", "--from", str(store), "--at", str(number))
             if not moves(new):
                 continue
             client = await Client.connect(new.address)

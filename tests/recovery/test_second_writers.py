@@ -68,7 +68,10 @@ async def test_only_one_of_two_promotions_succeeds(sites: Sites) -> None:
     for site in standbys:
         site.await_status(lambda status: status["standbys"][0]["manifest"] == last)
     done = await asyncio.gather(
-        *(asyncio.to_thread(site.command, "cluster", "promote") for site in standbys)
+        *(
+            asyncio.to_thread(site.command, "cluster", "promote", "--old-primary-stopped")
+            for site in standbys
+        )
     )
     assert sorted(x.returncode for x in done) == [0, 1], done
     winner, loser = standbys if done[0].returncode == 0 else reversed(standbys)

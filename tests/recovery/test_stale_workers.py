@@ -192,9 +192,10 @@ async def run(site: Site, *arguments: object) -> None:
     assert done.returncode == 0, done.stderr
 
 
-async def restored(sites: Sites, name: str, *flags: str, count: int = 0) -> Site:
+async def restored(sites: Sites, name: str, count: int = 0) -> Site:
     site = await started(sites, name, count)
-    await run(site, "restore", "--from", sites.directory / "backup", *flags)
+    await run(site, "restore", "--from", sites.directory / "backup")
+    await run(site, "thaw")
     return site
 
 
@@ -232,8 +233,7 @@ async def test_a_moment_is_restored_twice(sites: Sites, bank: Bank) -> None:
     """The second time, the runs move to new shards and the node restarts before workers come."""
     await lose_primary(sites, bank)
     await bank.check(await restored(sites, "first"))
-    second = await restored(sites, "second", "--frozen", count=1)
-    await run(second, "thaw")
+    second = await restored(sites, "second", count=1)
     await run(second, "split")
     await asyncio.to_thread(second.members[0].restart)
     await bank.check(second, amount=21)

@@ -396,7 +396,8 @@ async def test_promote_without_the_store(sites: Sites) -> None:
     store.rename(store.with_name("bare"))
     away.rename(store)
     west.await_status(lambda status: status["state"] == "blocked")
-    west.does("backup", "take-over")
+    assert "--old-primary-stopped" in west.refuses("backup", "take-over")
+    west.does("cluster", "promote", "--old-primary-stopped")
     east.start()
     assert east.status()["role"] == "fenced"
     assert "does not record" in east.refuses("cluster", "unshipped")

@@ -148,7 +148,7 @@ async def test_damage_since_the_start_is_repaired_before_each_take_over(sites: S
     primary.kill()
     await_stored(standby)
     spoil(standby.members[0], value)
-    assert not standby.does("cluster", "promote")["problem"]
+    assert not standby.does("cluster", "promote", "--old-primary-stopped")["problem"]
     assert await histories(standby) == whole
     logs = [site.members[0].log.read_text() for site in (primary, standby)]
     assert logs[0].count("all damaged records are repaired") == 2
@@ -178,7 +178,7 @@ async def test_a_promotion_checks_the_only_replica_on_another_node(sites: Sites)
     second.start()
     east.kill()
     spoil(first, page)
-    assert not Site([second]).does("cluster", "promote")["problem"]
+    assert not Site([second]).does("cluster", "promote", "--old-primary-stopped")["problem"]
     assert "is repairing damaged records from the backup storage" in first.log.read_text()
     assert await histories(west) == whole
 

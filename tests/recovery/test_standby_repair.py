@@ -147,7 +147,7 @@ async def test_each_kind_of_damage_is_repaired(sites: Sites, count: int) -> None
     until(lambda: logged(west, FILLS) > fills, node.tail, every=0.002)
     west.kill()
     west.start()
-    assert not west.does("cluster", "promote").get("problem")
+    assert not west.does("cluster", "promote", "--old-primary-stopped").get("problem")
     await finish_all(west)
 
 

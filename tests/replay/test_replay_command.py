@@ -161,7 +161,7 @@ async def test_an_empty_choice_and_another_namespace(app: Application) -> None:
     said = app.replay(old, "--timeout", "20s", code=1)
     assert "a worker of the namespace other" in said and 'polls the namespace "other"' in said
     said = app.replay(old, code=1, TEMPORAL_PROFILE="prod", TEMPORAL_NAMESPACE="")
-    assert "TEMPORAL_PROFILE may choose" in said
+    assert "cannot use the profile" in said
 
 
 async def test_every_run_is_checked_and_samples_span_all_ages(app: Application) -> None:

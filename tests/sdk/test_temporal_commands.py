@@ -56,13 +56,16 @@ def test_health_tells_when_a_server_takes_calls() -> None:
             server.terminate()
 
 
-def test_a_key_is_shown_over_tls_alone(server: Server) -> None:
-    """Unless the caller says otherwise, as `temporal` has it."""
-    check = ("operator", "cluster", "health", "--api-key", "x" * 40)
-    refused = run(*check, address=server.address)
-    assert (refused.returncode, refused.stdout) == (1, "")
-    assert "TLS" in refused.stderr
-    assert run(*check, "--tls=false", address=server.address).stdout == "SERVING\n"
+@pytest.mark.parametrize("command", ["operator cluster health", "cluster status", "stuck"])
+def test_a_key_goes_without_tls_only_to_loopback_or_on_request(
+    server: Server, command: str
+) -> None:
+    """The unspecified address also leads to this machine, but is no loopback address."""
+    check = (*command.split(), "--api-key", "x" * 40)
+    other = server.address.replace("127.0.0.1", "0.0.0.0")
+    assert "does not use TLS" in run(*check, address=other).stderr
+    assert run(*check, "--tls=false", address=other).stdout
+    assert run(*check, address=server.address).stdout
 
 
 def test_health_of_a_server_that_takes_no_calls() -> None:

@@ -308,7 +308,9 @@ async def test_a_shorter_retention_counts_for_what_closed_before(env: WorkflowEn
     await close_each("wanted-2")
     assert await are_left("wanted-1", "wanted-2")
     await keep(2)
-    await env.sleep(HOUR)
+    await env.sleep(23 * HOUR)
+    assert await are_left("wanted-1", "wanted-2"), "they have another day"
+    await env.sleep(2 * HOUR)
     await eventually(lambda: are_left("wanted-2"), "the older ones are gone", every=0.4)
     # These take several steps of the search.
     await keep(30)

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import json
-import pathlib
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import grpc
 import pytest
 import requests
 
-from support.harness import Process, process, run_everspan
+from support.harness import Process, process
 from support.newer_api import Api
-from support.polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -72,20 +70,13 @@ def test_a_deep_continued_failure_leaves_the_history_readable(api: Api) -> None:
     assert api.poll("Workflow", "deep").history.events
 
 
-def test_legacy_versioning_is_served_with_a_warning(tmp_path: pathlib.Path) -> None:
-    def warnings() -> list[str]:
-        status = run_everspan("cluster", "status", "--json", "--address", own.address)
-        return [warning["cause"] for warning in json.loads(status.stdout)["health"]["warnings"]]
-
-    with process(tmp_path) as own:
-        api, flag = Api(own.address), {"build_id": "2.0", "use_versioning": True}
-        api.start("current")
-        assert api.poll("Workflow", "current", worker_version_capabilities={"build_id": "1.0"})
-        assert "legacy worker versioning" not in own.log.read_text()
-        api.start("legacy")
-        assert api.poll("Workflow", "legacy", worker_version_capabilities=flag).task_token
-        assert "legacy worker versioning" in own.log.read_text()
-        until(lambda: "legacy_versioning" in warnings(), "the warning")
+@pytest.mark.parametrize("kind", ["Workflow", "Activity", "Nexus"])
+def test_a_poll_with_legacy_versioning_is_rejected_and_takes_no_task(api: Api, kind: str) -> None:
+    api.start("builds")
+    legacy = {"build_id": "2.0", "use_versioning": True}
+    with pytest.raises(grpc.RpcError, match="INVALID_ARGUMENT(?s:.*)Use a worker deployment"):
+        api.poll(kind, "builds", worker_version_capabilities=legacy)
+    assert api.poll("Workflow", "builds", worker_version_capabilities={"build_id": "1"}).task_token
 
 
 def test_an_http_caller_reads_the_reason_inside_a_wrapper(node: Process, api: Api) -> None:

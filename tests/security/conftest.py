@@ -6,7 +6,7 @@ from typing import Iterator
 
 import pytest
 from guarded import ADMIN_KEY, Guarded
-from identity import Provider
+from identity import CLAIMS, Provider
 
 from support.harness import process
 
@@ -19,7 +19,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
     provider.rotate()
     (directory / "admin.key").write_text(f"{ADMIN_KEY}\n")
     server = process(directory, arguments=["--namespace", "payments", "--namespace", "orders"])
-    server.environment = {
+    server.environment = CLAIMS | {
         "EVERSPAN_AUTH_JWT_KEYS": provider.serve(),
         "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
         "EVERSPAN_AUDIT_FILE": str(directory / "audit.log"),

@@ -19,6 +19,10 @@ from typing import Any
 
 from support.certificates import openssl
 
+ISSUER, AUDIENCE = "https://provider.test", "temporal"
+# The settings of a server that accepts the default claims of a token.
+CLAIMS = {"EVERSPAN_AUTH_JWT_ISSUERS": ISSUER, "EVERSPAN_AUTH_JWT_AUDIENCES": AUDIENCE}
+
 
 def encoded(raw: bytes) -> str:
     """As tokens and keys have bytes."""
@@ -96,6 +100,7 @@ class Provider:
         """A token that is good for an hour, if the claims do not say otherwise."""
         now = int(time.time())
         body = {"sub": "somebody", "iat": now, "exp": now + 3600, "permissions": list(permissions)}
+        body |= {"iss": ISSUER, "aud": AUDIENCE}
         body |= {name: value for name, value in claims.items() if name != "header"}
         key = self.keys[0]
         head = {"alg": key.algorithm, "typ": "JWT", "kid": key.id} | claims.get("header", {})

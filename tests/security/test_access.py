@@ -15,7 +15,7 @@ from typing import Any
 import grpc
 import pytest
 from guarded import ADMIN_KEY, Guarded, metadata, refused, rpcs
-from identity import Provider, Proxy
+from identity import CLAIMS, Provider, Proxy
 from temporalio import activity, workflow
 from temporalio.api.operatorservice.v1 import service_pb2 as operator_service
 from temporalio.api.workflowservice.v1 import service_pb2 as api_service
@@ -272,7 +272,7 @@ def test_keys_in_files_are_followed_and_those_of_a_silent_provider_kept(
     keys.write_bytes(filed.key_set())
     address = silent.serve().replace("http://", "http://me:hidden@") + "?key=hidden"
     server = process(tmp_path)
-    server.environment = {
+    server.environment = CLAIMS | {
         "EVERSPAN_AUTH_JWT_KEYS": f"{address},{keys}",
         "EVERSPAN_AUTH_JWT_KEYS_REFRESH_MS": "1000",
     }
@@ -305,7 +305,7 @@ def test_keys_that_have_moved_are_found(tmp_path: pathlib.Path) -> None:
     provider = Provider(tmp_path / "provider")
     provider.rotate()
     server = process(tmp_path)
-    server.environment = {"EVERSPAN_AUTH_JWT_KEYS": provider.serve("moved.json")}
+    server.environment = CLAIMS | {"EVERSPAN_AUTH_JWT_KEYS": provider.serve("moved.json")}
     server.start()
     try:
         token = provider.token("default:read")
@@ -324,7 +324,7 @@ def test_keys_are_reached_through_a_proxy(tmp_path: pathlib.Path) -> None:
     port = int(address.rsplit(":", 1)[1].split("/")[0])
     proxy = Proxy(port)
     server = process(tmp_path)
-    server.environment = {
+    server.environment = CLAIMS | {
         "EVERSPAN_AUTH_JWT_KEYS": f"https://{name}:{port}/jwks.json",
         "HTTPS_PROXY": proxy.address,
         "SSL_CERT_FILE": str(authority.certificate),
@@ -420,7 +420,7 @@ def test_what_cannot_work_is_refused_at_the_start(
         (tmp_path / "short").write_text("short")
         value = str(tmp_path / "short")
     server = process(tmp_path)
-    server.environment = {f"EVERSPAN_{setting}": value}
+    server.environment = (CLAIMS if "JWT" in setting else {}) | {f"EVERSPAN_{setting}": value}
     server.spawn()
     assert server.ends() == 1
     assert reason in server.tail()

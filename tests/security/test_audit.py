@@ -10,7 +10,7 @@ import pathlib
 from typing import Any
 
 import pytest
-from identity import Provider
+from identity import CLAIMS, Provider
 from temporalio.client import Client
 from temporalio.service import RPCError
 
@@ -29,7 +29,7 @@ async def test_it_says_who_did_what_and_no_more(tmp_path: pathlib.Path) -> None:
     provider.rotate("ES256")
     (tmp_path / "keys.json").write_bytes(provider.key_set())
     server = process(tmp_path)
-    server.environment = {
+    server.environment = CLAIMS | {
         "EVERSPAN_AUTH_JWT_KEYS": str(tmp_path / "keys.json"),
         "EVERSPAN_AUDIT_FILE": str(tmp_path / "audit.log"),
     }

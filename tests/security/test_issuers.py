@@ -8,12 +8,11 @@ import threading
 from typing import Iterator
 
 import requests
-from identity import Provider
+from identity import AUDIENCE, Provider
 
 from support.harness import Process, process
 from support.polling import until
 
-WARNING = "these JWT keys are trusted for any issuer: list yours in auth.jwt_issuers"
 UNASSIGNED = "these JWT keys are trusted for every listed issuer: specify theirs in auth.jwt_keys"
 WORKERS = "https://workers.test"
 
@@ -30,6 +29,7 @@ def provider(directory: pathlib.Path) -> tuple[Provider, pathlib.Path]:
 def serving(directory: pathlib.Path, **settings: str) -> Iterator[Process]:
     """A server with these settings."""
     server = process(directory)
+    settings = {"auth_jwt_audiences": AUDIENCE} | settings
     server.environment = {f"EVERSPAN_{name.upper()}": value for name, value in settings.items()}
     with server:
         yield server
@@ -43,8 +43,8 @@ def refusal(server: Process, signer: Provider, issuer: str) -> str:
     return "" if answer.ok else answer.json()["message"]
 
 
-def warnings(server: Process, words: str = WARNING) -> list[str]:
-    """The lines of the log about keys that vouch for everyone, or with other words."""
+def warnings(server: Process, words: str) -> list[str]:
+    """The lines of the log with these words."""
     return [line for line in server.log.read_text().splitlines() if words in line]
 
 
@@ -56,11 +56,24 @@ def test_another_tenant_of_the_provider_is_refused(tmp_path: pathlib.Path) -> No
     with serving(tmp_path, **settings) as server:
         assert refusal(server, entra, ours) == ""
         assert f'"{theirs}" is not in auth.jwt_issuers' in refusal(server, entra, theirs)
-        assert warnings(server) == []
+
+
+def test_a_token_of_another_application_is_refused(tmp_path: pathlib.Path) -> None:
+    """The audience defaults to the web UI's client ID. Without that, the server does not start."""
+    signer, keys = provider(tmp_path)
+    server = process(tmp_path)
+    server.environment = {"EVERSPAN_AUTH_JWT_KEYS": str(keys)}
+    server.spawn()
+    assert server.ends() == 1
+    assert "auth.jwt_issuers and auth.jwt_audiences must list" in server.tail()
+    for client, is_accepted in [("wiki", False), (AUDIENCE, True)]:
+        page = {"openid_issuer": WORKERS, "openid_client_id": client}
+        with serving(tmp_path, auth_jwt_keys=str(keys), auth_jwt_audiences="", **page) as server:
+            assert (refusal(server, signer, WORKERS) == "") == is_accepted
 
 
 def test_workers_of_a_second_issuer(tmp_path: pathlib.Path) -> None:
-    """They work with a warning until a setting names their issuer."""
+    """They work only once a setting names their issuer."""
     (people, _), (workers, keys) = provider(tmp_path / "people"), provider(tmp_path / "workers")
     address = people.serve()
     issuer = address.removesuffix("/jwks.json")
@@ -68,22 +81,18 @@ def test_workers_of_a_second_issuer(tmp_path: pathlib.Path) -> None:
     everyone = [issuer, WORKERS, "https://other.test"]
     both = f"{address},{keys}"
     cases = [
-        # Settings; for whom the keys of people and of workers vouch; the entries with a warning.
-        ({"auth_jwt_keys": both}, everyone, everyone, [address, keys]),
-        ({"auth_jwt_keys": both} | page, [issuer], everyone, [keys]),
-        ({"auth_jwt_keys": both, "auth_jwt_issuers": WORKERS} | page, [issuer], everyone[:2], []),
-        ({"auth_jwt_keys": f"{both} -> {WORKERS}"} | page, [issuer], [WORKERS], []),
+        # Settings; for whom the keys of people and of workers vouch.
+        ({"auth_jwt_keys": both} | page, [issuer], [issuer]),
+        ({"auth_jwt_keys": both, "auth_jwt_issuers": WORKERS} | page, [issuer], everyone[:2]),
+        ({"auth_jwt_keys": f"{both} -> {WORKERS}"} | page, [issuer], [WORKERS]),
     ]
-    for number, (settings, of_people, of_workers, warned) in enumerate(cases):
+    for number, (settings, of_people, of_workers) in enumerate(cases):
         (tmp_path / str(number)).mkdir()
         with serving(tmp_path / str(number), **settings) as server:
             for signer, wanted in [(people, of_people), (workers, of_workers)]:
                 refusals = {name: refusal(server, signer, name) for name in everyone}
                 assert [name for name, why in refusals.items() if not why] == wanted, settings
                 assert all("auth.jwt_" in why for why in refusals.values() if why), refusals
-            lines = warnings(server)
-            assert len(lines) == len(warned), lines
-            assert all(str(source) in line for source, line in zip(warned, lines, strict=True))
     people.close()
 
 
@@ -124,7 +133,9 @@ def test_a_trailing_slash_counts_only_in_the_list(tmp_path: pathlib.Path) -> Non
 def test_a_new_key_has_the_id_of_another_issuer_s(tmp_path: pathlib.Path) -> None:
     """The server fetches it, although it knows a key with this ID."""
     (_, keys), late = provider(tmp_path / "first"), Provider(tmp_path / "default")
-    with serving(tmp_path, auth_jwt_keys=f"{late.serve()},{keys}") as server:
+    with serving(
+        tmp_path, auth_jwt_keys=f"{late.serve()},{keys}", auth_jwt_issuers=WORKERS
+    ) as server:
         late.rotate()
         until(lambda: refusal(server, late, WORKERS) == "", server.tail)
     late.close()
@@ -140,7 +151,9 @@ def test_a_silent_url_delays_no_other_key(tmp_path: pathlib.Path) -> None:
         assert not why or silent.asked == 1, why
         return not why
 
-    with serving(tmp_path, auth_jwt_keys=f"{silent.serve()},{sound.serve()}") as server:
+    with serving(
+        tmp_path, auth_jwt_keys=f"{silent.serve()},{sound.serve()}", auth_jwt_issuers=WORKERS
+    ) as server:
         silent.key_set = lambda: ended.wait() and b""
         sound.rotate()
         try:

@@ -49,6 +49,10 @@ def reset_request(
     return request
 
 
+# The header by which a shorter retention reaches closed runs at once.
+CONFIRMED_RETENTION = {"supported-features": "everspan-confirmed-retention"}
+
+
 async def register_namespace(
     client: Client, name: str, retention_seconds: int = 86_400, **fields: Any
 ) -> None:

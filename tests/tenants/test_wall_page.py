@@ -65,6 +65,7 @@ FIELDS: dict[str, Callable[[Ids], dict[str, Any]]] = {
         "do": "Signal",
         "kind": "workflows",
         "signal": "guess",
+        "later": "on",
         "query": f"WorkflowId = '{ids['workflow_id']}'",
     },
     "/rules/new": lambda ids: {"id": f"new{ids['rule_id']}", "activities": "ActivityType = 'none'"},

@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 51] = [
+const SHOWN: [&str; 52] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -41,6 +41,7 @@ const SHOWN: [&str; 51] = [
     "NodeMemory",
     "NotificationDelivery",
     "Promoted",
+    "StepDownRequest",
     "Shard",
     "SlotMove",
     "StandbyStatus",
@@ -65,8 +66,9 @@ const SHOWN: [&str; 51] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 62] = [
+const NEEDS: [(&str, &str); 64] = [
     ("AbandonArchive", "Admin"),
+    ("AllowAnonymous", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
     ("CheckRunIds", "Admin"),
@@ -88,6 +90,7 @@ const NEEDS: [(&str, &str); 62] = [
     ("ListUnshipped", "Read"),
     ("MergeShards", "Admin"),
     ("Promote", "Admin"),
+    ("StepDown", "Admin"),
     ("Rebalance", "Admin"),
     ("RemoveNode", "Admin"),
     ("RenewShard", "Admin"),

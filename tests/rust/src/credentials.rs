@@ -22,7 +22,7 @@ fn tokens() -> Tokens {
     Tokens {
         claim,
         audiences: Vec::new(),
-        issuers: Issuers::default(),
+        issuers: Issuers::new(Vec::new(), None, &[]),
         client: None,
         pattern: None,
     }

@@ -23,6 +23,7 @@ mod retention;
 mod shipping;
 mod snapshots;
 mod status;
+mod step_down;
 mod take_over;
 mod upkeep;
 mod uploads;
@@ -52,6 +53,7 @@ use coordinator::{Command, Coordinator};
 pub use peer_requests::message_samples;
 use peer_requests::{BackupPeerRequest, EncodedStatus};
 pub use retention::StoredRetention;
+pub use step_down::{step_down_reply, unstopped_refusal};
 pub use take_over::BackupTakeOver;
 
 /// Capacity of the coordinator's command queue.

@@ -19,8 +19,8 @@ mod writer;
 
 pub use claims::reclaim;
 pub(crate) use claims::{
-    announce_take_over, block_until_taken, drop_unused_claims, expect_standby, force_claim,
-    watch_lease,
+    announce_take_over, block_for_successor, block_until_taken, drop_unused_claims, expect_standby,
+    force_claim, watch_lease,
 };
 pub(crate) use guard::{BackupOwner, check_archives_are_silent, lease_left};
 pub use guard::{GuardError, alive_refusal, is_writing_backup, living_archive_owner};

@@ -27,7 +27,7 @@ use uuid::Uuid;
 use crate::buffers::{BufferAccount, buffer_bytes};
 use crate::layout::SourceLayout;
 
-/// A request header that makes a frozen (read-only) restore keep the runs that were erased after the backup was taken.
+/// A request header that makes a restore keep the runs that were erased after the backup was taken.
 /// A temporary node uses it to show a backup unchanged.
 pub const KEEPS_ERASED_HEADER: &str = "everspan-keeps-erased";
 
@@ -38,12 +38,11 @@ const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between two checks of whether the cluster has reached the protocol version that a restore needs.
 const PROTOCOL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Restores a backup from `parts` into this cluster. If `is_frozen`, the cluster then serves only reads until [`thaw`].
-/// `before_start` runs after the metadata is restored, and before the shards start.
+/// Restores a backup from `parts` into this cluster, which then serves only reads until [`thaw`]: the original may be
+/// running. `before_start` runs after the metadata is restored, and before the shards start.
 pub async fn restore(
     placement: &Placement,
     mut parts: Streaming<BackupPart>,
-    is_frozen: bool,
     before_start: BoxFuture<'_, ()>,
 ) -> Result<Restored, Status> {
     let broken = || Status::invalid_argument("the backup is incomplete");
@@ -54,16 +53,16 @@ pub async fn restore(
         return Err(broken());
     }
     let backup = Uuid::parse_str(&info.id).map_err(|_| broken())?;
-    check_protocol(placement, &info, is_frozen).await.map_err(status)?;
+    check_protocol(placement, &info).await.map_err(status)?;
     let mut attempt = RestoreAttempt::new(placement, layout, backup);
     let known = placement.meta.snapshot().restore;
     if known.is_some_and(|known| known.backup == backup && known.is_done) {
         // All rows are there, but some shards may not have started yet.
-        attempt.end(is_frozen, before_start).await.map_err(status)?;
+        attempt.end(before_start).await.map_err(status)?;
         return Ok(Restored::default());
     }
-    attempt.begin(is_frozen).await.map_err(status)?;
-    info!(%backup, shards = info.shards, is_frozen, "restoring a backup");
+    attempt.begin().await.map_err(status)?;
+    info!(%backup, shards = info.shards, "restoring a backup");
     let mut meta: Vec<(Bytes, Bytes)> = Vec::new();
     loop {
         let part = tokio::select! {
@@ -94,12 +93,12 @@ pub async fn restore(
     // Another restore of the same backup may be running. It finds the shards full.
     attempt.seal().await.map_err(status)?;
     placement.meta.end_restore(backup, meta).await.map_err(status)?;
-    attempt.end(is_frozen, before_start).await.map_err(status)?;
+    attempt.end(before_start).await.map_err(status)?;
     info!(%backup, "restored a backup");
     Ok(Restored { shards: info.shards })
 }
 
-/// Lets a cluster that was restored frozen (read-only) accept writes. Returns false if it was already running.
+/// Lets a restored, frozen cluster accept writes. Returns false if it was already running.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` if it rejects writes for another reason, or its restore is unfinished.
@@ -142,12 +141,12 @@ async fn freeze(meta: &MetaHandle) -> Result<()> {
 }
 
 /// Checks that all nodes can read the backup's rows.
-async fn check_protocol(placement: &Placement, info: &BackupInfo, is_frozen: bool) -> Result<()> {
-    let required = info.protocol.max(if is_frozen { wire::CLUSTER_ROLES.into() } else { 0 });
+async fn check_protocol(placement: &Placement, info: &BackupInfo) -> Result<()> {
+    let required = info.protocol.max(wire::CLUSTER_ROLES.into());
     let (peers, until) = (&placement.peers, Instant::now() + PROTOCOL_TIMEOUT);
     while u32::from(peers.protocol()) < required {
         if u32::from(peers.speaks()) < required || Instant::now() >= until {
-            let what = if required == info.protocol { "the backup" } else { "a frozen restore" };
+            let what = if required == info.protocol { "the backup" } else { "a restore" };
             return Err(Error::FailedPrecondition(format!(
                 "{what} needs protocol {required}, but this cluster uses protocol {}: upgrade all of its nodes",
                 peers.protocol()
@@ -200,7 +199,7 @@ impl<'a> RestoreAttempt<'a> {
         (1..=self.layout.shards.max(self.placement.founded)).map(ShardId)
     }
 
-    async fn begin(&mut self, is_frozen: bool) -> Result<()> {
+    async fn begin(&mut self) -> Result<()> {
         let (placement, backup, attempt) = (self.placement, self.backup, self.attempt);
         let Placement { meta, shards, founded, .. } = placement;
         // Check all shards before changing anything.
@@ -209,9 +208,7 @@ impl<'a> RestoreAttempt<'a> {
         meta.begin_restore(backup, self.layout.added_shards(placement)).await?;
         placement.follow().await;
         try_join_all(self.all().map(|id| shards.fill(id, Fill::Begin { backup, attempt }))).await?;
-        if is_frozen {
-            freeze(meta).await?;
-        }
+        freeze(meta).await?;
         for shard in self.all() {
             if let Some(rows) = self.layout.first_rows(placement, shard) {
                 self.write(shard, rows.encode());
@@ -270,14 +267,9 @@ impl<'a> RestoreAttempt<'a> {
     }
 
     /// Finishes the restore by starting all shards. They stay read-only if the cluster's role is `Frozen`.
-    async fn end(self, is_frozen: bool, before_start: BoxFuture<'_, ()>) -> Result<()> {
+    async fn end(self, before_start: BoxFuture<'_, ()>) -> Result<()> {
         let placement = self.placement;
         placement.meta.catch_up().await?;
-        if is_frozen && placement.meta.snapshot().role != ClusterRole::Frozen {
-            return Err(Error::FailedPrecondition(
-                "this backup has been restored here already, and the cluster is not frozen".into(),
-            ));
-        }
         placement.settle_role().await?;
         before_start.await;
         start_shards(placement, self.backup).await

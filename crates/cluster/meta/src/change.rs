@@ -16,7 +16,8 @@ use crate::{
     state::{
         Meta,
         api_keys::ApiKey,
-        archive::ArchiveChange,
+        archive::{ArchivalRequest, ArchiveChange},
+        authentication::AuthenticationReport,
         batch::{BatchFailure, BatchName, BatchOrder, BatchProgress},
         claim::{StoreClaim, StoreName},
         concurrency::ConcurrencyChange,
@@ -27,6 +28,7 @@ use crate::{
         limits::LimitChanges,
         members::MemberState,
         mode::{ChangeRule, ClusterMode},
+        retention_delay::UpdateOptions,
         role::ClusterRole,
         rules::Rule,
         sizing::Resize,
@@ -168,6 +170,16 @@ pub enum Change {
     SetQueueOptions(QueueName, Tagged<QueueOptions>),
     /// Changes the rate or the counts of a batch job: see [`Meta::update_batch`].
     UpdateBatch(BatchName, Uuid, Tagged<BatchUpdates>),
+    /// Records that a node authenticates its clients: see [`Meta::report_authentication`].
+    ReportAuthentication(Tagged<AuthenticationReport>),
+    /// Lets nodes without authentication serve: see [`Meta::allow_anonymous`].
+    AllowAnonymous(Tagged<()>),
+    /// Changes a namespace and its archive, and delays a shorter retention: see [`Meta::update_namespace`].
+    UpdateNamespace(
+        #[serde(with = "wire::message")] Box<api::UpdateNamespaceRequest>,
+        Option<ArchivalRequest>,
+        Tagged<UpdateOptions>,
+    ),
 }
 
 impl Change {
@@ -213,6 +225,8 @@ impl Change {
                 | Change::SetCopysets(..)
                 | Change::CreateApiKey(_)
                 | Change::RevokeApiKey(_)
+                | Change::ReportAuthentication(_)
+                | Change::AllowAnonymous(_)
                 | Change::SetRole(_)
                 | Change::SetClaim(_)
                 | Change::AddShards(_)
@@ -260,6 +274,11 @@ impl Change {
             Change::EndRestore(backup, rows) => meta.end_restore(backup, &rows),
             Change::Ensure(id, name) => meta.ensure(id, &name),
             Change::Update(request) => meta.update(&request),
+            Change::UpdateNamespace(request, archival, Tagged(options)) => {
+                meta.update_namespace(request, archival, options)
+            }
+            Change::ReportAuthentication(Tagged(report)) => Ok(meta.report_authentication(&report)),
+            Change::AllowAnonymous(_) => Ok(meta.allow_anonymous()),
             Change::Deprecate(name) => meta.deprecate(&name),
             Change::Delete(id, kept_until) => meta.delete(id, kept_until),
             Change::Purge(id, now) => meta.purge(id, now),

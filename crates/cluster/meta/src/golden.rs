@@ -321,3 +321,22 @@ fn golden_incident_request_encoding_is_unchanged() {
         .and(changes.map(MetaPeerRequest::Change))
         .check(env!("CARGO_MANIFEST_DIR"), "meta-incident-requests");
 }
+
+#[test]
+fn golden_authentication_and_retention_delay_request_encoding_is_unchanged() {
+    use everspan_types::wire::Tagged;
+
+    use crate::{ArchivalRequest, AuthenticationReport, UpdateOptions};
+    let update = api::UpdateNamespaceRequest { namespace: "shop".into(), ..Default::default() };
+    let options = Tagged(UpdateOptions { now_nanos: 9, is_confirmed: true });
+    let report =
+        AuthenticationReport { node: 2, initial_members: vec![1, 2, 3], is_withdrawn: true };
+    let changes = [
+        Change::ReportAuthentication(Tagged(report)),
+        Change::AllowAnonymous(Tagged(())),
+        Change::UpdateNamespace(update.into(), Some(ArchivalRequest::default()), options),
+    ];
+    MessageSamples::default()
+        .and(changes.map(MetaPeerRequest::Change))
+        .check(env!("CARGO_MANIFEST_DIR"), "meta-safe-default-requests");
+}

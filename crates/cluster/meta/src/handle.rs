@@ -2,6 +2,7 @@
 
 mod api_keys;
 mod archive;
+mod authentication;
 mod claim;
 mod cluster;
 mod concurrency;

@@ -43,6 +43,7 @@ pub use state::{
     api_keys::{ApiKey, without_revoked_keys},
     archive::{ArchivalRequest, ArchiveChange, ArchiveLocation, ArchiveTakeOver, NamespaceArchive},
     archive_orders::{ArchiveOrder, ArchiveOrderKind},
+    authentication::AuthenticationReport,
     backup::{Restore, rows_as_of_a_cut},
     batch::{
         BatchCursor, BatchFailure, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState,
@@ -66,6 +67,7 @@ pub use state::{
     mode::{ChangeRule, ClusterMode, ModeRules},
     namespace_mode::{NamespaceMode, NamespaceRules},
     registry::type_name,
+    retention_delay::UpdateOptions,
     role::{ClusterRole, OtherCluster, TimelineEpoch},
     rules::Rule,
     sizing::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason},

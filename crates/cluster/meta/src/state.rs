@@ -6,6 +6,7 @@
 pub(crate) mod api_keys;
 pub(crate) mod archive;
 pub(crate) mod archive_orders;
+pub(crate) mod authentication;
 pub(crate) mod backup;
 pub(crate) mod batch;
 mod batch_failures;
@@ -26,6 +27,7 @@ pub(crate) mod mode;
 pub(crate) mod namespace_mode;
 mod queues;
 pub(crate) mod registry;
+pub(crate) mod retention_delay;
 pub(crate) mod role;
 mod rows;
 pub(crate) mod rules;
@@ -148,6 +150,8 @@ pub struct Snapshot {
     pub(crate) incarnations: incarnations::Incarnations,
     /// The nodes that `everspan cluster set-nodes` named. If `None`, any node may join.
     pub(crate) desired_nodes: Option<desired_nodes::DesiredNodes>,
+    pub(crate) authentication: authentication::Authentication,
+    pub(crate) retention_delays: SharedMap<NamespaceId, retention_delay::RetentionDelay>,
 }
 
 impl Snapshot {

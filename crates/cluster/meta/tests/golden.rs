@@ -367,3 +367,32 @@ fn golden_namespace_soft_deletion_encoding_is_unchanged() {
         Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot()))
     });
 }
+
+/// A namespace whose shorter retention waits, and one of two nodes with authentication.
+#[test]
+fn golden_authentication_and_retention_delay_encoding_is_unchanged() {
+    use everspan_meta::{AuthenticationReport, UpdateOptions};
+    use everspan_proto::namespace::NamespaceConfig;
+    let mut meta = Meta::default();
+    let mut ops = meta.ensure(NamespaceId(Uuid::from_u128(2)), "billing").unwrap().ops;
+    let ttl = Some(prost_types::Duration { seconds: 3_600, nanos: 0 });
+    let config = NamespaceConfig { workflow_execution_retention_ttl: ttl, ..Default::default() };
+    let request = api::UpdateNamespaceRequest {
+        namespace: "billing".into(),
+        config: Some(config),
+        ..Default::default()
+    };
+    let options = UpdateOptions { now_nanos: 1_700_000_000_000_000_000, is_confirmed: false };
+    ops.extend(meta.update_namespace(request.into(), None, options).unwrap().ops);
+    let report = AuthenticationReport { node: 2, initial_members: vec![1, 2], is_withdrawn: false };
+    ops.extend(meta.report_authentication(&report).ops);
+    let rows: BTreeMap<_, _> = ops.into_iter().collect();
+    let rows: Rows =
+        rows.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec()))).collect();
+    let sample = format!("{:?}", meta.snapshot());
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "meta-safe-defaults");
+    RecordKind { manifest_dir, name, version: rows[0].1[0] }.check(&sample, &rows, |rows| {
+        let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot()))
+    });
+}

@@ -196,9 +196,7 @@ pub struct NodeSetup {
     /// The same for certificates in use that others reject now.
     #[prost(string, repeated, tag = "3")]
     pub certificate_failures: Vec<String>,
-    /// A task queue that a worker with legacy versioning polls, in words.
-    #[prost(string, optional, tag = "4")]
-    pub legacy_versioning_queue: Option<String>,
+    // Release 0.8.0 sends tag 4.
 }
 
 /// A problem that a node finds with itself. The numbers are bits in heartbeats.

@@ -47,12 +47,10 @@ pub(crate) struct Signer<'k> {
     pub(crate) set: usize,
     /// The `issuer` that its key set gives it.
     pub(crate) issuer: Option<&'k str>,
-    /// Positions of all key sets with a key that verified the token.
-    pub(crate) all_sets: &'k [usize],
 }
 
-/// The issuers that the operator named, by any setting. The default names none, and accepts all.
-#[derive(Clone, Debug, Default)]
+/// The issuers that the operator named, by any setting. Tokens of others are rejected.
+#[derive(Clone, Debug)]
 pub struct Issuers {
     listed: Vec<String>,
     provider: Option<String>,
@@ -75,19 +73,6 @@ impl Issuers {
         Self { listed, provider, sets }
     }
 
-    /// True if the key set at this position vouches for issuers that no setting names.
-    ///
-    /// Released configurations name no issuer, or only the web UI's provider although workers have tokens of another.
-    #[must_use]
-    pub fn is_open(&self, set: usize) -> bool {
-        if !self.listed.is_empty() || self.sets.iter().any(|(origin, _)| origin.issuer.is_some()) {
-            return false;
-        }
-        // A single key set has to be the provider's.
-        self.provider.is_none()
-            || self.sets.len() > 1 && matches!(self.owner(set), KeySetOwner::Unknown)
-    }
-
     /// True if the key set at this position belongs to no named issuer, and so may vouch for one whose keys it does not
     /// have: the settings name several, or one that has other keys.
     #[must_use]
@@ -107,22 +92,16 @@ impl Issuers {
 
     /// Checks the issuer of a token with a good signature.
     pub(crate) fn check(&self, issuer: Option<&str>, by: Signer<'_>) -> Result<(), AccessError> {
-        let name = issuer.unwrap_or_default();
+        let name =
+            issuer.ok_or_else(|| AccessError::Bad("the token has no issuer (iss)".into()))?;
         let shown: String = name.chars().take(SHOWN_MAX).collect();
-        let is_named = issuer.is_some_and(|issuer| self.is_named(issuer));
-        if !is_named && !self.accepts_unnamed(name, by) {
-            return Err(AccessError::Bad(match issuer {
-                Some(_) => format!(
-                    "the token is from another issuer: {shown:?} is not in auth.jwt_issuers"
-                ),
-                None => "the token has no issuer (iss)".to_owned(),
-            }));
+        if !self.is_named(name) {
+            return Err(AccessError::Bad(format!(
+                "the token is from another issuer: {shown:?} is not in auth.jwt_issuers"
+            )));
         }
-        match self.other_owner(name, is_named, by) {
+        match self.other_owner(name, by) {
             None => Ok(()),
-            Some(_) if issuer.is_none() => {
-                Err(AccessError::Bad("the token has no issuer (iss)".to_owned()))
-            }
             Some(owner) => Err(AccessError::Bad(format!(
                 "the token of {shown:?} is signed with a key of {owner:?}: if they share keys, add \
                  \"KEYS -> {shown}\" to auth.jwt_keys"
@@ -141,24 +120,12 @@ impl Issuers {
             || of_sets.any(|named| is_same(named, issuer))
     }
 
-    fn accepts_unnamed(&self, issuer: &str, by: Signer<'_>) -> bool {
-        if !self.is_open(by.set) {
-            return false;
-        }
-        let Some(provider) = &self.provider else { return true };
-        if self.sets.get(by.set).is_some_and(|(origin, _)| origin.is_below(issuer)) {
-            return true;
-        }
-        // A copy of the provider's keys is no second issuer.
-        !are_of_entra(provider, issuer) && by.all_sets.iter().all(|set| self.is_open(*set))
-    }
-
     /// The issuer to which a key belongs, if that is known and is another one.
-    fn other_owner<'a>(&'a self, issuer: &str, is_named: bool, by: Signer<'a>) -> Option<&'a str> {
+    fn other_owner<'a>(&'a self, issuer: &str, by: Signer<'a>) -> Option<&'a str> {
         let (owner, is_shared) = match (self.owner(by.set), by.issuer) {
             (KeySetOwner::Named(owner), _) => (owner.as_str(), false),
             (_, Some(owner)) => {
-                (owner, is_any_tenant(owner, issuer) || is_named && are_of_entra(owner, issuer))
+                (owner, is_any_tenant(owner, issuer) || are_of_entra(owner, issuer))
             }
             (KeySetOwner::Below(owner), None) => {
                 (owner.as_str(), are_of_entra(owner, issuer) || !self.may_have_keys(issuer))

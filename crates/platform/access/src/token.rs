@@ -120,7 +120,7 @@ fn algorithms(key: &Jwk) -> Option<Vec<Algorithm>> {
 pub struct Tokens {
     /// The claim with the permissions: its name, or a dotted path to it.
     pub claim: String,
-    /// Accepted audiences; any if this is empty.
+    /// Accepted audiences.
     pub audiences: Vec<String>,
     pub issuers: Issuers,
     /// ID of the web UI's client at the identity provider, if people sign in there.
@@ -172,9 +172,7 @@ impl Tokens {
         self.check_audience(&claims)?;
         // The example in the Temporal server's documentation has no subject.
         let name = ["sub", "iss"].into_iter().find_map(|claim| claims.get(claim)?.as_str());
-        let name =
-            name.ok_or_else(|| bad("the token has neither a subject (sub) nor an issuer"))?;
-        let name = name.to_owned();
+        let name = name.unwrap_or_default().to_owned();
         let (permissions, why_none) = self.permissions(find_claim(&claims, &self.claim));
         Ok((Caller { name, method: AuthMethod::Jwt, permissions, why_none }, until))
     }
@@ -235,9 +233,8 @@ impl Tokens {
             }
         }
         let issuer = claims.get("iss").and_then(Value::as_str);
-        let all_sets: Vec<usize> = signers.iter().map(|key| key.set).collect();
         for key in signers {
-            let by = Signer { set: key.set, issuer: key.issuer.as_deref(), all_sets: &all_sets };
+            let by = Signer { set: key.set, issuer: key.issuer.as_deref() };
             match self.issuers.check(issuer, by) {
                 Ok(()) => return Ok(claims),
                 Err(error) => refused = error,
@@ -255,9 +252,7 @@ impl Tokens {
                 && text("azp") == Some(audience)
                 && text("iss").is_some_and(|issuer| self.issuers.is_provider(issuer))
         };
-        let mut audiences = self.audiences.iter();
-        if self.audiences.is_empty() || audiences.any(|one| is_for(claims, one) || is_of_page(one))
-        {
+        if self.audiences.iter().any(|one| is_for(claims, one) || is_of_page(one)) {
             return Ok(());
         }
         Err(bad(match claims.get("aud") {

@@ -10,6 +10,8 @@ use super::*;
 use crate::{IdentityClaims, KeySetOrigin};
 
 const NOW: f64 = 1_800_000_000.0;
+const ISSUER: &str = "https://idp.test";
+const AUDIENCE: &str = "audience";
 
 fn base64(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -51,7 +53,12 @@ impl Provider {
         keys
     }
 
+    /// The token has the usual issuer and audience, unless `claims` has others or nulls.
     fn sign(&self, header: &Value, claims: &Value) -> String {
+        let mut all = json!({ "iss": ISSUER, "aud": AUDIENCE }).as_object().unwrap().clone();
+        all.extend(claims.as_object().unwrap().clone());
+        all.retain(|_, value| !value.is_null());
+        let claims = &Value::Object(all);
         let part = |value: &Value| base64(value.to_string().as_bytes());
         let signed = format!("{}.{}", part(header), part(claims));
         let signature = self.pair.sign(&self.random, signed.as_bytes()).unwrap();
@@ -67,8 +74,8 @@ fn tokens() -> Tokens {
     let claim = "permissions".to_owned();
     Tokens {
         claim,
-        audiences: Vec::new(),
-        issuers: Issuers::default(),
+        audiences: vec![AUDIENCE.into()],
+        issuers: Issuers::new(vec![ISSUER.into()], None, &[]),
         client: None,
         pattern: None,
     }
@@ -82,7 +89,7 @@ fn why(outcome: Result<VerifiedCaller, AccessError>) -> String {
 fn token_claims_give_caller_name_permissions_and_expiry() {
     let provider = Provider::new();
     let claims = json!({
-        "sub": "me", "aud": "anybody", "exp": NOW + 5.0,
+        "sub": "me", "exp": NOW + 5.0,
         "permissions": ["a:write", "system:read", "b:owner", "c", 7],
     });
     let (caller, until) = tokens().check(&provider.token(&claims), &provider.keys(), NOW).unwrap();
@@ -101,7 +108,7 @@ fn example_token_from_documentation_is_accepted() {
         "exp": 1_630_295_722,
         "iss": "Issuer",
     });
-    let here = Tokens { audiences: vec!["audience".into()], ..tokens() };
+    let here = Tokens { issuers: Issuers::new(vec!["Issuer".into()], None, &[]), ..tokens() };
     let found = here.check(&provider.token(&claims), &provider.keys(), 1_630_000_000.0);
     let (caller, _) = found.unwrap();
     assert_eq!(caller.name, "Issuer");
@@ -119,8 +126,6 @@ fn invalid_token_is_rejected_with_reason() {
         check(&json!({ "sub": "me", "exp": "tomorrow" })),
         "the claim exp of the token is not a time"
     );
-    let nobody = "the token has neither a subject (sub) nor an issuer";
-    assert_eq!(check(&json!({})), nobody);
     let good = json!({ "sub": "me" });
     let signed = |header: &Value| why(tokens().check(&provider.sign(header, &good), &keys, NOW));
     assert_eq!(signed(&json!({ "alg": "ES256" })), "the token has no key ID (kid)");
@@ -143,7 +148,7 @@ fn invalid_token_is_rejected_with_reason() {
 }
 
 #[test]
-fn audience_and_issuer_are_checked_where_they_are_set() {
+fn token_of_another_audience_or_issuer_is_rejected() {
     let provider = Provider::new();
     let strict = Tokens {
         audiences: vec!["here".into(), "there".into()],
@@ -158,12 +163,12 @@ fn audience_and_issuer_are_checked_where_they_are_set() {
             json!({ "sub": "me", "aud": "x", "iss": issuer }),
             "the token is for another audience than those in auth.jwt_audiences",
         ),
-        (json!({ "sub": "me", "iss": issuer }), "the token has no audience (aud)"),
+        (json!({ "aud": null, "iss": issuer }), "the token has no audience (aud)"),
         (
             json!({ "sub": "me", "aud": "here", "iss": "x" }),
             "the token is from another issuer: \"x\" is not in auth.jwt_issuers",
         ),
-        (json!({ "sub": "me", "aud": "here" }), "the token has no issuer (iss)"),
+        (json!({ "aud": "here", "iss": null }), "the token has no issuer (iss)"),
     ] {
         assert_eq!(why(check(&claims)), reason);
     }
@@ -211,11 +216,10 @@ impl KeySetCase {
     }
 }
 
-/// Signs a token of every issuer with every key, for the key sets in both orders. Returns how many are open.
+/// Signs a token of every issuer with every key, for the key sets in both orders.
 #[track_caller]
-fn vouch(listed: &[&str], provider: Option<&str>, sets: &[KeySetCase]) -> usize {
+fn vouch(listed: &[&str], provider: Option<&str>, sets: &[KeySetCase]) {
     let signers = [Provider::new(), Provider::new()];
-    let mut open = 0;
     for sets in [sets.to_vec(), sets.iter().rev().copied().collect()] {
         let (mut keys, mut origins) = (Keys::default(), Vec::new());
         for (n, set) in sets.iter().enumerate() {
@@ -227,7 +231,6 @@ fn vouch(listed: &[&str], provider: Option<&str>, sets: &[KeySetCase]) -> usize 
         }
         let listed = listed.iter().map(|issuer| (*issuer).to_owned()).collect();
         let issuers = Issuers::new(listed, provider.map(str::to_owned), &origins);
-        open = (0..sets.len()).filter(|set| issuers.is_open(*set)).count();
         let tokens = Tokens { issuers, ..tokens() };
         for set in &sets {
             for issuer in EVERYONE {
@@ -244,26 +247,25 @@ fn vouch(listed: &[&str], provider: Option<&str>, sets: &[KeySetCase]) -> usize 
             }
         }
     }
-    open
 }
 
 #[test]
 fn issuer_can_be_configured_by_any_of_its_settings() {
-    assert_eq!(vouch(&[A], None, &[set(FILE, 0, &[A])]), 0);
-    assert_eq!(vouch(&[], Some(A), &[set(FILE, 0, &[A])]), 0);
-    assert_eq!(vouch(&[], Some("https://idp.test/realms/a/"), &[set(A_KEYS, 0, &[A])]), 0);
-    assert_eq!(vouch(&[], None, &[set(FILE, 0, &[A]).with_configured_issuer(A)]), 0);
-    assert_eq!(vouch(&[B], Some(A), &[set(FILE, 0, &[A, B])]), 0);
+    vouch(&[A], None, &[set(FILE, 0, &[A])]);
+    vouch(&[], Some(A), &[set(FILE, 0, &[A])]);
+    vouch(&[], Some("https://idp.test/realms/a/"), &[set(A_KEYS, 0, &[A])]);
+    vouch(&[], None, &[set(FILE, 0, &[A]).with_configured_issuer(A)]);
+    vouch(&[B], Some(A), &[set(FILE, 0, &[A, B])]);
 }
 
 #[test]
-fn keys_without_configured_issuer_verify_tokens_of_any_issuer() {
-    assert_eq!(vouch(&[], None, &[set(A_KEYS, 0, EVERYONE), set(FILE, 1, EVERYONE)]), 2);
+fn keys_verify_no_token_of_an_issuer_that_no_setting_names() {
+    vouch(&[], None, &[set(A_KEYS, 0, &[]), set(FILE, 1, &[])]);
+    vouch(&[], None, &[set(FILE, 0, &[]).of(A)]);
     // People sign in with one provider, and workers have tokens of another.
     for workers in [FILE, B_KEYS] {
-        assert_eq!(vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(workers, 1, EVERYONE)]), 1);
+        vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(workers, 1, &[A])]);
     }
-    assert_eq!(vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 0, &[A])]), 1);
 }
 
 #[test]
@@ -272,7 +274,6 @@ fn key_verifies_only_tokens_of_its_own_issuer() {
     vouch(&[B], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[A, B])]);
     vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[B]).with_configured_issuer(B)]);
     vouch(&[A, B], None, &[set(FILE, 0, &[A]).of(A), set(FILE, 1, &[B]).of(B)]);
-    vouch(&[], None, &[set(FILE, 0, &[A]).of(A)]);
     // Two names of one provider.
     vouch(&[A, B], None, &[set(A_KEYS, 0, &[A, B])]);
     vouch(
@@ -292,16 +293,14 @@ fn entra_tenants_are_accepted_only_if_configured() {
     for address in [OURS_KEYS, FILE] {
         for issuer in [None, Some(OURS), Some(COMMON)] {
             let entra = |vouches| KeySetCase { issuer, ..set(address, 0, vouches) };
-            assert_eq!(vouch(&[], Some(OURS), &[entra(US)]), 0);
+            vouch(&[], Some(OURS), &[entra(US)]);
             vouch(&[OURS_V1], None, &[entra(&[OURS_V1])]);
             vouch(&[THEIRS], Some(OURS), &[entra(BOTH)]);
         }
     }
-    // Workers have tokens of a second tenant, whose address is in the settings.
-    vouch(&[], Some(OURS), &[set(OURS_KEYS, 0, BOTH), set(THEIRS_KEYS, 0, BOTH).of(THEIRS)]);
-    const NOT_THEIRS: &[&str] = &[A, B, OURS, OURS_V1, ""];
-    vouch(&[], Some(OURS), &[set(FILE, 0, NOT_THEIRS), set(FILE, 1, NOT_THEIRS)]);
-    vouch(&[], None, &[set(FILE, 0, BOTH).of(COMMON)]);
+    // Workers have tokens of a second tenant, which no setting names as an issuer.
+    vouch(&[], Some(OURS), &[set(OURS_KEYS, 0, US), set(THEIRS_KEYS, 0, US).of(THEIRS)]);
+    vouch(&[], Some(OURS), &[set(FILE, 0, US), set(FILE, 1, US)]);
 }
 
 #[test]
@@ -346,7 +345,9 @@ fn id_token_must_match_nonce_client_and_issuer_of_sign_in() {
         });
         claims.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
         let expected = IdentityClaims { issuer: "https://idp.test", client: "page", nonce: "n" };
-        let checked = expected.check(&provider.token(&claims), &tokens(), &provider.keys(), NOW);
+        let both = vec![ISSUER.into(), "https://other.test".into()];
+        let tokens = Tokens { issuers: Issuers::new(both, None, &[]), ..tokens() };
+        let checked = expected.check(&provider.token(&claims), &tokens, &provider.keys(), NOW);
         checked.map_or_else(|error| error.to_string(), |()| String::new())
     };
     assert_eq!(check(&json!({ "azp": "page" })), "");

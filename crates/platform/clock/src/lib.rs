@@ -7,7 +7,7 @@
 //! clock, so a node treats a jump with care:
 //!
 //! - *Ahead*: the node follows at once. The time may really have passed, and overdue timers are late. A jump
-//!   of a day or more must last for a minute first.
+//!   of a day or more must last for a minute first, and a single node then deletes nothing for an hour ([`expiry`]).
 //! - *Back*: time continues at half speed until the machine's clock has caught up. So it never runs
 //!   backwards, no timer fires early, and none takes more than twice as long as it should.
 //!
@@ -19,6 +19,7 @@
 //!
 //! Fault injection may set a server's clock ahead ([`set_ahead`]).
 
+pub mod expiry;
 mod majority;
 pub mod skipping;
 mod wrong;
@@ -180,6 +181,7 @@ pub fn unskipped_time() -> Time {
         None => {}
         Some(Jump::Ahead(by)) => {
             warn!(?by, "the machine's clock jumped ahead: overdue timers fire now");
+            expiry::observe(now);
         }
         Some(Jump::Back(by)) => {
             warn!(

@@ -368,7 +368,11 @@ impl Translation {
                 Protection::ClientCertificates => {
                     (config.tls.client_authority.path().is_some(), "tls.client_authority")
                 }
-                Protection::Loopback => (config.open_ports().is_empty(), "BIND_ON_IP=127.0.0.1"),
+                Protection::Loopback => {
+                    let mut unallowed = config.clone();
+                    unallowed.auth.allow_anonymous = false;
+                    (unallowed.open_ports().is_empty(), "BIND_ON_IP=127.0.0.1")
+                }
             };
             if !is_protected {
                 let message = format!(

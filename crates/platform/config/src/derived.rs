@@ -57,6 +57,18 @@ impl Config {
         Some(self.shards.count).filter(|count| *count > 0)
     }
 
+    /// The host names by which the settings say that others reach this node.
+    #[must_use]
+    pub fn own_hosts(&self) -> Vec<String> {
+        let Self { grpc, http, cluster, nexus, .. } = self;
+        let own = cluster.own_address();
+        let public = grpc.public_address.get().into_iter().chain([own.as_str()]);
+        let public = public.filter_map(|address| Some(address.rsplit_once(':')?.0));
+        let urls = [&http.public_url, &nexus.public_url].into_iter();
+        let hosts = urls.filter_map(|url| url.get()?.host_str()).chain(public);
+        hosts.chain([grpc.address.host(), http.address.host()]).map(str::to_owned).collect()
+    }
+
     /// Converts the limits to the type that the other crates use.
     #[must_use]
     pub fn limits(&self) -> Limits {

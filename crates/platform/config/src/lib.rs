@@ -17,6 +17,7 @@ mod home;
 mod reference;
 mod security;
 mod settings;
+mod shared;
 mod store;
 mod value;
 mod yaml;
@@ -42,6 +43,7 @@ pub use settings::{
     SearchAttributes, Shards, StandbySettings, Storage, Threads,
 };
 use settings::{RawSetting, Setting, sections, settings};
+pub use shared::{SharedSettings, shared_settings};
 pub use value::{
     ClusterName, ClusterNode, HostPort, LogFormat, LogLevel, NamespaceName, OptionalPath,
     OptionalPattern, SearchAttribute, ValueError, Zone,

@@ -4,7 +4,7 @@ use everspan_listen::{Address, TlsFiles};
 use everspan_openid::{ClientSecret, IdentityProvider, ProviderOptions, SecretError};
 
 use super::{
-    Config,
+    Config, Error,
     settings::{Auth, OpenId, Tls},
 };
 
@@ -115,6 +115,55 @@ impl Config {
         self.auth.is_on() || self.tls.client_authority.path().is_some()
     }
 
+    /// The audiences of the tokens that the node accepts.
+    #[must_use]
+    pub fn token_audiences(&self) -> Vec<String> {
+        let Self { auth, openid, .. } = self;
+        if !auth.jwt_audiences.is_empty() || openid.issuer.get().is_none() {
+            return auth.jwt_audiences.clone();
+        }
+        let requested = openid.parameters.iter().filter(|one| one.name == "audience");
+        requested.map(|one| one.value.clone()).chain([openid.client_id.clone()]).collect()
+    }
+
+    /// Checks that no stranger on another machine gets in, unless the operator has allowed that. Development servers skip
+    /// this check.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`], which says what to add.
+    pub fn check_exposure(&self) -> Result<(), Error> {
+        const ANONYMOUS: &str = "Or, to give anyone who reaches the node full access, set \
+                                 auth.allow_anonymous = true (EVERSPAN_AUTH_ALLOW_ANONYMOUS=true)";
+        // `cluster.tls_optional` is the only way to turn TLS on without downtime.
+        let is_refused =
+            |port: &OpenPort<'_>| port.what != "peers" || self.cluster.tls.path().is_none();
+        let Some(OpenPort { what, address }) = self.open_ports().into_iter().find(is_refused)
+        else {
+            return Ok(());
+        };
+        let (key, remedy) = match (what, self.has_authentication()) {
+            ("peers", has_authentication) => {
+                let other = if has_authentication {
+                    "In a running cluster, also set cluster.tls_optional = true until every node has TLS"
+                } else {
+                    ANONYMOUS
+                };
+                let remedy = "Set cluster.tls to a directory with tls.crt, tls.key and ca.crt";
+                ("cluster.address", format!("{remedy}. {other}"))
+            }
+            _ => {
+                let key = if what == "gRPC" { "grpc.address" } else { "http.address" };
+                let remedy = "Set auth.admin_key_file, auth.jwt_keys or tls.client_authority";
+                (key, format!("{remedy}. {ANONYMOUS}"))
+            }
+        };
+        let message = format!(
+            "other machines can reach {address}, and need no credentials there. {remedy}. See \
+             docs/operations/security.md"
+        );
+        Err(Error::Conflict { key: key.to_owned(), message })
+    }
+
     /// The ports on which other machines can do anything without credentials, unless the operator has allowed
     /// that.
     #[must_use]
@@ -128,7 +177,7 @@ impl Config {
             ("peers", &cluster.address, has_tls || !cluster.is_set()),
         ];
         let open = ports.into_iter().filter(|(_, address, is_safe)| {
-            self.auth.warn_if_open && !address.is_loopback() && !is_safe
+            !self.auth.allow_anonymous && !address.is_loopback() && !is_safe
         });
         open.map(|(what, address, _)| OpenPort { what, address }).collect()
     }
@@ -144,6 +193,29 @@ impl Config {
             let what = "tls.client_authority must specify the CA that signs client certificates";
             return Some(("auth.certificates", what.into()));
         }
-        tls.conflict().or_else(|| openid.conflict(auth))
+        if auth.allow_anonymous && self.has_authentication() {
+            let what = "this node has authentication, so it allows no anonymous clients; remove this setting";
+            return Some(("auth.allow_anonymous", what.into()));
+        }
+        tls.conflict().or_else(|| openid.conflict(auth)).or_else(|| self.token_conflict())
+    }
+
+    /// A provider signs the tokens of all its applications with the same keys, and some do so for all their customers.
+    fn token_conflict(&self) -> Option<(&'static str, String)> {
+        let Self { auth, openid, .. } = self;
+        let has_issuer = !auth.jwt_issuers.is_empty()
+            || openid.issuer.get().is_some()
+            || auth.jwt_keys.iter().any(|source| source.origin().issuer.is_some());
+        let what = match (has_issuer, self.token_audiences().is_empty()) {
+            _ if auth.jwt_keys.is_empty() => return None,
+            (true, false) => return None,
+            (true, true) => "auth.jwt_audiences must list the `aud` of your tokens",
+            (false, false) => "auth.jwt_issuers must list the `iss` of your tokens",
+            (false, true) => {
+                "auth.jwt_issuers and auth.jwt_audiences must list the `iss` and the `aud` of your tokens"
+            }
+        };
+        let why = "or the tokens of other applications would be accepted too";
+        Some(("auth.jwt_keys", format!("{what}, {why}")))
     }
 }

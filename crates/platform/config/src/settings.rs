@@ -41,7 +41,6 @@ pub(crate) struct Setting {
 
 impl Setting {
     /// `section.key`.
-    #[cfg(test)]
     pub(crate) fn name(&self) -> String {
         format!("{}.{}", self.section, self.key)
     }
@@ -168,8 +167,8 @@ settings! {
         memory_bytes: usize = 0, in 0..=16_384 * GIB;
     }
 
-    /// The gRPC API. Without [auth] or tls.client_authority, anyone who reaches the address can do anything, so the
-    /// default is a loopback address.
+    /// The gRPC API. Another address than loopback needs authentication ([auth] or tls.client_authority), or
+    /// auth.allow_anonymous.
     grpc: Grpc {
         /// Address to listen on: a host name or an IP address, and a port. The node resolves a name when it
         /// starts, and listens on all its IPv4 and IPv6 addresses. "[::]" means every address of the machine.
@@ -193,7 +192,8 @@ settings! {
         /// Address to listen on; see grpc.address.
         address: Address = Address::localhost(7243);
         /// Allowed values of the Host header, such as "temporal.example.com" or "*.example.com:7243". Others get 403,
-        /// except for health checks and metrics. Empty: any host.
+        /// except for health checks and metrics. Empty: any host if the node has authentication or TLS, and otherwise
+        /// only the names that no other web site can have; see docs/operations/security.md.
         allowed_hosts: Vec<String> = Vec::new();
         /// How long a connection may be idle, in milliseconds, before the server closes it. A proxy in front must
         /// close idle connections earlier. Otherwise it may send a call on a connection that is just closing.
@@ -242,10 +242,10 @@ settings! {
         /// How often the node refreshes keys from URLs, in milliseconds. A token with an unknown key also triggers a
         /// refresh. Changed files are reloaded within seconds.
         jwt_keys_refresh_ms: Duration = Duration::from_secs(300), in 1_000..=24 * HOUR_MS;
-        /// Audiences of the tokens that the node accepts. Empty: any.
+        /// Audiences of the tokens that the node accepts. Empty: openid.client_id, and the audience in
+        /// openid.parameters. jwt_keys needs an audience.
         jwt_audiences: Vec<String> = Vec::new();
-        /// Accepted token issuers, in addition to openid.issuer and those in jwt_keys. If no issuer is configured,
-        /// the node accepts any token signed with a known key, and logs a warning at startup.
+        /// Accepted token issuers, in addition to openid.issuer and those in jwt_keys. jwt_keys needs an issuer.
         jwt_issuers: Vec<String> = Vec::new();
         /// Claim that contains the permissions, as a list or a space-separated string. For a nested claim, give its
         /// path, such as "resource_access.temporal.roles".
@@ -264,9 +264,9 @@ settings! {
         open_metrics: bool = false;
         /// Whether gRPC reflection needs no credentials.
         open_reflection: bool = false;
-        /// Whether to warn, at startup and in `everspan cluster status`, if other machines can reach an unprotected
-        /// port: a client port without authentication, or the cluster port without cluster.tls.
-        warn_if_open: bool = true;
+        /// Whether a node without authentication may listen on other addresses than loopback. Anyone who reaches it
+        /// can then do anything.
+        allow_anonymous: bool = false;
     }
 
     /// Single sign-on to the web UI with OpenID Connect. auth.jwt_keys needs the provider's keys, and the other
@@ -274,8 +274,7 @@ settings! {
     /// examples.
     openid: OpenId {
         /// The provider's issuer URL, such as "https://idp.example.com/realms/acme". The node discovers its endpoints
-        /// at "/.well-known/openid-configuration". Without this setting, users sign in with keys and tokens. With it,
-        /// the provider's keys are valid only for the configured issuers.
+        /// at "/.well-known/openid-configuration". Without this setting, users sign in with keys and tokens.
         issuer: WebUrl = WebUrl::default();
         /// Client ID of the web UI at the provider. Its redirect URI is "/ui/sign-in-callback", and "/ui/sign-in"
         /// after a sign-out.
@@ -316,7 +315,7 @@ settings! {
         /// Name of the cluster. A node rejects peers that have a different cluster name.
         name: ClusterName = ClusterName::default();
         /// Address on which the node listens for other nodes; see grpc.address. Without cluster.tls, anyone who
-        /// reaches it can do anything.
+        /// reaches it can do anything, so another address than loopback needs cluster.tls or auth.allow_anonymous.
         address: Address = loopback(7253);
         /// Address at which other nodes reach a joining node, as "HOST:PORT", if cluster.address does not work for
         /// them, for example because the node is in a container. The initial members' addresses are in cluster.nodes

@@ -245,10 +245,67 @@ fn open_ports_lists_public_addresses_without_authentication() {
     assert_eq!(open(&[grpc]), ["gRPC"]);
     assert_eq!(open(&[grpc, ("EVERSPAN_HTTP_ADDRESS", "[::]:1")]), ["gRPC", "HTTP"]);
     assert!(open(&[grpc, key]).is_empty());
-    assert!(open(&[grpc, ("EVERSPAN_AUTH_WARN_IF_OPEN", "false")]).is_empty());
+    assert!(open(&[grpc, ("EVERSPAN_AUTH_ALLOW_ANONYMOUS", "true")]).is_empty());
     // Only certificates protect the port for other nodes.
     assert_eq!(open(&[&peers[..], &[grpc, key]].concat()), ["peers"]);
     assert!(open(&[&peers[..], &[("EVERSPAN_CLUSTER_TLS", "/tls")]].concat()).is_empty());
+}
+
+#[test]
+fn exposed_port_needs_protection_or_consent_and_the_error_names_the_settings() {
+    let peers = "[cluster]\nnode_id = 1\nnodes = ['1=a:7253']\naddress = '[::]:7253'\n";
+    let (grpc, key) = ("[grpc]\naddress = '[::]:7233'\n", "[auth]\nadmin_key_file = '/key'\n");
+    let (consent, tls) = ("[auth]\nallow_anonymous = true\n", "tls = '/tls'\n");
+    let check = |parts: &[&str]| load(&parts.concat(), &[]).unwrap().check_exposure();
+    for allowed in [
+        &[][..],
+        &[grpc, key],
+        &[grpc, peers, consent],
+        &[grpc, key, peers, tls],
+        &[key, peers, tls, "tls_optional = true"],
+    ] {
+        assert_eq!(check(allowed), Ok(()), "{allowed:?}");
+    }
+    for (refused, setting, offers_consent) in [
+        (&[grpc][..], "auth.admin_key_file", true),
+        (&["[http]\naddress = '[::]:7243'"], "auth.admin_key_file", true),
+        (&[peers], "cluster.tls", true),
+        (&[key, peers], "cluster.tls", false),
+    ] {
+        let message = check(refused).unwrap_err().to_string();
+        assert!(message.contains(setting), "{message}");
+        assert_eq!(message.contains("auth.allow_anonymous = true"), offers_consent, "{message}");
+    }
+    assert!(error(&format!("{key}allow_anonymous = true")).contains("remove this setting"));
+}
+
+#[test]
+fn token_keys_need_an_issuer_and_an_audience_which_default_to_those_of_openid() {
+    let keys = "[auth]\njwt_keys = ['/keys']\n";
+    assert!(error(&format!("{keys}jwt_issuers = ['i']")).contains("auth.jwt_audiences must"));
+    assert!(error(&format!("{keys}jwt_audiences = ['a']")).contains("auth.jwt_issuers must"));
+    let audiences = |text: &str| load(text, &[]).unwrap().token_audiences();
+    assert_eq!(audiences("[auth]\njwt_keys = ['/keys -> i']\njwt_audiences = ['a']"), ["a"]);
+    let openid = "[openid]\nissuer = 'https://idp.test'\nclient_id = 'page'\n";
+    assert_eq!(audiences(&format!("{keys}{openid}")), ["page"]);
+    assert_eq!(audiences(&format!("{keys}{openid}parameters = ['audience=api']")), ["api", "page"]);
+    assert_eq!(audiences(&format!("{keys}jwt_audiences = ['a']\n{openid}")), ["a"]);
+}
+
+#[test]
+fn shared_settings_omit_secrets_and_the_settings_of_one_node() {
+    let text = "[grpc]\naddress = 'a:1'\n[cluster]\nreplicas = 5\nzone = 'z'\n\
+        [auth]\nadmin_key_file = '/key'\njwt_keys = ['https://idp.test/keys?key=hidden']\n\
+        [openid]\nissuer = 'https://idp.test'\nclient_id = 'page'\nclient_secret = 'hidden'\n";
+    let shared = shared_settings(&load(text, &[]).unwrap());
+    let expected = [
+        "auth.admin_key_file = \"/key\"",
+        "openid.issuer = \"https://idp.test/\"",
+        "openid.client_id = \"page\"",
+        "cluster.replicas = 5",
+    ];
+    assert_eq!(shared.lines, expected);
+    assert_eq!(shared.secret_names, ["auth.jwt_keys", "openid.client_secret"]);
 }
 
 #[test]

@@ -14,7 +14,6 @@ pub(crate) mod text;
 
 use clap::{Args, Subcommand};
 
-use crate::temporal_only;
 use error::{ClientError, Result};
 use flags::CommonFlags;
 use session::Session;
@@ -46,20 +45,7 @@ pub(crate) fn run_in<T>(
     namespace: String,
     command: impl AsyncFnOnce(&Session<'_>) -> Result<T>,
 ) -> Result<T> {
-    temporal_only::check_variables().map_err(ClientError::Input)?;
     let (session, node) = (Session::new(flags, namespace)?, &flags.node);
-    if !flags.disable_config_file
-        && !node.has_profile()
-        && let Some(file) = temporal_only::file_with_defaults()
-    {
-        printer::warn(&format!(
-            "this command ignores {}, and uses the namespace {} at {}. \
-             --profile selects a profile, and --disable-config-file hides this warning",
-            file.display(),
-            session.namespace(),
-            node.address()
-        ));
-    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(ClientError::Runtime)?;
     let command = session::within(node.command_timeout, "the command", Box::pin(command(&session)));

@@ -149,17 +149,8 @@ async fn confirm_retention(
     yes: bool,
 ) -> Result<(), String> {
     let status = get(args, client, days).await?;
-    let is_shorter = days > 0 && (status.retention_days == 0 || days < status.retention_days);
-    if !is_shorter || !status.exists {
-        return Ok(());
-    }
-    let has = status.contents.as_ref();
-    let (expiring, all) =
-        (runs_if_known(has.and_then(|has| has.expiring_runs)), has.map(|has| has.runs));
-    let of_all = all.map(|all| format!(" of {all}")).unwrap_or_default();
-    let action =
-        format!("Shorten the archive's retention to {days}d, and let {expiring}{of_all} expire");
-    args.target(client).await.confirm(&action, yes || all == Some(0))
+    let Some(action) = status.shortening(days) else { return Ok(()) };
+    args.target(client).await.confirm(&action, yes || status.is_empty())
 }
 
 fn contents(status: &ArchiveStatus) -> String {

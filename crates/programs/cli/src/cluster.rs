@@ -130,6 +130,14 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             client.remove_node(RemoveNodeRequest { node: *node }).await.map_err(user_message)?;
             finish_change(args, &mut client).await
         }
+        ClusterCommand::AllowAnonymous => {
+            let target = CommandTarget::cluster(&mut client, &args.node).await;
+            target.announce("Allow nodes without authentication");
+            let request = everspan_admin_api::AllowAnonymousRequest {};
+            client.allow_anonymous(request).await.map_err(user_message)?;
+            let text = "Nodes without authentication may now serve. The others still require it\n";
+            args.output.show(&serde_json::json!({ "allows_anonymous": true }), || text.into())
+        }
         ClusterCommand::Split { shard, no_wait, dry_run } => {
             let cluster = fetch_cluster(&mut client).await?;
             let runs = counts::of_all_namespaces(&args.node, "", ESTIMATE_WAIT_MAX).await;
@@ -196,7 +204,8 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
                 standby::open_work(&args.node)
             );
             cluster.announce(&format!("Become the primary for {work}"));
-            let report = standby::promote(&mut client, flags, ProgressLog::of(args)).await?;
+            let report =
+                standby::promote(&mut client, &args.node, flags, ProgressLog::of(args)).await?;
             let lost = report.lost.as_ref().map(LostWork::of_backup).unwrap_or_default();
             args.output.show(&report, || lost + &standby::format_promotion(&report.reply))
         }

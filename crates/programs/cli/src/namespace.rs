@@ -61,11 +61,6 @@ impl NamespaceFlag {
         self.namespace.clone()
     }
 
-    /// True if the flag or the variable names a namespace.
-    pub(crate) fn is_named(&self) -> bool {
-        self.namespace.is_some() || from_environment().is_some()
-    }
-
     /// The flag of a command that covers all namespaces without it.
     pub(crate) fn name_or_all(&self) -> Option<String> {
         if self.namespace.is_none() {

@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use everspan_admin_api::GetClusterRequest;
 use everspan_api_json::output::message_to_json;
 use everspan_client::{
-    connect::{Client, KeyUse, NodeArgs, pair, user_message},
+    connect::{Client, NodeArgs, pair, user_message},
     output::{cells, table},
     terminal::escape,
 };
@@ -17,14 +17,16 @@ use everspan_proto::{
     operatorservice::{DeleteNamespaceRequest, operator_service_client::OperatorServiceClient},
     workflowservice as api,
 };
+use everspan_rpcs::counts::NamespaceContents;
 use everspan_types::{
     duration, expected_duration, link_template,
     retention::{
-        COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, RETENTION_HINT, Retention, parse_completed,
+        COMPLETED_KEY, COMPLETED_OFF, CONFIRMED_FEATURE, NEEDS_UPGRADE, RETENTION_HINT, Retention,
+        parse_completed,
     },
     wire,
 };
-use tonic::Code;
+use tonic::{Code, metadata::MetadataValue};
 
 use crate::{
     api_client::{
@@ -36,8 +38,7 @@ use crate::{
     namespace_file,
     output::OutputFlags,
     plural::pluralize,
-    retention::{ApiClient, RETENTION_DEFAULT, count_runs, expired_runs, periods},
-    temporal_only,
+    retention::{ApiClient, Counter, RETENTION_DEFAULT, expired_runs, periods},
 };
 
 /// Longest wait for the protocol of a cluster.
@@ -285,7 +286,6 @@ impl SettingFlags {
 
 /// Runs the command.
 pub(crate) fn run(args: &ManageNamespacesArgs) -> Result<(), String> {
-    temporal_only::check_variables()?;
     match &args.command {
         GroupCommand::Manage(command) => args.node.run(manage(args, command)),
         GroupCommand::Export { target, codec } => {
@@ -297,16 +297,16 @@ pub(crate) fn run(args: &ManageNamespacesArgs) -> Result<(), String> {
 }
 
 async fn manage(args: &ManageNamespacesArgs, command: &NamespaceCommand) -> Result<(), String> {
-    let connection =
-        args.node.connection(false, KeyUse::TlsOnly).await.map_err(|e| e.to_string())?;
+    let connection = args.node.connection(false).await.map_err(|e| e.to_string())?;
     let client = &mut ApiClient::new(connection.clone()).max_decoding_message_size(usize::MAX);
     let admin = &mut Client::new(connection.clone());
+    let counter = &Counter(connection.clone());
     let (name, title) = match command {
         NamespaceCommand::List => return list(client, args.output).await,
         NamespaceCommand::Delete { target, yes } => {
             let name = target.name_or_exit();
             let id = describe(client, &name).await?.namespace_info.unwrap_or_default().id;
-            let action = deletion(client, &name).await;
+            let action = deletion(counter, &name).await;
             CommandTarget::cluster(admin, &args.node)
                 .await
                 .namespace(&name)
@@ -333,11 +333,14 @@ async fn manage(args: &ManageNamespacesArgs, command: &NamespaceCommand) -> Resu
         NamespaceCommand::Update { target, settings, yes } => {
             let name = target.name_or_exit();
             settings.check_supported(admin).await?;
-            if let Some(action) = shorter_retention_warning(client, &name, settings).await? {
+            let mut request = tonic::Request::new(settings.update(&name)?);
+            if let Some(action) = retention_effect(client, counter, &name, settings, *yes).await? {
                 let cluster = CommandTarget::cluster(admin, &args.node).await;
                 cluster.namespace(&name).confirm(&action, *yes)?;
+                let feature = MetadataValue::from_static(CONFIRMED_FEATURE);
+                request.metadata_mut().insert("supported-features", feature);
             }
-            client.update_namespace(settings.update(&name)?).await.map_err(user_message)?;
+            client.update_namespace(request).await.map_err(user_message)?;
             (name, "Updated the namespace.\n")
         }
     };
@@ -353,11 +356,14 @@ async fn describe(
     Ok(client.describe_namespace(request).await.map_err(user_message)?.into_inner())
 }
 
-/// What the user must confirm, if the settings shorten a retention period.
-async fn shorter_retention_warning(
+/// What the user must confirm, if the settings shorten a retention period. `yes` also confirms the present one, which
+/// another client may have shortened within the last day.
+async fn retention_effect(
     client: &mut ApiClient,
+    counter: &Counter,
     name: &str,
     settings: &SettingFlags,
+    yes: bool,
 ) -> Result<Option<String>, String> {
     let entry = settings.info().data.remove(COMPLETED_KEY);
     if settings.retention.is_none() && entry.is_none() {
@@ -366,29 +372,24 @@ async fn shorter_retention_warning(
     let old = Retention::from_description(&describe(client, name).await?);
     let new =
         old.with_update(settings.retention, entry.as_ref()).map_err(|error| error.to_string())?;
-    if !new.is_shorter_than(old) {
-        return Ok(None);
-    }
-    let runs = expired_runs(client, name, new).await;
-    Ok(Some(format!(
-        "Change the retention from {} to {}, and delete {runs}",
-        periods(old),
-        periods(new)
-    )))
+    let change = match periods(new) {
+        to if new.is_shorter_than(old) => {
+            format!("Change the retention from {} to {to}", periods(old))
+        }
+        to if yes && new == old => format!("Confirm the retention of {to}"),
+        _ => return Ok(None),
+    };
+    Ok(Some(format!("{change}, and delete {}", expired_runs(counter, name, new).await)))
 }
 
 /// What the user must confirm before a namespace is deleted. A count that fails does not prevent that.
-async fn deletion(client: &mut ApiClient, name: &str) -> String {
-    let schedules = api::CountSchedulesRequest { namespace: name.into(), ..Default::default() };
-    let schedules =
-        client.count_schedules(schedules).await.ok().map(|reply| reply.into_inner().count);
-    let open = count_runs(client, name, "ExecutionStatus = 'Running'").await;
-    match (count_runs(client, name, "").await, open, schedules) {
-        (Some(runs), Some(open), Some(schedules)) => {
+async fn deletion(counter: &Counter, name: &str) -> String {
+    match NamespaceContents::count(counter, name).await {
+        Some(NamespaceContents { runs, open_runs, schedules }) => {
             let (runs, schedules) = (pluralize(runs, "run"), pluralize(schedules, "schedule"));
-            format!("Permanently delete {runs} ({open} running), {schedules} and everything else")
+            format!("Permanently delete {runs} ({open_runs} open), {schedules} and everything else")
         }
-        _ => "Permanently delete an unknown number of runs, and everything else".into(),
+        None => "Permanently delete an unknown number of runs, and everything else".into(),
     }
 }
 

@@ -66,6 +66,9 @@ pub(crate) struct ApplyArgs {
     /// Also delete what the file omits
     #[arg(long)]
     prune: bool,
+    /// Also change parts that have another owner, and become their owner
+    #[arg(long)]
+    take_over: bool,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     yes: bool,
@@ -88,10 +91,11 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<ExitCode> {
         if let Some(other) = namespace::from_environment()
             .filter(|other| *other != name && flag.flag_value().is_none())
         {
-            printer::warn(&format!(
-                "the file's namespace {name} overrides {other} from the profile or {}; pass --namespace to choose",
-                namespace::VARIABLE
-            ));
+            let source =
+                if namespace::variable().is_some() { namespace::VARIABLE } else { "the profile" };
+            return Err(ClientError::Input(format!(
+                "the file is for the namespace {name}, but {source} names {other}. Pass --namespace to choose one"
+            )));
         }
         targets.push((name, files));
     }
@@ -130,6 +134,7 @@ async fn prepare(
     desired.mark_schedules();
     let mut plan = ApplyPlan::new(&session.namespace(), &desired, &current, args.prune)
         .map_err(ClientError::Input)?;
+    plan.settle_ownership(&current, args.take_over).map_err(ClientError::Input)?;
     effects::keep_used_attributes(session, &mut plan, &desired, &current).await?;
     effects::add(session, &mut plan, &current.definition, args.dry_run).await?;
     if !plan.changes.is_empty() {

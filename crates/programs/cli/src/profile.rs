@@ -1,4 +1,5 @@
-//! `--profile`: connection settings from `temporal.toml`, the file that Temporal's CLI and SDKs share.
+//! Decides where every command goes, in the order of Temporal's CLI: flags, then variables, then the profile in
+//! `temporal.toml`, the file that Temporal's CLI and SDKs share.
 //!
 //! A profile's values become the defaults of flags, so flags and variables override them.
 
@@ -8,11 +9,7 @@ use clap::{ArgMatches, Command, parser::ValueSource};
 use everspan_config::nearest;
 use toml_edit::{DocumentMut, TableLike};
 
-use crate::{api_client::printer, local_path, namespace, temporal_only};
-
-/// Commands that also take a profile from the variables. The others ignored them in 0.6.0, so scripts may have them set.
-const READ_VARIABLES: [&str; 7] =
-    ["activity", "apply", "batch", "namespace", "schedule", "task-queue", "workflow"];
+use crate::{local_path, namespace, temporal_only};
 
 /// Keys of a profile, and the flags that they set.
 const FLAGS: [(&str, &str); 8] = [
@@ -26,6 +23,9 @@ const FLAGS: [(&str, &str); 8] = [
     ("codec.auth", "codec_auth"),
 ];
 
+/// Commands that work without a namespace.
+const CLUSTER_COMMANDS: [&str; 6] = ["backup", "cluster", "keys", "limits", "namespace", "top"];
+
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Profile {
     namespace: Option<String>,
@@ -35,36 +35,68 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
-    /// The profile that a command line names, if it names one.
-    pub(crate) fn named_by(mut matches: &ArgMatches) -> Result<Option<Self>, String> {
-        let mut reads_variables = false;
-        let group = matches.subcommand_name().unwrap_or_default();
-        while let Some((name, inner)) = matches.subcommand() {
-            reads_variables |= READ_VARIABLES.contains(&group) || name == "search-attribute";
+    /// The profile of a command line: the one that it or a variable names, or else the default one. Fails if
+    /// `temporal` would choose the server by something that this program does not read.
+    pub(crate) fn of(mut matches: &ArgMatches) -> Result<Self, String> {
+        let command = matches.subcommand_name().unwrap_or_default();
+        while let Some((_, inner)) = matches.subcommand() {
             matches = inner;
         }
-        let counts = |id: &str| {
+        let is_given = |id: &str| {
             matches.try_contains_id(id).unwrap_or(false)
-                && (reads_variables || matches.value_source(id) == Some(ValueSource::CommandLine))
+                && matches.value_source(id) != Some(ValueSource::DefaultValue)
         };
-        let name = counts("profile").then(|| matches.get_one::<String>("profile")).flatten();
-        let name = name.filter(|name| !name.is_empty());
-        let file =
-            counts("config_file").then(|| matches.get_one::<PathBuf>("config_file")).flatten();
-        if name.is_none()
-            && matches.try_contains_id("profile").unwrap_or(false)
-            && !counts("profile")
-        {
-            printer::warn("this command ignores TEMPORAL_PROFILE; pass --profile");
+        // These name their servers or files in flags of their own.
+        let is_local = match command {
+            "import" => is_given("from-address") || is_given("to-address"),
+            "replay" => is_given("from"),
+            _ => false,
+        };
+        if is_local || !matches.try_contains_id("address").unwrap_or(false) {
+            return Ok(Self::default());
         }
-        if name.is_none() && file.is_none() {
-            return Ok(None);
+        temporal_only::check_connection(is_given)?;
+        let profile =
+            if is_given("disable_config_file") { Self::default() } else { Self::find(matches)? };
+        let has_address =
+            is_given("address") || profile.defaults.iter().any(|(id, _)| *id == "address");
+        let has_namespace = CLUSTER_COMMANDS.contains(&command)
+            || is_given("namespace")
+            || profile.namespace.is_some()
+            || namespace::variable().is_some();
+        for (key, is_chosen) in [("address", has_address), ("namespace", has_namespace)] {
+            if let Some(file) =
+                temporal_only::file_with_default_environment(key).filter(|_| !is_chosen)
+            {
+                return Err(format!(
+                    "`temporal` takes its {key} from {}, which everspan does not read. Pass --{key}, or set a \
+                     profile with `temporal config set`",
+                    file.display()
+                ));
+            }
         }
-        let file = file.cloned().or_else(temporal_only::profiles_file);
-        let file = file.ok_or("HOME is not set: name the profile's file with --config-file")?;
-        Self::read(&file, name.map(String::as_str))
-            .map(Some)
-            .map_err(|why| format!("cannot use the profile in {}: {why}", file.display()))
+        Ok(profile)
+    }
+
+    fn find(matches: &ArgMatches) -> Result<Self, String> {
+        let name = matches.get_one::<String>("profile").filter(|name| !name.is_empty());
+        let file = match matches.get_one::<PathBuf>("config_file") {
+            Some(file) => file.clone(),
+            None => match temporal_only::profiles_file() {
+                Some(file) if name.is_some() || file.exists() => file,
+                None if name.is_some() => {
+                    return Err(
+                        "HOME is not set: name the profile's file with --config-file".into()
+                    );
+                }
+                _ => return Ok(Self::default()),
+            },
+        };
+        Self::read(&file, name.map(String::as_str)).map_err(|why| {
+            let way_out =
+                if name.is_some() { "" } else { ". --disable-config-file skips this file" };
+            format!("cannot use the profile in {}: {why}{way_out}", file.display())
+        })
     }
 
     fn read(file: &Path, name: Option<&str>) -> Result<Self, String> {

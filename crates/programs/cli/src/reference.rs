@@ -27,7 +27,7 @@ const SHARED: &[(&str, &str, &str, &str)] = &[
     ("New workflow flags", "workflow start", "type", "fairness-weight"),
     ("Workflow start flags", "workflow start", "fail-existing", "cron"),
     ("Namespace flag", "workflow", "namespace", "namespace"),
-    ("Client flags", "workflow", "identity", "disable-config-file"),
+    ("Client flags", "workflow", "identity", "time-format"),
     ("Codec flags", "workflow", "codec-endpoint", "codec-header"),
     ("Request ID flag", "workflow signal", "request-id", "request-id"),
     ("Run selection flags", "workflow result", "workflow-id", "run-id"),

@@ -24,7 +24,6 @@ use crate::{
     local_path,
     namespace::{NamespaceFlag, not_blank},
     output::OutputFlags,
-    temporal_only,
 };
 
 /// Runs of each path that `--save` writes by default.
@@ -129,20 +128,6 @@ impl ReplayArgs {
         }
     }
 
-    /// The worker gets no profile, so its polls cannot show that the namespace is wrong.
-    fn check_profile(&self) -> Result<(), String> {
-        let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        let variable = ["TEMPORAL_PROFILE", "TEMPORAL_CONFIG_FILE"].into_iter().find(is_set);
-        let file = || temporal_only::file_with_defaults().map(|file| file.display().to_string());
-        match variable.map(str::to_owned).or_else(file) {
-            Some(source) if self.from.is_none() && !self.namespace.is_named() => Err(format!(
-                "{source} may choose your worker's server and namespace, but this command does not read it. \
-                 Pass --address and --namespace"
-            )),
-            _ => Ok(()),
-        }
-    }
-
     /// Fails if the report is not about the runs that the user had in mind.
     fn check_selection(&self, report: &ReplayReport) -> Result<(), String> {
         let (own, polled) = (self.namespace.name(), &report.worker_namespaces);
@@ -168,7 +153,6 @@ impl ReplayArgs {
 
 /// Runs the command.
 pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, String> {
-    args.check_profile()?;
     let report = args.node.run(until_signal(report(args)))?;
     args.output.show(&report, || text(&report, args.wording()))?;
     if !report.broken.is_empty() {

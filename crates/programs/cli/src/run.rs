@@ -110,7 +110,8 @@ fn parse(line: &[OsString]) -> Result<Cli, String> {
         found.unwrap_or_else(|error| temporal_only::explain(error, line).exit())
     };
     let mut found = matches(Cli::command());
-    if let Some(profile) = Profile::named_by(&found)? {
+    let profile = Profile::of(&found)?;
+    if profile != Profile::default() {
         found = matches(profile.apply(Cli::command()));
     }
     Ok(Cli::from_arg_matches(&found).unwrap_or_else(|error| error.exit()))

@@ -88,6 +88,7 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
             guesses_retention: false,
         },
     };
+    config.check_exposure()?;
     init_process(&config)?;
     for IgnoredSetting { name, reason } in ignored {
         warn!(name, reason, "a Temporal setting is ignored");

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 use clap::Args;
 use everspan_admin_api::{ListStuckRequest, StuckExecutions, StuckGroup};
 
-use everspan_client::connect::{Client, KeyUse, NodeArgs, user_message};
+use everspan_client::connect::{Client, NodeArgs, user_message};
 use everspan_client::terminal::{self, escape};
 use everspan_proto::workflowservice::workflow_service_client::WorkflowServiceClient;
 use everspan_types::{
@@ -61,8 +61,7 @@ pub(crate) fn run(args: &StuckArgs) -> Result<ExitCode, String> {
 }
 
 async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
-    let connection =
-        args.node.connection(false, KeyUse::Released).await.map_err(|e| e.to_string())?;
+    let connection = args.node.connection(false).await.map_err(|e| e.to_string())?;
     let mut client = Client::new(connection.clone());
     let workflows = WorkflowServiceClient::new(connection);
     if args.all_namespaces {

@@ -15,13 +15,12 @@ use tonic_health::pb::{
 };
 
 use everspan_client::IgnoredGlobalFlags;
-use everspan_client::connect::{self, Connection, KeyUse, NodeArgs};
+use everspan_client::connect::{self, Connection, NodeArgs};
 use everspan_client::output::say;
 
 use crate::namespace::NamespaceFlag;
 use crate::output::OutputFlags;
 use crate::search_attributes::{self, SearchAttributeCommand};
-use crate::temporal_only;
 
 /// The service whose health is checked.
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
@@ -273,16 +272,10 @@ pub(crate) fn operator(args: &OperatorArgs) -> Result<(), String> {
         OperatorCommand::Cluster { command: OperatorClusterCommand::Health } => {
             client.node.run(health(client))
         }
-        OperatorCommand::SearchAttribute(command) => {
-            temporal_only::check_variables()?;
-            if client.without_effect.names_environment() {
-                return Err(temporal_only::message("the flags --env and --env-file"));
-            }
-            client.node.run(async {
-                let (connection, namespace) = (client.connect().await?, client.namespace.name());
-                search_attributes::run(connection, namespace, command, client.output).await
-            })
-        }
+        OperatorCommand::SearchAttribute(command) => client.node.run(async {
+            let (connection, namespace) = (client.connect().await?, client.namespace.name());
+            search_attributes::run(connection, namespace, command, client.output).await
+        }),
     }
 }
 
@@ -298,7 +291,7 @@ pub(crate) fn worker(args: &WorkerArgs) -> Result<(), String> {
 
 impl ClientArgs {
     async fn connect(&self) -> Result<Connection, String> {
-        self.node.connection(false, KeyUse::TlsOnly).await.map_err(|e| e.to_string())
+        self.node.connection(false).await.map_err(|e| e.to_string())
     }
 
     /// The identity that the server records for changes.

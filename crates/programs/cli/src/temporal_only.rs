@@ -101,11 +101,18 @@ fn unsupported_feature(words: &[&str], unknown: &str) -> Option<String> {
     Some(format!("`temporal {}`", format!("{parent} {unknown}").trim_start()))
 }
 
-/// Fails if a variable is set that only `temporal` reads.
-pub(crate) fn check_variables() -> Result<(), String> {
+/// Fails if a variable or a flag chooses the connection in a way that only `temporal` has. `is_given` takes a flag's ID.
+pub(crate) fn check_connection(is_given: impl Fn(&str) -> bool) -> Result<(), String> {
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    match VARIABLES.into_iter().find(is_set) {
-        Some(name) => Err(message(&format!("the variable {name}, which is set"))),
+    if let Some(name) = VARIABLES.into_iter().find(is_set) {
+        return Err(message(&format!("the variable {name}, which is set")));
+    }
+    if is_given("env") || is_given("env_file") {
+        return Err(message("the flags --env and --env-file"));
+    }
+    let mut variables = ["TEMPORAL_ADDRESS", "TEMPORAL_NAMESPACE", "TEMPORAL_PROFILE"].into_iter();
+    match variables.find(is_set).filter(|_| is_given("disable_config_env")) {
+        Some(name) => Err(message(&format!("the flag --disable-config-env, and {name} is set"))),
         None => Ok(()),
     }
 }
@@ -124,12 +131,14 @@ pub(crate) fn profiles_file() -> Option<PathBuf> {
     Some(base?.join("temporalio/temporal.toml"))
 }
 
-/// A file with defaults that `temporal` would use without being told to.
-pub(crate) fn file_with_defaults() -> Option<PathBuf> {
-    let environments = directory("HOME").map(|home| home.join(".config/temporalio/temporal.yaml"));
-    let files = [(profiles_file(), "[profile.default"), (environments, "default:")];
-    files.into_iter().find_map(|(file, section)| {
-        let text = std::fs::read_to_string(file.as_ref()?).ok()?;
-        file.filter(|_| text.lines().any(|line| line.trim_start().starts_with(section)))
-    })
+/// The file of `temporal env`, if it has a default environment with this key.
+pub(crate) fn file_with_default_environment(key: &str) -> Option<PathBuf> {
+    let file = directory("HOME")?.join(".config/temporalio/temporal.yaml");
+    let text = std::fs::read_to_string(&file).ok()?;
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let mut lines = text.lines();
+    let head = lines.find(|line| line.trim() == "default:")?;
+    let mut own = lines.take_while(|line| indent(line) > indent(head));
+    own.any(|line| line.trim_start().split_once(':').is_some_and(|(name, _)| name == key))
+        .then_some(file)
 }

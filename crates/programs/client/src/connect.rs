@@ -77,15 +77,6 @@ pub enum ConnectError {
     Timeout(Duration),
 }
 
-/// Whether an API key may go to a server without TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyUse {
-    /// Only if the caller says so, as in the `temporal` command.
-    TlsOnly,
-    /// With a warning. Earlier releases had these commands, and scripts that were written against them go on.
-    Released,
-}
-
 /// The connection flags of every command that calls a server.
 #[derive(Clone, Debug, Default, Args)]
 pub struct NodeArgs {
@@ -93,7 +84,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "HOST:PORT", default_value = ADDRESS, env = "TEMPORAL_ADDRESS", global = true)]
     #[arg(help_heading = HEADING)]
     pub address: String,
-    /// Take defaults from this profile of `temporal.toml`
+    /// Take defaults from this profile of `temporal.toml` [default: the profile `default`, if it exists]
     #[arg(long, value_name = "NAME", env = "TEMPORAL_PROFILE", global = true)]
     #[arg(help_heading = HEADING)]
     pub profile: Option<String>,
@@ -101,6 +92,9 @@ pub struct NodeArgs {
     #[arg(long, value_name = "FILE", env = "TEMPORAL_CONFIG_FILE", global = true)]
     #[arg(help_heading = HEADING)]
     pub config_file: Option<PathBuf>,
+    /// Read no profile, not even the default one
+    #[arg(long, global = true, help_heading = HEADING)]
+    pub disable_config_file: bool,
     /// API key or token. Prefer the environment variable, because other local users can see flags
     #[arg(
         long,
@@ -232,12 +226,12 @@ impl NodeArgs {
             ("--address", (!is_default).then(|| self.address())),
         ];
         let given = flags.into_iter().filter_map(|(name, value)| Some(remedy::flag(name, value?)));
-        given.map(|flag| format!(" {flag}")).collect()
+        let disabled = self.disable_config_file.then(|| "--disable-config-file".to_owned());
+        given.chain(disabled).map(|flag| format!(" {flag}")).collect()
     }
 
     /// True if the flags select a profile.
-    #[must_use]
-    pub fn has_profile(&self) -> bool {
+    fn has_profile(&self) -> bool {
         self.profile.as_ref().is_some_and(|name| !name.is_empty()) || self.config_file.is_some()
     }
 
@@ -291,19 +285,15 @@ impl NodeArgs {
     /// # Errors
     /// The message for the user.
     pub async fn connect(&self, is_long: bool) -> Result<Client, ConnectError> {
-        self.connection(is_long, KeyUse::Released).await.map(AdminClient::new)
+        self.connection(is_long).await.map(AdminClient::new)
     }
 
     /// Connects to the node.
     ///
     /// # Errors
     /// The message for the user.
-    pub async fn connection(
-        &self,
-        is_long: bool,
-        key_use: KeyUse,
-    ) -> Result<Connection, ConnectError> {
-        let (channel, credentials) = self.channel(is_long, key_use).await?;
+    pub async fn connection(&self, is_long: bool) -> Result<Connection, ConnectError> {
+        let (channel, credentials) = self.channel(is_long).await?;
         Ok(InterceptedService::new(channel, credentials))
     }
 
@@ -312,15 +302,7 @@ impl NodeArgs {
     /// # Errors
     /// The message for the user.
     pub async fn access(&self, rate: u32) -> Result<Access, ConnectError> {
-        self.access_with(rate, KeyUse::TlsOnly).await
-    }
-
-    /// Like [`Self::access`], for a command with other rules for its API key.
-    ///
-    /// # Errors
-    /// The message for the user.
-    pub async fn access_with(&self, rate: u32, key_use: KeyUse) -> Result<Access, ConnectError> {
-        let (channel, credentials) = self.channel(true, key_use).await?;
+        let (channel, credentials) = self.channel(true).await?;
         if let Some(code) = transport_failure(&channel).await {
             let address = self.address().to_owned();
             if self.is_http_port().await {
@@ -334,13 +316,9 @@ impl NodeArgs {
         Ok(Access { address: self.address().to_owned(), channel, credentials, rate })
     }
 
-    async fn channel(
-        &self,
-        is_long: bool,
-        key_use: KeyUse,
-    ) -> Result<(Channel, Credentials), ConnectError> {
+    async fn channel(&self, is_long: bool) -> Result<(Channel, Credentials), ConnectError> {
         let (credentials, limit) = (self.credentials()?, self.client_connect_timeout);
-        let channel = within(limit, Box::pin(self.negotiate(is_long, key_use))).await;
+        let channel = within(limit, Box::pin(self.negotiate(is_long))).await;
         Ok((channel.ok_or(ConnectError::Timeout(limit))??, credentials))
     }
 
@@ -370,12 +348,12 @@ impl NodeArgs {
     }
 
     /// Connects with or without TLS, as the flags and the API key require.
-    async fn negotiate(&self, is_long: bool, key_use: KeyUse) -> Result<Channel, ConnectError> {
+    async fn negotiate(&self, is_long: bool) -> Result<Channel, ConnectError> {
         let address = Address::with_default_port(self.address(), PORT)?;
         let is_asked = self.tls.unwrap_or_else(|| self.has_tls_flags());
         let is_for_key = !is_asked && self.tls.is_none() && self.key().is_some();
         // Nobody on the way to this machine itself can read the key, so TLS is not needed there.
-        let is_optional = is_for_key && key_use == KeyUse::Released && address.is_loopback();
+        let is_optional = is_for_key && address.is_loopback();
         let tls = (is_asked || is_for_key).then(|| self.tls_files()).transpose();
         let tls = if is_optional { tls.unwrap_or_default() } else { tls? };
         let channel = match self.dial(&address, tls, is_long).await {
@@ -383,14 +361,7 @@ impl NodeArgs {
                 self.dial(&address, None, is_long).await
             }
             Err(error) if is_for_key && answers_without_tls(&error) => {
-                if key_use == KeyUse::TlsOnly {
-                    return Err(ConnectError::KeyWithoutTls(address.clone()));
-                }
-                eprintln!(
-                    "warning: {address} does not use TLS, so others can read the API key in transit; \
-                     --tls=false hides this warning, --tls forbids it"
-                );
-                self.dial(&address, None, is_long).await
+                return Err(ConnectError::KeyWithoutTls(address));
             }
             dialed => dialed,
         };

@@ -17,15 +17,5 @@ pub struct IgnoredGlobalFlags {
     #[arg(long, hide = true, global = true)]
     no_json_shorthand_payloads: bool,
     #[arg(long, hide = true, global = true)]
-    disable_config_file: bool,
-    #[arg(long, hide = true, global = true)]
     disable_config_env: bool,
-}
-
-impl IgnoredGlobalFlags {
-    /// True if a flag would make `temporal` call another server.
-    #[must_use]
-    pub fn names_environment(&self) -> bool {
-        self.env.is_some() || self.env_file.is_some()
-    }
 }

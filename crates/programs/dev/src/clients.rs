@@ -7,7 +7,7 @@ use everspan_admin_api::{Cluster, GetClusterRequest};
 use everspan_proto::workflowservice::workflow_service_client::WorkflowServiceClient;
 use tokio::time::timeout;
 
-use everspan_client::connect::{Client, Connection, KeyUse, NodeArgs};
+use everspan_client::connect::{Client, Connection, NodeArgs};
 
 /// Longest wait for an admin command.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,8 +48,7 @@ impl NodeClient {
     /// # Errors
     /// The message for the user.
     pub(crate) async fn of(node: u64, args: &NodeArgs) -> Result<Self, String> {
-        let connection =
-            args.connection(true, KeyUse::Released).await.map_err(|e| e.to_string())?;
+        let connection = args.connection(true).await.map_err(|e| e.to_string())?;
         let api = WorkflowServiceClient::new(connection.clone());
         let api = api.max_decoding_message_size(usize::MAX);
         Ok(Self { node, admin: Client::new(connection), api })

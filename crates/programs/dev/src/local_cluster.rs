@@ -286,7 +286,9 @@ fn spawn(config: &Config, acknowledged: Option<PathBuf>) -> Result<LocalNode, Er
         .map_err(io_error_for(format!("cannot create {}", parent.display())))?;
     let file = parent.join(node_name(id, "-")).with_extension("toml");
     let mut text = format!("# Written by `everspan dev` for {}.\n", node_name(id, " "));
-    let _ = write!(text, "{}", config::to_toml(config));
+    let mut allowed = config.clone();
+    allowed.auth.allow_anonymous |= !config.has_authentication() && !config.open_ports().is_empty();
+    let _ = write!(text, "{}", config::to_toml(&allowed));
     fs::write(&file, text).map_err(io_error_for(format!("cannot write {}", file.display())))?;
     let path = file.with_extension("log");
     let cannot = || io_error_for(format!("cannot write {}", path.display()));

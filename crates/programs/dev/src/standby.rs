@@ -166,7 +166,7 @@ impl Greeting<'_> {
              everspan backup status --address {address}\n  \
              everspan cluster switch-over --address {address}\n\
              Test a failover: kill the primary (initially {name}), and promote the standby:\n  \
-             kill -9 {pid}; sleep 5; everspan cluster promote --address {address}\n\
+             kill -9 {pid}; sleep 5; everspan cluster promote --old-primary-stopped --address {address}\n\
              Restore an earlier state into a third server:\n  \
              everspan dev --ephemeral --ip {ip} --port {port} --http-port {http_port} &\n  \
              everspan cluster restore --address {scratch} --from {store} --at '10 seconds ago'\n\n\

@@ -84,6 +84,8 @@ struct IgnoredFlags {
     ignored_config_file: Option<String>,
     #[arg(long = "profile", hide = true)]
     ignored_profile: Option<String>,
+    #[arg(long = "disable-config-file", hide = true)]
+    ignored_disable_config_file: bool,
     #[command(flatten)]
     without_effect: IgnoredGlobalFlags,
 }

@@ -1,6 +1,6 @@
 //! The cluster's state, as the shards of this node see it.
 
-use everspan_clock::now;
+use everspan_clock::{expiry, now};
 use everspan_meta::{ChangeRule, ClusterMode, MetaHandle};
 use everspan_peers::Peers;
 use everspan_proto::rules::WorkflowRule;
@@ -30,12 +30,12 @@ impl ClusterView for LiveClusterView {
         self.peers.protocol()
     }
 
-    /// A retention applies again only some time after a restore.
+    /// A retention applies again only some time after a restore or a jump of the clock.
     fn retention(&self, namespace: NamespaceId) -> Option<Retention> {
-        let snapshot = self.meta.snapshot();
-        let kept = snapshot
-            .kept_for(namespace)
-            .filter(|_| !snapshot.is_just_restored(namespace, now()))?;
+        let (snapshot, now) = (self.meta.snapshot(), now());
+        let expires = expiry::is_allowed(now) && !snapshot.is_just_restored(namespace, now);
+        let own = snapshot.kept_for(namespace).filter(|_| expires)?;
+        let kept = snapshot.delayed_retention(namespace, now).map_or(own, |(kept, _)| kept);
         // A node of an earlier release stores the setting like any other data, but does not apply it.
         let completed = kept.completed.filter(|_| self.protocol() >= wire::COMPLETED_RETENTION);
         Some(Retention { completed, ..kept })

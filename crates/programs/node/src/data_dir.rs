@@ -15,6 +15,7 @@
 //! ```
 
 mod amnesia;
+pub(crate) mod clock_mark;
 mod error;
 mod files;
 mod identity;

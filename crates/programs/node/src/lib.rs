@@ -12,6 +12,7 @@
 //! Architecture invariant: a panic outside one request or one run ends a serving node, so no node is ever half dead.
 
 mod abandoned;
+mod authentication;
 mod clocks;
 mod cluster;
 mod cluster_view;

@@ -115,6 +115,11 @@ impl Node {
         }
     }
 
+    /// See [`crate::authentication::watch`].
+    pub(crate) async fn watch_authentication(&self, config: &Config, reports: bool) -> String {
+        crate::authentication::watch(config, &self.placement.meta, reports).await
+    }
+
     /// Like [`Node::start`], but if the start fails and the disk is nearly full, waits for more space and
     /// retries. The node injects `faults` into the calls of its clients and workers.
     ///

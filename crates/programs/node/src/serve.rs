@@ -158,6 +158,12 @@ fn serve_boxed(
                 () = input.ends() => info!("standard input ended: stopping"),
                 stopped_by = drills::stop_ordered() => drill = Some(stopped_by),
                 () = node.await_move_retry(config, &data) => (waits, restarts) = (true, true),
+                // A development server's data also opens without the settings of an earlier try.
+                reason = node.watch_authentication(config, daemon.is_some()) => {
+                    error!(reason, "the process is exiting, because it must not serve");
+                    data.discard();
+                    crate::log_writer::exit(1);
+                }
                 reason = node.is_unfit(&data) => {
                     error!(reason, "the process is exiting so that its supervisor restarts it");
                     data.discard();

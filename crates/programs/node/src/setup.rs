@@ -61,7 +61,6 @@ pub(crate) fn report(
                 settings: values.iter().map(checksum).collect(),
                 certificate_warnings: certificates.warnings,
                 certificate_failures: certificates.failures,
-                legacy_versioning_queue: everspan_gateway::legacy_versioning_queue(),
             });
             tokio::time::sleep(REPORT_INTERVAL).await;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_meta::MetaHandle;
+use everspan_meta::{MetaHandle, UpdateOptions};
 use everspan_proto::{namespace::NamespaceConfig, workflowservice::UpdateNamespaceRequest};
 use everspan_types::Result;
 
@@ -24,5 +24,5 @@ pub(crate) async fn keep_runs(meta: &MetaHandle, namespace: &str) -> Result<()> 
         config: Some(config),
         ..UpdateNamespaceRequest::default()
     };
-    meta.update(&request).await.map(drop)
+    meta.update(&request, None, UpdateOptions::default()).await.map(drop)
 }

@@ -68,6 +68,9 @@ pub struct AdminService {
     /// The settings `cluster.tls` and `cluster.tls_optional`, for new nodes.
     pub peer_tls: String,
     pub is_peer_tls_optional: bool,
+    /// The other settings for new nodes, and the names of those that are secret: see [`NewNode`].
+    pub shared_settings: Vec<String>,
+    pub secret_settings: Vec<String>,
     /// The setting `backup.warn_if_ended`.
     pub warns_if_backup_ended: bool,
     pub placement: Placement,
@@ -151,6 +154,8 @@ impl Admin for AdminService {
             founders: self.initial_members.clone(),
             tls: self.peer_tls.clone(),
             tls_optional: self.is_peer_tls_optional,
+            shared_settings: self.shared_settings.clone(),
+            secret_settings: self.secret_settings.clone(),
             seeds: seeds.map(|(node, member)| format!("{node}={}", member.address)).collect(),
         }))
     }
@@ -228,6 +233,13 @@ impl Admin for AdminService {
     ) -> Result<Response<Done>, Status> {
         self.check_is_cluster()?;
         done_response(self.placement.remove(request.into_inner().node).await)
+    }
+
+    async fn allow_anonymous(
+        &self,
+        _: Request<everspan_admin_api::AllowAnonymousRequest>,
+    ) -> Result<Response<Done>, Status> {
+        done_response(self.placement.meta.allow_anonymous().await)
     }
 
     async fn transfer_leader(
@@ -638,14 +650,22 @@ impl Admin for AdminService {
         &self,
         parts: Request<Streaming<BackupPart>>,
     ) -> Result<Response<Restored>, Status> {
-        restore::restore(self, parts, false).await
+        restore::restore(self, parts).await
     }
 
     async fn restore_frozen(
         &self,
         parts: Request<Streaming<BackupPart>>,
     ) -> Result<Response<Restored>, Status> {
-        restore::restore(self, parts, true).await
+        restore::restore(self, parts).await
+    }
+
+    async fn step_down(
+        &self,
+        request: Request<everspan_admin_api::StepDownRequest>,
+    ) -> Result<Response<Done>, Status> {
+        self.backup.step_down(&request.get_ref().cluster_id).await.map_err(status)?;
+        Ok(Response::new(Done {}))
     }
 
     async fn thaw(&self, _: Request<ThawRequest>) -> Result<Response<Thawed>, Status> {

@@ -16,6 +16,8 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 const KEY_NOTICE_MAX: Duration = Duration::from_secs(14 * 24 * 3_600);
 /// Most keys with a warning of their own.
 const KEYS_MAX: usize = 5;
+/// Most namespaces with a warning about their retention.
+const NAMESPACES_MAX: usize = 20;
 
 /// A setting that must be the same on all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +88,7 @@ impl WarningFacts<'_> {
         all.extend(self.zone());
         all.extend(self.settings());
         all.extend(self.clocks());
-        all.extend(self.legacy_versioning());
+        all.extend(self.shortened_retentions());
         if self.has_backup_ended {
             let summary = "the continuous backup has ended, because backup.to is not set";
             let next = "set backup.to on all nodes, or set backup.warn_if_ended = false";
@@ -106,20 +108,6 @@ impl WarningFacts<'_> {
         all
     }
 
-    fn legacy_versioning(&self) -> Option<HealthFinding> {
-        let mut setups = self.health.reports.values().filter_map(|report| report.setup.as_ref());
-        let queue = setups.find_map(|setup| setup.legacy_versioning_queue.as_ref())?;
-        let summary = format!(
-            "a worker of {queue} uses legacy worker versioning, and receives the tasks of all builds"
-        );
-        Some(warning(
-            "legacy_versioning",
-            0,
-            summary,
-            "version the worker with a worker deployment instead",
-        ))
-    }
-
     fn api_keys(&self) -> Vec<HealthFinding> {
         let keys = self.metadata.api_keys.values();
         let mut keys: Vec<_> = keys
@@ -134,6 +122,21 @@ impl WarningFacts<'_> {
         let next =
             "find it with `everspan keys list`, give its clients a new key, and revoke the old one";
         named.chain(total).map(|summary| warning("api_key", 0, summary, next)).collect()
+    }
+
+    fn shortened_retentions(&self) -> impl Iterator<Item = HealthFinding> {
+        let delays = self.metadata.retention_delays(self.now);
+        let warnings = delays.filter_map(|(id, until)| {
+            let namespace = self.metadata.by_id.get(&id).filter(|one| one.check(false).is_ok())?;
+            let left = everspan_types::stuck::rough(until.since(self.now));
+            let summary = format!(
+                "the retention of namespace {} was shortened, and deletes older runs in {left}",
+                namespace.name
+            );
+            let next = "to keep them, raise it with `everspan namespace update`; to delete them now, set it again with --yes";
+            Some(warning("retention_shortened", 0, summary, next))
+        });
+        warnings.take(NAMESPACES_MAX)
     }
 
     fn few_replicas(&self) -> Option<HealthFinding> {

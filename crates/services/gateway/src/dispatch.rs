@@ -13,7 +13,7 @@ use std::{
 
 use ::http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode,
-    header::{AUTHORIZATION, CONTENT_TYPE},
+    header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN},
     request::Parts,
 };
 use bytes::Bytes;
@@ -39,6 +39,8 @@ use crate::{
 const OPERATORS: &str = "/everspan.";
 /// Path prefix of gRPC reflection, whose streams last as long as the client wants.
 const REFLECTION: &str = "/grpc.reflection.";
+/// Stands for the missing content type of a browser's request.
+static NO_TYPE: ::http::HeaderValue = ::http::HeaderValue::from_static("empty");
 /// Prefix of the content type of a gRPC call.
 const GRPC: &str = "application/grpc";
 
@@ -173,7 +175,11 @@ fn refusal_response(status: Status) -> Response<ResponseBody> {
 
 /// Refuses a request whose content type is not gRPC's.
 fn check_content_type(headers: &HeaderMap) -> Result<(), Response<ResponseBody>> {
-    let Some(kind) = headers.get(CONTENT_TYPE) else { return Ok(()) };
+    // Any web page may send a request without a content type to another origin.
+    let Some(kind) = headers.get(CONTENT_TYPE).or_else(|| headers.get(ORIGIN).map(|_| &NO_TYPE))
+    else {
+        return Ok(());
+    };
     let rest = kind.as_bytes().strip_prefix(GRPC.as_bytes());
     if rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';'))) {
         return Ok(());

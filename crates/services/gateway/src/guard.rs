@@ -102,9 +102,7 @@ impl Guard {
     pub(crate) async fn start(access: Access, meta: MetaHandle) -> Result<Self, String> {
         let keys = KeyRing::start(access.keys.clone(), access.keys_refresh).await?;
         for (set, source) in access.keys.iter().enumerate() {
-            if access.tokens.issuers.is_open(set) {
-                warn!(%source, "these JWT keys are trusted for any issuer: list yours in auth.jwt_issuers");
-            } else if access.tokens.issuers.is_unassigned(set) {
+            if access.tokens.issuers.is_unassigned(set) {
                 warn!(%source, "these JWT keys are trusted for every listed issuer: specify theirs in auth.jwt_keys");
             }
         }

@@ -90,11 +90,10 @@ pub(crate) fn start(
     let services = web::Data::new(services);
     let others = web::Data::<dyn PageBackend>::from(others);
     let pages = options.pages.clone();
-    let allowed_hosts: Vec<_> =
-        options.allowed_hosts.iter().map(|host| host.to_ascii_lowercase()).collect();
+    let sites = hosts::SitePolicy::new(options);
     let limit = web::Data::new(BodyLimit(options.body_bytes_max));
     let server = server::build(options, listeners, move || {
-        let (tls, allowed) = (client_tls.clone(), allowed_hosts.clone());
+        let (tls, sites) = (client_tls.clone(), sites.clone());
         App::new()
             .app_data(api.clone())
             .app_data(frontend.clone())
@@ -123,7 +122,7 @@ pub(crate) fn start(
             .configure(|config| pages.iter().for_each(|pages| pages.add(config)))
             .default_service(web::to(api::serve))
             .wrap_fn(move |request, service| certificate::check(tls.as_ref(), request, service))
-            .wrap_fn(move |request, service| hosts::check(&allowed, request, service))
+            .wrap_fn(move |request, service| sites.check(request, service))
             .wrap_fn(admission::check)
             .wrap_fn(shedding::close_connections)
             .wrap_fn(unread::keep)

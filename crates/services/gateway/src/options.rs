@@ -12,8 +12,13 @@ use crate::{audit::AuditOptions, guard::Access};
 pub struct Options {
     pub grpc: Address,
     pub http: Address,
-    /// Patterns of the hosts that HTTP requests may name. Empty allows all.
+    /// Patterns of the hosts that HTTP requests may name. If it is empty, a port without authentication and TLS answers
+    /// only to `own_hosts` and to names that no other web site can have.
     pub allowed_hosts: Vec<String>,
+    /// The host names in the node's settings.
+    pub own_hosts: Vec<String>,
+    /// Where browsers reach the HTTP port through a proxy.
+    pub public_url: Option<url::Url>,
     /// Certificate for both ports. `None` disables TLS.
     pub tls: Option<Tls>,
     /// How callers authenticate. Without it, every caller may do anything.

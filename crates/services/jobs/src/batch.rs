@@ -11,7 +11,6 @@
 //! Describe, List ◀─ snapshot └────────── progress ──────────────┴─── Save
 //! ```
 
-mod archived;
 mod attempt;
 mod chains;
 mod job;
@@ -47,7 +46,7 @@ use tracing::{debug, info, warn};
 
 use self::{
     attempt::{outcome, was_closed},
-    job::{ATTEMPTS_MAX, AttemptOutcome, Job, JobStep, Pace},
+    job::{AttemptOutcome, Job, JobStep, Pace},
     operation::operate,
     seen::SeenWorkflows,
     targets::TargetPage,
@@ -111,6 +110,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 }
             }
             if !snapshot.old_batches(now()).is_empty()
+                && everspan_clock::expiry::is_allowed(now())
                 && let Err(error) = meta.forget_batches(now()).await
             {
                 info!(%error, "old batch operations cannot be deleted now");
@@ -131,12 +131,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         }
     }
 
-    /// True if the job deletes runs that an archive may have.
-    fn erases(&self, name: &BatchName, order: &BatchOrder) -> bool {
-        archived::is_deletion(order) && self.meta.snapshot().archives.contains_key(&name.namespace)
-    }
-
-    /// The next page of a job's executions. A deletion by filter goes on in the archive.
+    /// The next page of a job's executions.
     async fn find(
         &self,
         name: &BatchName,
@@ -144,12 +139,8 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         cursor: &BatchCursor,
         seen: &SeenWorkflows,
     ) -> Result<TargetPage, Status> {
-        if let BatchCursor::Archived(token) = cursor {
-            let is_pending = |run| async move {
-                let is_pending = self.shards.is_erasure_pending(name.namespace, run).await;
-                is_pending.map_err(|error| Status::unavailable(error.to_string()))
-            };
-            return archived::find(&self.rpcs, order, token, is_pending).await;
+        if let BatchCursor::Archived(_) = cursor {
+            return Ok(TargetPage { targets: Vec::new(), next: BatchCursor::End, total: None });
         }
         let mut page = if let BatchCursor::Continued(token) = cursor {
             let namespace = self.meta.snapshot().by_id.get(&name.namespace).cloned();
@@ -171,10 +162,6 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             let is_new = |run| seen::is_new((&self.rpcs, &self.shards), name.namespace, order, run);
             let mut are_new = try_join_all(page.targets.iter().map(is_new)).await?.into_iter();
             page.targets.retain(|_| are_new.next().unwrap_or(true));
-        }
-        let has_filter = !order.request.visibility_query.is_empty();
-        if page.next == BatchCursor::End && has_filter && self.erases(name, order) {
-            page.next = BatchCursor::Archived(Bytes::new());
         }
         Ok(page)
     }
@@ -219,9 +206,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let already_closed = Arc::new(AtomicU64::new(updates.already_closed));
         let requested = f64::from(order.request.max_operations_per_second);
         let at_once = self.limits.batch_executions_at_once_max;
-        // A store may be gone for a day. The job must not complete while the archive keeps its runs.
-        let attempts_max = if self.erases(&name, &order) { u32::MAX } else { ATTEMPTS_MAX };
-        let pace = Pace { per_second, at_once, attempts_max };
+        let pace = Pace { per_second, at_once };
         let mut job = Job::new(now(), pace, (*progress).clone());
         let mut calls: JoinSet<AttemptReport> = JoinSet::new();
         let job_id = name.job_id.as_str();

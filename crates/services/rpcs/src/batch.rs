@@ -71,7 +71,7 @@ pub fn filter(request: &StartBatchOperationRequest) -> String {
             | Operation::DeleteActivitiesOperation(_)
             | Operation::DeleteNexusOperationsOperation(_),
         ) => query,
-        _ => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
+        _ => format!("({query}) AND ({})", crate::counts::OPEN),
     }
 }
 

@@ -13,11 +13,14 @@
 pub mod batch;
 mod caller;
 mod calls;
+pub mod counts;
+mod origin;
 mod pages;
 mod queues;
 
 pub use caller::{CallerIdentity, Certificate, caller_name};
 pub use calls::{CLIENT_NAME, CallOrigin, PAGE_CLIENT, Rpcs, Sender, TIMEOUT, parse_timeout};
+pub use origin::is_same_origin;
 pub use pages::{
     HttpRoutes, LimitVerdicts, LocalChannel, PageBackend, PassiveRole, ReaderCredentials,
 };

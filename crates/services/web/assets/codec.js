@@ -135,12 +135,13 @@ const codec = (() => {
     }, retryMs);
   };
 
-  // The payloads for a field. None if the server wrote its text, and so knows them.
+  // The payloads for a field. None if the server wrote its text, and so knows them. A refused form has the user's text.
   const encodeField = async field => {
     if (field.value === field.defaultValue) {
       // Stored payloads go back as they are: their text may not say all, as with bytes or Protobuf.
       const parts = parse(field.dataset.encoded ?? "");
-      if (parts.every(part => part.key || !part.trim())) return parts.flatMap(part => part.payload ?? []);
+      const isTyped = !field.dataset.encoded && field.form.querySelector(".refused, .wrong") && payloads.attempt(() => payloads.typed(field.value));
+      if (!isTyped && parts.every(part => part.key || !part.trim())) return parts.flatMap(part => part.payload ?? []);
     }
     return encode(payloads.typed(field.value));
   };

@@ -158,6 +158,10 @@ const addressOf = form => {
 addEventListener("change", event => {
   const form = event.target.form;
   if (form?.matches("[data-auto]") && event.target.matches("select, [type=checkbox]")) form.requestSubmit();
+  if (!event.target.matches("[data-reloads]")) return;
+  const address = new URL(location);
+  address.searchParams.set(event.target.name, event.target.value);
+  location = address;
 });
 
 // A suggested name chooses its kind, unless both kinds have it.
@@ -180,6 +184,14 @@ const isRepeated = form => {
 // A reader who goes back to a form means to send another one, unless that form had failed.
 addEventListener("pageshow", event => {
   if (!event.persisted && performance.getEntriesByType("navigation")[0]?.type !== "back_forward") return;
+  // The reader may have signed out since. Some browsers keep a page in memory although it must not be stored.
+  if (event.persisted && $("#sign-out")) {
+    document.body.replaceChildren();
+    return location.reload();
+  }
+  // These show what the page is about, and not the choice that led away from it.
+  for (const select of document.querySelectorAll("select[data-reloads], [data-auto] select"))
+    select.selectedIndex = Math.max(0, [...select.options].findIndex(option => option.defaultSelected));
   submitted = undefined;
   for (const field of document.querySelectorAll("[name=form-id]"))
     if (!field.form.querySelector(".refused")) field.value = crypto.getRandomValues(new Uint32Array(4)).join("-");

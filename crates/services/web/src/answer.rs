@@ -40,12 +40,14 @@ fn codec_origin(site: &Site) -> String {
 
 fn response_builder(visit: &Visit, status: StatusCode) -> HttpResponseBuilder {
     let mut answer = HttpResponse::build(status);
+    // The Back button shows stored pages without asking the server, also after a sign-out.
+    let caching = if visit.reader().is_some() { "no-store" } else { "private, no-cache" };
     answer
         .insert_header((header::CONTENT_SECURITY_POLICY, policy(&codec_origin(&visit.site))))
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
         // With "no-referrer", browsers would hide the origin of forms, too.
         .insert_header((header::REFERRER_POLICY, "same-origin"))
-        .insert_header((header::CACHE_CONTROL, "private, no-cache"));
+        .insert_header((header::CACHE_CONTROL, caching));
     answer
 }
 

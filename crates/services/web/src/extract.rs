@@ -67,10 +67,12 @@ async fn authenticate(request: &HttpRequest) -> Result<Visit, Error> {
 
 /// Refuses a form that fails the CSRF check.
 fn verify_form(request: &HttpRequest, visit: Visit, sent: FormFields) -> Result<Change, Error> {
-    forgery::check(request, sent.get(TOKEN)).map_err(|reason| {
-        let problem = Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
-        reject(answer::plain(&visit, &problem.screen()))
-    })?;
+    forgery::check(request, sent.get(TOKEN), visit.site.options.public_url.as_ref()).map_err(
+        |reason| {
+            let problem = Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
+            reject(answer::plain(&visit, &problem.screen()))
+        },
+    )?;
     Ok(Change { visit: visit.with_form(&sent), sent })
 }
 

@@ -282,7 +282,7 @@ impl Frame {
                 @if let Some(cluster) = &self.cluster { (health_link(&self.namespace, cluster)) }
                 span { "Everspan " (RELEASE) }
                 @if let Some(reader) = visit.reader() {
-                    form method="post" action=(paths::with_prefix(paths::SIGN_OUT)) {
+                    form #sign-out method="post" action=(paths::with_prefix(paths::SIGN_OUT)) {
                         (form::token(&visit.form_token))
                         span { (text::id(reader)) }
                         button.link { "Sign out" }

@@ -9,7 +9,7 @@ use std::{
 use actix_web::{HttpRequest, web};
 use everspan_access::{AccessError, IdentityClaims};
 use everspan_admin_api::BackupStatus;
-use everspan_proto::common::Execution;
+use everspan_proto::common::{Execution, Payloads};
 use everspan_rpcs::{
     LimitVerdicts, LocalChannel, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Sender,
 };
@@ -224,6 +224,29 @@ impl Visit {
         Self { form_token: self.form_token.for_resubmission(sent), ..self.clone() }
     }
 
+    /// Copies the request's context for a user who has agreed that a shorter retention deletes runs at once.
+    pub(crate) fn with_confirmed_retention(&self) -> Self {
+        let mut visit = self.clone();
+        let feature = everspan_types::retention::CONFIRMED_FEATURE.to_owned();
+        visit.sender.metadata.insert(0, ("supported-features".to_owned(), feature));
+        visit
+    }
+
+    /// The payloads of a submitted JSON field.
+    ///
+    /// # Errors
+    /// If its text is not valid JSON, or is plain although the server has a codec.
+    pub(crate) fn payloads(
+        &self,
+        sent: &FormFields,
+        name: &str,
+    ) -> Result<Option<Payloads>, String> {
+        if self.site.options.codec.is_some() && sent.is_plain(name) {
+            return Err("The codec server must encode this value, which needs JavaScript. Nothing was stored".into());
+        }
+        sent.payloads(name)
+    }
+
     /// Rejects a duplicate submission, for changes whose RPC has no request ID.
     ///
     /// # Errors
@@ -391,6 +414,12 @@ impl Visit {
     /// Returns once the server stops.
     pub(crate) async fn server_stops(&self) {
         self.backend.stopping().await;
+    }
+}
+
+impl everspan_rpcs::counts::ApiCaller for Visit {
+    async fn call<R: Request>(&self, request: &R) -> Result<R::Response, Status> {
+        Self::call(self, request).await
     }
 }
 

@@ -1,5 +1,7 @@
 //! Values that both the commands and the web UI derive from the responses.
 
+use std::collections::BTreeMap;
+
 use crate::{Cluster, NewNode, Node, Shard};
 
 impl Cluster {
@@ -59,19 +61,35 @@ impl NewNode {
                 self.tls_optional
             ),
         };
+        let mut shared: BTreeMap<&str, String> = BTreeMap::new();
+        for (section, line) in self.shared_settings.iter().filter_map(|one| one.split_once('.')) {
+            shared.entry(section).or_default().extend([line, "\n"]);
+        }
+        let [of_shards, of_cluster] =
+            ["shards", "cluster"].map(|section| shared.remove(section).unwrap_or_default());
+        let others: String =
+            shared.iter().map(|(section, lines)| format!("[{section}]\n{lines}")).collect();
+        let secrets = match self.secret_settings.join(", ").as_str() {
+            "" => String::new(),
+            names => format!("# Copy these secret settings from another node: {names}.\n"),
+        };
         format!(
             "# `everspan config` prints all settings with their defaults.\n\
-             # Copy the sections auth, tls, backup and archive from another node, if it has them.\n\
+             # Copy the files that the settings below name, such as keys and certificates, to the new machine.\n\
+             {secrets}\
              [node]\n\
              data_dir = \"everspan-data-{node}\"\n\
+             {others}\
              [shards]\n\
              count = {shards}\n\
+             {of_shards}\
              [cluster]\n\
              node_id = {node}\n\
              name = {name:?}\n\
              address = \"{address}\"\n\
              nodes = [{founders}]\n\
              seeds = [{seeds}]\n\
+             {of_cluster}\
              # As on the other nodes, if they set them:\n\
              #zone = \"\"\n\
              {tls}\n",

@@ -108,18 +108,18 @@ pub use v1::{
     SubscriptionInfo, SubscriptionList, SubscriptionRequest,
 };
 pub use v1::{
-    AllNamespaceLimits, ApiKey, ApiKeys, AttemptError, AutomaticSplits, BackupInfo, BackupPart,
-    BackupRequest, Cluster, ClusterHealth, CreateApiKeyRequest, CreatedApiKey, Done,
-    DrainNodeRequest, DrillAction, DrillProgress, EndDrillRequest, EndFaultRequest,
-    ExportStandaloneRequest, ExportedRow, ExportedStandalone, GetClusterRequest, GetNewNodeRequest,
-    HealthFinding, ImportDescription, ImportEvents, ImportOrder, ImportRunRequest,
-    ImportScheduleRequest, ImportStage, ImportedRun, ImportedSchedule, KnownDrill, Limits,
-    ListApiKeysRequest, ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest,
-    NamespaceDeletion, NamespaceLimits, NewNode, Node, NodeMemory, PendingTimer, RebalanceRequest,
-    Rebalanced, RemoveNodeRequest, RenewShardRequest, Restored, RevokeApiKeyRequest,
-    SetNamespaceLimitsRequest, SetNodesRequest, Shard, SlotMove, SplitShardsRequest,
-    StartDrillRequest, StartFaultRequest, StuckExecutions, StuckGroup, StuckSchedule,
-    TransferLeaderRequest, Verified, VerifyRowsRequest,
+    AllNamespaceLimits, AllowAnonymousRequest, ApiKey, ApiKeys, AttemptError, AutomaticSplits,
+    BackupInfo, BackupPart, BackupRequest, Cluster, ClusterHealth, CreateApiKeyRequest,
+    CreatedApiKey, Done, DrainNodeRequest, DrillAction, DrillProgress, EndDrillRequest,
+    EndFaultRequest, ExportStandaloneRequest, ExportedRow, ExportedStandalone, GetClusterRequest,
+    GetNewNodeRequest, HealthFinding, ImportDescription, ImportEvents, ImportOrder,
+    ImportRunRequest, ImportScheduleRequest, ImportStage, ImportedRun, ImportedSchedule,
+    KnownDrill, Limits, ListApiKeysRequest, ListNamespaceLimitsRequest, ListStuckRequest,
+    MergeShardsRequest, NamespaceDeletion, NamespaceLimits, NewNode, Node, NodeMemory,
+    PendingTimer, RebalanceRequest, Rebalanced, RemoveNodeRequest, RenewShardRequest, Restored,
+    RevokeApiKeyRequest, SetNamespaceLimitsRequest, SetNodesRequest, Shard, SlotMove,
+    SplitShardsRequest, StartDrillRequest, StartFaultRequest, StuckExecutions, StuckGroup,
+    StuckSchedule, TransferLeaderRequest, Verified, VerifyRowsRequest,
     admin_client::AdminClient,
     admin_server::{Admin, AdminServer},
     import_run_request::Step as ImportStep,
@@ -142,8 +142,8 @@ pub use v1::{GetClusterTrafficRequest, GetTrafficRequest, StoredHistory, Traffic
 pub use v1::{GetStatisticsRequest, NewFailure, Statistics, TypeFigures, TypeStatistics};
 pub use v1::{InjectedFaults, ListFaultsRequest, WorkflowFault};
 pub use v1::{
-    ListUnshippedRequest, PromoteRequest, Promoted, StandbyStatus, SwitchOverRequest, SwitchedOver,
-    UnshippedExecution, UnshippedPage,
+    ListUnshippedRequest, PromoteRequest, Promoted, StandbyStatus, StepDownRequest,
+    SwitchOverRequest, SwitchedOver, UnshippedExecution, UnshippedPage,
 };
 pub use v1::{ReadTableRequest, TableColumn, TablePage};
 pub use v1::{ThawRequest, Thawed};

@@ -25,6 +25,7 @@
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
 //! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`]; [`CHAINED_HISTORIES`]; [`NAMESPACE_SIZES`]; [`ATTEMPT_ERRORS`]; [`EARLY_OFFERS`] |
 //! | 17 | [`SEGMENTS`]; [`TRAFFIC`]; [`PAUSES`]; [`WORKER_INSTANCES`]; [`BATCH_UPDATES`]; [`STATISTICS`]; [`HISTORY_SKETCHES`]; [`RUN_SIZES`] |
+//! | 18 | [`REQUIRED_AUTHENTICATION`]; [`RETENTION_DELAYS`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -32,7 +33,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{EnvelopeError, decode, encode};
 
 /// The newest protocol that this release speaks.
-pub const PROTOCOL: u8 = 17;
+pub const PROTOCOL: u8 = 18;
 /// The oldest protocol that it speaks, so that nodes can be upgraded from earlier releases one by one.
 pub const PROTOCOL_OLDEST: u8 = 2;
 /// First protocol in which a shard can start again empty: see `everspan_types::Renewal`.
@@ -227,6 +228,10 @@ pub const STATISTICS: u8 = 17;
 pub const HISTORY_SKETCHES: u8 = 17;
 /// First protocol in which a shard reports all of a run's sizes that have a limit.
 pub const RUN_SIZES: u8 = 17;
+/// First protocol in which the metadata records that clients must authenticate.
+pub const REQUIRED_AUTHENTICATION: u8 = 18;
+/// First protocol in which a shorter retention waits for a day, unless its caller has confirmed it.
+pub const RETENTION_DELAYS: u8 = 18;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

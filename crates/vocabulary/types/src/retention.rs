@@ -25,6 +25,10 @@ pub const COMPLETED_KEY: &str = "everspan.retention.completed";
 pub const COMPLETED_OFF: &str = "off";
 /// The statuses that count as completed.
 pub const COMPLETED_STATUSES: [Status; 2] = [Status::Completed, Status::ContinuedAsNew];
+/// How long closed runs keep their former retention after a caller has shortened it without confirmation.
+pub const SHORTENING_DELAY: Duration = Duration::from_secs(24 * 3_600);
+/// In the header `supported-features` of an UpdateNamespace request: its user has agreed to delete the expired runs now.
+pub const CONFIRMED_FEATURE: &str = "everspan-confirmed-retention";
 /// Why the entry is refused during an upgrade.
 pub const NEEDS_UPGRADE: &str = "a node of this cluster runs a release without a retention for completed runs: upgrade all nodes first";
 
@@ -99,6 +103,14 @@ impl Retention {
     #[must_use]
     pub fn is_shorter_than(self, other: Self) -> bool {
         self.closed < other.closed || self.shortest() < other.shortest()
+    }
+
+    /// The retention that keeps each run as long as either of the two does.
+    #[must_use]
+    pub fn longest(self, other: Self) -> Self {
+        let closed = self.closed.max(other.closed);
+        let completed = self.shortest().max(other.shortest());
+        Self { closed, completed: (completed < closed).then_some(completed) }
     }
 
     /// The list filter for the runs that have expired by `now`.

@@ -80,7 +80,10 @@ fn policy(cx: &WriterContext, archive: &NamespaceArchive) -> ArchivePolicy {
         may_upgrade: cx.meta.knows_erasures(),
         namespace: namespace.unwrap_or_default(),
         retention: archive.retention,
-        grace_period: cx.grace_period,
+        grace_period: match everspan_clock::expiry::is_allowed(now()) {
+            false if !cx.grace_period.is_zero() => Duration::MAX,
+            _ => cx.grace_period,
+        },
         now: now(),
     }
 }
@@ -392,7 +395,9 @@ impl NamespaceWriter {
             PendingSource { shards: &cx.shards, meta: &cx.meta, namespace: self.namespace };
         let has_more = self.mark(cx, archive, source).await;
         let advances = cx.meta.snapshot().mode_of(self.namespace).rules().advances;
-        let expires = advances && !cx.meta.snapshot().is_just_restored(self.namespace, now());
+        let expires = advances
+            && everspan_clock::expiry::is_allowed(now())
+            && !cx.meta.snapshot().is_just_restored(self.namespace, now());
         let retention = archive.retention.filter(|_| expires);
         let (today, first_day) = (day_of(now()), first_kept_day(now(), retention));
         self.work.runs.retain(|_| archive.is_on());

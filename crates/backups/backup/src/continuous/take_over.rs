@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_backup_format::NUMBER_MASK;
-use everspan_meta::{BlockCause, StoreName};
+use everspan_meta::{BlockCause, OtherCluster, StoreName};
 use everspan_placement::Placement;
 use everspan_types::{Error, Result, Time, wire::STORE_OWNERS};
 use tokio::time::timeout;
@@ -33,6 +33,8 @@ pub struct BackupTakeOver {
     epoch: Option<u64>,
     /// The time of the restore point to which the cluster was restored or recovered, if this storage has it.
     pub restore_point_time: Option<Time>,
+    /// The cluster that is replaced, if it has no lease and so may still be serving.
+    pub unleased_owner: Option<OtherCluster>,
 }
 
 fn refuse<T, E: From<Error>>(what: String) -> Result<T, E> {
@@ -122,6 +124,7 @@ impl ContinuousBackup {
                     is_store_empty,
                     epoch: None,
                     restore_point_time: None,
+                    unleased_owner: None,
                 })),
             };
         };
@@ -192,11 +195,15 @@ impl ContinuousBackup {
             is_store_empty: false,
             epoch: Some(newest.epoch),
             restore_point_time,
+            // With the same ID, it is this cluster before its recovery, or only --accept-loss gets here.
+            unleased_owner: owner
+                .unleased()
+                .filter(|other| other.cluster_id != snapshot.cluster_id),
         }))
     }
 
-    /// Makes the cluster reject writes until [`Self::take_over`] succeeds. A cluster that was restored frozen
-    /// (read-only) thus does no work if another cluster takes over the backup storage first.
+    /// Makes the cluster reject writes until [`Self::take_over`] succeeds. A restored, frozen cluster
+    /// thus does no work if another cluster takes over the backup storage first.
     ///
     /// # Errors
     /// `UNAVAILABLE` if a majority of nodes is unreachable.

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use everspan_backup_format::{Expiry, Manifest, names};
 use everspan_objects::{ObjectStore, StoreError};
+use everspan_types::Time;
 use tokio::{sync::mpsc, time::Instant};
 use tracing::warn;
 
@@ -277,6 +278,8 @@ impl Upkeep {
                 .await?;
         self.context.view.lock().keep = Some(keep);
         let now = everspan_clock::now();
+        let keep =
+            if everspan_clock::expiry::is_allowed(now) { keep } else { now.since(Time::ZERO) };
         let mut found = self.timeline.restore_point_at(now - keep).await;
         // A clock that was behind makes a later restore point look older than the first.
         if found.is_ok() {

@@ -149,6 +149,19 @@ pub(crate) async fn block_until_taken(
     update_claim(meta, &StoreName::Backup, block).await
 }
 
+/// Makes the cluster reject writes until the backup storage shows that no other cluster has taken over.
+pub(crate) async fn block_for_successor(
+    meta: &MetaHandle,
+    options: &ContinuousOptions,
+) -> Result<()> {
+    let block = |claim: Option<StoreClaim>| {
+        let claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
+        let stopped = unconfirmed_block("the promotion of another cluster has stopped this one");
+        Some(StoreClaim { block: claim.lasting_block().cloned().or(Some(stopped)), ..claim })
+    };
+    update_claim(meta, &StoreName::Backup, block).await
+}
+
 /// Makes a cluster reject writes after `everspan recover`, so that an operator can still promote a standby or a
 /// restored cluster instead.
 pub(super) async fn block_recovered(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {

@@ -149,6 +149,11 @@ impl BackupOwner {
         self.heartbeat.as_ref().is_some_and(|beat| beat.has_left)
     }
 
+    /// The owning cluster, unless a lease stops it once it loses the storage.
+    pub(crate) fn unleased(&self) -> Option<OtherCluster> {
+        self.heartbeat.as_ref().is_none_or(|beat| beat.lease.is_zero()).then(|| self.cluster())
+    }
+
     /// True if the cluster that owns the backup is running, or stopped only in the last few seconds.
     pub(crate) fn has_written_lately(&self) -> bool {
         !self.sign_of_life().time_left().is_zero()

@@ -19,6 +19,8 @@ fn is_repeatable(change: &Change) -> bool {
             change,
             Register(..)
                 | Update(_)
+                | UpdateNamespace(..)
+                | AllowAnonymous(_)
                 | Deprecate(_)
                 | SoftDelete(..)
                 | RestoreNamespace(..)

@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use everspan_proto::{taskqueue::TaskQueueConfig, workflowservice as api};
-use everspan_types::{Error, NamespaceId, Principal, Result, Time, retention, wire};
+use everspan_types::{
+    Error, NamespaceId, Principal, Result, Time, retention,
+    wire::{self, Tagged},
+};
 use uuid::Uuid;
 
 use super::MetaHandle;
@@ -13,9 +16,11 @@ use crate::{
     namespace::{AttributeTypes, Namespace},
     queue_config::QueueName,
     state::{
+        archive::{ArchivalRequest, ArchiveChange},
         batch::{BatchFailure, BatchName, BatchOrder, BatchProgress},
         deployment::{DeploymentName, DeploymentOrder},
         endpoint::EndpointSpec,
+        retention_delay::UpdateOptions,
     },
 };
 
@@ -65,12 +70,27 @@ impl MetaHandle {
         Ok(())
     }
 
-    /// Changes a namespace.
+    /// Changes a namespace, and its archive if there is an `archival`.
     ///
     /// # Errors
-    /// See [`crate::Meta::update`].
-    pub async fn update(&self, r: &api::UpdateNamespaceRequest) -> Result<Arc<Namespace>> {
-        self.change(Change::Update(Box::new(r.clone()))).await?;
+    /// See [`crate::Meta::update_namespace`].
+    pub async fn update(
+        &self,
+        r: &api::UpdateNamespaceRequest,
+        archival: Option<ArchivalRequest>,
+        options: UpdateOptions,
+    ) -> Result<Arc<Namespace>> {
+        let request = Box::new(r.clone());
+        match archival {
+            _ if self.protocol() >= wire::RETENTION_DELAYS => {
+                self.change(Change::UpdateNamespace(request, archival, Tagged(options))).await?;
+            }
+            Some(archival) => {
+                let id = self.snapshot().namespace(&r.namespace)?.id;
+                self.change_archive(id, ArchiveChange::Update(request, archival)).await?;
+            }
+            None => self.change(Change::Update(request)).await?,
+        }
         self.snapshot().namespace(&r.namespace)
     }
 

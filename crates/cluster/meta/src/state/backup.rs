@@ -89,6 +89,7 @@ impl Snapshot {
             nodes: own.nodes,
             incarnations: own.incarnations,
             desired_nodes: own.desired_nodes,
+            authentication: own.authentication,
             added: own.added,
             copysets: own.copysets,
             lost: own.lost,

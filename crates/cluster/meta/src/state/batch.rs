@@ -72,7 +72,7 @@ pub enum BatchCursor {
     Given(u64),
     /// There are no further executions.
     End,
-    /// Continue the list of archived runs at this page token. Since [`wire::ARCHIVES`].
+    /// The end, too. Jobs that 0.8.0 began have it while they delete archived runs. Since [`wire::ARCHIVES`].
     Archived(Bytes),
     /// Continue the list of runs that closed during the job at this page token. Since [`wire::REQUEST_INDEX`].
     Continued(Bytes),

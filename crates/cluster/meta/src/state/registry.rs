@@ -166,6 +166,7 @@ impl Meta {
         self.forget_api_keys(id, &mut batch);
         self.forget_limits(id, &mut batch);
         self.forget_soft_deletion(id, &mut batch);
+        self.forget_retention_delay(id, &mut batch);
         self.forget_concurrency(id, &mut batch);
         self.snapshot.purged.insert(id, now);
         batch.put(purged_row(id), encode(VERSION, &now));

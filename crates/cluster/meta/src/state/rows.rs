@@ -71,6 +71,7 @@ impl Meta {
             _ if key == super::desired_nodes::DESIRED_NODES => {
                 self.snapshot.desired_nodes = Some(decode(VERSION, value)?);
             }
+            _ if key == super::authentication::AUTHENTICATION => self.load_authentication(value)?,
             Some((b'g', _)) => self.snapshot.lost = decode(VERSION, value)?,
             Some((&COPYSETS, _)) => self.snapshot.copysets = decode(VERSION, value)?,
             Some((&SIZING, _)) => self.snapshot.sizing = Some(decode(VERSION, value)?),
@@ -135,6 +136,9 @@ impl Meta {
             _ if key.starts_with(super::batch_seen::SEEN) => self.load_batch_seen(value)?,
             _ if key.starts_with(super::batch_updates::UPDATES) => {
                 self.load_batch_updates(value)?
+            }
+            _ if key.starts_with(super::retention_delay::RETENTION_DELAY) => {
+                self.load_retention_delay(value)?;
             }
             _ => return Err(bad()),
         }

@@ -26,9 +26,6 @@ pub(crate) struct CommonFlags {
     /// Format of times in text
     #[arg(long, value_name = "FORMAT", value_enum, default_value = "relative", global = true)]
     pub(crate) time_format: TimeFormat,
-    /// Do not warn that the default profile is ignored
-    #[arg(long, global = true)]
-    pub(crate) disable_config_file: bool,
     #[command(flatten)]
     pub(crate) output: OutputFlags,
     #[command(flatten)]
@@ -47,7 +44,6 @@ impl CommonFlags {
             output,
             no_json_shorthand_payloads: false,
             time_format: TimeFormat::Iso,
-            disable_config_file: true,
             codec,
             color: None,
         }

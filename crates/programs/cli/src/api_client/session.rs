@@ -3,7 +3,7 @@
 use std::{cell::Cell, error::Error as _, time::Duration};
 
 use bytes::Bytes;
-use everspan_client::connect::{self, Connection, KeyUse};
+use everspan_client::connect::{self, Connection};
 use everspan_proto::{
     common::WorkflowExecution,
     enums::{ResourceExhaustedCause, WorkflowExecutionStatus},
@@ -79,6 +79,17 @@ impl<'f> Session<'f> {
         let name: AsciiMetadataKey = key.parse().map_err(|_| invalid())?;
         self.headers.insert(name, value.parse().map_err(|_| invalid())?);
         Ok(())
+    }
+
+    /// A session on the same connection, whose user has agreed that a shorter retention deletes runs at once.
+    pub(crate) fn with_confirmed_retention(&self) -> Result<Self> {
+        let mut session = Self::new(self.flags, self.namespace())?;
+        session.set_header("supported-features", everspan_types::retention::CONFIRMED_FEATURE)?;
+        Ok(Self {
+            connection: self.connection.clone(),
+            has_reply: self.has_reply.clone(),
+            ..session
+        })
     }
 
     pub(crate) fn namespace(&self) -> String {
@@ -234,7 +245,7 @@ impl<'f> Session<'f> {
     }
 
     async fn connect(&self) -> Result<Connection> {
-        let connection = self.flags.node.connection(true, KeyUse::TlsOnly).await;
+        let connection = self.flags.node.connection(true).await;
         connection.map_err(|error| ClientError::Connect(error.to_string()))
     }
 

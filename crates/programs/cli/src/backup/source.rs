@@ -301,13 +301,8 @@ impl BackupSource {
     /// # Errors
     /// The message for the user. If the restore had begun, the cluster does nothing until the same backup is restored
     /// again.
-    pub(crate) async fn restore(
-        &self,
-        client: Client,
-        is_frozen: bool,
-        is_json: bool,
-    ) -> Result<bool, String> {
-        self.send(client, is_frozen, MetadataMap::new(), is_json, |_| {}).await
+    pub(crate) async fn restore(&self, client: Client, is_json: bool) -> Result<bool, String> {
+        self.send(client, MetadataMap::new(), is_json, |_| {}).await
     }
 
     /// Like [`Self::restore`], for a temporary, frozen node. It shows each part to `observe`.
@@ -319,13 +314,12 @@ impl BackupSource {
     ) -> Result<bool, String> {
         let mut headers = MetadataMap::new();
         headers.insert(everspan_backup::KEEPS_ERASED_HEADER, MetadataValue::from_static("true"));
-        self.send(client, true, headers, is_json, observe).await
+        self.send(client, headers, is_json, observe).await
     }
 
     async fn send(
         &self,
         mut client: Client,
-        is_frozen: bool,
         headers: MetadataMap,
         is_json: bool,
         mut observe: impl FnMut(&BackupPart),
@@ -354,9 +348,7 @@ impl BackupSource {
         };
         let sent = stream::unfold(sent, |mut sent| async { Some((sent.recv().await?, sent)) });
         let sent = Request::from_parts(headers, Default::default(), sent);
-        let restoring = async {
-            if is_frozen { client.restore_frozen(sent).await } else { client.restore(sent).await }
-        };
+        let restoring = client.restore_frozen(sent);
         let (mut sending, mut restoring) = (std::pin::pin!(sending), std::pin::pin!(restoring));
         let restored = tokio::select! {
             biased;
@@ -369,14 +361,11 @@ impl BackupSource {
         if let Some(pin) = self.pin.lock().await.take() {
             pin.release().await;
         }
-        restored.map(|r| r.into_inner().shards > 0).map_err(|e| self.refusal(&e, is_frozen))
+        restored.map(|r| r.into_inner().shards > 0).map_err(|e| self.refusal(&e))
     }
 
-    fn refusal(&self, status: &Status, is_frozen: bool) -> String {
+    fn refusal(&self, status: &Status) -> String {
         let message = match status.code() {
-            Code::Unimplemented if is_frozen => {
-                return "this server does not support --frozen".into();
-            }
             Code::Unimplemented => return "this server does not support backups".into(),
             _ => connect::message_of(status),
         };

@@ -9,7 +9,6 @@ use clap::Args;
 use everspan_admin_api::BackupPart;
 use everspan_backup::RowAudit;
 use everspan_client::{
-    connect::KeyUse,
     output::{cells, table},
     terminal::escape,
 };
@@ -98,7 +97,7 @@ async fn verify(
     report.undelivered_messages = findings.undelivered;
     report.faults.extend(findings.faults);
 
-    let connection = node.node_args().connection(true, KeyUse::Released).await;
+    let connection = node.node_args().connection(true).await;
     let connection = connection.map_err(|e| e.to_string())?;
     let (counts, faults) = (&mut report.counts, &mut report.faults);
     executions::read_all(connection, &findings.moving, is_json, counts, faults).await?;

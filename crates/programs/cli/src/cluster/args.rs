@@ -60,6 +60,8 @@ pub(crate) enum ClusterCommand {
         /// Node ID
         node: u64,
     },
+    /// Let nodes without authentication serve. Run it before you remove authentication from the nodes' settings
+    AllowAnonymous,
     /// Split each shard by moving half of its hash slots to a new shard, and wait until that is done.
     /// Prints an estimate of the cost first
     Split {

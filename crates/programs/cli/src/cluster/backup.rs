@@ -28,9 +28,6 @@ pub(crate) struct RestoreArgs {
     /// Only describe the backup and check that it is complete. Needs no server
     #[arg(long)]
     check: bool,
-    /// Restore read-only, with timers, tasks and schedules paused until `everspan cluster promote`
-    #[arg(long, conflicts_with = "check")]
-    frozen: bool,
     /// Restore even if the record of later erasures is incomplete; erase those runs again before workers connect
     #[arg(long, conflicts_with = "check")]
     accept_erased_runs: bool,
@@ -165,16 +162,17 @@ pub(crate) async fn restore(
         source.check_erasures(None).await?;
     }
     source.announce();
-    let is_new = source.restore(client.clone(), args.frozen, output.is_json()).await?;
+    let is_new = source.restore(client.clone(), output.is_json()).await?;
     let state = match role::mode(&mut client).await.as_deref() {
         Some("frozen") => FROZEN,
-        None if args.frozen && is_new => FROZEN,
+        None if is_new => FROZEN,
         Some("blocked") => BLOCKED,
         _ => "",
     };
+    let next = if state.is_empty() { "" } else { PROMOTE };
     let result = RestoreResult { backup: source.summary(), was_restored_before: !is_new };
     output.show(&result, || {
         let what = if is_new { "restored" } else { "had already been restored here" };
-        format!("{what}: {}{state}{PROMOTE}", source.summary_line())
+        format!("{what}: {}{state}{next}", source.summary_line())
     })
 }

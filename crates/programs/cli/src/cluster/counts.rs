@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_client::connect::{KeyUse, NodeArgs};
+use everspan_client::connect::NodeArgs;
 use everspan_proto::workflowservice::{
     self as api, workflow_service_client::WorkflowServiceClient,
 };
@@ -17,7 +17,7 @@ pub(super) async fn of_all_namespaces(
 }
 
 async fn count(node: &NodeArgs, query: &str) -> Option<u64> {
-    let connection = node.connection(false, KeyUse::Released).await.ok()?;
+    let connection = node.connection(false).await.ok()?;
     let mut client = WorkflowServiceClient::new(connection);
     let (mut list, mut count) = (api::ListNamespacesRequest::default(), 0);
     loop {

@@ -5,7 +5,7 @@ use std::{cell::RefCell, time::SystemTime};
 use clap::Args;
 use everspan_backup::TransitScan;
 use everspan_client::{
-    connect::{ConnectError, KeyUse, NodeArgs},
+    connect::{ConnectError, NodeArgs},
     terminal::{escape, escape_lines},
 };
 use everspan_import::restore::{
@@ -33,7 +33,7 @@ const SHOWN_MAX: usize = 20;
 pub(crate) struct NamespaceArgs {
     /// Restore only this namespace, into a cluster that is in use
     #[arg(long, short = 'n', value_name = "NAME", value_parser = crate::namespace::not_blank)]
-    #[arg(requires = "new_name", conflicts_with_all = ["check", "frozen"])]
+    #[arg(requires = "new_name", conflicts_with = "check")]
     pub(crate) namespace: Option<String>,
     /// New name of the restored namespace
     #[arg(long = "as", value_name = "NAME", requires = "namespace")]
@@ -92,7 +92,7 @@ pub(crate) async fn restore(
     if let Some(reason) = refusal_reason(&mut node.connect(false).await?).await {
         return Err(NamespaceError::NoPrimary(reason));
     }
-    let to = node.access_with(0, KeyUse::Released).await?;
+    let to = node.access(0).await?;
     let source = BackupSource::open_pinned(source, output.is_json())
         .await
         .map_err(NamespaceError::Backup)?;

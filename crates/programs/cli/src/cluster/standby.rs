@@ -4,10 +4,11 @@ use std::{fmt::Write, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{
-    ListUnshippedRequest, PromoteRequest, Promoted, SwitchOverRequest, SwitchedOver,
+    ListUnshippedRequest, PromoteRequest, Promoted, StepDownRequest, SwitchOverRequest,
+    SwitchedOver,
 };
 use everspan_client::{
-    connect::{self, Client, NodeArgs},
+    connect::{self, Client, ConnectError, NodeArgs},
     terminal::escape,
 };
 use everspan_types::{Time, duration};
@@ -22,6 +23,8 @@ use crate::{
 
 /// Longest delay of a promotion for counting workflows.
 const COUNT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long the old primary may take to stop.
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Flags of `everspan cluster promote`.
 #[derive(Debug, Args)]
@@ -35,6 +38,9 @@ pub(crate) struct PromoteArgs {
     /// again
     #[arg(long)]
     without_fencing: bool,
+    /// Vouch that the old primary is stopped. Required if it has no lease and does not respond to the request to stop
+    #[arg(long)]
+    old_primary_stopped: bool,
 }
 
 /// Flags of `everspan cluster switch-over`.
@@ -102,16 +108,56 @@ async fn has_backup_ended(client: &mut Client) -> bool {
     health.is_some_and(|health| health.warnings.iter().any(|one| one.cause == "backup_ended"))
 }
 
+/// Asks the old primary to stop, with the credentials and TLS settings of `node`.
+async fn stop_old_primary(
+    node: &NodeArgs,
+    address: &str,
+    request: StepDownRequest,
+) -> Result<(), String> {
+    let old = NodeArgs { address: address.to_owned(), ..node.clone() };
+    let stop = async {
+        let mut client = old.connect(true).await.map_err(|error| match error {
+            // Its text would suggest another --address.
+            ConnectError::Unreachable { .. } => "no connection to it was possible".to_owned(),
+            other => other.to_string(),
+        })?;
+        client.step_down(request).await.map(drop).map_err(connect::user_message)
+    };
+    let stopped = tokio::time::timeout(STEP_DOWN_TIMEOUT, stop).await;
+    stopped.unwrap_or_else(|_| Err("it did not respond in time".into())).map_err(|why| {
+        format!(
+            "this cluster was not promoted, because the old primary at {} has not confirmed that it has stopped: {}\n\
+             It may still be serving without its backup storage. Make sure that it is stopped, and add \
+             --old-primary-stopped",
+            escape(address),
+            escape(&why)
+        )
+    })
+}
+
 pub(super) async fn promote(
     client: &mut Client,
+    node: &NodeArgs,
     args: &PromoteArgs,
     mut progress: ProgressLog,
 ) -> Result<PromotionReport, String> {
-    let PromoteArgs { accept_loss, without_fencing } = *args;
-    let request =
-        PromoteRequest { accept_loss, without_fencing, check_id: Uuid::new_v4().to_string() };
+    let PromoteArgs { accept_loss, without_fencing, old_primary_stopped } = *args;
+    let mut request = PromoteRequest {
+        accept_loss,
+        without_fencing,
+        check_id: Uuid::new_v4().to_string(),
+        old_primary_stopped,
+        can_request_step_down: true,
+    };
     let reply = loop {
-        let reply = client.promote(request.clone()).await.map_err(failure)?.into_inner();
+        let mut reply = client.promote(request.clone()).await.map_err(failure)?.into_inner();
+        if let Some(step_down) = reply.must_step_down.take() {
+            let address = &reply.old_primary_address;
+            stop_old_primary(node, address, step_down).await?;
+            progress.say(format!("the old primary at {} has stopped serving\n", escape(address)));
+            request.old_primary_stopped = true;
+            continue;
+        }
         if reply.waits_for.is_empty() {
             break reply;
         }

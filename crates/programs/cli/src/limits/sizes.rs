@@ -4,16 +4,13 @@ use everspan_admin_api::{
     Limits, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
 };
 use everspan_client::{
-    connect::{Client, KeyUse, NodeArgs, user_message},
+    connect::{Client, NodeArgs, user_message},
     output::{cells, table},
 };
 use everspan_types::amount::exact_size;
 
 use crate::{
-    backup::progress::inform,
-    confirm::CommandTarget,
-    plural::pluralize,
-    retention::{ApiClient, count_runs},
+    backup::progress::inform, confirm::CommandTarget, plural::pluralize, retention::Counter,
 };
 
 const FIELDS: [&str; 3] = ["payload_bytes", "history_bytes", "history_events"];
@@ -59,8 +56,8 @@ pub(super) async fn prepare(
     if !(0..3).any(may_fall) {
         return Ok(());
     }
-    let connection = node.connection(false, KeyUse::Released).await.map_err(|e| e.to_string())?;
-    let running = count_running(&mut ApiClient::new(connection), &request.namespace).await;
+    let connection = node.connection(false).await.map_err(|e| e.to_string())?;
+    let running = count_running(&Counter(connection), &request.namespace).await;
     let action = match ((1..3).any(may_fall), may_fall(0)) {
         (false, _) if running == Some(0) => return Ok(()),
         (false, _) => "Terminate or block any run that sends a payload above the new limit",
@@ -72,12 +69,12 @@ pub(super) async fn prepare(
 }
 
 /// The number of open executions, which a lower size limit puts at risk. None if they cannot be counted.
-pub(crate) async fn count_running(client: &mut ApiClient, namespace: &str) -> Option<i64> {
-    count_runs(client, namespace, "CloseTime IS NULL").await
+pub(crate) async fn count_running(counter: &Counter, namespace: &str) -> Option<u64> {
+    everspan_rpcs::counts::runs(counter, namespace, "CloseTime IS NULL").await
 }
 
 /// The result of [`count_running`] in words.
-pub(crate) fn running_text(count: Option<i64>) -> String {
+pub(crate) fn running_text(count: Option<u64>) -> String {
     let runs = |count| format!("{} in all", pluralize(count, "open run"));
     count.map_or("an unknown number of open runs".into(), runs)
 }

@@ -297,7 +297,8 @@ impl Definition {
     /// The keys of its parts, for an owner's list.
     pub(super) fn part_keys(&self) -> BTreeSet<String> {
         let settings = &self.settings;
-        let all = (settings.retention_completed.map(|_| Part::CompletedRetention).into_iter())
+        let all = (settings.retention.map(|_| Part::Retention).into_iter())
+            .chain(settings.retention_completed.map(|_| Part::CompletedRetention))
             .chain(settings.links.keys().map(|name| Part::Link(name)))
             .chain(settings.expected_durations.keys().map(|name| Part::ExpectedDuration(name)))
             .chain(self.attributes.keys().map(|name| Part::Attribute(name)))

@@ -4,6 +4,8 @@ use everspan_admin_api::{
     ConcurrencyLimit, ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest,
     SetConcurrencyLimitRequest,
 };
+use everspan_proto::workflowservice::CountWorkflowExecutionsRequest;
+use everspan_rpcs::counts;
 use everspan_types::concurrency::{ConcurrencyScope, RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
 use tonic::Code;
 
@@ -21,10 +23,11 @@ use crate::{
     },
     limits::sizes::{count_running, running_text},
     plural::pluralize,
-    retention::{ApiClient, count_runs, expired_runs},
+    retention::{Counter, expired_runs},
 };
 
-/// Takes the deletion of a search attribute out of a plan if a remaining schedule sets that attribute.
+/// Takes the deletion of a search attribute out of a plan if a remaining schedule sets that attribute, or an open run may.
+/// A workflow task that sets an unknown attribute fails until the attribute exists again.
 pub(super) async fn keep_used_attributes(
     session: &Session<'_>,
     plan: &mut ApplyPlan,
@@ -42,15 +45,24 @@ pub(super) async fn keep_used_attributes(
             remaining.extend(found.map(|found| (id.clone(), ScheduleDefinition::of(found))));
         }
     }
+    let query = counts::OPEN.to_owned();
+    let open = session
+        .call(&CountWorkflowExecutionsRequest { namespace: session.namespace(), query })
+        .await?
+        .count;
+    let mut kept = Vec::new();
     plan.changes.retain(|change| {
         let PlannedAction::DeleteAttribute(name) = &change.action else { return true };
-        let Some((id, _)) = remaining.iter().find(|(_, schedule)| schedule.sets_attribute(name))
-        else {
-            return true;
+        let why = match remaining.iter().find(|(_, schedule)| schedule.sets_attribute(name)) {
+            Some((id, _)) => format!("the schedule {id} sets it"),
+            None if open > 0 => format!("{} may still set it", pluralize(open, "open workflow")),
+            None => return true,
         };
-        plan.kept.push(format!("search attribute {name}, because the schedule {id} sets it"));
+        plan.kept.push(format!("search attribute {name}, because {why}"));
+        kept.push(name.clone());
         false
     });
+    plan.keep_attribute_marks(&kept);
     Ok(())
 }
 
@@ -71,10 +83,10 @@ pub(super) async fn add(
             PlannedAction::UpdateNamespace { settings, old }
                 if settings.periods().is_shorter_than(*old) =>
             {
-                let mut client = ApiClient::new(session.connection().await?);
+                let counter = Counter(session.connection().await?);
                 Some(format!(
                     "delete {}",
-                    expired_runs(&mut client, &session.namespace(), settings.periods()).await
+                    expired_runs(&counter, &session.namespace(), settings.periods()).await
                 ))
             }
             PlannedAction::SetQuota(name, limit)
@@ -84,13 +96,9 @@ pub(super) async fn add(
             }
             PlannedAction::SetLimit(request) if !is_new => replaced_runs(session, request).await?,
             PlannedAction::DeleteAttribute(name) => {
-                let mut client = ApiClient::new(session.connection().await?);
-                match count_runs(
-                    &mut client,
-                    &session.namespace(),
-                    &format!("`{name}` IS NOT NULL"),
-                )
-                .await
+                let counter = Counter(session.connection().await?);
+                match counts::runs(&counter, &session.namespace(), &format!("`{name}` IS NOT NULL"))
+                    .await
                 {
                     Some(0) => None,
                     Some(count) => {
@@ -201,8 +209,8 @@ async fn lowered_size(
     if limit >= old {
         return Ok(None);
     }
-    let mut client = ApiClient::new(session.connection().await?);
-    let running = count_running(&mut client, &session.namespace()).await;
+    let counter = Counter(session.connection().await?);
+    let running = count_running(&counter, &session.namespace()).await;
     let is_harmless = name == "payload_bytes" && running == Some(0);
     let running = running_text(running);
     Ok((!is_harmless).then(|| format!("terminate any run above the new {name} ({running})")))

@@ -109,6 +109,13 @@ async fn make(session: &Session<'_>, plan: &ApplyPlan, change: &PlannedChange) -
             session.update_schedule(id, request).await
         }
         PlannedAction::DeleteSchedule(id) => session.delete_schedule(id).await,
+        // The plan has counted these runs.
+        action @ PlannedAction::UpdateNamespace { settings, old }
+            if settings.periods().is_shorter_than(*old) =>
+        {
+            let (path, request) = calls::encode(session, action).await?;
+            session.with_confirmed_retention()?.call_encoded(path, request).await.map(drop)
+        }
         action => {
             let (path, request) = calls::encode(session, action).await?;
             session.call_encoded(path, request).await.map(drop)

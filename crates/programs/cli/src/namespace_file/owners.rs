@@ -1,4 +1,5 @@
 //! Who owns which part of a namespace. A file prunes only the parts whose owner is exactly its own, or none.
+//! It changes another owner's part only by taking it over.
 //!
 //! A schedule has its mark in its memo, so that the role `write` is enough for it. The other parts have no such place:
 //! the namespace's data lists them, in one entry for each owner.
@@ -16,6 +17,7 @@ const DATA_PREFIX: &str = "everspan.owner.";
 /// A part of a namespace, other than a schedule.
 #[derive(Clone, Copy)]
 pub(super) enum Part<'p> {
+    Retention,
     CompletedRetention,
     Link(&'p str),
     ExpectedDuration(&'p str),
@@ -30,6 +32,7 @@ impl Part<'_> {
     /// The name in an owner's list. It is stored, so it must never change.
     pub(super) fn key(self) -> String {
         match self {
+            Self::Retention => "retention".into(),
             Self::CompletedRetention => "retention_completed".into(),
             Self::Link(name) => format!("links.{name}"),
             Self::ExpectedDuration(name) => format!("expected_durations.{name}"),
@@ -60,17 +63,12 @@ impl OwnedParts {
         self.0.get(owner).cloned().unwrap_or_default()
     }
 
-    /// Those of `parts` that another owner sets too, each with that owner. Search attributes are omitted: they cannot change.
-    pub(super) fn conflicts<'p>(
+    /// The owners other than `owner`, each with its parts.
+    pub(super) fn others<'p>(
         &'p self,
-        owner: &'p str,
-        parts: &'p BTreeSet<String>,
-    ) -> impl Iterator<Item = (&'p String, &'p String)> {
-        let attributes = Part::Attribute("").key();
-        let others = self.0.iter().filter(move |(name, _)| *name != owner);
-        let shared =
-            others.flat_map(|(name, list)| list.intersection(parts).map(move |part| (part, name)));
-        shared.filter(move |(part, _)| !part.starts_with(&attributes))
+        owner: Option<&'p str>,
+    ) -> impl Iterator<Item = (&'p String, &'p BTreeSet<String>)> {
+        self.0.iter().filter(move |(name, _)| Some(name.as_str()) != owner)
     }
 
     /// True if the part has this owner and no other, or none if `owner` is None.

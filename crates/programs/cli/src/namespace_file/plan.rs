@@ -1,5 +1,7 @@
 //! Decides what must change so that a namespace matches a file. It calls nothing.
 
+mod ownership;
+
 use std::collections::BTreeSet;
 
 use everspan_admin_api::SetConcurrencyLimitRequest;
@@ -238,12 +240,28 @@ impl ApplyPlan {
     fn list_owned_parts(&mut self, desired: &Definition, current: &Definition) {
         let Some(owner) = self.owner.clone() else { return };
         let (old, mut new) = (self.owned_parts.list(&owner), desired.part_keys());
-        self.warnings.extend(self.owned_parts.conflicts(&owner, &new).map(|(part, other)| {
-            format!("the file of {other} also sets {part}, so each overwrites the other")
-        }));
         if !self.prunes {
             new.extend(old.intersection(&current.part_keys()).cloned());
         }
+        self.put_owned_parts(owner, new);
+    }
+
+    /// Keeps the owner's marks on attributes that the plan no longer deletes, so that a later plan can prune them.
+    pub(super) fn keep_attribute_marks(&mut self, names: &[String]) {
+        let Some(owner) = self.owner.clone() else { return };
+        let is_own = |change: &PlannedChange| matches!(&change.action, PlannedAction::ListOwnedParts(name, _) if *name == owner);
+        let Some(at) = self.changes.iter().position(is_own).filter(|_| !names.is_empty()) else {
+            return;
+        };
+        if let PlannedAction::ListOwnedParts(_, mut parts) = self.changes.remove(at).action {
+            parts.extend(names.iter().map(|name| Part::Attribute(name).key()));
+            self.put_owned_parts(owner, parts);
+        }
+    }
+
+    /// Stores the list of an owner's parts, if it differs.
+    fn put_owned_parts(&mut self, owner: String, new: BTreeSet<String>) {
+        let old = self.owned_parts.list(&owner);
         let removed = old.difference(&new).map(|part| format!("- {part}"));
         let differences: Vec<_> =
             removed.chain(new.difference(&old).map(|part| format!("+ {part}"))).collect();
@@ -406,11 +424,16 @@ impl ApplyPlan {
             );
         }
         for name in old.attributes.keys().filter(|name| !desired.attributes.contains_key(*name)) {
-            delete(
-                format!("search attribute {name}"),
-                Part::Attribute(name),
-                Action::DeleteAttribute(name.clone()),
-            );
+            let (subject, is_owned) =
+                (format!("search attribute {name}"), self.owns(Part::Attribute(name)));
+            // With Elasticsearch, Temporal's server removes an attribute from the whole cluster.
+            if !current.is_other_server {
+                self.delete(subject, is_owned, Action::DeleteAttribute(name.clone()));
+            } else if self.prunes && is_owned {
+                self.kept.push(format!(
+                    "{subject}, because other namespaces of this server may share it"
+                ));
+            }
         }
     }
 }

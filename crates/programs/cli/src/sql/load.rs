@@ -7,7 +7,7 @@ use std::{
 };
 
 use everspan_admin_api::{AdminClient, PART_BYTES_MAX, ReadTableRequest, TablePage};
-use everspan_client::connect::{Client, KeyUse, user_message};
+use everspan_client::connect::{Client, user_message};
 use everspan_sql::{Database, ReceivedRows, StatementPlan, TableRead};
 use tonic::{Code, Status};
 
@@ -71,7 +71,7 @@ async fn request_all<'p>(
     plan: &'p StatementPlan,
     pages: SyncSender<ReceivedPage<'p>>,
 ) -> Result<(), SqlCommandError> {
-    let connection = args.node.connection(true, KeyUse::TlsOnly).await?;
+    let connection = args.node.connection(true).await?;
     let mut client = AdminClient::new(connection).max_decoding_message_size(PART_BYTES_MAX);
     for read in &plan.reads {
         let mut request = ReadTableRequest {

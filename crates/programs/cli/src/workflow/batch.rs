@@ -1,10 +1,7 @@
 //! Starts a batch job for the workflows that match `--query`.
 
-use std::time::{Duration, Instant};
-
 use everspan_proto::workflowservice::{self as api, start_batch_operation_request::Operation};
 use everspan_rpcs::batch::ReplacedRuns;
-use everspan_types::error_text::NO_VISIBILITY_ARCHIVAL;
 use tonic::Code;
 use uuid::Uuid;
 
@@ -16,11 +13,6 @@ use super::{
     session::Session,
 };
 use crate::plural::pluralize;
-
-/// Longest time for which archived runs are counted before the question.
-const COUNT_TIME_MAX: Duration = Duration::from_secs(10);
-/// Archived runs that one call lists.
-const PAGE_SIZE: i32 = 1_000;
 
 pub(crate) async fn start(
     session: &Session<'_>,
@@ -50,10 +42,13 @@ pub(super) async fn start_with_preview(
     if !target.yes && out.is_json() {
         return Err(ClientError::Input("with JSON output, a batch job needs --yes".into()));
     }
-    let action = action(session, &request, target.yes).await?;
+    let (action, count) = action(session, &request, target.yes).await?;
     preview.await;
     warn_about_rate(target.rps.unwrap_or_default());
     session.confirm(&action, target.yes).await?;
+    if !target.yes {
+        confirm_growth(session, &request, count).await?;
+    }
     // The server would run a finished job again under the same ID.
     let describe = api::DescribeBatchOperationRequest {
         namespace: session.namespace(),
@@ -72,6 +67,21 @@ pub(super) async fn start_with_preview(
     out.json(&JsonObject::default().text("batchJobId", &job_id).finish())
 }
 
+/// Asks again if more runs match than the user has agreed to. They may keep coming, so this question covers those too.
+async fn confirm_growth(
+    session: &Session<'_>,
+    job: &api::StartBatchOperationRequest,
+    confirmed: u64,
+) -> Result<()> {
+    let (action, count) = action(session, job, false).await?;
+    if count <= confirmed {
+        return Ok(());
+    }
+    printer::warn(&format!("{} more match now, and nothing has changed yet", count - confirmed));
+    let action = action.trim_end_matches(',');
+    session.confirm(&format!("{action}, and any that match until the job starts,"), false).await
+}
+
 /// The API does not report the server's limit, so this compares with its default.
 fn warn_about_rate(requested: f32) {
     let default = everspan_types::Limits::default().batch_executions_per_second_max;
@@ -88,7 +98,7 @@ async fn action(
     session: &Session<'_>,
     job: &api::StartBatchOperationRequest,
     yes: bool,
-) -> Result<String> {
+) -> Result<(String, u64)> {
     let (verb, kind) = match job.operation {
         Some(Operation::SignalOperation(_)) => ("Signal", "open workflow"),
         Some(Operation::CancellationOperation(_)) => ("Cancel", "open workflow"),
@@ -102,9 +112,9 @@ async fn action(
     match count(session, job, kind).await {
         Err(ClientError::Call(status)) if yes && !is_mistake(status.code()) => {
             printer::warn(&format!("the count failed: {}", status.message()));
-            Ok(format!("{verb} an unknown number of {kind}s"))
+            Ok((format!("{verb} an unknown number of {kind}s"), 0))
         }
-        count => Ok(format!("{verb} {}", count?)),
+        counted => counted.map(|(words, count)| (format!("{verb} {words}"), count)),
     }
 }
 
@@ -112,12 +122,12 @@ fn is_mistake(code: Code) -> bool {
     matches!(code, Code::InvalidArgument | Code::NotFound | Code::Unauthenticated)
 }
 
-/// The number of runs that the job changes, in words.
+/// The number of runs that the job changes, in words and as a number.
 async fn count(
     session: &Session<'_>,
     job: &api::StartBatchOperationRequest,
     kind: &str,
-) -> Result<String> {
+) -> Result<(String, u64)> {
     let count = async |query: String| {
         let request = api::CountWorkflowExecutionsRequest { namespace: session.namespace(), query };
         session.call(&request).await.map(|reply| reply.count)
@@ -136,46 +146,9 @@ async fn count(
         .await;
     }
     let count = count.unsigned_abs().saturating_sub(replaced.count);
-    let archived = match job.operation {
-        Some(Operation::DeletionOperation(_)) => count_archived(session, job).await?,
-        _ => None,
+    let others = match replaced.count {
+        0 => String::new(),
+        spared => format!(", but not {spared} that later runs have replaced,"),
     };
-    let archived = archived.map(|count| format!(", and {count} from the archive,"));
-    let spared = (replaced.count > 0)
-        .then(|| format!(", but not {} that later runs have replaced,", replaced.count));
-    let others = archived.or(spared).unwrap_or_default();
-    Ok(format!("{}{}{others}", replaced.qualifier(), pluralize(count, kind)))
-}
-
-/// The number of archived runs that match, in words. None if the namespace has no archive.
-async fn count_archived(
-    session: &Session<'_>,
-    job: &api::StartBatchOperationRequest,
-) -> Result<Option<String>> {
-    let mut request = api::ListArchivedWorkflowExecutionsRequest {
-        namespace: session.namespace(),
-        page_size: PAGE_SIZE,
-        query: job.visibility_query.clone(),
-        ..Default::default()
-    };
-    let (began, mut count) = (Instant::now(), 0);
-    loop {
-        let page = match session.call(&request).await {
-            Err(ClientError::Call(status))
-                if status.code() == Code::InvalidArgument
-                    && status.message().contains(NO_VISIBILITY_ARCHIVAL) =>
-            {
-                return Ok(None);
-            }
-            page => page?,
-        };
-        count += page.executions.len();
-        if page.next_page_token.is_empty() {
-            return Ok(Some(count.to_string()));
-        }
-        if began.elapsed() >= COUNT_TIME_MAX {
-            return Ok(Some(format!("at least {count} (the count was cut off)")));
-        }
-        request.next_page_token = page.next_page_token;
-    }
+    Ok((format!("{}{}{others}", replaced.qualifier(), pluralize(count, kind)), count))
 }

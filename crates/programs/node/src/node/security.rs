@@ -20,7 +20,7 @@ pub(super) fn access(config: &Config) -> Result<Option<Access>, AdminKeyError> {
     Ok(Some(Access {
         tokens: Tokens {
             claim: auth.jwt_permissions_claim.clone(),
-            audiences: auth.jwt_audiences.clone(),
+            audiences: config.token_audiences(),
             client: provider.is_some().then(|| openid.client_id.clone()),
             issuers: Issuers::new(auth.jwt_issuers.clone(), provider, &sets),
             pattern: auth.jwt_permissions_pattern.get().cloned(),

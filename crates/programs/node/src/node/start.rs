@@ -111,6 +111,11 @@ impl Node {
         let joined = start.join(log, database.clone()).await?;
         let peers = joined.network.peers.clone();
         database.allow_when(move || peers.protocol() >= wire::SEGMENTS);
+        crate::authentication::check(config, &joined.meta).await.map_err(Error::Listen)?;
+        if !crate::cluster::names_others(config) {
+            let dir = data.path().to_owned();
+            start.tasks.spawn_loop("clock record", crate::data_dir::clock_mark::follow(dir));
+        }
         start.check_stores(&joined, &backup, earlier).await?;
         crate::concurrency::recount_after_recovery(&joined.meta, data).await;
         start.start_services(backup, faults, joined).await

@@ -6,7 +6,10 @@ use everspan_admin_api::{
     ArchiveStatus, AttachArchiveRequest, PromoteRequest, Promoted, TakeOverArchiveRequest, status,
 };
 use everspan_archiver::{WriteError, moved_to, newest_root};
-use everspan_backup::ownership::{GuardError, reclaim};
+use everspan_backup::{
+    continuous::{step_down_reply, unstopped_refusal},
+    ownership::{GuardError, reclaim},
+};
 use everspan_meta::{ClusterMode, NamespaceArchive};
 use everspan_types::{Error, Result, error_text::ACCEPT_LOSS};
 use futures::future::{join_all, try_join_all};
@@ -37,10 +40,11 @@ pub(super) async fn promote(service: &AdminService, request: PromoteRequest) -> 
         ClusterMode::Primary | ClusterMode::Blocked | ClusterMode::Frozen => {
             let mut reply = match request.without_fencing {
                 true => serve_without_stores(service, mode).await?,
-                false => take_stores(service, mode, request.accept_loss)
-                    .await
-                    .map_err(with_all_overrides)?,
+                false => take_stores(service, mode, &request).await.map_err(with_all_overrides)?,
             };
+            if reply.must_step_down.is_some() {
+                return Ok(reply);
+            }
             let snapshot = service.placement.meta.snapshot().clone();
             if let Some(block) = snapshot.block() {
                 return Err(Error::FailedPrecondition(format!(
@@ -84,8 +88,9 @@ async fn serve_without_stores(service: &AdminService, mode: ClusterMode) -> Resu
 async fn take_stores(
     service: &AdminService,
     mode: ClusterMode,
-    accepts_loss: bool,
+    request: &PromoteRequest,
 ) -> Result<Promoted, GuardError> {
+    let accepts_loss = request.accept_loss;
     let check_archives = async {
         let archives = if accepts_loss { Vec::new() } else { DesiredArchive::all(service, false) };
         for some in archives.chunks(ARCHIVES_AT_ONCE) {
@@ -98,6 +103,10 @@ async fn take_stores(
         tokio::join!(service.backup.check_take_over(accepts_loss), check_archives);
     let backup = backup?;
     checked?;
+    let owner = backup.as_ref().and_then(|checked| checked.unleased_owner.as_ref());
+    if let Some(reply) = owner.and_then(|owner| step_down_reply(owner, request)) {
+        return Ok(reply?);
+    }
     // An archive whose store fails is given up only by a command that has nothing else to do.
     let takes_failing = accepts_loss && backup.is_none() && mode == ClusterMode::Primary;
     let archives = DesiredArchive::all(service, takes_failing);
@@ -172,6 +181,9 @@ pub(super) async fn take_over_backup(service: &AdminService) -> Result<()> {
     let Some(checked) = checked else {
         return refuse("the backup is not blocked; see `everspan backup status`");
     };
+    if let Some(owner) = &checked.unleased_owner {
+        return Err(unstopped_refusal(owner));
+    }
     service.backup.take_over(checked).await?;
     service.placement.settle_role().await?;
     service.notifier.take_over().await.map(drop)

@@ -1,6 +1,6 @@
 //! Restores a backup, and deletes the runs that were erased since.
 //!
-//! If a frozen restore's point lies within a split or merge, the moving workflows get `UNAVAILABLE`, and lists may omit
+//! If the restore point lies within a split or merge, the moving workflows get `UNAVAILABLE`, and lists may omit
 //! them until the thaw.
 
 use std::{sync::Arc, time::Duration};
@@ -25,13 +25,11 @@ const RUNS_AT_ONCE: usize = 4_000;
 pub(super) async fn restore(
     service: &AdminService,
     parts: Request<Streaming<BackupPart>>,
-    is_frozen: bool,
 ) -> Result<Response<Restored>, Status> {
-    let keeps_erased = is_frozen && parts.metadata().contains_key(KEEPS_ERASED_HEADER);
+    let keeps_erased = parts.metadata().contains_key(KEEPS_ERASED_HEADER);
     let restored = everspan_backup::restore(
         &service.placement,
         parts.into_inner(),
-        is_frozen,
         Box::pin(inherit_erasures(service)),
     )
     .await?;

@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use everspan_archive_format::names;
 use everspan_archiver::{ArchiveStores, WriteError, leave_note, newest_root};
-use everspan_meta::{ArchivalRequest, ArchiveChange, ArchiveLocation, NamespaceArchive};
+use everspan_meta::{
+    ArchivalRequest, ArchiveChange, ArchiveLocation, NamespaceArchive, UpdateOptions,
+};
 use everspan_proto::{
     common::WorkflowExecution, namespace::NamespaceConfig, workflowservice as api,
 };
 use everspan_shard::RunName;
 use everspan_types::{
-    Error, NamespaceId, Result, RunId, retention::COMPLETED_KEY, size_limits::SizeOverrides,
+    Error, NamespaceId, Result, RunId,
+    retention::{COMPLETED_KEY, CONFIRMED_FEATURE},
+    size_limits::SizeOverrides,
 };
 use uuid::Uuid;
 
@@ -172,6 +176,7 @@ impl Frontend {
     /// Updates a namespace, and its archive if the request is about it.
     pub(super) async fn update_with_archive(
         &self,
+        cx: &CallContext,
         r: &api::UpdateNamespaceRequest,
     ) -> Result<api::UpdateNamespaceResponse> {
         let meta = &self.inner.meta;
@@ -200,16 +205,11 @@ impl Frontend {
                     true,
                 )?;
             }
-            change =
-                archival.map(|archival| (id, ArchiveChange::Update(r.clone().into(), archival)));
+            change = archival;
         }
-        let namespace = match change {
-            Some((id, change)) => {
-                meta.change_archive(id, change).await?;
-                meta.snapshot().namespace(&r.namespace)?
-            }
-            None => meta.update(r).await?,
-        };
+        let is_confirmed = cx.client.has(CONFIRMED_FEATURE);
+        let options = UpdateOptions { now_nanos: cx.now.as_nanos(), is_confirmed };
+        let namespace = meta.update(r, change, options).await?;
         let mut response = namespace.updated_response();
         self.add_archival(namespace.id, response.config.as_mut());
         Ok(response)

@@ -62,7 +62,7 @@ impl Frontend {
                 let r = api::UpdateNamespaceRequest { namespace, ..decode_planned(request)? };
                 let entry = r.update_info.as_ref().and_then(|info| info.data.get(COMPLETED_KEY));
                 meta.check_completed_retention(entry)?;
-                meta.update(&r).await.map(drop)
+                meta.update(&r, None, Default::default()).await.map(drop)
             }
             Some("AddSearchAttributes") => {
                 let r =

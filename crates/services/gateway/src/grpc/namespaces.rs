@@ -108,10 +108,10 @@ impl Frontend {
 
     pub(crate) async fn update_namespace(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::UpdateNamespaceRequest,
     ) -> Result<api::UpdateNamespaceResponse> {
-        let mut response = self.update_with_archive(&r).await?;
+        let mut response = self.update_with_archive(&cx, &r).await?;
         self.add_limits(response.namespace_info.as_mut());
         Ok(response)
     }

@@ -276,8 +276,11 @@ impl Frontend {
         let namespace = self.namespace_even_if_soft_deleted(&r.namespace)?;
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
         self.replicate_heartbeats(cx.now, namespace.id, r.worker_heartbeat).await;
+        #[allow(deprecated)]
+        let worker_version = super::polls::stamp(r.worker_version_capabilities.as_ref());
         let poller = Poller {
             identity: r.identity,
+            worker_version,
             worker_instance_key: r.worker_instance_key,
             deployment_options: r.deployment_options,
             ..Poller::default()

@@ -23,8 +23,8 @@ use everspan_types::{
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
+use crate::namespace_metrics::NamespaceLabel;
 use crate::{call_tracking, validate};
-use crate::{legacy_versioning, namespace_metrics::NamespaceLabel};
 
 /// Time before the caller's deadline at which a poll returns empty.
 pub(super) const POLL_MARGIN: Duration = Duration::from_secs(1);
@@ -48,12 +48,23 @@ fn refuse_sessions<T>(options: Option<&T>) -> Result<()> {
     options.map_or(Ok(()), |_| Err(Error::Unimplemented(what.into())))
 }
 
-/// The name that users know, also for a sticky queue.
-fn queue_name(queue: &everspan_proto::taskqueue::TaskQueue) -> &str {
-    if queue.normal_name.is_empty() { &queue.name } else { &queue.normal_name }
+/// The server has no build ID rules, so such a worker would get the tasks of all builds.
+fn refuse_legacy_versioning(poller: &Poller) -> Result<()> {
+    // Workers of a deployment set the legacy flag too.
+    let is_in_deployment = poller.deployment_options.as_ref().is_some_and(|options| {
+        options.worker_versioning_mode() == everspan_proto::enums::WorkerVersioningMode::Versioned
+    });
+    if is_in_deployment || !poller.worker_version.as_ref().is_some_and(|one| one.use_versioning) {
+        return Ok(());
+    }
+    // SDKs stop a worker on this code, and retry most others forever.
+    Err(Error::invalid(
+        "Everspan does not support legacy worker versioning by build ID, and would give this worker the tasks of \
+         all builds. Use a worker deployment, or turn the worker's versioning option off",
+    ))
 }
 
-fn stamp(c: Option<&WorkerVersionCapabilities>) -> Option<WorkerVersionStamp> {
+pub(super) fn stamp(c: Option<&WorkerVersionCapabilities>) -> Option<WorkerVersionStamp> {
     c.map(|c| WorkerVersionStamp { build_id: c.build_id.clone(), use_versioning: c.use_versioning })
 }
 
@@ -83,6 +94,7 @@ impl Frontend {
         let wait = poll_wait(cx, self.inner.poll_max)?;
         validate::identity(&poller.identity, self.limits())?;
         validate::worker(&poller, self.limits())?;
+        refuse_legacy_versioning(&poller)?;
         let name = validate::task_queue(queue, false, self.limits())?;
         if self.is_stopping() {
             return Err(super::shutting_down());
@@ -150,7 +162,6 @@ impl Frontend {
             ..Poller::default()
         };
         let queue = r.task_queue.as_ref();
-        legacy_versioning::record_poll(&namespace.name, queue.map_or("", queue_name), &poller);
         match self.poll(&cx, &namespace, TaskKind::Workflow, queue, poller).await? {
             Some(StartedTask::Workflow(task)) => Ok(*task),
             _ => Ok(PolledWorkflowTask::default()),
@@ -179,7 +190,6 @@ impl Frontend {
             ..Poller::default()
         };
         let queue = r.task_queue.as_ref();
-        legacy_versioning::record_poll(&namespace.name, queue.map_or("", queue_name), &poller);
         match self.poll(&cx, &namespace, TaskKind::Activity, queue, poller).await? {
             Some(StartedTask::Activity(mut task)) => {
                 task.workflow_namespace.clone_from(&namespace.name);

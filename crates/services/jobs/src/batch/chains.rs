@@ -20,7 +20,6 @@ use everspan_visibility::{AttributeType, PageToken, Query, Record};
 use tonic::{Code, Status};
 
 use super::{
-    archived::is_deletion,
     attempt::outcome,
     job::AttemptOutcome,
     targets::{PAGE, TargetPage},
@@ -29,7 +28,7 @@ use super::{
 /// True for a deletion by filter that began under protocol 14. It counts runs, not workflows.
 pub(super) fn deletes_successors(order: &BatchOrder) -> bool {
     order.id.get_version_num() == 7
-        && is_deletion(order)
+        && matches!(order.request.operation, Some(Operation::DeletionOperation(_)))
         && !order.request.visibility_query.trim().is_empty()
 }
 

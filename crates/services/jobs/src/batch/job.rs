@@ -8,7 +8,7 @@ use everspan_types::{AllowedRate, Backoff, RateLimiter, Time};
 /// Interval at which progress is stored in the meta group.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Most attempts for one execution, as in the Temporal server.
-pub(super) const ATTEMPTS_MAX: u32 = 50;
+const ATTEMPTS_MAX: u32 = 50;
 /// Delays between the attempts for one execution.
 const BACKOFF: Backoff = Backoff::from_millis(100, 10_000);
 /// How far a delayed job may exceed its rate to catch up.
@@ -23,8 +23,6 @@ pub(super) struct Pace {
     pub(super) per_second: f64,
     /// Most executions in progress.
     pub(super) at_once: usize,
-    /// Most attempts for one execution.
-    pub(super) attempts_max: u32,
 }
 
 /// The outcome of an attempt.
@@ -67,7 +65,6 @@ struct PendingExecution {
 pub(super) struct Job {
     rate: AllowedRate,
     at_once: usize,
-    attempts_max: u32,
     /// Progress as last stored, without the pending executions.
     progress: BatchProgress,
     /// Pending executions in the order in which they were listed.
@@ -95,7 +92,6 @@ impl Job {
         let mut this = Self {
             rate: allowed_rate(pace.per_second),
             at_once: pace.at_once.max(1),
-            attempts_max: pace.attempts_max,
             progress,
             tasks: BTreeMap::new(),
             count: 0,
@@ -230,8 +226,7 @@ impl Job {
     /// Records the outcome of an attempt. Returns true if there will be no retry.
     pub(super) fn record_outcome(&mut self, now: Time, id: u64, outcome: AttemptOutcome) -> bool {
         let Some(task) = self.tasks.get_mut(&id) else { return false };
-        if outcome == AttemptOutcome::Later && task.attempt < self.attempts_max && !self.is_stopped
-        {
+        if outcome == AttemptOutcome::Later && task.attempt < ATTEMPTS_MAX && !self.is_stopped {
             task.at = now + BACKOFF.nth(task.attempt - 1);
             task.attempt += 1;
             task.is_under_way = false;
@@ -252,7 +247,7 @@ mod tests {
     use super::*;
 
     const T0: Time = Time::from_millis(1_700_000_000_000);
-    const PACE: Pace = Pace { per_second: 10.0, at_once: 3, attempts_max: ATTEMPTS_MAX };
+    const PACE: Pace = Pace { per_second: 10.0, at_once: 3 };
 
     fn targets(from: u64, count: u64) -> Vec<BatchTarget> {
         let target = |n: u64| BatchTarget { workflow_id: n.to_string(), run_id: String::new() };
@@ -412,8 +407,7 @@ mod tests {
     #[test]
     fn batch_job_starts_first_call_immediately_even_with_extreme_rate_limit() {
         for per_second in [f64::MIN_POSITIVE, 1e-30, 0.5, 1e300] {
-            let mut job =
-                Job::new(T0, Pace { per_second, at_once: 1, ..PACE }, BatchProgress::default());
+            let mut job = Job::new(T0, Pace { per_second, at_once: 1 }, BatchProgress::default());
             job.add_targets(T0, targets(0, 1), BatchCursor::End, None);
             job.record_saved(T0);
             assert!(matches!(job.next(T0), JobStep::Do(..)), "{per_second}");

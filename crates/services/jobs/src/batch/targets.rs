@@ -23,7 +23,7 @@ use super::{attempt::outcome, job::AttemptOutcome};
 
 /// Number of executions on a page.
 pub(super) const PAGE: usize = 100;
-/// Timeout for a count, a description, or a page of the archive.
+/// Timeout for a count or a description.
 pub(super) const LOOKUP_MAX: Duration = Duration::from_secs(60);
 /// Timeout for a page. Its search may read all executions of the namespace, and would begin again after a timeout.
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(24 * 3_600);

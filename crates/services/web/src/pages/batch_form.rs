@@ -37,6 +37,9 @@ use crate::{
     visit::Visit,
 };
 
+/// The checkbox by which a user agrees to more executions than the form has counted.
+const INCLUDES_LATER: &str = "later";
+
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/batches/new");
     config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
@@ -155,6 +158,42 @@ impl BulkParameters {
     }
 }
 
+/// The numbers of the executions that match a filter.
+struct BulkMatches {
+    /// Those that the job changes.
+    count: u64,
+    /// Those that it skips because they have closed.
+    closed: u64,
+    failed: u64,
+    replaced: ReplacedRuns,
+}
+
+impl BulkMatches {
+    async fn count(
+        visit: &Visit,
+        namespace: &str,
+        (bulk, kind): (Bulk, ExecutionKind),
+        filter: &str,
+    ) -> Result<Self, tonic::Status> {
+        let counts = lists::count(visit, kind, namespace, filter).await?;
+        let matches = StateChoice::All.count(&counts);
+        let count =
+            if bulk.changes_closed() { matches } else { StateChoice::Running.count(&counts) };
+        let mut replaced = ReplacedRuns::default();
+        if bulk == Bulk::Reset {
+            replaced = ReplacedRuns::find(
+                namespace,
+                filter,
+                async |list| visit.call(&list).await.ok(),
+                async |describe| visit.call(&describe).await.ok(),
+            )
+            .await;
+        }
+        let (closed, failed) = (matches - count, StateChoice::Failed.count(&counts));
+        Ok(Self { count: count.saturating_sub(replaced.count), closed, failed, replaced })
+    }
+}
+
 async fn show_form(
     Segments([namespace]): Segments<1>,
     params: web::Query<BulkParameters>,
@@ -176,24 +215,11 @@ async fn confirmation_page(
         return answer::redirect(&list);
     };
     // The confirmation names the number, so it must be right: it is counted now.
-    let counts = match lists::count(visit, kind, namespace, &params.query).await {
-        Ok(counts) => counts,
-        Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
-    };
-    let matches = StateChoice::All.count(&counts);
-    let count = if bulk.changes_closed() { matches } else { StateChoice::Running.count(&counts) };
-    let (closed, failed) = (matches - count, StateChoice::Failed.count(&counts));
-    let mut replaced = ReplacedRuns::default();
-    if bulk == Bulk::Reset {
-        replaced = ReplacedRuns::find(
-            namespace,
-            &params.query,
-            async |list| visit.call(&list).await.ok(),
-            async |describe| visit.call(&describe).await.ok(),
-        )
-        .await;
-    }
-    let count = count.saturating_sub(replaced.count);
+    let BulkMatches { count, closed, failed, replaced } =
+        match BulkMatches::count(visit, namespace, (bulk, kind), &params.query).await {
+            Ok(matches) => matches,
+            Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
+        };
     let number = format!("{}{}", replaced.qualifier(), text::number(count));
     let many = if count == 1 { kind.one().to_owned() } else { kind.name().to_lowercase() };
     let back = Address::within(namespace, &[kind.segment()]).with("query", &params.query).get();
@@ -259,6 +285,10 @@ async fn confirmation_page(
             } @else {
                 (Field::new("reason", "Reason").value(sent.get("reason")).required())
             }
+            // Otherwise nobody could stop a flood of new executions.
+            @if sent.get("count").parse().is_ok_and(|confirmed: u64| count > confirmed) {
+                (form::tick(INCLUDES_LATER, "Include any that match until the job starts", sent.is_on(INCLUDES_LATER)))
+            }
             @if bulk.is_destructive() {
                 (Field::new("sure", &format!("Type {count} to confirm")).required())
             }
@@ -277,9 +307,9 @@ async fn confirmation_page(
 fn operation(
     (bulk, kind): (Bulk, ExecutionKind),
     sent: &FormFields,
-    identity: String,
+    visit: &Visit,
 ) -> Result<Operation, String> {
-    let reason = sent.word("reason").to_owned();
+    let (identity, reason) = (visit.identity(), sent.word("reason").to_owned());
     Ok(match (bulk, kind) {
         (Bulk::Terminate, ExecutionKind::Activity) => {
             Operation::TerminateActivitiesOperation(BatchOperationTerminateActivities {
@@ -310,7 +340,7 @@ fn operation(
         }
         (Bulk::Signal, _) => Operation::SignalOperation(BatchOperationSignal {
             signal: sent.word("signal").to_owned(),
-            input: sent.payloads("input")?,
+            input: visit.payloads(sent, "input")?,
             identity,
             ..Default::default()
         }),
@@ -340,7 +370,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
     if what.0.is_destructive() && sent.word("sure").replace(',', "") != sent.get("count") {
         return again("The number does not match. Nothing has changed.").await;
     }
-    let operation = match operation(what, &sent, visit.identity()) {
+    let operation = match operation(what, &sent, &visit) {
         Ok(operation) => operation,
         Err(reason) => return again(&reason).await,
     };
@@ -356,14 +386,29 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         operation: Some(operation),
         ..Default::default()
     };
-    if let Err(status) = visit.call(&start).await {
+    let start = async {
+        let words = |status| problem::words(&status).to_owned();
+        if !sent.is_on(INCLUDES_LATER) {
+            let now =
+                BulkMatches::count(&visit, &namespace, what, &params.query).await.map_err(words)?;
+            let more = now.count.saturating_sub(sent.get("count").parse().unwrap_or(0));
+            if more > 0 {
+                return Err(format!(
+                    "{} more than you confirmed now match. Nothing has changed.",
+                    text::number(more)
+                ));
+            }
+        }
+        visit.call(&start).await.map_err(words)
+    };
+    if let Err(reason) = start.await {
         // If the form arrived twice, the job exists.
         let describe = api::DescribeBatchOperationRequest {
             namespace: namespace.clone(),
             job_id: job.clone(),
         };
         if visit.call(&describe).await.is_err() {
-            return again(problem::words(&status)).await;
+            return again(&reason).await;
         }
     }
     answer::redirect(&Address::within(&namespace, &["batches", &job]).get())

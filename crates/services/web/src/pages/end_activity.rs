@@ -106,7 +106,7 @@ async fn page(
 }
 
 async fn send(run: RunName, Change { visit, sent }: Change, end: ActivityEnd) -> HttpResponse {
-    let refused = match sent.payloads("value") {
+    let refused = match visit.payloads(&sent, "value") {
         Ok(value) => match call(&visit, &run, end, &sent, value).await {
             Ok(()) => return answer::redirect(&paths::run(&run.namespace, &run.id, &run.run, "")),
             Err(status) => problem::words(&status).to_owned(),

@@ -56,8 +56,6 @@ const RUNS_MAX: usize = 500;
 const WARNINGS_MAX: usize = 300;
 /// Most steps in the choice of where to go back to.
 const STEPS_MAX: usize = 100;
-/// ID of the form that previews the retry from another step.
-const STEP_FORM: &str = "step";
 /// Time limit for reading the causes, and again for reading the histories.
 const READ_MAX: Duration = Duration::from_secs(10);
 
@@ -200,7 +198,7 @@ fn member(to: &str, id: &str, remark: &Sentence) -> Html {
     html! { li { a.link href=(to) { (id) } @if !remark.is_empty() { " " span.soft { (remark) } } } }
 }
 
-/// Draws the choice of the step to go back to. Its controls belong to the form [`STEP_FORM`], which reloads the page.
+/// Draws the choice of the step to go back to. Another choice than the previewed one leads to its own preview.
 fn step_choice<'p>(plans: impl Iterator<Item = &'p PlannedRetry>, chosen: &str) -> Html {
     let mut seen = HashSet::new();
     let names = plans.flat_map(|plan| &plan.step_names).map(String::as_str).chain([chosen]);
@@ -211,12 +209,12 @@ fn step_choice<'p>(plans: impl Iterator<Item = &'p PlannedRetry>, chosen: &str) 
             label for="from" { "Go back to" }
             div.step-choice {
                 span.choice {
-                    select.field #from name="from" form=(STEP_FORM) {
+                    select.field #from name="from" autocomplete="off" data-reloads {
                         option value="" { "The point of failure" }
                         @for name in names { option value=(name) selected[name == chosen] { "The first " (name) } }
                     }
                 }
-                noscript { button.button form=(STEP_FORM) { "Preview before you retry" } }
+                noscript { p.soft { "After another choice, the button shows its preview first." } }
             }
         }
     }
@@ -270,13 +268,7 @@ async fn confirmation_page(
     let point =
         if from.is_empty() { "the point of failure".into() } else { format!("the first {from}") };
     let confirmation = ConfirmationForm {
-        back: html! {
-            p { a.link href=(list) { "Executions" } }
-            form id=(STEP_FORM) action=(to) data-auto hidden {
-                input type="hidden" name="query" value=(filter);
-                input type="hidden" name="cause" value=(cause);
-            }
-        },
+        back: html! { p { a.link href=(list) { "Executions" } } },
         title: &format!("Retry {} from {point}?", text::many(count, "workflow")),
         text: html! {
             p.soft { (group.cause.line()) }
@@ -324,6 +316,8 @@ async fn confirmation_page(
             (hidden_json_field("warned", &targets(&warned)))
             (hidden_json_field("unfit", &unfit_field))
             input type="hidden" name="query" value=(filter);
+            input type="hidden" name="cause" value=(cause);
+            input type="hidden" name="previewed" value=(from);
             input type="hidden" name="remaining" value=(remaining);
             (Field::new("reason", "Reason"))
         },
@@ -480,5 +474,13 @@ fn report(namespace: &str, sent: &FormFields, outcomes: &[(RunName, RetryOutcome
 }
 
 async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
+    // The form's reset points are those of the previewed step.
+    if sent.get("from") != sent.get("previewed") {
+        let page = Address::within(&namespace, &["retry"]);
+        let preview = ["query", "cause", "from"]
+            .into_iter()
+            .fold(page, |page, name| page.with(name, sent.get(name)));
+        return answer::redirect(&preview.get());
+    }
     answer(&visit, &namespace, retry_all(&visit, &namespace, &sent).await).await
 }

@@ -328,7 +328,7 @@ async fn create(
     Change { visit, sent }: Change,
 ) -> HttpResponse {
     let typed = TypedSchedule::read(&sent);
-    let schedule = match typed.apply_to(&Schedule::default(), sent.payloads("input")) {
+    let schedule = match typed.apply_to(&Schedule::default(), visit.payloads(&sent, "input")) {
         Ok(schedule) => schedule,
         Err(errors) => return new_form(&visit, &namespace, &typed, &errors, "").await,
     };
@@ -395,7 +395,7 @@ async fn update(
         return again(&FieldErrors::default(), CHANGED).await;
     }
     let present = described.schedule.unwrap_or_default();
-    let schedule = match typed.apply_to(&present, sent.payloads("input")) {
+    let schedule = match typed.apply_to(&present, visit.payloads(&sent, "input")) {
         Ok(schedule) => schedule,
         Err(errors) => return again(&errors, "").await,
     };

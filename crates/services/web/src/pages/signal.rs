@@ -125,7 +125,7 @@ async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
         name: sent.word("name").to_owned(),
         input: sent.json("input"),
     };
-    let input = match sent.payloads("input") {
+    let input = match visit.payloads(&sent, "input") {
         Ok(input) => input,
         Err(reason) => return page(&visit, &run, &message, Err(&reason)).await,
     };

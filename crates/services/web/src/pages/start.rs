@@ -208,7 +208,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         Some(original) if form::is_unchanged(&workflow.input, &original.input()) => {
             Ok(original.request.input.clone())
         }
-        _ => sent.payloads("input"),
+        _ => visit.payloads(&sent, "input"),
     };
     let known = attribute_fields::custom(&visit, &namespace).await;
     let attributes = attribute_fields::payloads(&known, &workflow.attributes);

@@ -243,7 +243,8 @@ impl FormFields {
         self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
 
-    /// The payloads of a [`json`] field: those that the codec encoded in the browser, or else the entered text.
+    /// The payloads of a [`json`] field: those that the codec encoded in the browser, or else the entered text. A form
+    /// that stores them calls `Visit::payloads` instead.
     ///
     /// # Errors
     /// If the text is not valid JSON.
@@ -252,6 +253,11 @@ impl FormFields {
             "" => payload::parse_json_values(self.get(name)),
             encoded => payload::parse_codec_json(encoded).map(Some),
         }
+    }
+
+    /// True if a [`json`] field has a text that no codec has encoded.
+    pub(crate) fn is_plain(&self, name: &str) -> bool {
+        !self.word(name).is_empty() && self.get(&format!("{name}{ENCODED}")).is_empty()
     }
 
     /// The value with which to redisplay a submitted [`json`] field. With a codec, browsers send only the encoded
@@ -278,7 +284,8 @@ impl FormFields {
         }
         let hash = |id: Uuid, text: &str| Uuid::new_v5(&id, text.trim().as_bytes());
         // A batch job's form is counted and confirmed again before it is repeated.
-        let content = self.0.iter().filter(|(name, _)| !matches!(name.as_str(), "count" | "sure"));
+        let content =
+            self.0.iter().filter(|(name, _)| !matches!(name.as_str(), "count" | "sure" | "later"));
         Some(content.fold(hash(Uuid::NAMESPACE_URL, address), |id, (name, value)| {
             let id = hash(id, name);
             // The JSON of the same payloads varies with who wrote it.

@@ -16,6 +16,7 @@ use super::{
     despite_failures, fencing_head, restore_point_text, silence, with_open_outcome,
 };
 use crate::{
+    continuous::step_down_reply,
     ownership::{BackupOwner, GuardError, alive_refusal, check_archives_are_silent},
     restore_points::Timeline,
     retry::retry_until,
@@ -88,6 +89,13 @@ fn promotion_reply(standby: &ClusterRole) -> Promoted {
     }
 }
 
+fn unapplied_refusal(problem: &str) -> GuardError {
+    GuardError::Overridable(format!(
+        "this standby cannot apply the newest restore point: {problem}. To continue from an earlier one, and lose \
+         all changes after it, add --accept-loss"
+    ))
+}
+
 /// Adds advice to `error` on how to promote without the backup storage, and mentions any `damage`.
 fn with_last_resort(error: Error, damage: Option<RowDamage>) -> Error {
     const ADVICE: &str =
@@ -108,7 +116,7 @@ fn with_last_resort(error: Error, damage: Option<RowDamage>) -> Error {
 
 impl StandbyService {
     /// Makes this standby the primary. Returns once its shards serve requests, or earlier with `waits_for` set if a
-    /// check is still running.
+    /// check is still running, or with `must_step_down`.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the request needs a flag, or the cluster is not a standby. `UNAVAILABLE` if the storage
@@ -118,12 +126,14 @@ impl StandbyService {
             let check = CommandCheck::parse(&request.check_id)?;
             let mut reply = match request.without_fencing {
                 true => self.promote_without_fencing().await?,
-                false => match self.promote_with_fencing(request.accept_loss, check).await {
+                false => match self.promote_with_fencing(&request, check).await {
                     Err(error) => {
                         let error = self.with_all_overrides(error).await;
                         return Err(self.with_further_standby(error).await);
                     }
-                    Ok(reply) if !reply.waits_for.is_empty() => return Ok(reply),
+                    Ok(reply) if !reply.waits_for.is_empty() || reply.must_step_down.is_some() => {
+                        return Ok(reply);
+                    }
                     Ok(reply) => reply,
                 },
             };
@@ -217,10 +227,10 @@ impl StandbyService {
 
     async fn promote_with_fencing(
         &self,
-        accepts_loss: bool,
+        request: &PromoteRequest,
         check: CommandCheck,
     ) -> Result<Promoted, GuardError> {
-        let meta = &self.placement.meta;
+        let (meta, accepts_loss) = (&self.placement.meta, request.accept_loss);
         PromoteOrder::check_role(&self.role())?;
         let store = self.store().map_err(|error| with_last_resort(error, None))?;
         let head = match despite_failures(|| fencing_head(store)).await {
@@ -234,11 +244,21 @@ impl StandbyService {
         let is_own = head.newest.writer.cluster_id == self.me()
             && (role.is_primary()
                 || (role.is_taking_over() && is_announced(take_over_at, &head.newest)));
-        if !accepts_loss
-            && !is_own
-            && let Some(waits_for) = self.guard_promotion(store, &head, check).await?
-        {
-            return Ok(Promoted { waits_for, ..Promoted::default() });
+        if !accepts_loss && !is_own {
+            if let Some(waits_for) = self.guard_promotion(store, &head, check).await? {
+                return Ok(Promoted { waits_for, ..Promoted::default() });
+            }
+            // Last, so that no primary stops for a promotion that another check refuses.
+            let primary = despite_failures(|| BackupOwner::of(store, head.clone(), self.interval));
+            let primary = primary.await?.unleased();
+            if let Some(reply) = primary.and_then(|primary| step_down_reply(&primary, request)) {
+                let problem = promotion_reply(&self.role()).problem;
+                return if problem.is_empty() {
+                    Ok(reply?)
+                } else {
+                    Err(unapplied_refusal(&problem))
+                };
+            }
         }
         let order = PromoteOrder { now: now(), accepts_loss };
         let begun = try_update_role(meta, |role| order.begin(role, &head)).await;
@@ -272,10 +292,7 @@ impl StandbyService {
                     }
                     let problem = promotion_reply(&role).problem;
                     if !accepts_loss && !problem.is_empty() {
-                        return Err(GuardError::Overridable(format!(
-                            "this standby cannot apply the newest restore point: {problem}. To continue from an \
-                             earlier one, and lose all changes after it, add --accept-loss"
-                        )));
+                        return Err(unapplied_refusal(&problem));
                     }
                     let why =
                         if problem.is_empty() { "see `everspan backup status`" } else { &problem };

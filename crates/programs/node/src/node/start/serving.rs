@@ -85,7 +85,10 @@ impl StartContext<'_> {
         });
         let notifier =
             notify::notifier(self.config, &placement, client.clone(), self.ports.tls.is_some());
+        let shared = everspan_config::shared_settings(self.config);
         let admin = AdminService {
+            shared_settings: shared.lines,
+            secret_settings: shared.secret_names,
             notifier: notifier.clone(),
             standby: standby::start(&self.threads.grpc, self.config, &placement, &backup),
             name: if cluster.is_set() { cluster.name.as_str().to_owned() } else { String::new() },
@@ -123,6 +126,8 @@ impl StartContext<'_> {
             connection_grace: grpc.connection_grace_ms,
             http_idle_max: http.idle_ms_max,
             allowed_hosts: http.allowed_hosts.clone(),
+            own_hosts: self.config.own_hosts(),
+            public_url: http.public_url.get().cloned(),
             message_bytes_max: grpc.message_bytes_max,
             body_bytes_max: http.body_bytes_max,
             pages: http.page.then(|| self.web_ui(peers, has_faults)),

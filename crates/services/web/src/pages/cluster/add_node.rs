@@ -106,8 +106,8 @@ fn steps(new: &NewNode, address: &str, file: &str) -> Html {
                 div.cmd { pre { (configuration) } (text::copy(&configuration, "configuration")) }
             }
             li {
-                p { "Add " code { "[grpc] address" } " and " code { "[http] address" } ", and any other settings of \
-                    the existing nodes, such as certificates." }
+                p { "Add " code { "[grpc] address" } " and " code { "[http] address" } ". Copy the keys and \
+                    certificates that the file names." }
             }
             li {
                 p { "Start the node:" }

@@ -145,8 +145,7 @@ async fn page(
         title: &format!("Archive of {namespace}"),
         text: html! {
             p {
-                "Closed workflows go to the archive, and stay there after their retention here. If the archive keeps \
-                 them for fewer days, older workflows are deleted immediately. This cannot be undone."
+                "Closed workflows go to the archive, and stay there after their retention here."
             }
         },
         refused,
@@ -165,6 +164,42 @@ async fn page(
         weight: Weight::Usual,
     };
     confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
+}
+
+/// Asks before a shorter retention lets runs expire. None if there is nothing to ask.
+async fn shortening_page(
+    visit: &Visit,
+    namespace: &str,
+    sent: &FormFields,
+    days: u32,
+) -> Result<Option<HttpResponse>, Status> {
+    let request =
+        GetArchiveRequest { namespace: namespace.to_owned(), proposed_retention_days: days };
+    let status = visit.admin().get_archive(request).await?.into_inner();
+    let Some(action) = status.shortening(days).filter(|_| !status.is_empty()) else {
+        return Ok(None);
+    };
+    let settings = settings_of(namespace, "");
+    let confirmation = ConfirmationForm {
+        back: html! { p { a.link href=(settings) { (namespace) } } },
+        title: &format!("{action}?"),
+        text: html! {
+            p {
+                "They disappear from the archive now. Within " code { "archive.grace_period" }
+                ", a week by default, a longer retention brings them back."
+            }
+        },
+        refused: "",
+        to: &settings_of(namespace, PAGE),
+        fields: html! {
+            @for name in ["on", "histories", "days"] { input type="hidden" name=(name) value=(sent.get(name)); }
+            input type="hidden" name="sure" value="on";
+        },
+        leave: ("Cancel", &settings),
+        button: "Shorten",
+        weight: Weight::Danger,
+    };
+    Ok(Some(confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await))
 }
 
 async fn save(
@@ -198,8 +233,18 @@ async fn set(Segments([namespace]): Segments<1>, Change { visit, sent }: Change)
     let Some(days) = wrong.read("days", words.days()) else {
         return page(&visit, &namespace, Some(words), &wrong, "").await;
     };
-    match save(&visit, &namespace, &words, days).await {
-        Ok(()) => answer::redirect(&settings_of(&namespace, "")),
+    let change = async {
+        visit.check(Needs::Admin, Some(&namespace))?;
+        if !sent.is_on("sure")
+            && let Some(question) = shortening_page(&visit, &namespace, &sent, days).await?
+        {
+            return Ok(question);
+        }
+        save(&visit, &namespace, &words, days).await?;
+        Ok::<_, Status>(answer::redirect(&settings_of(&namespace, "")))
+    };
+    match change.await {
+        Ok(response) => response,
         Err(status) => {
             let refused = text::capital(problem::words(&status));
             page(&visit, &namespace, Some(words), &wrong, &refused).await

@@ -7,6 +7,7 @@ use everspan_proto::{
     namespace::{NamespaceConfig, UpdateNamespaceInfo},
     workflowservice as api,
 };
+use everspan_rpcs::counts;
 use everspan_types::{
     retention::{COMPLETED_KEY, RETENTION_MIN, Retention},
     rpc::Needs,
@@ -18,9 +19,7 @@ use super::{LIST, SETTINGS, list::retention_text, settings_of};
 use crate::{
     answer,
     extract::{Change, Segments},
-    fetch::lists,
     frame::SidebarEntry,
-    listing::KINDS,
     pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
     pieces::{
@@ -230,15 +229,6 @@ async fn change_page(
     confirmation.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
-/// Counts the executions of all kinds that this retention would delete immediately.
-async fn count_expired(visit: &Visit, namespace: &str, kept: Retention) -> Result<u64, Status> {
-    let (filter, mut sum) = (kept.expired_filter(visit.now), 0);
-    for kind in KINDS {
-        sum += lists::count(visit, kind, namespace, &filter).await?.values().sum::<u64>();
-    }
-    Ok(sum)
-}
-
 /// Says how many executions a shorter retention deletes, and asks for confirmation.
 async fn shortening_page(visit: &Visit, words: &NamespaceWords, kept: Retention) -> HttpResponse {
     let namespace = words.name.as_str();
@@ -246,9 +236,9 @@ async fn shortening_page(visit: &Visit, words: &NamespaceWords, kept: Retention)
         return answer::problem(visit, namespace, status).await;
     }
     // A shorter retention frees a full disk, so it must also work while a shard cannot count.
-    let expired = match count_expired(visit, namespace, kept).await {
-        Ok(count) => text::many(count, "closed execution"),
-        Err(_) => "an unknown number of closed executions".to_owned(),
+    let expired = match counts::runs(visit, namespace, &kept.expired_filter(visit.now)).await {
+        Some(count) => text::many(count, "closed execution"),
+        None => "an unknown number of closed executions".to_owned(),
     };
     let settings = settings_of(namespace, "");
     let confirmation = ConfirmationForm {
@@ -315,6 +305,7 @@ async fn change(
         }),
         ..Default::default()
     };
+    let visit = if sent.is_on("sure") { visit.with_confirmed_retention() } else { visit };
     match visit.call(&update).await {
         Ok(_) => answer::redirect(&settings_of(&namespace, "")),
         Err(status) => change_page(&visit, &words, &wrong, problem::words(&status)).await,

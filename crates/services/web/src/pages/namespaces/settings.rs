@@ -5,6 +5,7 @@ use everspan_proto::{
     enums::NamespaceRestoreState, namespace::NamespaceInfo, operatorservice as operator,
     workflowservice as api,
 };
+use everspan_rpcs::counts::NamespaceContents;
 use everspan_types::{retention::COMPLETED_KEY, rpc::Needs};
 use maud::{Html, html};
 use tonic::Status;
@@ -19,9 +20,7 @@ use super::{
 use crate::{
     answer,
     extract::{Change, Segments},
-    fetch::lists,
     frame::{self, Parts, Screen, SidebarEntry},
-    listing::ExecutionKind,
     live::{self, View},
     pages::confirmation::{ConfirmationForm, Weight},
     paths::{Address, ROOT},
@@ -210,15 +209,14 @@ async fn confirmation_page(
             return Ok((known, None));
         }
         // The confirmation names numbers, so they must be right: executions are counted now.
-        let counts = lists::count(visit, ExecutionKind::Workflow, namespace, "").await?;
-        Ok::<_, Status>((known, Some(counts)))
+        Ok::<_, Status>((known, NamespaceContents::count(visit, namespace).await))
     };
-    let (known, counts) = match load.await {
-        Ok((known, counts)) => (known, counts.unwrap_or_default()),
+    let (known, contents) = match load.await {
+        Ok(loaded) => loaded,
         Err(status) => return answer::problem(visit, namespace, status).await,
     };
-    let all = usize::try_from(counts.values().sum::<u64>()).unwrap_or(usize::MAX);
-    let open = counts.get("Running").copied().unwrap_or(0);
+    let open = contents.map(|contents| text::many(contents.open_runs, "execution"));
+    let open = open.as_deref().unwrap_or("executions");
     let settings = settings_of(namespace, "");
     let is_delete = ending == NamespaceEnd::Delete;
     let title = format!("{} {namespace}?", ending.verb());
@@ -228,17 +226,17 @@ async fn confirmation_page(
         text: html! {
             @if is_delete {
                 p {
-                    @if known.is_soft_deleted { "All its workflows are deleted at once, with their histories. " }
-                    @else if all == 0 { "It has no workflows, unless some are archived. " } @else {
-                        b { (text::many(all, "workflow")) } " with all histories, of which " (text::number(open))
-                        " still run, are deleted at once. "
-                    }
-                    "Its schedules, batch jobs, API keys and archive are deleted too. This cannot be undone."
+                    "This deletes "
+                    @if let Some(NamespaceContents { runs, open_runs, schedules }) = contents {
+                        b { (text::many(runs, "execution")) } " (" (text::number(open_runs)) " open) and "
+                        (text::many(schedules, "schedule"))
+                    } @else { "all its executions and schedules" }
+                    " at once. Its batch jobs, API keys and archive are deleted too. This cannot be undone."
                 }
             } @else if ending == NamespaceEnd::SoftDelete {
                 p {
                     "It rejects clients and workers. Its workflows, schedules and batch jobs are suspended"
-                    @if open > 0 { ", including the " b { (text::many(open, "workflow")) } " in progress" }
+                    @if contents.is_some_and(|contents| contents.open_runs > 0) { ", including the " b { (open) } " in progress" }
                     ". Nothing is deleted, and you can restore it at any time."
                 }
             } @else if ending == NamespaceEnd::Restore {
@@ -254,7 +252,7 @@ async fn confirmation_page(
                 }
             } @else {
                 p {
-                    "It rejects new executions. The " (text::many(open, "workflow"))
+                    "It rejects new executions. The " (open)
                     " in progress can continue. This cannot be undone."
                 }
             }
