@@ -3,7 +3,8 @@
 #
 #     cargo xtask release binary --target linux
 #     docker build -f deploy/Dockerfile -t everspan .
-#     docker run -p 127.0.0.1:7233:7233 -p 127.0.0.1:7243:7243 -v everspan:/var/lib/everspan everspan
+#     docker run -e EVERSPAN_AUTH_ALLOW_ANONYMOUS=true \
+#         -p 127.0.0.1:7233:7233 -p 127.0.0.1:7243:7243 -v everspan:/var/lib/everspan everspan
 
 # Any image with glibc, root certificates and an empty /tmp.
 ARG BASE=gcr.io/distroless/cc-debian12:nonroot

@@ -14,6 +14,7 @@ services:
     restart: unless-stopped
     stop_grace_period: 60s
     environment:
+      EVERSPAN_AUTH_ALLOW_ANONYMOUS: "true"
       DEFAULT_NAMESPACE: default
       DEFAULT_NAMESPACE_RETENTION: 72h
     ports: ["127.0.0.1:7233:7233", "127.0.0.1:8080:7243"]

@@ -33,6 +33,7 @@ services:
   node-1:
     <<: *node
     environment:
+      EVERSPAN_AUTH_ALLOW_ANONYMOUS: "true"
       EVERSPAN_CLUSTER_NODE_ID: "1"
       EVERSPAN_CLUSTER_NODES: "1=node-1:7253,2=node-2:7253,3=node-3:7253"
     ports: ["127.0.0.1:7233:7233", "127.0.0.1:7243:7243"]
@@ -40,6 +41,7 @@ services:
   node-2:
     <<: *node
     environment:
+      EVERSPAN_AUTH_ALLOW_ANONYMOUS: "true"
       EVERSPAN_CLUSTER_NODE_ID: "2"
       EVERSPAN_CLUSTER_NODES: "1=node-1:7253,2=node-2:7253,3=node-3:7253"
     ports: ["127.0.0.1:7234:7233", "127.0.0.1:7244:7243"]
@@ -47,6 +49,7 @@ services:
   node-3:
     <<: *node
     environment:
+      EVERSPAN_AUTH_ALLOW_ANONYMOUS: "true"
       EVERSPAN_CLUSTER_NODE_ID: "3"
       EVERSPAN_CLUSTER_NODES: "1=node-1:7253,2=node-2:7253,3=node-3:7253"
     ports: ["127.0.0.1:7235:7233", "127.0.0.1:7245:7243"]

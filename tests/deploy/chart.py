@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 FOLDER = pathlib.Path(__file__).resolve().parents[2] / "deploy" / "helm" / "everspan"
-IMAGE = {"image": {"repository": "registry.example/everspan"}}
+REQUIRED = {"image": {"repository": "registry.example/everspan"}, "allowAnonymous": True}
 
 
 @dataclass
@@ -28,7 +28,7 @@ class Chart:
             [self.helm, *words, *([] if words[0] == "rollback" else ["--values", "-"])],
             # No configuration and no cluster of the person who runs the tests.
             env={"PATH": os.environ["PATH"], "HOME": str(self.home)},
-            input=json.dumps(IMAGE | (values or {})),
+            input=json.dumps(REQUIRED | (values or {})),
             capture_output=True,
             text=True,
             timeout=180,

@@ -16,6 +16,7 @@ WIDTH = 120
 # The settings for which the chart has values of its own.
 OF_CHART = {
     "auth.admin_key_file",
+    "auth.allow_anonymous",
     "backup.credentials_file",
     "backup.key_file",
     "backup.to",

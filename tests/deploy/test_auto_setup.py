@@ -147,7 +147,7 @@ async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.
 
     # The compose file's environment adds a namespace, and leaves the first as it is.
     compose = (DEPLOY / "docker-compose.single.yml").read_text()
-    own = container(tmp_path, **dict(re.findall(r"^ +([A-Z_]+): (\S+)$", compose, re.M)))
+    own = container(tmp_path, **dict(re.findall(r'^ +([A-Z_]+): "?([^"\s]+)"?$', compose, re.M)))
     own.environment["EVERSPAN_NAMESPACES_CREATE"] = "shop,default"
     own.environment["DYNAMIC_CONFIG_FILE_PATH"] = "config/dynamicconfig/docker.yaml"
     with own:

@@ -100,6 +100,7 @@ def test_all_values_make_valid_manifests(chart: Chart) -> None:
     ("values", "words"),
     [
         ({"image": {"repository": ""}}, "image.repository: set this to your image"),
+        ({"allowAnonymous": False}, "choose who gets in"),
         ({"nodes": 1}, "Set founders to 1"),
         ({"founders": 2}, "/founders"),
         ({"numbers": {"2": 3}}, "/numbers/2"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import pathlib
 import re
@@ -15,6 +16,7 @@ import pytest
 from temporalio.client import Client
 from temporalio.service import TLSConfig
 
+import nodes
 from chart import Chart
 from pods import Machine, Manifests, Pod, Secrets, Service
 from starts import Load
@@ -203,6 +205,30 @@ def test_nodes_find_each_other_by_names_in_their_certificate(chart: Chart) -> No
             address = f"everspan-{number}.{service}.default.svc"
             assert f'"{number}={address}:7253"' in text
             assert any(fnmatch(address, name) for name in names)
+
+
+def test_the_chart_s_own_certificate_lets_nodes_authenticate_each_other(
+    chart: Chart, tmp_path: pathlib.Path
+) -> None:
+    manifests = chart.render({"adminKeySecret": "admin", "allowAnonymous": False})
+    config = manifests["ConfigMap/everspan"]["data"]["everspan-1.toml"]
+    assert 'tls = "/etc/everspan/tls/nodes"' in config
+    assert "ALLOW_ANONYMOUS" not in json.dumps(manifests["StatefulSet/everspan"])
+    for name, encoded in manifests["Secret/everspan-nodes-own-tls"]["data"].items():
+        (tmp_path / name).write_bytes(base64.b64decode(encoded))
+    for purpose in ("sslserver", "sslclient"):
+        openssl(
+            *("verify", "-CAfile", tmp_path / "ca.crt", "-purpose", purpose),
+            *("-verify_hostname", "everspan-2.everspan-peers.default.svc", tmp_path / "tls.crt"),
+        )
+    # The node checks its certificate against its own address.
+    node = nodes.cluster(tmp_path, 1).nodes[0]
+    node.environment = {
+        "EVERSPAN_CLUSTER_TLS": str(tmp_path),
+        "EVERSPAN_CLUSTER_NODES": "1=everspan-1.everspan-peers.default.svc:7253",
+    }
+    with node.killed_afterwards():
+        assert not [message for message in node.messages() if "certificate" in message]
 
 
 def test_a_stopping_pod_has_time(chart: Chart) -> None:

@@ -23,7 +23,7 @@ CHANGES = [
     {"image": {"repository": "registry.example/everspan", "tag": "next"}},
     {"storage": {"size": "40Gi"}},
     {"restore": "2027-01-06T03-00-07Z"},
-    {"adminKeySecret": "admin"},
+    {"adminKeySecret": "admin", "settings": {"cluster": {"tls_optional": True}}},
     {"tls": {"clients": {"secret": "clients"}}},
     {"nodeSelector": {"disk": "fast"}},
     {"nodes": 5},
@@ -199,3 +199,16 @@ def test_what_cannot_change_is_refused(
 ) -> None:
     release.install(SINGLE)
     assert words in release.upgrade(change, code=1)
+
+
+def test_authentication_adds_a_node_certificate_that_upgrades_keep(release: HelmRelease) -> None:
+    def certificate() -> Any:
+        return release.call("GET", "secrets/everspan-nodes-own-tls")["data"]
+
+    release.install({})
+    secured = {"adminKeySecret": "admin"}
+    assert "tls_optional=true" in release.upgrade(secured, "--no-hooks", code=1)
+    release.upgrade(secured | {"settings": {"cluster": {"tls_optional": True}}}, "--no-hooks")
+    first = certificate()
+    release.upgrade(secured | {"settings": {"cluster": {"tls_optional": False}}}, "--no-hooks")
+    assert certificate() == first

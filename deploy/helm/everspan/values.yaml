@@ -30,7 +30,8 @@ shards: 16
 settings: {}
 
 tls:
-  # Certificates for mutual TLS between nodes. To add them later, set settings.cluster.tls_optional for that upgrade.
+  # Certificates for mutual TLS between nodes. With authentication and neither of these values, the chart makes them.
+  # To add them later, set settings.cluster.tls_optional for that upgrade.
   nodes:
     # cert-manager creates a CA for this release, and issues the nodes' certificate from it.
     certManager: false
@@ -52,6 +53,9 @@ tls:
 # A secret whose `key` has full access (auth.admin_key_file). With it, clients have to authenticate, and the jobs of
 # this chart use this key.
 adminKeySecret: ""
+
+# Without authentication, the chart requires this: anyone who reaches the ports then has full access.
+allowAnonymous: false
 
 # Who may connect to the nodes. Other nodes of the release are always allowed.
 networkPolicy:

@@ -29,10 +29,23 @@ readOnlyRootFilesystem: true
 capabilities: {drop: [ALL]}
 {{- end }}
 
+{{/* Not empty if clients have to authenticate. */}}
+{{- define "everspan.authentication" -}}
+{{- $auth := .Values.settings.auth | default dict }}
+{{- if or .Values.adminKeySecret .Values.tls.clients.clientAuthority $auth.jwt_keys $auth.admin_key_file }}on{{ end }}
+{{- end }}
+
+{{/* The secret with the nodes' certificate, if the chart makes it. */}}
+{{- define "everspan.ownNodesSecret" -}}
+{{- if and (include "everspan.authentication" .) (not (or .Values.tls.nodes.secret .Values.tls.nodes.certManager)) }}
+{{- printf "%s-nodes-own-tls" (include "everspan.name" .) }}
+{{- end }}
+{{- end }}
+
 {{/* The secrets with certificates, if there are any. */}}
 {{- define "everspan.nodesSecret" -}}
 {{- with .Values.tls.nodes }}
-{{- .secret | default (ternary (printf "%s-nodes-tls" (include "everspan.name" $)) "" .certManager) }}
+{{- .secret | default (ternary (printf "%s-nodes-tls" (include "everspan.name" $)) (include "everspan.ownNodesSecret" $) .certManager) }}
 {{- end }}
 {{- end }}
 

@@ -54,3 +54,13 @@ finished one, whose backup may be gone by now, and the stateful set remembers th
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* Fails if nodes with TLS would have to join running nodes without it, which would stop the rollout. */}}
+{{- define "everspan.checkNodesTls" -}}
+{{- $name := include "everspan.name" . }}
+{{- $file := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" (printf "%s-1.toml" $name) "" }}
+{{- $isAdded := and $file (include "everspan.nodesSecret" .) (not (regexMatch `(?m)^tls = ` $file)) }}
+{{- if and $isAdded (gt (int .Values.nodes) 1) (not (dig "cluster" "tls_optional" false .Values.settings)) }}
+{{- fail "this upgrade turns on TLS between the nodes. Add --set settings.cluster.tls_optional=true, and set it to false in another upgrade after the rollout" }}
+{{- end }}
+{{- end }}

@@ -1,4 +1,25 @@
 {{- $name := include "everspan.name" . }}
+{{- with include "everspan.ownNodesSecret" . }}
+# An authority for this release alone signs one certificate, and its key is not kept. Upgrades reuse the secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ . }}
+  labels:
+    {{- include "everspan.labels" $ | nindent 4 }}
+type: kubernetes.io/tls
+# A tool that only renders the chart makes another certificate each time, which must not reach running nodes.
+immutable: true
+{{- $data := (lookup "v1" "Secret" $.Release.Namespace .).data }}
+{{- if not $data }}
+{{- $days := 36500 }}
+{{- $authority := genCA (printf "%s-nodes-authority" $name) $days }}
+{{- $own := genSignedCert (printf "%s-nodes" $name) nil (list (printf "*.%s-peers.%s.svc" $name $.Release.Namespace)) $days $authority }}
+{{- $data = dict "ca.crt" (b64enc $authority.Cert) "tls.crt" (b64enc $own.Cert) "tls.key" (b64enc $own.Key) }}
+{{- end }}
+data: {{ toJson $data }}
+---
+{{- end }}
 {{- if and .Values.tls.nodes.certManager (not .Values.tls.nodes.secret) }}
 # An authority for this release alone: each of its certificates can act as a node.
 apiVersion: cert-manager.io/v1

@@ -1,4 +1,8 @@
 {{- include "everspan.checkFixed" . }}
+{{- include "everspan.checkNodesTls" . }}
+{{- if not (or (include "everspan.authentication" .) .Values.allowAnonymous) }}
+{{- fail "choose who gets in: set adminKeySecret to require API keys, or set allowAnonymous=true to give full access to anyone who reaches the ports. See docs/operations/kubernetes.md" }}
+{{- end }}
 {{- if le (mul 2 .Values.nodes) (int64 .Values.founders) }}
 {{- fail (printf "nodes: founders is %v (the cluster's initial members), but there are only %v nodes. Set founders to 1 for a cluster that begins with one node" .Values.founders .Values.nodes) }}
 {{- end }}

@@ -88,6 +88,10 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- if not (include "everspan.authentication" .) }}
+            - name: EVERSPAN_AUTH_ALLOW_ANONYMOUS
+              value: "true"
+            {{- end }}
             {{- if not .Values.zones }}
             - name: EVERSPAN_CLUSTER_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
