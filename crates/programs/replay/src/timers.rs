@@ -162,7 +162,10 @@ impl RunCheck<'_> {
         else {
             return Ok(None);
         };
-        Ok(commands.into_iter().find_map(|command| match command.attributes? {
+        // TypeScript takes a patched branch at the end of a history. The real run, whose history goes on, does not.
+        let mut unpatched =
+            commands.into_iter().take_while(|c| c.command_type() != CommandType::RecordMarker);
+        Ok(unpatched.find_map(|command| match command.attributes? {
             CommandAttributes::StartTimerCommandAttributes(a) => {
                 duration::from_proto(a.start_to_fire_timeout?)
             }
