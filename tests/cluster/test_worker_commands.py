@@ -24,8 +24,7 @@ pytestmark = pytest.mark.everspan
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    environment = {"EVERSPAN_QUEUES_WORKER_COMMANDS": "true"}
-    with make(tmp_path_factory.mktemp("cluster"), environment=environment) as own:
+    with make(tmp_path_factory.mktemp("cluster")) as own:
         yield own
 
 

@@ -516,7 +516,7 @@ settings! {
         drainage_interval_ms: Duration = Duration::from_secs(180), in 100..=24 * HOUR_MS;
         /// Whether the server tells workers to cancel activities that are no longer wanted, so that those without
         /// heartbeats stop too. Workers learn of it when they start. Use the same value on all nodes.
-        worker_commands: bool = false;
+        worker_commands: bool = true;
     }
 
     /// The database, the log, and the memory that they use.

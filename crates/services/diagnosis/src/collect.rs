@@ -138,13 +138,25 @@ impl Diagnosis {
     }
 
     /// Records the start of a poll. One for a sticky queue says nothing about the other queues.
-    pub fn begin_poll(&self, queue: &QueueKey, is_sticky: bool, poller: &Poller) -> OpenPoll {
+    /// `sends_heartbeats` is true if the poll shows that worker heartbeats will follow.
+    pub fn begin_poll(
+        &self,
+        queue: &QueueKey,
+        is_sticky: bool,
+        poller: &Poller,
+        sends_heartbeats: bool,
+    ) -> OpenPoll {
         let begin = || self.sightings().begin_poll(now(), queue, poller, ConnectionLoss::current());
         let key = &poller.worker_instance_key;
         OpenPoll {
             polls: if is_sticky { None } else { begin() },
             has_task: false,
-            _instance: self.instances().begin_poll(unskipped_time(), queue.namespace, key),
+            _instance: self.instances().begin_poll(
+                unskipped_time(),
+                queue.namespace,
+                key,
+                sends_heartbeats,
+            ),
         }
     }
 

@@ -13,6 +13,8 @@ pub const TICK_INTERVAL: Duration = Duration::from_secs(2);
 const STALL_MIN: Duration = Duration::from_secs(5);
 /// The SDKs' interval between two heartbeats, unless a worker has shown another.
 pub(crate) const INTERVAL_DEFAULT: Duration = Duration::from_secs(60);
+/// No SDK's interval is below a second, so closer heartbeats are catching up after a delay.
+const GAP_MIN: Duration = Duration::from_millis(500);
 /// Most worker processes of a namespace.
 const INSTANCES_MAX: usize = 20_000;
 /// How long a silent process is remembered, and how long in a namespace that has half of the maximum.
@@ -31,12 +33,12 @@ pub struct InstanceSighting {
     /// The time since its last heartbeat, or the start of its last poll.
     #[prost(uint64, tag = "3")]
     pub silent_ms: u64,
-    /// The time between its heartbeats. Zero if it has sent none.
+    /// The time between its heartbeats. Zero if none are expected.
     #[prost(uint64, tag = "4")]
     pub interval_ms: u64,
-    /// True if it has announced its shutdown, and has not shown that its heartbeats continue while it drains.
+    /// True if it ran no activity when it shut down. Its attempts then wait for an asynchronous completion.
     #[prost(bool, tag = "5")]
-    pub may_drain_silently: bool,
+    pub has_drained: bool,
 }
 
 /// What a node saw of some worker processes of one namespace. Give a new field the next tag.
@@ -58,11 +60,11 @@ pub(crate) struct PollGuard(Arc<()>);
 struct SeenInstance {
     polls: PollGuard,
     last_sign: Time,
-    /// The last two times between its heartbeats. None until the first heartbeat.
+    /// The last two times between its heartbeats. None if no heartbeats are expected.
     gaps: Option<[Duration; 2]>,
-    /// When it announced its shutdown.
-    shutdown_at: Option<Time>,
-    may_drain_silently: bool,
+    /// The longest interval that it has kept twice in a row. A burst of heartbeats cannot shorten it.
+    steady_interval: Duration,
+    has_drained: bool,
 }
 
 impl SeenInstance {
@@ -71,13 +73,12 @@ impl SeenInstance {
     }
 
     fn interval(&self) -> Duration {
-        self.gaps.map_or(Duration::ZERO, |[older, newer]| older.max(newer))
+        self.gaps
+            .map_or(Duration::ZERO, |[older, newer]| older.max(newer).max(self.steady_interval))
     }
 
-    fn record_shutdown(&mut self, now: Time) {
-        if self.shutdown_at.is_none() {
-            (self.shutdown_at, self.may_drain_silently) = (Some(now), true);
-        }
+    fn expect_heartbeats(&mut self) -> [Duration; 2] {
+        *self.gaps.get_or_insert([INTERVAL_DEFAULT; 2])
     }
 }
 
@@ -148,44 +149,38 @@ impl WorkerInstances {
     }
 
     /// Records the start of a poll. Its end is no sign of life, since a poll outlasts a host that has failed.
+    /// `sends_heartbeats` is true if the poll shows that heartbeats will follow.
     pub(crate) fn begin_poll(
         &mut self,
         now: Time,
         namespace: NamespaceId,
         key: &str,
+        sends_heartbeats: bool,
     ) -> Option<PollGuard> {
-        Some(self.seen_at(now, namespace, WorkerInstance::of_key(key)?)?.polls.clone())
-    }
-
-    /// Records that a worker has begun to shut down. It may still finish its activities.
-    pub fn record_shutdown(&mut self, now: Time, namespace: NamespaceId, key: &str) {
-        let instance = WorkerInstance::of_key(key);
-        if let Some(seen) = instance.and_then(|instance| self.seen_at(now, namespace, instance)) {
-            seen.record_shutdown(now);
+        let seen = self.seen_at(now, namespace, WorkerInstance::of_key(key)?)?;
+        if sends_heartbeats {
+            seen.expect_heartbeats();
         }
+        Some(seen.polls.clone())
     }
 
-    /// Records a worker's heartbeat.
+    /// Records a worker's heartbeat. The SDKs keep sending them while a worker drains.
     pub fn record_heartbeat(&mut self, now: Time, namespace: NamespaceId, beat: &WorkerHeartbeat) {
         let instance = WorkerInstance::of_key(&beat.worker_instance_key);
         let Some(seen) = instance.and_then(|one| self.seen_at(now, namespace, one)) else { return };
-        let gaps = seen.gaps.get_or_insert([INTERVAL_DEFAULT; 2]);
+        let [_, previous] = seen.expect_heartbeats();
         match beat.status() {
             WorkerStatus::Running | WorkerStatus::Unspecified => {
-                if let Some(gap) = duration::positive(beat.elapsed_since_last_heartbeat) {
-                    *gaps = [gaps[1], gap];
+                let gap = duration::positive(beat.elapsed_since_last_heartbeat);
+                if let Some(gap) = gap.filter(|gap| *gap >= GAP_MIN) {
+                    seen.gaps = Some([previous, gap]);
+                    let kept = previous.min(gap).min(INTERVAL_DEFAULT);
+                    seen.steady_interval = seen.steady_interval.max(kept);
                 }
             }
-            WorkerStatus::ShuttingDown => {
-                seen.record_shutdown(now);
-                // One that comes together with the announcement shows nothing.
-                if seen.shutdown_at.is_some_and(|at| now.since(at) >= seen.interval() / 2) {
-                    seen.may_drain_silently = false;
-                }
-            }
-            WorkerStatus::Shutdown => {
-                seen.record_shutdown(now);
-                seen.may_drain_silently = true;
+            WorkerStatus::ShuttingDown | WorkerStatus::Shutdown => {
+                let slots = beat.activity_task_slots_info.as_ref();
+                seen.has_drained = slots.is_none_or(|slots| slots.current_used_slots == 0);
             }
         }
     }
@@ -200,9 +195,7 @@ impl WorkerInstances {
                 && let Some(seen) = self.seen_at(sign, namespace, WorkerInstance(other.instance))
             {
                 seen.gaps = Some([Duration::from_millis(other.interval_ms); 2]);
-                if other.may_drain_silently {
-                    seen.record_shutdown(now);
-                }
+                seen.has_drained = other.has_drained;
             }
         }
     }
@@ -222,7 +215,7 @@ impl WorkerInstances {
                     is_polling: seen.is_polling(),
                     silent_ms: millis(now.since(seen.last_sign)),
                     interval_ms: millis(seen.interval()),
-                    may_drain_silently: seen.may_drain_silently,
+                    has_drained: seen.has_drained,
                 },
                 None => InstanceSighting { instance, silent_ms: u64::MAX, ..Default::default() },
             };

@@ -1,6 +1,6 @@
 //! Decides which worker processes are lost. Retries rely on this, so any doubt counts for the worker.
 //!
-//! A process is lost if it has sent heartbeats, has missed two, and has no open poll on any node. Only the time counts
+//! A process is lost if it sends heartbeats, has missed two, and has no open poll on any node. Only the time counts
 //! in which all nodes were reachable, running and not overloaded.
 
 #[cfg(test)]
@@ -24,8 +24,9 @@ pub(crate) type LostInstances = BTreeMap<u64, Time>;
 
 /// The lost ones among the processes that have `attempts`. `nodes` has the report of every node.
 ///
-/// Some SDKs send their first heartbeat only after a whole interval. A process that has sent none is judged too if its
-/// identity is in `beating`, the identities under which other processes have sent some. Retries must pass none.
+/// Some SDKs send their first heartbeat only after a whole interval. A process from which none are expected is judged
+/// too if its identity is in `beating`, the identities under which other processes have sent some. Retries must
+/// pass none.
 pub(crate) fn judge(
     now: Time,
     attempts: &[InstanceRuns],
@@ -37,7 +38,7 @@ pub(crate) fn judge(
     for seen in nodes.iter().flat_map(|node| &node.instances) {
         let sum = all.entry(seen.instance).or_insert(*seen);
         sum.is_polling |= seen.is_polling;
-        sum.may_drain_silently |= seen.may_drain_silently;
+        sum.has_drained |= seen.has_drained;
         sum.silent_ms = sum.silent_ms.min(seen.silent_ms);
         sum.interval_ms = sum.interval_ms.max(seen.interval_ms);
     }
@@ -47,7 +48,7 @@ pub(crate) fn judge(
             sum.interval_ms = INTERVAL_DEFAULT.as_secs() * 1_000;
         }
     }
-    all.retain(|_, sum| sum.interval_ms > 0 && !sum.is_polling && !sum.may_drain_silently);
+    all.retain(|_, sum| sum.interval_ms > 0 && !sum.is_polling && !sum.has_drained);
     let mut signs: LostInstances = all
         .values()
         .map(|sum| (sum.instance, now - Duration::from_millis(sum.silent_ms)))

@@ -94,7 +94,7 @@ mod tests {
             is_polling: true,
             silent_ms: 2,
             interval_ms: 3,
-            may_drain_silently: true,
+            has_drained: true,
         };
         let report = InstanceReport { undisturbed_ms: 4, instances: vec![seen] };
         MessageSamples::default()

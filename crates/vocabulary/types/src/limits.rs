@@ -165,7 +165,7 @@ impl Default for Limits {
             batch_executions_per_second_max: 50,
             batch_executions_at_once_max: 5,
             cross_namespace_commands: false,
-            worker_commands: false,
+            worker_commands: true,
         }
     }
 }

@@ -1,4 +1,7 @@
-use everspan_proto::{enums::WorkerStatus, worker::WorkerHeartbeat};
+use everspan_proto::{
+    enums::WorkerStatus,
+    worker::{WorkerHeartbeat, WorkerSlotsInfo},
+};
 use everspan_types::{NamespaceId, worker_instance::WorkerInstance};
 use uuid::Uuid;
 
@@ -94,26 +97,57 @@ fn one_short_gap_does_not_shorten_the_interval() {
 #[test]
 fn worker_without_heartbeats_or_with_an_open_poll_is_never_lost() {
     let mut other = TestNode::new();
-    let poll = other.seen.begin_poll(at(0), NAMESPACE, KEY);
+    let poll = other.seen.begin_poll(at(0), NAMESPACE, KEY, false);
     assert_eq!(lost_at(&mut [&mut TestNode::with_worker(), &mut other]), None);
     drop(poll);
     let mut alone = TestNode::new();
-    drop(alone.seen.begin_poll(at(0), NAMESPACE, KEY));
+    drop(alone.seen.begin_poll(at(0), NAMESPACE, KEY, false));
     assert_eq!(lost_at(&mut [&mut alone]), None);
 }
 
 #[test]
-fn draining_worker_is_judged_only_if_its_heartbeats_continued() {
-    let draining = |later: &[(u64, WorkerStatus)]| {
+fn worker_that_promised_heartbeats_is_lost_without_having_sent_one() {
+    let mut node = TestNode::new();
+    drop(node.run_until(10).seen.begin_poll(at(10), NAMESPACE, KEY, true));
+    assert_eq!(lost_at(&mut [&mut node]), Some(145));
+}
+
+#[test]
+fn burst_of_heartbeats_does_not_shorten_the_interval() {
+    let mut node = TestNode::with_worker();
+    for (second, gap) in [(40, 30), (70, 30), (71, 1), (72, 1), (73, 1)] {
+        node.heartbeat(second, WorkerStatus::Running, Some(gap));
+    }
+    assert_eq!(lost_at(&mut [&mut node]), Some(141));
+}
+
+#[test]
+fn one_late_heartbeat_does_not_lengthen_the_interval_for_good() {
+    let mut node = TestNode::with_worker();
+    for (second, gap) in [(12, 2), (52, 40), (54, 2), (56, 2)] {
+        node.heartbeat(second, WorkerStatus::Running, Some(gap));
+    }
+    assert_eq!(lost_at(&mut [&mut node]), Some(65));
+}
+
+#[test]
+fn draining_worker_is_lost_unless_it_ran_no_activity_at_its_last_heartbeat() {
+    let draining = |used_slots: &[i32]| {
         let mut node = TestNode::with_worker();
-        node.heartbeat(20, WorkerStatus::ShuttingDown, Some(10));
-        later.iter().for_each(|(second, status)| node.heartbeat(*second, *status, Some(1)));
+        for &current_used_slots in used_slots {
+            let slots = WorkerSlotsInfo { current_used_slots, ..Default::default() };
+            let beat = WorkerHeartbeat {
+                worker_instance_key: KEY.into(),
+                status: WorkerStatus::ShuttingDown as i32,
+                activity_task_slots_info: Some(slots),
+                ..Default::default()
+            };
+            node.run_until(20).seen.record_heartbeat(at(20), NAMESPACE, &beat);
+        }
         lost_at(&mut [&mut node])
     };
-    assert_eq!(draining(&[]), None);
-    assert_eq!(draining(&[(21, WorkerStatus::ShuttingDown)]), None);
-    assert_eq!(draining(&[(70, WorkerStatus::ShuttingDown)]), Some(205));
-    assert_eq!(draining(&[(70, WorkerStatus::ShuttingDown), (80, WorkerStatus::Shutdown)]), None);
+    assert_eq!([draining(&[1]), draining(&[0, 1])], [Some(155); 2]);
+    assert_eq!([draining(&[0]), draining(&[1, 0])], [None; 2]);
 }
 
 #[test]

@@ -123,12 +123,16 @@ impl Frontend {
         let instance = instance.filter(|_| kind != TaskKind::Nexus);
         let request_id = instance.map_or(random, |one| one.request_id(random.as_u64_pair().1));
         let request_id = request_id.to_string();
-        let open = self.diagnosis().begin_poll(&key, is_sticky, &poller);
+        let is_go_or_java =
+            || ["temporal-go", "temporal-java"].iter().any(|sdk| cx.client.is_named(sdk));
+        // The other SDKs send their first heartbeat after a whole interval, and name a control queue only if they will.
+        let sends_heartbeats = !poller.control_queue.is_empty() && !is_go_or_java();
+        let open = self.diagnosis().begin_poll(&key, is_sticky, &poller, sends_heartbeats);
         // Evictions must tell workers with one identity apart. Go and Java drop a cached run for each full history.
         if poller.worker_instance_key.is_empty()
             && kind == TaskKind::Workflow
             && !is_sticky
-            && !["temporal-go", "temporal-java"].iter().any(|sdk| cx.client.is_named(sdk))
+            && !is_go_or_java()
             && let Some(connection) = ConnectionLoss::current()
         {
             poller.worker_instance_key = connection.instance_key();

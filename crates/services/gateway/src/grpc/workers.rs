@@ -49,13 +49,17 @@ impl Frontend {
         self.inner.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn record_heartbeats(&self, now: Time, of: NamespaceId, heartbeats: Vec<WorkerHeartbeat>) {
+    fn record_signs_of_life(&self, now: Time, of: NamespaceId, heartbeats: &[WorkerHeartbeat]) {
         for beat in heartbeats.iter().filter(|beat| beat.status() != WorkerStatus::Shutdown) {
             self.diagnosis().sightings().record_heartbeat(everspan_clock::now(), of, beat);
         }
-        for beat in &heartbeats {
+        for beat in heartbeats {
             self.diagnosis().instances().record_heartbeat(now, of, beat);
         }
+    }
+
+    fn record_heartbeats(&self, now: Time, of: NamespaceId, heartbeats: Vec<WorkerHeartbeat>) {
+        self.record_signs_of_life(now, of, &heartbeats);
         self.workers().record(now, of, heartbeats);
     }
 
@@ -115,9 +119,15 @@ impl Frontend {
         _: CallContext,
         r: api::RecordWorkerHeartbeatRequest,
     ) -> Result<api::RecordWorkerHeartbeatResponse> {
-        let namespace = self.namespace(&r.namespace)?;
+        let admitted = self.namespace(&r.namespace);
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
-        self.replicate_heartbeats(unskipped_time(), namespace.id, r.worker_heartbeat).await;
+        // A call over the quota still shows that its workers are alive. Verdicts ask every node, so this one's record is enough.
+        if admitted.is_err()
+            && let Ok(namespace) = self.meta().snapshot().namespace(&r.namespace)
+        {
+            self.record_signs_of_life(unskipped_time(), namespace.id, &r.worker_heartbeat);
+        }
+        self.replicate_heartbeats(unskipped_time(), admitted?.id, r.worker_heartbeat).await;
         Ok(api::RecordWorkerHeartbeatResponse::default())
     }
 
@@ -181,8 +191,6 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         validate::instance_key(&r.worker_instance_key, self.limits())?;
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
-        let instance_key = &r.worker_instance_key;
-        self.diagnosis().instances().record_shutdown(unskipped_time(), namespace.id, instance_key);
         let key = |kind, name: &str| QueueKey { namespace: namespace.id, kind, name: name.into() };
         if !r.worker_instance_key.is_empty() && !r.task_queue.is_empty() {
             let mut types: Vec<TaskQueueType> = r.task_queue_types().collect();
