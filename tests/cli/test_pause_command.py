@@ -266,6 +266,25 @@ async def test_single_activity_is_paused_and_unpaused_as_on_the_page(shop) -> No
     await shop.await_results(7)
 
 
+async def test_pause_of_an_unknown_name_suggests_the_nearest(shop) -> None:
+    await shop.start(1)
+    await shop.await_results(1)
+
+    async def warning(flag: str, name: str) -> str:
+        done = await shop.run("pause", flag, name)
+        await shop.run("resume", flag, name)
+        return one_line(done.stderr)
+
+    async def is_counted() -> bool:
+        return "did you mean `charge_card`?" in await warning("--activity-type", "charge_crad")
+
+    await eventually(is_counted)
+    assert "did you mean `Order`?" in await warning("--workflow-type", "Ordr")
+    assert "no worker has recently polled" in await warning("--task-queue", "nowhere")
+    for flag, name in [("--activity-type", "charge_card"), ("--workflow-type", "Order")]:
+        assert await warning(flag, name) == ""
+
+
 async def test_bad_deploy_holds_new_workflows_and_retries_compensated_ones(shop) -> None:
     pause, resume, retry_now, retry = commands("A bad deploy")
     shop.error = ApplicationError("a bug", non_retryable=True)

@@ -1,5 +1,6 @@
 //! `everspan pause` and `resume`: hold all work of one kind during an incident, and release it.
 
+mod names;
 mod timeouts;
 
 use clap::Args;
@@ -99,7 +100,13 @@ pub(crate) fn pause(args: &PauseArgs) -> Result<()> {
                 "some shards have not yet counted their waiting work, so there may be more",
             );
         }
-        // The pause holds, whatever becomes of this check.
+        // The pause holds, whatever becomes of these checks.
+        if waiting(&limit).unwrap_or(0) == 0 {
+            match names::doubt(session, &scope).await {
+                Ok(doubt) => doubt.iter().for_each(|text| printer::warn(text)),
+                Err(error) => printer::warn(&format!("cannot check the name: {error}")),
+            }
+        }
         let timeouts = Timeouts::find(session, &scope).await;
         match &timeouts {
             Ok(found) => found.warnings().iter().for_each(|text| printer::warn(text)),
@@ -161,7 +168,7 @@ fn waiting(limit: &ConcurrencyLimit) -> Option<u64> {
 
 fn waiting_text(limit: &ConcurrencyLimit) -> String {
     match waiting(limit) {
-        Some(0) => "None is waiting yet; names are not checked".into(),
+        Some(0) => "None is waiting yet".into(),
         Some(count) => counted_as(count, "is waiting", "are waiting"),
         None => "A shard did not report how many are waiting".into(),
     }
