@@ -7,10 +7,12 @@ import json
 import pathlib
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+import grpc
 import pytest
 from failing_runs import describe
 from render_worker import IDENTITY
@@ -95,16 +97,22 @@ def test_only_retryable_attempts_of_dead_workers_are_retried(tmp_path, processes
     node = process(tmp_path)
     node.environment = SETTINGS
     studio = Studio(processes.enter_context(node).address, tmp_path, processes)
-    studio.enable("killed", "draining", "full", "old")
+    studio.enable("killed", "deployed", "draining", "full", "old")
     killed, draining = studio.worker("killed"), studio.worker("draining")
     unset, old = studio.worker("unset"), studio.worker("old", heartbeat=0)
+    deployed = studio.worker("deployed")
     studio.worker("full", slots=1)
-    for queue in ("killed", "draining", "full", "unset", "old"):
+    for queue in ("killed", "deployed", "draining", "full", "unset", "old"):
         studio.start(queue)
     studio.start("killed", "last", attempts=1)
-    for queue in ("killed", "draining", "full", "unset"):
+    for queue in ("killed", "deployed", "draining", "full", "unset"):
         studio.await_short_interval(queue)
     draining.terminate()
+    deployed.terminate()
+    query = "TaskQueue = 'deployed' AND WorkerStatus = 'ShuttingDown'"
+    until(lambda: Api(node.address).call("ListWorkers", query=query).workers_info, "it drains")
+    deployed.kill()
+    studio.worker("deployed")
     studio.worker("draining")
     for worker in (unset, old):
         worker.kill()
@@ -113,6 +121,7 @@ def test_only_retryable_attempts_of_dead_workers_are_retried(tmp_path, processes
     killed.kill()
     studio.worker("killed")
     studio.await_attempt("killed", 2)
+    studio.await_attempt("deployed", 2)
     assert studio.attempts("last", "draining", "full", "unset", "old") == [1] * 5
     failure = describe(Api(node.address), "killed").pending_activities[0].last_failure
     assert failure.application_failure_info.type == "WorkerGone"
@@ -138,8 +147,40 @@ def test_stuck_tells_a_dead_worker_from_its_successor_with_the_same_identity(
     assert "--task-queue render --retry-lost-activities" in advice
     until(lambda: studio.gone("-w", "before"))
     assert not studio.gone("-w", "after")
-    studio.run("workflow", "retry", "--now", "-q", "WorkflowType = 'Video'", "-y")
+    assert f'--query FILTER --address {node.address} --worker "{IDENTITY}"' in advice
+    retry = ("workflow", "retry", "--now", "-q", "WorkflowType = 'Video'", "-y")
+    studio.run(*retry)
+    assert studio.attempts("before", "after") == [1, 1]
+    studio.run(*retry, "--worker", IDENTITY)
     assert studio.finish("before", "after") == [2, 1]
+
+
+def test_worker_whose_heartbeats_exceed_the_quota_keeps_its_attempt(tmp_path, processes) -> None:
+    node = process(tmp_path)
+    node.environment = SETTINGS
+    studio = Studio(processes.enter_context(node).address, tmp_path, processes)
+    studio.enable("full", "killed")
+    studio.worker("full", slots=1)
+    killed = studio.worker("killed")
+    for queue in ("full", "killed"):
+        studio.start(queue)
+        studio.await_short_interval(queue)
+    api, stop = Api(node.address), threading.Event()
+
+    def flood() -> None:
+        """Uses up the quota with calls that rank above heartbeats."""
+        while not stop.wait(0.02):
+            with contextlib.suppress(grpc.RpcError):
+                api.call("DescribeNamespace")
+
+    studio.run("limits", "set", "--namespace", "default", "--requests", "5")
+    threading.Thread(target=flood, daemon=True).start()
+    processes.callback(stop.set)
+    killed.kill()
+    until(lambda: "retried the activity attempts" in node.log.read_text(), "a retry", PATIENCE)
+    stop.set()
+    studio.run("limits", "set", "--namespace", "default", "--requests", "1000")
+    assert studio.attempts("full", "killed") == [1, 2]
 
 
 def test_update_and_describe_name_the_workers_without_heartbeats(tmp_path, processes) -> None:

@@ -85,7 +85,7 @@ def second_attempt(stub: WorkflowServiceStub, tasks: dict[str, Any], name: str) 
 def test_the_button_ends_only_its_attempt(tab: Page, stub, tasks, path: str) -> None:
     tab.goto(f"/ui/default/{path}")
     with tab.expect_request(lambda request: "/try" in request.url) as sent:
-        press(tab, "Retry now")
+        press(tab, "End attempt and retry")
     task = second_attempt(stub, tasks, path.split("/")[1])
     url, form = sent.value.url, sent.value.post_data_json
     assert tab.request.post(url, form=form).ok
@@ -96,7 +96,7 @@ def test_the_button_ends_only_its_attempt(tab: Page, stub, tasks, path: str) -> 
 def test_the_last_attempt_stays(tab: Page, stub, tasks) -> None:
     tab.goto("/ui/default/workflows/once")
     expect(tab.locator("main")).to_contain_text("You cannot retry cut now: it has no attempt left")
-    expect(tab.get_by_role("button", name="Retry now")).to_have_count(0)
+    expect(tab.get_by_role("button", name="End attempt and retry")).to_have_count(0)
     request = api.RespondActivityTaskFailedByIdRequest(
         namespace="default",
         workflow_id="once",
@@ -114,7 +114,10 @@ def test_the_command_spares_a_busy_worker(shown: Process, stub, tasks) -> None:
         assert done.returncode == code and says in done.stderr, done.stdout + done.stderr
         return sorted(done.stdout.splitlines())
 
-    assert retry("-q", "WorkflowId != 'page'", "-y", code=1) == [
+    assert retry("-q", "WorkflowId != 'page'", "-y", code=0, says="nothing to retry") == []
+    retry("-w", "command", code=1, says='If "lost" is gone')
+    beat(stub, tasks["command"])
+    assert retry("-q", "WorkflowId != 'page'", "-y", "--worker", "lost", code=1) == [
         "Retried command at cut (worker lost is gone)",
         "Skipped once at cut (worker lost is gone): "
         "the activity has no attempt left in its retry policy",

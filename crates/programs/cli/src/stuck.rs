@@ -227,9 +227,17 @@ pub(crate) fn remedies(
     {
         found.extend(targets.iter().map(|target| ("Test a fix", target.replay())));
     }
-    if has(CodeFails) || has(ActivityFails) || has(WorkerGone) {
+    if has(CodeFails) || has(ActivityFails) {
         found.extend(targets.iter().map(|target| ("Once fixed", target.retry())));
     }
+    let gone: Vec<_> = groups.iter().filter(|group| group.cause == WorkerGone.name()).collect();
+    let worker = match gone[..] {
+        [] => return found,
+        // A line break could fall within a name that has a space.
+        [only] if !only.subject.contains(' ') => &only.subject,
+        _ => "IDENTITY",
+    };
+    found.extend(targets.iter().map(|target| ("To run again", target.retry_attempts_of(worker))));
     found
 }
 

@@ -42,6 +42,12 @@ impl RemedyCommands {
     pub fn retry(&self) -> String {
         format!("everspan workflow retry --now{}", self.flags)
     }
+
+    /// Ends and retries the running attempts of a worker.
+    #[must_use]
+    pub fn retry_attempts_of(&self, worker: &str) -> String {
+        format!("{} {}", self.retry(), flag("--worker", worker))
+    }
 }
 
 /// The command `pause` or `resume` for a scope. None if the scope has keys.

@@ -55,11 +55,11 @@ pub(crate) struct RetryFlags {
     /// Also retry workflows with a warning, such as an activity that would run twice
     #[arg(long, conflicts_with = "now")]
     include_warned: bool,
-    /// Act on open workflows instead: immediately retry failing workflow tasks, activities that are
-    /// waiting for a retry, and activities whose worker is gone
+    /// Act on open workflows instead: immediately retry failing workflow tasks, and activities that are
+    /// waiting for a retry
     #[arg(long)]
     now: bool,
-    /// For --now: retry only the activities of this worker, which you know is gone. Repeatable
+    /// For --now: end and retry the running activities of this worker instead, which you know is gone. Repeatable
     #[arg(long, value_name = "IDENTITY", value_parser = not_blank, requires = "now")]
     #[arg(conflicts_with_all = ["include_warned", "reason"])]
     worker: Vec<String>,
@@ -123,7 +123,7 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
     let summary = format!("{verb} {done} of {}", entries.len());
     Err(ClientError::Outcome(match outcome {
         Err(error) => format!("{summary}, and then stopped: {error}"),
-        Ok(()) if is_cut || lost.is_some_and(|lost| lost.is_cut) => {
+        Ok(()) if is_cut => {
             format!("{summary}. There may be more: run the command again, or narrow it")
         }
         Ok(()) if done + obsolete < entries.len() => summary,
@@ -145,11 +145,10 @@ async fn plan(
     let open =
         described.workflow_execution_info.as_ref().filter(|info| session::is_open(info.status()));
     let Some(run) = open.and_then(|info| info.execution.as_ref()) else { return Ok(Vec::new()) };
-    let mut entries = attempts::plan(run, &described.pending_activities, lost);
-    if !lost.are_named {
-        entries.extend(waiting::plan(run, &described));
-    }
-    Ok(entries)
+    Ok(match lost.are_named() {
+        true => attempts::plan(run, &described.pending_activities, lost),
+        false => waiting::plan(run, &described).into_iter().collect(),
+    })
 }
 
 async fn plan_one(

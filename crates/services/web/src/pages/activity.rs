@@ -102,7 +102,7 @@ fn draw(
                     @if state.mark == Mark::Paused { (button("Resume", "unpause")) }
                     @else if let Some(started) = lost_start {
                         (button("Pause", "pause"))
-                        (change::retry_now(visit, &format!("{address}/try"), [(run.id.as_str(), started)].into_iter()))
+                        (change::end_attempts(visit, &format!("{address}/try"), [(run.id.as_str(), started)].into_iter()))
                     }
                     @else { (button("Pause", "pause")) (button("Try now", "try")) }
                     a.button href=(address.clone() + "/cancel") { "Cancel…" }

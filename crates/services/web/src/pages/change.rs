@@ -52,9 +52,9 @@ async fn press(run: RunName, Change { visit, sent }: Change, button: &str) -> Ht
     }
 }
 
-/// Draws the "Retry now" button, which fails the attempts of a lost worker. Each attempt is an activity ID and a start
+/// Draws the button that fails the attempts of a lost worker. Each attempt is an activity ID and a start
 /// time.
-pub(super) fn retry_now<'a>(
+pub(super) fn end_attempts<'a>(
     visit: &Visit,
     to: &str,
     attempts: impl Iterator<Item = (&'a str, Time)>,
@@ -65,10 +65,10 @@ pub(super) fn retry_now<'a>(
         return Html::default();
     }
     let attempts = serde_json::json!(attempts).to_string();
-    form::button("Retry now", to, &visit.form_token, &[("attempts", &attempts)])
+    form::button("End attempt and retry", to, &visit.form_token, &[("attempts", &attempts)])
 }
 
-/// Fails the activity attempts that the submitted [`retry_now`] form lists, so that the server retries them.
+/// Fails the activity attempts that the submitted [`end_attempts`] form lists, so that the server retries them.
 /// `workflow_id` is empty for a standalone activity.
 pub(super) async fn retry_lost_attempts(
     visit: &Visit,

@@ -6,6 +6,7 @@ use everspan_proto::{
     common::WorkflowExecution, workflow::PendingActivityInfo, workflowservice as api,
 };
 use everspan_types::{Time, lost_attempt, stuck::StuckCause};
+use tonic::Code;
 
 use super::entry::{RetryEntry, RetryStatus};
 use crate::workflow::{
@@ -16,29 +17,33 @@ use crate::workflow::{
 pub(super) struct LostWorkers {
     /// Each identity with its last sign of life, if that is known. Later attempts are those of a new process.
     identities: Vec<(String, Option<Time>)>,
-    /// True if the user named them.
-    pub(super) are_named: bool,
-    /// True if the server may know of more.
-    pub(super) is_cut: bool,
 }
 
 impl LostWorkers {
-    /// Those that the user named, or else the server's.
+    /// The workers that the user named. The server's verdict alone ends no attempt, since an activity that completes
+    /// asynchronously outlives its worker.
     pub(super) async fn find(session: &Session<'_>, named: &[String]) -> Result<Self> {
-        if !named.is_empty() {
-            let identities = named.iter().map(|name| (name.clone(), None)).collect();
-            return Ok(Self { identities, are_named: true, is_cut: false });
+        if named.is_empty() {
+            return Ok(Self { identities: Vec::new() });
         }
         let request = session.with_headers(ListStuckRequest {
             namespace: session.namespace(),
             ..Default::default()
         });
-        let stuck = session.admin().await?.list_stuck(request).await;
-        let stuck = stuck.map_err(ClientError::Call)?.into_inner();
-        let gone = stuck.groups.into_iter().filter(|g| g.cause == StuckCause::WorkerGone.name());
-        let last_sign = |since: &str| since.parse().ok().map(|at| Time::from_proto(&at));
-        let identities = gone.map(|group| (group.subject, last_sign(&group.since))).collect();
-        Ok(Self { identities, are_named: false, is_cut: stuck.is_cut || stuck.others > 0 })
+        let groups = match session.admin().await?.list_stuck(request).await {
+            Err(status) if status.code() == Code::Unimplemented => Vec::new(),
+            stuck => stuck.map_err(ClientError::Call)?.into_inner().groups,
+        };
+        let last_sign = |name: &String| {
+            let mut gone = groups.iter().filter(|g| g.cause == StuckCause::WorkerGone.name());
+            let since = &gone.find(|group| group.subject == *name)?.since;
+            since.parse().ok().map(|at| Time::from_proto(&at))
+        };
+        Ok(Self { identities: named.iter().map(|name| (name.clone(), last_sign(name))).collect() })
+    }
+
+    pub(super) fn are_named(&self) -> bool {
+        !self.identities.is_empty()
     }
 }
 
@@ -82,18 +87,17 @@ pub(super) async fn why_none(
         return Ok("the workflow is closed. To retry a failed workflow, omit --now".into());
     }
     let pending = described.pending_activities;
-    let mut why = String::from(if lost.are_named {
+    let mut why = String::from(if lost.are_named() {
         "the workflow has no attempt on that worker"
     } else {
-        "the workflow has no failing workflow task, no activity that is waiting for a retry, and no attempt whose \
-         worker is known to be gone"
+        "the workflow has no failing workflow task, and no activity that is waiting for a retry"
     });
     // An imported attempt may have no worker.
     let mut with_worker = pending.iter().filter(|a| !a.last_worker_identity.is_empty());
     if let Some(running) = with_worker.find(|activity| is_started(activity)) {
         why += &format!(". If {:?} is gone, name it with --worker", running.last_worker_identity);
     }
-    if lost.are_named
+    if lost.are_named()
         && pending.iter().any(|activity| activity.next_attempt_schedule_time.is_some())
     {
         why += ". To retry its waiting activities, omit --worker";

@@ -97,7 +97,10 @@ impl Shown<'_> {
         });
         let ready = lost.filter(|(activity, _)| lost_attempt::retry_blocker(activity).is_none());
         let ready = ready.map(|(activity, started)| (activity.activity_id.as_str(), started));
-        (refused.unwrap_or_default(), change::retry_now(visit, &self.page("try-activity"), ready))
+        (
+            refused.unwrap_or_default(),
+            change::end_attempts(visit, &self.page("try-activity"), ready),
+        )
     }
 
     fn acts(&self, failing: &FailingActivity, visit: &Visit) -> Html {
