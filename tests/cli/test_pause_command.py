@@ -285,6 +285,14 @@ async def test_pause_of_an_unknown_name_suggests_the_nearest(shop) -> None:
         assert await warning(flag, name) == ""
 
 
+async def test_description_of_a_task_queue_shows_its_pause(shop) -> None:
+    describe = ("task-queue", "describe", "-t", "orders")
+    await shop.run("pause", "-t", "orders", "--reason", "provider down")
+    assert re.search(r"are paused by \S+: provider down", (await shop.run(*describe)).stdout)
+    await shop.run("resume", "-t", "orders")
+    assert "paused" not in (await shop.run(*describe)).stdout
+
+
 async def test_bad_deploy_holds_new_workflows_and_retries_compensated_ones(shop) -> None:
     pause, resume, retry_now, retry = commands("A bad deploy")
     shop.error = ApplicationError("a bug", non_retryable=True)

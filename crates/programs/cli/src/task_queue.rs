@@ -59,6 +59,7 @@ pub(crate) fn run(args: &TaskQueueArgs) -> Result<()> {
             return print_json(out, &found);
         }
         print_tables(out, &found)?;
+        settings::print_pause(session, &flags.task_queue).await?;
         settings::print(session, &flags.task_queue).await
     })
 }

@@ -22,6 +22,8 @@ pub struct ListedQueue {
     pub held_to: Option<f64>,
     /// True if a concurrency limit counts its activities. Those that wait for a permit are in none of the figures.
     pub has_concurrency_limit: bool,
+    /// True if a pause holds its activities.
+    pub is_paused: bool,
 }
 
 /// The task queues of a namespace.

@@ -1,7 +1,10 @@
 //! Changes and prints the settings of a task queue that Temporal's API lacks.
 
 use clap::Args;
-use everspan_admin_api::{ListTaskQueueSettingsRequest, TaskQueueSettings, UpdateTaskQueueRequest};
+use everspan_admin_api::{
+    ListConcurrencyLimitsRequest, ListTaskQueueSettingsRequest, TaskQueueSettings,
+    UpdateTaskQueueRequest,
+};
 use serde_json::json;
 use tonic::Code;
 
@@ -57,6 +60,32 @@ pub(super) async fn print(session: &Session<'_>, task_queue: &str) -> Result<()>
         }
     }
     Ok(())
+}
+
+/// Says if a pause holds the activities of a task queue. They are in none of its figures.
+pub(super) async fn print_pause(session: &Session<'_>, task_queue: &str) -> Result<()> {
+    let request = session.with_headers(ListConcurrencyLimitsRequest {
+        namespace: session.namespace(),
+        include_pauses: true,
+        ..Default::default()
+    });
+    let limits = match session.admin().await?.list_concurrency_limits(request).await {
+        Ok(found) => found.into_inner().limits,
+        Err(status) if status.code() == Code::Unimplemented => return Ok(()),
+        Err(status) => {
+            printer::warn(&format!("cannot read the queue's pauses: {}", status.message()));
+            return Ok(());
+        }
+    };
+    let mut own = limits
+        .into_iter()
+        .filter(|limit| limit.scope.as_ref().is_some_and(|scope| scope.task_queue == task_queue));
+    let pause = own.find_map(|limit| limit.pause.filter(|pause| pause.resume_rate.is_none()));
+    let Some(pause) = pause else { return Ok(()) };
+    let reason =
+        if pause.reason.is_empty() { String::new() } else { format!(": {}", pause.reason) };
+    session.out.line("")?;
+    session.out.line(&format!("Its activities are paused by {}{reason}", pause.identity))
 }
 
 fn print_settings(session: &Session<'_>, settings: &TaskQueueSettings) -> Result<()> {

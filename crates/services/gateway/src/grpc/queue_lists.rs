@@ -36,7 +36,10 @@ impl Frontend {
         let snapshot = self.meta().snapshot();
         let limited: BTreeSet<&str> =
             snapshot.concurrency_limits_of(id).filter_map(|l| l.scope.task_queue()).collect();
+        let paused = snapshot.concurrency_limits_of(id).filter(|limit| limit.is_paused());
+        let paused: BTreeSet<&str> = paused.filter_map(|limit| limit.scope.task_queue()).collect();
         for queue in &mut queues {
+            queue.is_paused = paused.contains(queue.name.as_str());
             queue.has_concurrency_limit = limited.contains(queue.name.as_str());
         }
         Ok(QueueListing { queues, silent_shards, is_cut })

@@ -181,6 +181,7 @@ fn of_kind(
         taken: stats.tasks_dispatch_rate.into(),
         held_to: limit.filter(|_| stats.rate_limiting_active),
         has_concurrency_limit: whole.has_concurrency_limit && kind == TaskKind::Activity,
+        is_paused: whole.is_paused && kind == TaskKind::Activity,
     }
 }
 

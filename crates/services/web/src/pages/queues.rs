@@ -116,6 +116,9 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     if let Some(verdict) = verdict(queue, StuckCause::NoWorker) {
         return is(QueueNeed::Worker, Mark::Stuck, Tone::Wait, about_it(verdict, now));
     }
+    if queue.is_paused {
+        return is(QueueNeed::Nothing, Mark::Paused, Tone::Plain, "Activities are paused".into());
+    }
     let busy = verdict(queue, StuckCause::WorkersBusy).map(|verdict| about_it(verdict, now));
     let lag = queue.added - queue.taken;
     let is_behind = queue.oldest.is_some_and(|oldest| now.since(oldest) >= BACKLOG_AGE_THRESHOLD);
@@ -380,6 +383,8 @@ mod tests {
         }
         let held = ListedQueue { held_to: Some(50.0), ..queue(6, 118, 60, (80.0, 50.0)) };
         assert_eq!(state(&held, NOW).line, "Rate-limited to 50 tasks per second");
+        let paused = ListedQueue { is_paused: true, ..held };
+        assert_eq!(state(&paused, NOW).line, "Activities are paused");
         for (queue, line) in [
             (queue(12, 0, 0, (1.0, 1.0)), "Activities may wait for permits"),
             (queue(4, 3, 1, (1.0, 1.0)), "Activities may wait for permits"),
