@@ -3,6 +3,8 @@
 //! Such a request reports a failure by the activity's ID. The API has no field that names the attempt, so the identity
 //! carries the time of its start. Since [`crate::wire::LOST_ATTEMPTS`].
 
+use std::time::Duration;
+
 use everspan_proto::{
     enums::PendingActivityState,
     failure::{ApplicationFailureInfo, Failure, failure::FailureInfo},
@@ -13,12 +15,13 @@ use everspan_proto::{
 use crate::Time;
 
 const SEPARATOR: &str = " everspan-attempt:";
+const ERROR_TYPE: &str = "WorkerGone";
 
 /// The request for the attempt that began at `started`. The caller adds the namespace and the IDs.
 #[must_use]
 pub fn request(caller: &str, started: Time) -> RespondActivityTaskFailedByIdRequest {
     let info = ApplicationFailureInfo {
-        r#type: "WorkerGone".into(),
+        r#type: ERROR_TYPE.into(),
         next_retry_delay: Some(prost_types::Duration::default()),
         ..Default::default()
     };
@@ -31,6 +34,22 @@ pub fn request(caller: &str, started: Time) -> RespondActivityTaskFailedByIdRequ
         }),
         ..Default::default()
     }
+}
+
+/// True for the failure of such a request.
+#[must_use]
+pub fn is_loss(failure: &Failure) -> bool {
+    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == ERROR_TYPE)
+}
+
+/// The failure of such a request with another delay before the next attempt. None leaves the delay to the run.
+#[must_use]
+pub fn with_delay(failure: &Failure, delay: Option<Duration>) -> Failure {
+    let mut failure = failure.clone();
+    if let Some(FailureInfo::ApplicationFailureInfo(info)) = &mut failure.failure_info {
+        info.next_retry_delay = delay.and_then(|delay| delay.try_into().ok());
+    }
+    failure
 }
 
 /// The start of the attempt that a request names. None for a worker's own report.

@@ -1,7 +1,8 @@
 //! Activities after their scheduling: started, completed, failed, cancelled, timed out, retried.
 //!
 //! In a workflow, a pause stops all timeouts except those of the running attempt, and unpausing ends the backoff; a
-//! standalone activity keeps its backoff. Unpausing with `reset_heartbeat` affects only the next attempt.
+//! standalone activity keeps its backoff. Unpausing with `reset_heartbeat` affects only the next attempt. An attempt
+//! that fails after it has learned of the pause does not count: the maximum of attempts rises by one.
 //!
 //! After an activity in a workflow is reset, a non-retryable failure is still final, and the running attempt counts as
 //! the first if the policy allows several. The schedule-to-close timeout restarts at the reset and again when the next
@@ -43,7 +44,7 @@ use crate::{
     AttemptOutcome, Measurement, RetriedAttempt,
     convert::{timeout_failure, truncate_failure},
     errors::run_closed_error,
-    state::{Activity, ActivityStarted},
+    state::{Activity, ActivityStarted, pause::Pause},
     transaction::{Transaction, is_same_poll, start_stamp, took_offer},
 };
 
@@ -72,6 +73,17 @@ pub struct Heartbeat {
 pub struct ActivityTask {
     /// The current state of the activity.
     pub activity: Activity,
+}
+
+/// How an attempt ended without a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AttemptEnd {
+    /// It timed out, or its worker is gone.
+    Unreported,
+    /// A worker reported a failure, which may itself be a timeout failure.
+    Failed,
+    /// A worker reported a failure after a heartbeat response had told it of a pause.
+    Interrupted,
 }
 
 /// Placeholder for the ID of an activity's started event, which is assigned when the event is written.
@@ -253,7 +265,11 @@ impl Transaction<'_> {
         identity: &str,
         worker_version: Option<WorkerVersionStamp>,
     ) -> Result<()> {
-        let id = self.reported_activity(which, true)?.scheduled_event_id;
+        let activity = self.reported_activity(which, true)?;
+        let id = activity.scheduled_event_id;
+        let knows_pause = |pause: &Pause| activity.last_heartbeat_time >= Some(pause.time);
+        let is_interrupted = activity.paused.as_ref().is_some_and(knows_pause);
+        let end = if is_interrupted { AttemptEnd::Interrupted } else { AttemptEnd::Failed };
         self.record_worker();
         let names_reporter = self.state.is_standalone() && !identity.is_empty();
         self.state.control_queues.remove(&id);
@@ -274,7 +290,7 @@ impl Transaction<'_> {
             }
         }
         let failure_or_empty = failure.clone().unwrap_or_default();
-        let Err(retry_state) = self.retry_activity(id, &failure_or_empty, true) else {
+        let Err(retry_state) = self.retry_activity(id, &failure_or_empty, end) else {
             return Ok(());
         };
         self.hold_started_event(id);
@@ -392,7 +408,9 @@ impl Transaction<'_> {
             _ => "Heartbeat",
         };
         let mut failure = timeout_failure(format!("activity {name} timeout"), kind);
-        let Err(retry_state) = self.retry_activity(id, &failure, false) else { return false };
+        let Err(retry_state) = self.retry_activity(id, &failure, AttemptEnd::Unreported) else {
+            return false;
+        };
         if retry_state == RetryState::Timeout
             && kind != TimeoutType::ScheduleToStart
             && !self.reports_schedule_to_close(kind)
@@ -422,19 +440,19 @@ impl Transaction<'_> {
         true
     }
 
-    /// Schedules the next attempt, or returns why there is none. `is_reported` is true if a worker reported the
-    /// failure, which may itself be a timeout failure.
+    /// Schedules the next attempt, or returns why there is none.
     fn retry_activity(
         &mut self,
         id: i64,
         failure: &Failure,
-        is_reported: bool,
+        end: AttemptEnd,
     ) -> Result<(), RetryState> {
+        let is_reported = end != AttemptEnd::Unreported;
         let outcome = if is_reported { AttemptOutcome::Failed } else { AttemptOutcome::TimedOut };
         self.measure_attempt(id, outcome);
         let ended = self.state.activities.get(&id);
         let ended = ended.map(|a| (a.attempt, a.attempt_scheduled_time, a.started.clone()));
-        self.schedule_next_attempt(id, failure, is_reported)?;
+        self.schedule_next_attempt(id, failure, end)?;
         if let (Some((attempt, scheduled_time, started)), Some(activity)) =
             (ended, self.state.activities.get(&id))
             && !self.state.is_standalone()
@@ -464,8 +482,9 @@ impl Transaction<'_> {
         &mut self,
         id: i64,
         failure: &Failure,
-        is_reported: bool,
+        end: AttemptEnd,
     ) -> Result<(), RetryState> {
+        let is_reported = end != AttemptEnd::Unreported;
         let now = self.ctx.now;
         let limit = self.ctx.limits.activity_failure_bytes_max;
         let Some(activity) = self.state.activities.get(&id) else {
@@ -503,11 +522,15 @@ impl Transaction<'_> {
         // A reset interrupts the running attempt, so at least one must follow.
         let is_repeated = activity.reset && activity.retry.maximum_attempts == 1;
         let attempts = if is_repeated { 0 } else { activity.attempt };
-        let wait = activity.retry.next(now, attempts, expiration, failure)?;
+        let is_free = end == AttemptEnd::Interrupted && !is_repeated;
+        let wait = activity.retry.next(now, attempts - i32::from(is_free), expiration, failure)?;
         self.state.record_attempt_failure(now, id, failure);
         let Some(activity) = self.state.activities.get_mut(&id) else {
             return Err(RetryState::InternalServerError);
         };
+        if is_free && activity.retry.maximum_attempts > 0 {
+            activity.retry.maximum_attempts = activity.retry.maximum_attempts.saturating_add(1);
+        }
         activity.attempt = attempts + 1;
         activity.stamp += 1;
         activity.started = None;

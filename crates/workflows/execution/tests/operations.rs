@@ -18,7 +18,7 @@ use everspan_proto::{
     taskqueue::TaskQueue,
     workflowservice as api,
 };
-use everspan_types::{Error, Poller};
+use everspan_types::{Error, Poller, lost_attempt};
 
 use crate::common::{
     NOW,
@@ -106,6 +106,45 @@ fn paused_activity_has_no_deadline_once_its_attempt_ends() {
     let at = next_deadline(&run.state).unwrap();
     assert!(at > run.now && at < run.now + how.jitter, "within the jitter");
     assert_eq!(run.state.activities.get(&done.eager[0].event_id).unwrap().attempt, 2);
+}
+
+#[test]
+fn last_attempt_that_fails_in_a_pause_is_repeated_only_if_it_was_interrupted() {
+    for is_told in [true, false] {
+        let (mut run, id) = (start(Default::default()), ActivityRef::Id("a"));
+        let event = run.schedule(&[("a", "q")]).eager[0].event_id;
+        run.state.activities.get_mut(&event).unwrap().retry.maximum_attempts = 1;
+        let pause = Pause { time: run.now, ..by("one") };
+        run.change(|t| t.pause_activities(Selector::All, &pause)).unwrap();
+        if is_told {
+            assert!(run.change(|t| t.heartbeat_activity(id, None, "worker")).unwrap().paused);
+        }
+        let (failure, details) = (Some(Failure::default()), Some(Default::default()));
+        run.change(|t| t.fail_activity(id, failure, details, "worker", None)).unwrap();
+        let left = run.state.activities.get(&event).map(|a| (a.attempt, a.retry.maximum_attempts));
+        assert_eq!(left, is_told.then_some((2, 2)));
+    }
+}
+
+#[test]
+fn repeated_loss_of_a_worker_delays_the_retry_unless_an_operator_asks_for_it() {
+    let by_operator = lost_attempt::request("ann", NOW).failure.unwrap();
+    let by_server = lost_attempt::with_delay(&by_operator, None);
+    let delay = |failure: &Failure, attempt: i32, last_failure: Option<&Failure>| {
+        let mut run = start(Default::default());
+        let event = run.schedule(&[("a", "q")]).eager[0].event_id;
+        let activity = run.state.activities.get_mut(&event).unwrap();
+        (activity.attempt, activity.last_failure) = (attempt, last_failure.cloned());
+        let started = activity.started.as_ref().unwrap().time;
+        run.change(|t| t.retry_lost_attempt("a", started, failure)).unwrap();
+        run.state.activities.get(&event).unwrap().attempt_scheduled_time.since(run.now)
+    };
+    assert_eq!(delay(&by_server, 1, None), Duration::ZERO);
+    assert_eq!(delay(&by_server, 2, Some(&Failure::default())), Duration::ZERO);
+    assert_eq!(delay(&by_operator, 2, Some(&by_server)), Duration::ZERO);
+    let [second, later] = [2, 1_000].map(|attempt| delay(&by_server, attempt, Some(&by_server)));
+    assert!(!second.is_zero() && second < Duration::from_secs(30), "{second:?}");
+    assert!(!later.is_zero() && later < Duration::from_mins(10), "{later:?}");
 }
 
 #[test]

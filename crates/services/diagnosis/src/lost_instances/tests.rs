@@ -122,7 +122,7 @@ fn burst_of_heartbeats_does_not_shorten_the_interval() {
 }
 
 #[test]
-fn one_late_heartbeat_does_not_lengthen_the_interval_for_good() {
+fn one_late_heartbeat_lengthens_the_interval_only_briefly() {
     let mut node = TestNode::with_worker();
     for (second, gap) in [(12, 2), (52, 40), (54, 2), (56, 2)] {
         node.heartbeat(second, WorkerStatus::Running, Some(gap));

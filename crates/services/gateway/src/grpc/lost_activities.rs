@@ -73,11 +73,13 @@ impl Frontend {
     /// Returns false if the attempt has ended meanwhile, or must be left to its timeout or the next round.
     async fn retry_attempt(&self, namespace: NamespaceId, attempt: LostAttempt) -> bool {
         let LostAttempt { workflow_id, run_id, activity_id, started, .. } = attempt;
+        let lost = lost_attempt::request(CALLER, started);
         let call = RespondActivityTaskFailedByIdRequest {
             workflow_id: workflow_id.clone(),
             run_id: run_id.to_string(),
             activity_id,
-            ..lost_attempt::request(CALLER, started)
+            failure: lost.failure.as_ref().map(|failure| lost_attempt::with_delay(failure, None)),
+            ..lost
         };
         let request = Request::new(namespace, workflow_id, call.into_call(), now() + CALL_TIMEOUT);
         let reply = self.shards().call(request).await;

@@ -1,14 +1,32 @@
 //! Retries an activity whose worker is gone, without waiting for the attempt's timeout.
 
-use everspan_proto::{enums::TimeoutType, failure::Failure};
-use everspan_types::{Error, Result, Time};
+use std::time::Duration;
 
-use super::ActivityRef;
+use everspan_proto::{enums::TimeoutType, failure::Failure};
+use everspan_types::{Error, Result, Time, lost_attempt};
+
+use super::{ActivityRef, AttemptEnd, jitter};
 use crate::{
-    convert::timeout_failure, retry::is_retryable, state::Activity, transaction::Transaction,
+    convert::timeout_failure,
+    retry::{is_retryable, next_retry_delay},
+    state::Activity,
+    transaction::Transaction,
 };
 
+/// The longest delay after the second loss in a row. It doubles with each attempt, up to [`DELAY_MAX`].
+const DELAY_FIRST: Duration = Duration::from_secs(30);
+const DELAY_MAX: Duration = Duration::from_mins(10);
+
 impl Activity {
+    /// The longest delay before the next attempt, if the running one is lost. An activity that kills its worker takes
+    /// others with it, and random delays separate them.
+    fn loss_delay_max(&self) -> Duration {
+        if !self.last_failure.as_ref().is_some_and(lost_attempt::is_loss) {
+            return Duration::ZERO;
+        }
+        (DELAY_FIRST * (1 << (self.attempt - 2).clamp(0, 8))).min(DELAY_MAX)
+    }
+
     /// Why the running attempt must be left to its timeout, apart from the limits of the retry policy.
     pub(crate) fn lost_attempt_blocker(&self) -> Option<&'static str> {
         if self.cancel_requested || self.paused.is_some() {
@@ -26,7 +44,8 @@ impl Activity {
 }
 
 impl Transaction<'_> {
-    /// Ends the attempt that began at `started`, and schedules the next. It never closes the activity.
+    /// Ends the attempt that began at `started`, and schedules the next. It never closes the activity. If
+    /// `failure` requests no delay, repeated losses get a random one.
     ///
     /// # Errors
     /// `NOT_FOUND` if that attempt has ended; `FAILED_PRECONDITION` if a timeout of the attempt would not be retried.
@@ -45,7 +64,16 @@ impl Transaction<'_> {
             return Err(refusal(why));
         }
         let id = activity.scheduled_event_id;
-        self.retry_activity(id, failure, false)
-            .map_err(|_| refusal("has no attempt left in its retry policy"))
+        let delay = next_retry_delay(failure).unwrap_or_else(|| {
+            // Runs that lost one worker are retried at the same time, and their events may have the same IDs.
+            let seed = id ^ self.state.info.run_id.0.as_u64_pair().1.cast_signed();
+            jitter(self.ctx.now, seed, activity.loss_delay_max())
+        });
+        self.retry_activity(
+            id,
+            &lost_attempt::with_delay(failure, Some(delay)),
+            AttemptEnd::Unreported,
+        )
+        .map_err(|_| refusal("has no attempt left in its retry policy"))
     }
 }
