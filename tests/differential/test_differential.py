@@ -42,7 +42,7 @@ DIFFERENT = {
     "options_started": "a worker is told the timeouts as they are, and ends its attempt by them",
     "options_waiting": "likewise; and the whole activity ends by the timeout as it was changed",
     "pause_no_timeouts": "a running attempt times out during a pause, and so frees its permits",
-    "pause_started": "a paused activity without a retry left fails, as the API says",
+    "pause_started": "an attempt that a pause interrupts raises the maximum of attempts by one",
     "paused_activity_fails": "a paused workflow dispatches no activity task, as the API says",
     "reset_started": "a running attempt can report after a reset, whatever its number was",
     "reset_with_child_gone": "the new run gets the result of a child that closed meanwhile",

@@ -126,7 +126,7 @@ def pause_started(t: Tape) -> None:
     t.heartbeat(task)
     t.describe()
     pause(t, id="a")
-    # The policy allows no third attempt; the real server gives a paused activity one.
+    # The policy allows no third attempt, but the interrupted one does not count.
     t.fail_activity(task, application_failure("two", "E"))
     if t.describe().pending_activities:
         unpause(t, id="a", reset_attempts=True, reset_heartbeat=True)
