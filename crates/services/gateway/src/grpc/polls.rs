@@ -64,15 +64,20 @@ fn refuse_legacy_versioning(poller: &Poller) -> Result<()> {
     ))
 }
 
+/// Room for the name that SDKs give a control queue: a prefix, a namespace of up to 134 bytes, and a UUID.
+const CONTROL_QUEUE_LENGTH: usize = 200;
+
 pub(super) fn stamp(c: Option<&WorkerVersionCapabilities>) -> Option<WorkerVersionStamp> {
     c.map(|c| WorkerVersionStamp { build_id: c.build_id.clone(), use_versioning: c.use_versioning })
 }
 
 impl Frontend {
-    /// True if workers get commands.
+    /// True if workers get commands. They do not if the limit on names leaves no room for their control queues.
     pub(super) fn sends_worker_commands(&self) -> bool {
-        let peers = self.peers();
-        self.limits().worker_commands && peers.may_send(WORKER_COMMANDS)
+        let limits = self.limits();
+        limits.worker_commands
+            && limits.id_length_max >= CONTROL_QUEUE_LENGTH
+            && self.peers().may_send(WORKER_COMMANDS)
     }
 
     /// Checks the control queue that a worker names. Empty if workers get no commands.
