@@ -162,7 +162,7 @@ impl RunCheck<'_> {
         else {
             return Ok(None);
         };
-        // TypeScript takes a patched branch at the end of a history. The real run, whose history goes on, does not.
+        // TypeScript takes a patched branch at the end of a history. The real run, whose history is longer, does not.
         let mut unpatched =
             commands.into_iter().take_while(|c| c.command_type() != CommandType::RecordMarker);
         Ok(unpatched.find_map(|command| match command.attributes? {
