@@ -231,6 +231,9 @@ impl<F: FileSystem> RaftNode<F> {
             recovery_threads: 1,
             target_file_size: ReadableSize(config.file_bytes),
             purge_threshold: ReadableSize(config.purge_bytes),
+            // The ratio counts records, not bytes. At the default of 0.6, the groups' small states keep files of large,
+            // compacted entries alive.
+            purge_rewrite_garbage_ratio: 0.1,
             // A recycled file would have old records after the new ones.
             enable_log_recycle: false,
             ..EngineConfig::default()
