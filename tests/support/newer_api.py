@@ -50,14 +50,18 @@ class Api:
                 self._add(pool, FileDescriptorProto.FromString(next(parts(found, 1))))
         pool.Add(file)
 
+    def request(self, rpc: str, /, **fields: Any) -> Any:
+        """The request of a call. The namespace is filled in."""
+        kind = Api._methods[rpc].input_type
+        if "namespace" in kind.fields_by_name:
+            fields.setdefault("namespace", self.namespace)
+        return message_factory.GetMessageClass(kind)(**fields)
+
     def call(
         self, rpc: str, /, timeout: float = 30, headers: tuple[Any, ...] = (), **fields: Any
     ) -> Any:
         """The response; raises grpc.RpcError. The namespace is filled in."""
-        method = Api._methods[rpc]
-        if "namespace" in method.input_type.fields_by_name:
-            fields.setdefault("namespace", self.namespace)
-        request = message_factory.GetMessageClass(method.input_type)(**fields)
+        method, request = Api._methods[rpc], self.request(rpc, **fields)
         send = self.channel.unary_unary(f"/{method.containing_service.full_name}/{rpc}")
         sent = [*metadata(self.key), *headers]
         raw = send(request.SerializeToString(), timeout=timeout, metadata=sent, wait_for_ready=True)

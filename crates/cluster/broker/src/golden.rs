@@ -39,6 +39,7 @@ fn golden_broker_request_encoding_is_unchanged() {
         sticky: true,
     };
     let poller = Poller {
+        response: None,
         identity: "worker".into(),
         request_id: "poll".into(),
         queue: "money".into(),

@@ -3,6 +3,7 @@
 mod archive;
 mod requests;
 mod rewind;
+mod sent_task;
 mod statistics;
 
 use everspan_broker::{

@@ -25,7 +25,7 @@
 //! wait_checks checks of waits after a loss or a rewind
 //! gates       the gates of concurrency limits                │ summaries  totals over runs
 //! messages    messages between shards                        │ wakes   when runs wake
-//! mode        frozen, or being filled
+//! mode        frozen, or being filled                        │ unconfirmed_tasks  tasks on their way
 //! store       reads of runs, events and lists                │ cluster_view  the cluster's state
 //! scans       the steps and paces of long scans              │ alarm   broken invariants
 //! outcome     the rows of a decision, and the effects that follow their commit
@@ -34,6 +34,7 @@
 //! rows        what a shard stores: keys and records          │ slots   which shard has which slots
 //!                                                            │ usage   totals of namespaces
 //!                                                            │ turns   whose call or scan is next
+//!                                                            │ task_responses  which tasks a node sent
 //! ```
 //!
 //! Architecture invariants: an [`Effect`] runs only after the rows of its [`Outcome`] are
@@ -69,7 +70,9 @@ mod shard;
 mod slots;
 mod store;
 mod summaries;
+mod task_responses;
 mod turns;
+mod unconfirmed_tasks;
 mod unsent_statistics;
 mod usage;
 mod wait_checks;
@@ -117,6 +120,7 @@ pub use node::{
     cuts::CutPosition,
     members::{ReplicaDetails, ReplicaStatus},
     opening::{ReplicaServices, ShardOptions},
+    task_response::TaskResponse,
     tasks::ShardTasks,
     wire::{ResponseEncoding, request_len, response_len, transmit_request},
 };
@@ -173,6 +177,7 @@ pub use summaries::{
     stuck::{ErrorRuns, FailingRuns, StuckFacts, StuckReport, WorkerRuns},
     usage::Ledger,
 };
+pub use task_responses::{ResponseState, TaskResponses};
 pub use turns::{
     is_overload_error, overload_error, overloaded_leaders::OverloadPause, record_slow_intake,
 };

@@ -25,6 +25,7 @@ pub(crate) mod started_tasks;
 mod statistics;
 mod stuck;
 pub(crate) mod successors;
+pub(crate) mod task_response;
 pub(crate) mod tasks;
 mod traffic;
 mod transfer_pauses;

@@ -12,6 +12,7 @@ mod catch_up;
 mod changes;
 mod checkpoint;
 mod checkpoint_timer;
+pub(crate) mod confirmations;
 mod damage;
 mod delivery;
 mod early_offers;
@@ -129,6 +130,8 @@ pub struct Replica<D: Driver> {
     repair: RowRepair<D::Caller>,
     tick: u64,
     is_ticking: bool,
+    /// True while a [`SelfMessage::ConfirmTasks`] is on its way.
+    is_confirming: bool,
     /// When the shard's earliest timer is due, as last sent to the driver.
     armed: Time,
     budget: throttle::ByteBudget,
@@ -166,6 +169,7 @@ impl<D: Driver> Replica<D> {
             repair: RowRepair::new(),
             tick: 0,
             is_ticking: false,
+            is_confirming: false,
             armed: Time::MAX,
             budget: throttle::ByteBudget::default(),
             wake_budget: None,
@@ -198,6 +202,7 @@ impl<D: Driver> Replica<D> {
             Input::AuditGates => self.audit_gates(),
             Input::ConcurrencyChanged => self.on_concurrency_changed(at),
             Input::Delivered { to, term, taken } => self.on_delivered(at, to, term, taken),
+            Input::Responses { node, term, states } => self.on_responses(at, node, term, &states),
             Input::Fetched { number, page, others } => self.take_rows(number, page, &others),
             Input::CheckpointDone { outcome, took } => self.end_checkpoint(at, outcome, took),
             Input::Stop(caller) => self.stop(at, caller),
@@ -336,6 +341,7 @@ impl<D: Driver> Replica<D> {
                 self.rearm(at);
             }
             SelfMessage::RenewBudget => self.renew_budget(at),
+            SelfMessage::ConfirmTasks => self.confirm_tasks(at),
             SelfMessage::Tick => self.tick(at),
             SelfMessage::Lead(term) => self.lead_again(at, term),
             SelfMessage::Filled(term) => self.end_filling(at, term),
@@ -417,6 +423,7 @@ impl<D: Driver> Replica<D> {
         !is_stalled
             && self.runs.is_empty()
             && self.panicked.is_empty()
+            && self.shard.unconfirmed.is_empty()
             && self.shard.resets.is_empty()
             && self.shard.store.table.memory_bytes() == 0
             && self.is_settled()
@@ -439,6 +446,7 @@ impl<D: Driver> Replica<D> {
         self.forget_answered_reads();
         self.write_rewind(at);
         self.delete_delivered(at);
+        self.schedule_confirmation(at);
         self.tick += 1;
         self.panicked.expire(at.now);
         self.shard.resets.expire(at.now);

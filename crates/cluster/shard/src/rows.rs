@@ -13,6 +13,7 @@ pub(crate) mod permit_index;
 pub(crate) mod random_keys;
 pub(crate) mod request;
 pub(crate) mod rewind;
+pub(crate) mod sent_task;
 pub(crate) mod shard_message;
 pub(crate) mod statistics;
 pub(crate) mod wake;

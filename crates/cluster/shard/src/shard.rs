@@ -29,6 +29,7 @@ use crate::{
     slots::ShardMap,
     store::{ShardStore, derived::ListEpochs},
     summaries::Summaries,
+    unconfirmed_tasks::UnconfirmedTasks,
     usage::admission::Admission,
     wait_checks::{WaitChecks, rewinds::Rewinds},
     wakes::Wakes,
@@ -46,6 +47,7 @@ pub struct Shard {
     pub wakes: Wakes,
     pub gates: Gates,
     pub(crate) wait_checks: WaitChecks,
+    pub(crate) unconfirmed: UnconfirmedTasks,
     pub alarm: InvariantAlarm,
     pub(crate) endpoints: Endpoints,
     /// The authenticated caller on whose behalf the current decision is made: see [`Shard::on_behalf_of`].
@@ -71,6 +73,7 @@ impl Shard {
             wakes: Wakes::default(),
             gates: Gates::default(),
             wait_checks: WaitChecks::default(),
+            unconfirmed: UnconfirmedTasks::default(),
             alarm: InvariantAlarm::default(),
             endpoints: Endpoints::default(),
             principal: None,

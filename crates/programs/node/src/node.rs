@@ -204,6 +204,7 @@ impl Node {
             // Otherwise polls would wait for tasks until their deadlines.
             brokers.release_all();
             gateway.stop(shutdown_timeout).await;
+            leaving.await_confirmations().await;
             // In a cluster, the last restore point is written already.
             if listening.is_none() {
                 leaving.send_all_statistics().await;

@@ -223,7 +223,7 @@ fn activity(d: &mut CommandDraft<'_>) -> Option<Command> {
                 input: payload::text(&d.name),
                 schedule_to_close_timeout: close,
                 schedule_to_start_timeout: start,
-                start_to_close_timeout: millis(d.rng, 500, 20_000),
+                start_to_close_timeout: millis(d.rng, 500, 25_000),
                 heartbeat_timeout: heartbeat,
                 retry_policy: Some(RetryPolicy {
                     initial_interval: millis(d.rng, 100, 2_000),

@@ -73,6 +73,8 @@ pub(crate) enum PeerRequest {
     Broker(BrokerRequest),
     /// For the meta group's replica.
     Meta(everspan_meta::replica::MetaRequest),
+    /// Asks what became of the node's responses to workers.
+    Responses(Vec<u64>),
 }
 
 /// The answer to a [`PeerRequest`].
@@ -84,6 +86,7 @@ pub(crate) enum NodeReply {
     PollReply(Box<PollReply>),
     /// Of the meta group.
     Meta(everspan_meta::replica::MetaReply),
+    Responses(Vec<everspan_shard::ResponseState>),
     Done,
 }
 

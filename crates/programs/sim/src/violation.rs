@@ -117,6 +117,8 @@ checks! {
     Stability,
     /// A poll gets the task that it started, although its broker died.
     LostTasks,
+    /// An attempt that no worker has received does not wait for its timeout, if it may be retried.
+    StrandedTasks,
 
     // Backups.
     /// A full backup's cut loses and doubles no message.

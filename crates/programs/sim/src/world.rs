@@ -362,6 +362,7 @@ impl Simulation {
                 self.upgrade();
                 self.check_matching();
                 self.check_wake_ups();
+                self.check_stranded_tasks();
             }
             SimEvent::List => self.list(),
             SimEvent::Compare => self.compare(),

@@ -9,6 +9,7 @@ pub(super) fn cause_of(part: FailingPart) -> StuckCause {
         FailingPart::Operation => StuckCause::OperationFails,
         FailingPart::WorkflowCode => StuckCause::CodeFails,
         FailingPart::Server => StuckCause::ServerError,
+        FailingPart::Task => StuckCause::TaskLost,
         FailingPart::Updates => StuckCause::UpdatesBlocked,
     }
 }

@@ -404,6 +404,9 @@ impl Frontend {
             principal,
             ..Request::new(namespace.id, workflow_id.into(), call.into_call(), cx.deadline)
         };
+        if let Some(response) = cx.response_id() {
+            request.options.get_or_insert_default().response = Some(response);
+        }
         let ends_early = request.is_long_poll().then(|| long_polls::ends_early(cx));
         async move {
             C::from_reply(match ends_early {

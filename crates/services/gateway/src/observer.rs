@@ -23,4 +23,9 @@ pub struct AnsweredCall<'a> {
 pub trait CallObserver: Debug + Send + Sync + 'static {
     /// Records a call.
     fn answered(&self, call: &AnsweredCall<'_>);
+
+    /// True if it counts the tasks of an answered call as delivered. The server then must not offer them again.
+    fn counts_tasks(&self) -> bool {
+        false
+    }
 }

@@ -48,6 +48,9 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
             "Without a heartbeat timeout, only that timeout ends the attempt of a lost worker, unless its task queue \
              retries lost activities"
         }
+        StuckCause::TaskLost => {
+            "Check whether it ran. If not, run it again with `temporal activity reset`"
+        }
         StuckCause::ServerError => "Report it with the server's log. The server keeps retrying",
         StuckCause::UpdatesBlocked => {
             "Let their handlers finish, or raise limits.updates_in_flight_max"

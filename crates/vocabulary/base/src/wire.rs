@@ -25,7 +25,7 @@
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
 //! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`]; [`CHAINED_HISTORIES`]; [`NAMESPACE_SIZES`]; [`ATTEMPT_ERRORS`]; [`EARLY_OFFERS`] |
 //! | 17 | [`SEGMENTS`]; [`TRAFFIC`]; [`PAUSES`]; [`WORKER_INSTANCES`]; [`BATCH_UPDATES`]; [`STATISTICS`]; [`HISTORY_SKETCHES`]; [`RUN_SIZES`] |
-//! | 18 | [`REQUIRED_AUTHENTICATION`]; [`RETENTION_DELAYS`] |
+//! | 18 | [`REQUIRED_AUTHENTICATION`]; [`RETENTION_DELAYS`]; [`CONFIRMED_TASKS`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -232,6 +232,8 @@ pub const RUN_SIZES: u8 = 17;
 pub const REQUIRED_AUTHENTICATION: u8 = 18;
 /// First protocol in which a shorter retention waits for a day, unless its caller has confirmed it.
 pub const RETENTION_DELAYS: u8 = 18;
+/// First protocol in which a shard asks the node with a worker's call whether it has sent the tasks of its response.
+pub const CONFIRMED_TASKS: u8 = 18;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

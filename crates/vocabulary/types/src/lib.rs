@@ -63,7 +63,8 @@ pub use priority::{
 };
 pub use slots::{Renewal, SlotMap, SlotMove, SlotMoveError, Slots};
 pub use task::{
-    CancelCommand, Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask, TaskKind, TaskRef,
+    CancelCommand, Offer, Poller, QueueKey, RESERVED_QUEUE, ResponseId, Sdk, StartedTask, TaskKind,
+    TaskRef,
 };
 pub use token::{CallbackToken, NexusToken, OperationToken, QueryToken, TaskToken};
 pub use usage::Usage;

@@ -16,30 +16,51 @@ use crate::Time;
 
 const SEPARATOR: &str = " everspan-attempt:";
 const ERROR_TYPE: &str = "WorkerGone";
+const LOST_TASK_TYPE: &str = "TaskLost";
 
 /// The request for the attempt that began at `started`. The caller adds the namespace and the IDs.
 #[must_use]
 pub fn request(caller: &str, started: Time) -> RespondActivityTaskFailedByIdRequest {
+    let message = format!("{caller} ended the attempt, since its worker is gone");
+    RespondActivityTaskFailedByIdRequest {
+        identity: format!("{caller}{SEPARATOR}{}", started.as_nanos()),
+        failure: Some(retried_at_once(ERROR_TYPE, message)),
+        ..Default::default()
+    }
+}
+
+/// The failure of an attempt that may never have reached its worker.
+#[must_use]
+pub fn lost_task_failure() -> Failure {
+    let message =
+        "A node failed while it sent the attempt, which may never have reached its worker";
+    retried_at_once(LOST_TASK_TYPE, message.into())
+}
+
+/// True for [`lost_task_failure`].
+#[must_use]
+pub fn is_lost_task(failure: &Failure) -> bool {
+    has_type(failure, LOST_TASK_TYPE)
+}
+
+fn has_type(failure: &Failure, error_type: &str) -> bool {
+    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == error_type)
+}
+
+fn retried_at_once(error_type: &str, message: String) -> Failure {
     let info = ApplicationFailureInfo {
-        r#type: ERROR_TYPE.into(),
+        r#type: error_type.into(),
         next_retry_delay: Some(prost_types::Duration::default()),
         ..Default::default()
     };
-    RespondActivityTaskFailedByIdRequest {
-        identity: format!("{caller}{SEPARATOR}{}", started.as_nanos()),
-        failure: Some(Failure {
-            message: format!("{caller} ended the attempt, since its worker is gone"),
-            failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
-            ..Failure::default()
-        }),
-        ..Default::default()
-    }
+    let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
+    Failure { message, failure_info, ..Failure::default() }
 }
 
 /// True for the failure of such a request.
 #[must_use]
 pub fn is_loss(failure: &Failure) -> bool {
-    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == ERROR_TYPE)
+    has_type(failure, ERROR_TYPE)
 }
 
 /// The failure of such a request with another delay before the next attempt. None leaves the delay to the run.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{Poller, Principal, Sdk, wire::Tagged};
+use crate::{Poller, Principal, ResponseId, Sdk, wire::Tagged};
 
 /// The fields of a poller that its derived encoding skips. Give a new field the next tag.
 #[derive(prost::Message)]
@@ -21,6 +21,8 @@ struct PollOptions {
     principal_kind: Option<String>,
     #[prost(string, tag = "6")]
     principal_name: String,
+    #[prost(message, optional, tag = "7")]
+    response: Option<ResponseId>,
 }
 
 #[derive(Serialize)]
@@ -37,6 +39,7 @@ impl Serialize for Poller {
             is_sticky,
             principal,
             control_queue,
+            response,
             // In the derived encoding.
             identity: _,
             request_id: _,
@@ -55,6 +58,7 @@ impl Serialize for Poller {
             sdk_version: sdk.version.clone(),
             principal_kind: principal.as_ref().map(|who| who.kind.clone()),
             principal_name: principal.as_ref().map(|who| who.name.clone()).unwrap_or_default(),
+            response: *response,
         };
         OutgoingPoller(self, Tagged(options)).serialize(to)
     }
@@ -70,11 +74,12 @@ impl<'de> Deserialize<'de> for Poller {
             sdk_version,
             principal_kind,
             principal_name,
+            response,
         } = options;
         let sdk = Sdk { name: sdk_name, version: sdk_version };
         let principal =
             principal_kind.map(|kind| Arc::new(Principal { kind, name: principal_name }));
-        Ok(Self { sdk, is_sticky, principal, control_queue, ..poller })
+        Ok(Self { sdk, is_sticky, principal, control_queue, response, ..poller })
     }
 }
 
@@ -91,6 +96,7 @@ mod tests {
             is_sticky: true,
             principal: Some(Arc::new(Principal { kind: "jwt".into(), name: "shop".into() })),
             control_queue: "control".into(),
+            response: Some(ResponseId { node: 2, number: u64::MAX }),
             ..Poller::default()
         };
         for poller in [full, Poller::default()] {

@@ -58,6 +58,8 @@ pub enum StuckCause {
     ScheduleStopped,
     /// Workflows of the type that the subject names have run for longer than its expected duration.
     Overdue,
+    /// A node failed while it sent an activity of the execution whose ID is the subject, and no retry is allowed.
+    TaskLost,
 }
 
 impl StuckCause {
@@ -85,6 +87,7 @@ impl StuckCause {
             Self::WorkflowsPaused => "workflows_paused",
             Self::ScheduleStopped => "schedule_stopped",
             Self::Overdue => "overdue",
+            Self::TaskLost => "task_lost",
         }
     }
 
@@ -334,6 +337,11 @@ impl StuckGroup {
             StuckCause::Overdue => (
                 "Runs of ".to_owned(),
                 format!(" are overdue: they take longer than {}", self.detail),
+            ),
+            StuckCause::TaskLost => (
+                format!("Activity {} of ", self.detail),
+                " may never have reached its worker, since a node failed, and it allows no retry"
+                    .to_owned(),
             ),
             StuckCause::ServerError => ("A bug in the server stops ".to_owned(), detail),
             StuckCause::NearLimit => ("Workflow ".to_owned(), format!(" {}", self.detail)),

@@ -149,6 +149,19 @@ pub struct Poller {
     /// The Nexus queue on which the worker takes commands; empty for none.
     #[serde(skip)]
     pub control_queue: String,
+    /// The response that takes the task to the worker. None if nobody tracks it.
+    #[serde(skip)]
+    pub response: Option<ResponseId>,
+}
+
+/// Identifies a response that may take tasks to a worker. Its node knows whether it was sent.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct ResponseId {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Differs between the responses of a node, also across its restarts.
+    #[prost(fixed64, tag = "2")]
+    pub number: u64,
 }
 
 /// A command to a worker to cancel an attempt of an activity.

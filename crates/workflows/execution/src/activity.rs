@@ -44,7 +44,7 @@ use crate::{
     AttemptOutcome, Measurement, RetriedAttempt,
     convert::{timeout_failure, truncate_failure},
     errors::run_closed_error,
-    state::{Activity, ActivityStarted, pause::Pause},
+    state::{Activity, ActivityStarted, pause::Pause, sent_task::SentTask},
     transaction::{Transaction, is_same_poll, start_stamp, took_offer},
 };
 
@@ -141,11 +141,13 @@ impl Transaction<'_> {
     pub(crate) fn take_activity(&mut self, id: i64, stamp: u32, poller: &Poller) {
         let now = self.ctx.now;
         let Some(activity) = self.state.activities.get_mut(&id) else { return };
+        let stamp = start_stamp(stamp, now, &poller.request_id);
+        self.sent_tasks.push(SentTask { activity: Some(id), stamp });
         activity.started = Some(ActivityStarted {
             time: now,
             identity: poller.identity.clone(),
             request_id: poller.request_id.clone(),
-            stamp: start_stamp(stamp, now, &poller.request_id),
+            stamp,
             worker_version: started_by(poller),
         });
         activity.last_worker_identity.clone_from(&poller.identity);

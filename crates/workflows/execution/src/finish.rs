@@ -21,6 +21,7 @@ impl Transaction<'_> {
             return Transition {
                 tasks: self.tasks,
                 is_soft: true,
+                sent_tasks: self.sent_tasks,
                 updates: self.updates,
                 ..Transition::default()
             };
@@ -86,6 +87,7 @@ impl Transaction<'_> {
             next: self.next,
             is_soft: false,
             timeouts: self.timeouts,
+            sent_tasks: self.sent_tasks,
             measurements: self.measurements,
             retried_attempts: self.retried_attempts,
             updates: self.updates,

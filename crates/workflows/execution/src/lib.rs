@@ -55,6 +55,7 @@ pub mod gate;
 pub mod import;
 mod in_flight;
 pub mod invariants;
+mod lost_task;
 mod measurement;
 pub mod message;
 pub mod nexus;

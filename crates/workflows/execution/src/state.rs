@@ -25,6 +25,7 @@ pub mod registry;
 mod rows;
 mod savepoint;
 pub mod schedule;
+pub mod sent_task;
 pub mod standalone;
 pub(crate) mod streak;
 pub mod time_skipping;

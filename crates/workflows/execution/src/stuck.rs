@@ -40,6 +40,8 @@ pub enum FailingPart {
     Updates,
     /// The server's own code, which panics on this run. Since [`everspan_types::wire::SUPERVISED_RUNS`].
     Server,
+    /// An activity's task, which may never have reached its worker. Since [`everspan_types::wire::CONFIRMED_TASKS`].
+    Task,
 }
 
 /// Something in a run that keeps failing.
@@ -196,7 +198,7 @@ pub fn stuck_errors<'a>(
             FailingPart::Activity => activities.remove(&reason.name),
             FailingPart::Operation => operations.remove(&reason.name),
             FailingPart::WorkflowCode => state.code_cause(),
-            FailingPart::Updates | FailingPart::Server => None,
+            FailingPart::Updates | FailingPart::Server | FailingPart::Task => None,
         }?;
         state.has_problem(&format!("{}{cause}", failing::ERROR)).then_some((reason, cause))
     });
@@ -250,12 +252,11 @@ pub struct InstanceAttempt {
 pub fn instance_attempts(state: &State) -> Vec<InstanceAttempt> {
     let attempts = long_activities(state).into_iter().filter_map(|(activity, attempt)| {
         let started = activity.started.as_ref()?;
-        let is_last = (1..=activity.attempt).contains(&activity.retry.maximum_attempts);
         Some(InstanceAttempt {
             instance: WorkerInstance::of_request_id(&started.request_id),
             activity_id: activity.activity_id.clone(),
             started: started.time,
-            is_retryable: !is_last && activity.lost_attempt_blocker().is_none(),
+            is_retryable: activity.has_attempt_left() && activity.lost_attempt_blocker().is_none(),
             attempt,
         })
     });

@@ -35,7 +35,7 @@ pub(crate) use self::{
 use crate::{
     endpoints::Endpoints,
     message::{Body, Message},
-    state::{Parent, State, permits::PermitCheck},
+    state::{Parent, State, permits::PermitCheck, sent_task::SentTasks},
 };
 
 /// The inputs of a change besides the run's state: the time, the limits and the cluster's configuration.
@@ -88,6 +88,8 @@ pub struct Transition {
     pub updates: Vec<UpdateChange>,
     /// The attempts that timed out, with or without an event.
     pub timeouts: Vec<(TaskKind, TimeoutType)>,
+    /// The tasks that workers get, and whose loss should not wait for their timeout.
+    pub sent_tasks: SentTasks,
     /// Observations for the metrics.
     pub measurements: crate::Measurements,
     /// The attempts of a workflow's activities that failed, and leave no event.
@@ -130,6 +132,7 @@ pub struct Transaction<'a> {
     pub(crate) first_event_id: i64,
     pub(crate) updates: Vec<UpdateChange>,
     pub(crate) timeouts: Vec<(TaskKind, TimeoutType)>,
+    pub(crate) sent_tasks: SentTasks,
     pub(crate) measurements: crate::Measurements,
     /// True if only in-memory state has changed, so that nothing is stored. See [`Transition::is_soft`].
     pub(crate) is_soft: bool,
@@ -171,6 +174,7 @@ impl<'a> Transaction<'a> {
             first_event_id,
             updates: Vec::new(),
             timeouts: Vec::new(),
+            sent_tasks: SentTasks::new(),
             measurements: crate::Measurements::new(),
             retried_attempts: Vec::new(),
             is_soft: false,

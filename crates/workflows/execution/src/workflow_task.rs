@@ -23,7 +23,11 @@ pub use self::{
 use self::events::{scheduled_attributes, started_attributes};
 use crate::{
     errors::run_closed_error,
-    state::{WorkflowTask, permits::WORKFLOW},
+    state::{
+        WorkflowTask,
+        permits::WORKFLOW,
+        sent_task::{SHORT_TIMEOUT, SentTask},
+    },
     transaction::{Transaction, is_same_poll, start_stamp, took_offer},
     versioning::Upgrade,
 };
@@ -159,6 +163,9 @@ impl Transaction<'_> {
         let stamp = start_stamp(task.stamp, now, request_id);
         if self.speculative_stamp == Some(task.stamp) {
             self.speculative_stamp = Some(stamp);
+        }
+        if task.timeout > SHORT_TIMEOUT {
+            self.sent_tasks.push(SentTask { activity: None, stamp });
         }
         task.stamp = stamp;
         task.started_time = Some(now);

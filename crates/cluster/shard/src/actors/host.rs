@@ -27,6 +27,7 @@ use crate::{
     },
     routes::Routes,
     shard::Shard,
+    task_responses::ResponseState,
     turns::Turns,
     unsent_statistics::UnsentStatistics,
     usage::{load::LoadMeter, tally::Tally, traffic::Traffic},
@@ -47,6 +48,14 @@ pub(crate) trait ClusterAccess {
         to: ShardId,
         delivery: Delivery,
         done: Box<dyn FnOnce(Result<Receipt>) + Send>,
+    );
+
+    /// Asks a node what became of its responses to workers. `done` gets nothing if the node does not answer.
+    fn ask_responses(
+        &self,
+        node: u64,
+        numbers: Vec<u64>,
+        done: Box<dyn FnOnce(Vec<ResponseState>) + Send>,
     );
 
     /// Reads a page of a shard's database rows from its replica on another node.
@@ -258,6 +267,11 @@ impl Host {
                     let Some(own) = self.own.clone() else { continue };
                     let done = move |taken| own.do_send(Input::Delivered { to, term, taken });
                     self.cluster.deliver(to, delivery, Box::new(done));
+                }
+                Action::AskResponses { node, numbers, term } => {
+                    let Some(own) = self.own.clone() else { continue };
+                    let done = move |states| own.do_send(Input::Responses { node, term, states });
+                    self.cluster.ask_responses(node, numbers, Box::new(done));
                 }
                 Action::Fetch(Fetch { node, index, from, number }) => {
                     let (own, shard, routes) = (self.own.clone(), self.id(), self.routes.clone());

@@ -3,7 +3,7 @@
 //! Clients and earlier releases carry them in strings of the API's messages. Only this module reads those. The strings
 //! stay in the message, so request IDs still deduplicate, and a leader of an earlier release finds them.
 
-use everspan_types::{NamespaceId, Time, reset_guard, retry_now::RetryScope};
+use everspan_types::{NamespaceId, ResponseId, Time, reset_guard, retry_now::RetryScope};
 
 use crate::call::{Call, Request, activity_reset, signal_guard};
 
@@ -25,6 +25,9 @@ pub struct CallOptions {
     /// of them.
     #[prost(oneof = "ImmediateRetry", tags = "4, 5, 6")]
     pub retry_now: Option<ImmediateRetry>,
+    /// The response that takes the call's eager tasks to its worker.
+    #[prost(message, optional, tag = "7")]
+    pub response: Option<ResponseId>,
 }
 
 /// A [`RetryScope`] in its wire format.
@@ -81,5 +84,10 @@ impl Request {
     pub fn new(namespace: NamespaceId, workflow_id: String, call: Call, deadline: Time) -> Self {
         let options = CallOptions::parse(&call);
         Self { namespace, workflow_id, call, deadline, attempt: None, principal: None, options }
+    }
+
+    /// The response that takes the call's eager tasks to its worker, if its node tracks it.
+    pub(crate) fn response(&self) -> Option<ResponseId> {
+        self.options.as_ref()?.response
     }
 }

@@ -1,6 +1,9 @@
 //! Standalone activities, which have no workflow.
 
-use everspan_execution::standalone::{SCHEDULED_EVENT_ID, activity};
+use everspan_execution::{
+    standalone::{SCHEDULED_EVENT_ID, activity},
+    state::sent_task::SentTask,
+};
 use everspan_proto::{
     history::{ActivityTaskScheduledEventAttributes, history_event::Attributes},
     workflowservice as api,
@@ -29,6 +32,11 @@ impl Run {
         if let Some(Reply::StartActivityExecution(response)) = &mut reply {
             // The first reply may be lost, and no poll gets this attempt.
             response.eager_activity_task = self.eager_task(cx.shard, &r)?;
+            let started = self.state.the_activity().and_then(|activity| activity.started.as_ref());
+            if let Some(started) = started.filter(|_| response.eager_activity_task.is_some()) {
+                let task = SentTask { activity: Some(SCHEDULED_EVENT_ID), stamp: started.stamp };
+                cx.shard.unconfirmed.record_repeat((self.id(), task), &mut cx.out.batch);
+            }
         }
         Ok(reply)
     }

@@ -107,6 +107,10 @@ impl Run {
         let run_id = self.id();
         self.record_measurements(&t.measurements, out);
         if t.is_soft {
+            // A speculative workflow task is tracked in memory only, like the task itself.
+            if !t.sent_tasks.is_empty() {
+                shard.unconfirmed.record(&self.state, &t.sent_tasks, &mut Batch::default());
+            }
             // Offers without a row have no place in the backlog. They are only in memory, like the
             // work they are for.
             let mut offers = Offers::after(&out.effects);
@@ -151,6 +155,7 @@ impl Run {
             self.record_spans(&shard.store, sampling, t, out);
         }
         self.record_tasks(shard, &t.tasks, t.had_speculative_task, out);
+        shard.unconfirmed.record(&self.state, &t.sent_tasks, &mut out.batch);
         for message in &t.messages {
             shard.messages.post(&shard.store, message, out);
         }

@@ -1,5 +1,6 @@
 //! Hands the tasks of a run to workers.
 
+use everspan_execution::state::sent_task::SentTask;
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{Error, Poller, Result, StartedTask, TaskRef, Time};
 
@@ -41,6 +42,7 @@ impl Run {
         task: &TaskRef,
         poller: &Poller,
     ) -> Outcome {
+        shard.unconfirmed.response = poller.response;
         let start = |shard: &mut Shard| self.hand_out(earlier, shard, now, id, task, poller);
         shard.on_behalf_of(poller.principal.clone(), start)
     }
@@ -148,6 +150,25 @@ impl Run {
             Some(event) => Ok(event),
             None => shard.store.event(self.id(), id),
         }
+    }
+
+    /// Offers a task again that has not reached its worker, or may not have. See [`crate::unconfirmed_tasks`].
+    pub(crate) fn recover_task(&mut self, shard: &mut Shard, now: Time, task: SentTask) -> Outcome {
+        let (key, mut out) = ((self.id(), task), Outcome::default());
+        let Some(is_unsent) = shard.unconfirmed.is_unsent(key) else { return out };
+        let (workflow_id, run_id) = (self.workflow_id().to_owned(), self.id());
+        match self.change(shard, now, &mut out, |tx| tx.recover_task(task, is_unsent)) {
+            Ok(()) => {
+                let namespace = &self.state.info.namespace_name;
+                tracing::info!(namespace, workflow_id, %run_id, may_have_arrived = !is_unsent,
+                    "a task that was lost on its way to a worker is offered again");
+                self.after_workflow_task_change();
+            }
+            Err(Error::NotFound(_)) => shard.unconfirmed.confirm(key),
+            Err(Error::FailedPrecondition(_)) => shard.unconfirmed.record_stuck(&self.state, task),
+            Err(error) => tracing::warn!(%run_id, %error, "a lost task cannot be recovered now"),
+        }
+        out
     }
 
     /// Moves a task to the normal queue, since no worker takes it from the sticky queue.

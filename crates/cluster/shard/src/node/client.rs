@@ -36,6 +36,7 @@ use crate::{
     replica::message::{FromResponse, Input, ShardRequest, ShardResponse},
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
+    task_responses::TaskResponses,
     turns::{Turns, is_overload_error, overload_error, overloaded_leaders::OverloadedLeaders},
     unsent_statistics::UnsentStatistics,
     usage::{load::LoadMeter, traffic::Traffic},
@@ -66,6 +67,7 @@ struct ShardsInner {
     sent_members: Mutex<BTreeMap<ShardId, Vec<u64>>>,
     /// The tasks that this node's shards recently started for polls through brokers on other nodes.
     taken: Mutex<StartedTasks>,
+    task_responses: Mutex<TaskResponses>,
     /// The load of each replica on this node, while it leads.
     meters: Mutex<BTreeMap<ShardId, Arc<LoadMeter>>>,
     /// A reference count of running backups: each backup that this node writes holds a clone.
@@ -149,6 +151,7 @@ impl Shards {
             is_frozen: AtomicBool::default(),
             sent_members: Mutex::default(),
             taken: Mutex::default(),
+            task_responses: Mutex::new(TaskResponses::new(Uuid::new_v4().as_u64_pair().1)),
             opening: tokio::sync::Mutex::default(),
             meters: Mutex::default(),
             backups: Arc::default(),
@@ -310,6 +313,10 @@ impl Shards {
     /// The tasks that this node's shards recently started for polls through brokers on other nodes.
     pub(crate) fn taken_tasks(&self) -> &Mutex<StartedTasks> {
         &self.inner.taken
+    }
+
+    pub(crate) fn task_responses(&self) -> &Mutex<TaskResponses> {
+        &self.inner.task_responses
     }
 
     pub(crate) fn backups(&self) -> &Arc<()> {

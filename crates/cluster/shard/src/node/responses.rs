@@ -97,6 +97,10 @@ impl Shards {
                 let report = self.traffic().report(everspan_clock::monotonic_time(), namespace);
                 respond::<to::Traffic>(Ok((report, wire::Tagged(()))))
             }
+            NodeRequest::Responses { numbers, .. } => {
+                let states = self.task_responses().lock().states(&numbers);
+                respond::<to::Responses>(Ok((states, wire::Tagged(()))))
+            }
             NodeRequest::HandOver { shard, to } => {
                 respond::<to::HandOver>(self.hand_over_one(shard, to).await)
             }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError, TaskSource};
 use everspan_peers::Peers;
 use everspan_storage::Page;
-use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask};
+use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire::Tagged};
 use futures::future::{LocalBoxFuture, join, join_all};
 
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
     node::{client::Shards, sending::RESPONSE_TIMEOUT, wire::node_requests},
     replica::message::{FromResponse, Input, ShardRequest, TypedRequest, requests},
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},
+    task_responses::ResponseState,
 };
 
 /// How long to wait after a broker's node is lost, before searching the other nodes for the task that the broker had
@@ -27,6 +28,8 @@ use crate::{
 const TASK_SEARCH_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for asking one node about the task that a lost broker had started.
 const TASK_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for asking a node whether it has sent tasks.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The brokers' access to the shards. It is created before the shards and filled in later, since each needs the other.
 #[derive(Clone, Debug, Default)]
@@ -141,6 +144,23 @@ impl ClusterAccess for ShardTasks {
         done: Box<dyn FnOnce(Result<Receipt>) + Send>,
     ) {
         self.send_to_leader(to, requests::deliver(delivery), done);
+    }
+
+    fn ask_responses(
+        &self,
+        node: u64,
+        numbers: Vec<u64>,
+        done: Box<dyn FnOnce(Vec<ResponseState>) + Send>,
+    ) {
+        let Some(shards) = self.shards.get().cloned() else { return done(Vec::new()) };
+        if node == shards.routes().peers().me() {
+            return done(shards.task_responses().lock().states(&numbers));
+        }
+        tokio::spawn(async move {
+            let question = node_requests::Responses { numbers, extensions: Tagged(()) };
+            let answer = shards.routes().request_node(node, question, QUESTION_TIMEOUT).await;
+            done(answer.map(|(states, _)| states).unwrap_or_default());
+        });
     }
 
     fn rows(

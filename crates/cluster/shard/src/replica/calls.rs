@@ -149,6 +149,7 @@ impl<D: Driver> Replica<D> {
                 StartEffect::Another,
             )?;
         }
+        self.shard.unconfirmed.response = request.response();
         let start =
             |shard: &mut Shard| start_run(shard, start_params(at, id, request), &request.call);
         let started =

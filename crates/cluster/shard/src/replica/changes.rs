@@ -79,6 +79,7 @@ impl<D: Driver> Replica<D> {
         }
         if has_rows && !self.shard.mode.is_frozen() {
             self.outbox.take_deletions(&mut outcome.batch);
+            self.shard.unconfirmed.take_deletions(&mut outcome.batch);
         }
         let runs = std::mem::take(&mut outcome.runs);
         let open_runs = self.shard.summaries.open_runs();
@@ -109,6 +110,7 @@ impl<D: Driver> Replica<D> {
             self.armed = self.next_wake();
             self.act(Action::SendToSelf(SelfMessage::Rearm));
         }
+        self.schedule_confirmation(at);
         for run in runs {
             self.load_run(run);
         }
@@ -321,6 +323,7 @@ impl<D: Driver> Replica<D> {
     /// them.
     pub(super) fn adopt(&mut self) {
         self.refresh_queues(true);
+        self.shard.load_unconfirmed_tasks();
         self.act(Action::SendToSelf(SelfMessage::Rearm));
     }
 

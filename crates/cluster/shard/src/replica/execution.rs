@@ -262,6 +262,7 @@ impl<D: Driver> Replica<D> {
             return Some(correction);
         }
         let now = at.now;
+        self.shard.unconfirmed.response = None;
         Some(match input {
             RunInput::Call(id, request) => return self.decide_call(at, run, id, request),
             RunInput::Start { id, task, poller, note, .. } if has_large_tasks(run) => {
@@ -278,9 +279,12 @@ impl<D: Driver> Replica<D> {
             RunInput::Start { id, task, poller, note, .. } => {
                 Outcome { note, ..run.start_task(&mut self.shard, now, id, &task, &poller) }
             }
-            RunInput::StickyUnavailable(_) | RunInput::OfferSoft if self.shard.mode.is_frozen() => {
+            RunInput::StickyUnavailable(_) | RunInput::OfferSoft | RunInput::RecoverTask(_)
+                if self.shard.mode.is_frozen() =>
+            {
                 return None;
             }
+            RunInput::RecoverTask(task) => run.recover_task(&mut self.shard, now, task),
             RunInput::Timer if self.shard.mode.is_frozen() => {
                 let mut outcome = Outcome::default();
                 run.expire_callers(&mut self.shard, now, &mut outcome);
@@ -313,6 +317,7 @@ impl<D: Driver> Replica<D> {
         id: CallId,
         request: Request,
     ) -> Option<Outcome> {
+        self.shard.unconfirmed.response = request.response();
         if request.repeated_since().is_some() && self.has_handled(at, run, &request) {
             return Some(run.answer_again(&mut self.shard, at.now, id, request));
         }

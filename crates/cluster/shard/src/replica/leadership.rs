@@ -153,6 +153,7 @@ impl<D: Driver> Replica<D> {
         self.wake_due(at);
         self.rearm(at);
         // Continue what the last leader began.
+        self.schedule_confirmation(at);
         self.continue_giving(at);
         self.resume_scan(BackgroundScan::Gates);
         self.resume_scan(BackgroundScan::Orphans);

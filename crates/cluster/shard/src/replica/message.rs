@@ -5,7 +5,7 @@ pub(crate) mod request;
 
 use std::time::Duration;
 
-use everspan_execution::{message::Message, schedule::ScheduleStep};
+use everspan_execution::{message::Message, schedule::ScheduleStep, state::sent_task::SentTask};
 use everspan_replication::{LogAction, LogEvent};
 use everspan_storage::{Checkpoint, Fetch, Page};
 use everspan_types::{
@@ -22,6 +22,7 @@ use crate::{
         request_types::{CountCall, ListCall},
     },
     scans::BackgroundScan,
+    task_responses::ResponseState,
 };
 
 pub use self::{
@@ -54,6 +55,14 @@ pub enum Input<C> {
         term: u64,
         /// The receiving shard's acknowledgement, or the error of the delivery.
         taken: Result<Receipt>,
+    },
+    /// A question to a node about its responses to workers ([`Action::AskResponses`]) has ended.
+    Responses {
+        node: u64,
+        /// The Raft term in which the node was asked.
+        term: u64,
+        /// Empty if the node did not answer.
+        states: Vec<ResponseState>,
     },
     /// A request for a page of another replica's data ([`Action::Fetch`]) has ended.
     Fetched {
@@ -98,6 +107,8 @@ pub enum SelfMessage<C> {
     Rearm,
     /// The earliest deadline of the shard's runs or rate limits has come.
     Wake,
+    /// Ask whether the started tasks were sent to their workers.
+    ConfirmTasks,
     /// Housekeeping is due.
     Tick,
     /// Try again to lead in this term.
@@ -179,6 +190,8 @@ pub enum RunInput {
     ImportSchedule(CallId, ScheduleStep),
     /// No worker takes the task from its sticky queue.
     StickyUnavailable(TaskRef),
+    /// A started task has not reached its worker, or may not have.
+    RecoverTask(SentTask),
     /// One of the run's timers may be due.
     Wake,
     /// The timer for in-memory work fired: see [`RunOutput::timer`].
@@ -246,6 +259,13 @@ pub enum Action<C> {
         to: ShardId,
         delivery: Delivery,
         /// The Raft term in which the messages are sent.
+        term: u64,
+    },
+    /// Ask a node, which may be this one, what became of its responses to workers; ends with [`Input::Responses`].
+    AskResponses {
+        node: u64,
+        numbers: Vec<u64>,
+        /// The Raft term in which the node is asked.
         term: u64,
     },
     /// Fetch rows of the replica on another node; ends with [`Input::Fetched`].

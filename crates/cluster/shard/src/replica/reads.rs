@@ -29,7 +29,7 @@ use crate::{
 
 impl<D: Driver> ReadHandlers for Replica<D> {
     fn blockers(&self, _: Time, call: BlockersCall) -> Result<Option<RunBlockers>> {
-        self.blockers_with_panics(&call)
+        self.all_blockers(&call)
     }
 
     fn dependency(&self, _: Time, call: BlockersCall) -> Result<Option<RunDependency>> {

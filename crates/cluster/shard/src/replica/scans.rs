@@ -197,12 +197,12 @@ impl<D: Driver> Replica<D> {
         requested_at: Time,
         caller: D::Caller,
     ) {
-        let panicked = self.panicked_facts(of);
+        let unstored = self.unstored_facts(of);
         let step = |shard: &mut Shard| {
             let facts = shard.summaries.stuck(&shard.store, &shard.limits, requested_at, of)?;
             Ok(facts.map(|mut facts| {
-                facts.report.failing.extend(panicked.report.failing);
-                facts.cut.extend(panicked.cut);
+                facts.report.failing.extend(unstored.report.failing);
+                facts.cut.extend(unstored.cut);
                 ShardResponse::Stuck(facts)
             }))
         };

@@ -200,10 +200,12 @@ impl<D: Driver> Replica<D> {
         outcome
     }
 
-    /// The entries for runs whose decisions panic, in the stuck-execution report of one namespace or of all.
-    pub(super) fn panicked_facts(&self, of: Option<NamespaceId>) -> StuckFacts {
+    /// The entries for runs whose decisions panic or whose tasks are lost, in the stuck-execution report of one
+    /// namespace or of all.
+    pub(super) fn unstored_facts(&self, of: Option<NamespaceId>) -> StuckFacts {
         let mut facts = StuckFacts::default();
-        for (namespace, reason) in self.panicked.reasons().into_values() {
+        let lost = self.shard.unconfirmed.stuck_runs().into_values();
+        for (namespace, reason) in self.panicked.reasons().into_values().chain(lost) {
             if of.is_some_and(|of| of != namespace) {
                 continue;
             }
@@ -224,14 +226,15 @@ impl<D: Driver> Replica<D> {
         facts
     }
 
-    /// What blocks one run, including its panics.
-    pub(super) fn blockers_with_panics(&self, call: &BlockersCall) -> Result<Option<RunBlockers>> {
+    /// What blocks one run, including its panics and lost tasks.
+    pub(super) fn all_blockers(&self, call: &BlockersCall) -> Result<Option<RunBlockers>> {
         let mut found = self.shard.store.blockers(call)?;
         if let Some(run) = &mut found
             && self.shard.store.view.protocol() >= SUPERVISED_RUNS
         {
-            run.failing
-                .extend(self.panicked.reasons().remove(&run.run_id).map(|(_, reason)| reason));
+            for mut reasons in [self.panicked.reasons(), self.shard.unconfirmed.stuck_runs()] {
+                run.failing.extend(reasons.remove(&run.run_id).map(|(_, reason)| reason));
+            }
         }
         Ok(found)
     }

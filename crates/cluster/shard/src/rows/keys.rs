@@ -34,6 +34,7 @@
 //! | `e` | namespace, slot, run, workflow ID | since when the archive must lose the deleted run |
 //! | `N` | see [`super::notification`] | events for subscriptions; since protocol 14 |
 //! | `S` | see [`super::statistics`] | totals of workflow and activity types; since protocol 17 |
+//! | `j` | see [`super::sent_task`] | a started task whose sending is not confirmed yet; since protocol 18 |
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
 //! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |

@@ -10,6 +10,7 @@ use crate::{
     shard::Shard,
     slots::{PostingMap, SlotRecord},
     store::derived::DerivedRows,
+    unconfirmed_tasks::UnconfirmedTasks,
 };
 
 /// Selects in-memory state that wrongly survives when a replica stops leading. Only the simulator's deliberate bugs
@@ -53,6 +54,7 @@ impl Shard {
             gates: _,
             wakes: _,
             summaries: _,
+            unconfirmed: _,
             // Not stored.
             id: _,
             limits: _,
@@ -82,6 +84,14 @@ impl Shard {
         self.summaries.forget_waiting();
         self.store.load_derived_rows();
         self.summaries.usage.load(&self.store.table);
+        self.load_unconfirmed_tasks();
+    }
+
+    /// Loads the started tasks that may not have reached their workers. Unreadable ones are left to their timeouts.
+    pub(crate) fn load_unconfirmed_tasks(&mut self) {
+        if let Err(error) = self.unconfirmed.load(&self.store.table) {
+            error!(shard = %self.id, %error, "the tasks that were being sent to workers cannot be read");
+        }
     }
 
     /// Drops uncommitted proposals, and the state that only a leader needs.
@@ -93,6 +103,7 @@ impl Shard {
             gates,
             alarm,
             resets,
+            unconfirmed,
             // They stay until `load_to_lead` replaces them.
             mode: _,
             messages: _,
@@ -106,6 +117,7 @@ impl Shard {
             completion_bytes: _,
         } = self;
         resets.clear();
+        *unconfirmed = UnconfirmedTasks::default();
         if !kept.usage {
             summaries.usage.clear();
         }

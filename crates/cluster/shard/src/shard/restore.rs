@@ -183,6 +183,8 @@ pub fn is_local_row(key: &[u8]) -> bool {
         || key.starts_with(keys::LIST_TOTALS)
         || keys::is_derived_index(key)
         || is_of_limits
+        // They name nodes of the old cluster.
+        || key.starts_with(crate::rows::sent_task::PREFIX)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use everspan_visibility as visibility;
 
 use crate::{
     outcome::Outcome,
-    rows::{keys, wake::WakeRange},
+    rows::{keys, sent_task, wake::WakeRange},
     run::Run,
     slots::SlotTransfer,
     store::{ShardStore, archive::archive_keys},
@@ -262,13 +262,14 @@ impl ShardStore {
     ) -> Result<Option<Info>> {
         // The run may have been deleted since it was indexed.
         let Some(run) = self.load_any(id)? else { return Ok(None) };
-        let prefix = keys::run(id);
         let mut take = |key: Bytes, value: Bytes| {
             *size += key.len() + value.len();
             rows.put(key, value);
         };
-        for (key, value) in self.scan(&prefix, &keys::past(&prefix), usize::MAX)? {
-            take(key, value);
+        for prefix in [keys::run(id), sent_task::of_run(id)] {
+            for (key, value) in self.scan(&prefix, &keys::past(&prefix), usize::MAX)? {
+                take(key, value);
+            }
         }
         for key in self.other_keys(&run)? {
             if let Some(value) = self.get(&key)? {

@@ -64,6 +64,10 @@ impl AckLogWriter {
 }
 
 impl CallObserver for AckLogWriter {
+    fn counts_tasks(&self) -> bool {
+        true
+    }
+
     fn answered(&self, call: &AnsweredCall<'_>) {
         let Ok(answer) = call.answer else { return };
         let at_ms = now().as_nanos() / 1_000_000;

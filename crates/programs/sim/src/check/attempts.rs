@@ -34,7 +34,8 @@ fn committed_states<'a>(
     states.filter(|activity| stamp(activity) == Some(task.stamp))
 }
 
-/// A worker gets only attempts whose start is committed. Their numbers ascend, within the retry policy.
+/// A worker gets only attempts whose start is committed. Their numbers ascend, within the retry policy. A number
+/// starts again only if no worker ever gets its earlier start.
 pub(super) fn numbers(run: &Run, record: &Observations, _: &Histories) -> CheckResult {
     for task in record.attempts.get(&run.id).into_iter().flatten() {
         if !committed_states(run, task).any(|activity| activity.attempt == task.attempt) {
@@ -46,6 +47,8 @@ pub(super) fn numbers(run: &Run, record: &Observations, _: &Histories) -> CheckR
         Call::UnpauseActivity(r) => r.reset_attempts,
         _ => false,
     };
+    let delivered = || record.attempts.get(&run.id).into_iter().flatten();
+    let is_delivered = |stamp| delivered().any(|task| Some(task.stamp) == stamp);
     let mut starts = BTreeMap::new();
     for (commit, old, new) in changes(run) {
         let (id, attempt, most) = (new.scheduled_event_id, new.attempt, new.retry.maximum_attempts);
@@ -54,8 +57,8 @@ pub(super) fn numbers(run: &Run, record: &Observations, _: &Histories) -> CheckR
         }
         if new.started.is_some()
             && stamp(new) != stamp(old)
-            && let Some((since, last)) = starts.insert(id, (commit, attempt))
-            && attempt <= last
+            && let Some((since, last, earlier)) = starts.insert(id, (commit, attempt, stamp(new)))
+            && (attempt < last || attempt == last && is_delivered(earlier))
             && !record.may_have_called(run, TimeSpan::between(since, commit), resets)
         {
             return Err(format!("attempt {attempt} of activity {id} started after attempt {last}"));

@@ -51,7 +51,7 @@ impl NodeContext<'_> {
                 *sent = wire::from_bytes(&wire::to_bytes(sent))
                     .map_err(|e| Error::internal(e.to_string()))?;
             }
-            PeerRequest::Meta(_) => {}
+            PeerRequest::Meta(_) | PeerRequest::Responses(_) => {}
         }
         Ok(())
     }

@@ -138,7 +138,7 @@ impl Machine {
         }
         let mut log = self.open_log(setup)?;
         log.set_waiting_bytes_max(setup.waiting_bytes_max);
-        let mut post = Mailboxes::new(self.id, setup, self.versions.clone(), new_broker(cx));
+        let mut post = Mailboxes::new(cx.at, setup, self.versions.clone(), new_broker(cx));
         post.routes.set_placed(placing);
         if !post.nodes.is_alone() {
             cx.after(LOG_TICK, NodeEvent::LogTick);

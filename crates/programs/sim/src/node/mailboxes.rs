@@ -10,7 +10,7 @@ use everspan_meta::replica::Input as MetaInput;
 use everspan_peers::{Health, HealthMonitor, SlowCause};
 use everspan_replication::{Beat, LogAction, LogEvent, Message as LogTalk};
 use everspan_shard::{
-    Routes, ShardMap,
+    Routes, ShardMap, TaskResponses,
     message::{Input, RunInput},
 };
 use everspan_storage::Checkpoint;
@@ -24,6 +24,7 @@ use super::{
     snapshot::SharedSnapshot,
 };
 use crate::{
+    message::NodeProcessId,
     message::{PeerRequestId, ShardCaller},
     sched::{Addr, NodeEvent},
     setup::Setup,
@@ -59,6 +60,7 @@ pub(crate) enum LogMessage {
 pub(crate) struct Mailboxes {
     boxes: BTreeMap<Addr, VecDeque<MailboxMessage>>,
     pub(crate) requests: OpenRequests,
+    pub(crate) responses: TaskResponses,
     pub(crate) nodes: SimNodes,
     pub(crate) routes: Routes<SimNodes>,
     pub(crate) owners: Owners<SimNodes>,
@@ -78,11 +80,17 @@ pub(crate) struct Mailboxes {
 }
 
 impl Mailboxes {
-    pub(super) fn new(me: u64, setup: &Setup, shown: SharedSnapshot, broker: SimBroker) -> Self {
-        let nodes = SimNodes::new(me, setup);
+    pub(super) fn new(
+        at: NodeProcessId,
+        setup: &Setup,
+        shown: SharedSnapshot,
+        broker: SimBroker,
+    ) -> Self {
+        let nodes = SimNodes::new(at.node, setup);
         Self {
             boxes: BTreeMap::new(),
             requests: OpenRequests::default(),
+            responses: TaskResponses::new(at.generation << 32),
             routes: Routes::new(nodes.clone(), setup.nodes(), setup.all_shards()),
             owners: Owners::new(nodes.clone()),
             broker,

@@ -4,6 +4,7 @@
 mod brokers;
 mod lost_tasks;
 pub(super) mod reservations;
+mod responses;
 mod shards;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -98,6 +99,12 @@ pub(crate) enum PendingRequest {
         node: u64,
         number: u64,
     },
+    /// A shard's question about a node's responses to workers.
+    Responses {
+        shard: ShardId,
+        node: u64,
+        term: u64,
+    },
     /// A change to the meta group's state.
     Change(PendingChange),
     /// A page of the meta group's rows.
@@ -118,6 +125,7 @@ impl PendingRequest {
             PendingRequest::OutgoingRequest(outgoing) => Some(outgoing.node),
             PendingRequest::ForwardedPoll { node, .. }
             | PendingRequest::Rows { node, .. }
+            | PendingRequest::Responses { node, .. }
             | PendingRequest::MetaRows { node, .. } => Some(*node),
         }
     }
@@ -256,6 +264,7 @@ impl Mailboxes {
             PeerRequest::Shard(shard, shard_request) => {
                 self.request_local(cx, peer_request_id, shard, shard_request)
             }
+            PeerRequest::Responses(numbers) => self.tell_responses(cx, peer_request_id, &numbers),
             PeerRequest::Meta(request) => self.request_local_meta(cx, peer_request_id, request),
             PeerRequest::Broker(request) => self.request_local_broker(cx, peer_request_id, request),
         }
@@ -285,6 +294,14 @@ impl Mailboxes {
             None | Some(PendingRequest::OutgoingRequest(_)) => {}
             Some(PendingRequest::Change(changing)) => {
                 self.handle_change_reply(cx, changing, outcome)
+            }
+            Some(PendingRequest::Responses { shard, node, term }) => {
+                let states = match outcome {
+                    Ok(NodeReply::Responses(states)) => states,
+                    _ => Vec::new(),
+                };
+                let input = Input::Responses { node, term, states };
+                self.send(cx, Addr::Shard(shard.0), MailboxMessage::Shard(input));
             }
             Some(PendingRequest::MetaRows { number, .. }) => self.fetched_meta(cx, number, outcome),
             Some(PendingRequest::Rows { shard, number, .. }) => {
@@ -327,6 +344,7 @@ impl Mailboxes {
             | Some(
                 PendingRequest::ForwardedPoll { .. }
                 | PendingRequest::Rows { .. }
+                | PendingRequest::Responses { .. }
                 | PendingRequest::MetaRows { .. },
             ) => {}
             Some(PendingRequest::Change(changing)) => self.decide(cx, changing),

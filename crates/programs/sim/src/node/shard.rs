@@ -395,6 +395,9 @@ impl ShardShell {
                         Purpose::Delivery(shard, term),
                     );
                 }
+                Action::AskResponses { node, numbers, term } => {
+                    post.ask_responses(cx, (shard, term), node, numbers);
+                }
                 Action::Fetch(fetch) => post.request_rows(cx, shard, fetch),
                 // The simulation does it: see `Simulation::lead_elsewhere`.
                 Action::LeadElsewhere => {}

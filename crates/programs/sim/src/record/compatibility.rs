@@ -58,6 +58,7 @@ pub(crate) fn new_request(peer_request: &PeerRequest, protocol: u8) -> Option<St
         PeerRequest::Broker(request) => new_variant(request, BROKER_REQUESTS, protocol),
         // Only the simulated operator requests changes.
         PeerRequest::Meta(_) => None,
+        PeerRequest::Responses(_) => (protocol < 18).then(|| "Responses".to_owned()),
     }
 }
 

@@ -32,6 +32,8 @@ pub(crate) struct TaskWait {
 pub(crate) struct TaskWaits {
     open: BTreeMap<RunId, Vec<TaskWait>>,
     ended: Vec<TaskWait>,
+    /// The started attempts that may be retried, by their stamps, and since when.
+    pub(crate) retryable: BTreeMap<RunId, BTreeMap<u32, Time>>,
     pub(crate) healthy_since: Time,
 }
 
@@ -39,7 +41,16 @@ impl TaskWaits {
     /// Records a run's committed state, or that the run is gone.
     pub(super) fn record(&mut self, now: Time, run: RunId, state: Option<&State>) {
         let mut before = self.open.remove(&run).unwrap_or_default();
+        let started_before = self.retryable.remove(&run).unwrap_or_default();
         if let Some(state) = state.filter(|state| state.is_running()) {
+            let retryable = state.activities.values().filter(|activity| {
+                let is_last = (1..=activity.attempt).contains(&activity.retry.maximum_attempts);
+                !is_last && !activity.cancel_requested && activity.paused.is_none()
+            });
+            for stamp in retryable.filter_map(|activity| Some(activity.started.as_ref()?.stamp)) {
+                let since = started_before.get(&stamp).copied().unwrap_or(now);
+                self.retryable.entry(run).or_default().insert(stamp, since);
+            }
             let soft = soft_task(state);
             for task in waiting_tasks(state).into_iter().filter(|t| soft.as_ref() != Some(t)) {
                 let known = before.iter().position(|wait| wait.task == task);

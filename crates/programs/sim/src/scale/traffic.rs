@@ -73,6 +73,7 @@ impl TrafficCounter {
                 let bytes = match &**outcome {
                     Ok(NodeReply::Shard(answer)) => response_len(answer),
                     Ok(NodeReply::PollReply(reply)) => Some(to_bytes(reply).len()),
+                    Ok(NodeReply::Responses(states)) => Some(to_bytes(states).len()),
                     Ok(NodeReply::Done) => Some(to_bytes(&()).len()),
                     Ok(NodeReply::Meta(_)) | Err(_) => None,
                 };
@@ -108,6 +109,9 @@ fn describe(peer_request: &PeerRequest) -> (&'static str, Option<usize>) {
                 _ => "between brokers",
             };
             (kind, Some(to_bytes(request).len()))
+        }
+        PeerRequest::Responses(numbers) => {
+            ("confirmations of tasks", Some(to_bytes(numbers).len()))
         }
         PeerRequest::Meta(_) => (OTHER, None),
     }

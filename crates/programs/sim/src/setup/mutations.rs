@@ -46,6 +46,10 @@ mutations! {
     EarlyTimers: [Timers], |s| s.seconds(10);
     /// A worker gets an activity before its start is recorded.
     ForgetStarts: [TaskOnce], |s| s.seconds(5).faults(1_000, &["a proposal finds no room"]);
+    /// A node reports that it has sent no task.
+    DenySentTasks: [TaskOnce], |s| s.seconds(10);
+    /// A node reports every response as still open.
+    NeverEndResponses: [StrandedTasks], |s| s.seconds(40);
     /// A deposed leader answers reads.
     StaleReads: [TrueRefusals], |s| s.hanging_logs().crowd(6).mostly_reads();
     /// A new leader treats workflow IDs as unused if it has not seen them itself.

@@ -1,4 +1,7 @@
-//! Checks that a healthy cluster is prompt: no task waits beside a poll of its queue, and no wake-up is overdue.
+//! Checks that a healthy cluster is prompt: no task waits beside a poll of its queue, none is stranded on its way to a
+//! worker, and no wake-up is overdue.
+
+use std::time::Duration;
 
 use everspan_types::QueueKey;
 
@@ -9,7 +12,27 @@ use crate::{
     violation::Check,
 };
 
+/// Longest time until an attempt that no worker has received is offered again.
+const STRANDED_MAX: Duration = Duration::from_secs(15);
+
 impl Simulation {
+    pub(super) fn check_stranded_tasks(&mut self) {
+        let (waits, since) = (&self.record.task_waits, self.sched.now - STRANDED_MAX);
+        // Earlier protocols leave such attempts to their timeouts.
+        if waits.healthy_since > since || self.setup.upgrade.is_some() {
+            return;
+        }
+        let stranded = waits.retryable.iter().find(|(run, attempts)| {
+            let delivered = || self.record.attempts.get(&run.to_string()).into_iter().flatten();
+            attempts.iter().any(|(stamp, at)| *at < since && delivered().all(|t| t.stamp != *stamp))
+        });
+        if let Some(what) =
+            stranded.map(|(run, _)| format!("no worker has an attempt of run {run}"))
+        {
+            self.record.fail(Check::StrandedTasks, what);
+        }
+    }
+
     /// Compares the long polls that have ended with the tasks that waited meanwhile.
     pub(super) fn check_matching(&mut self) {
         if !self.is_healthy() {

@@ -71,6 +71,7 @@ impl Frontend {
         }
         let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
         if let Some(task) = &mut response.eager_activity_task {
+            cx.add_task(&task.task_token);
             everspan_broker::count_eager(TaskKind::Activity, 1);
             task.workflow_namespace.clone_from(&namespace.name);
             call_tracking::record_given(&task.task_token);

@@ -9,7 +9,8 @@ use std::{
 use ::http::{HeaderMap, HeaderValue, header::USER_AGENT};
 use everspan_clock::now;
 use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
-use everspan_types::{Principal, Sdk, Time};
+use everspan_shard::TaskResponse;
+use everspan_types::{Principal, ResponseId, Sdk, Time};
 
 use crate::{flooding::FloodGuard, memory::CallMemory};
 
@@ -47,6 +48,8 @@ pub(crate) struct CallContext {
     pub(crate) memory_wait: Duration,
     /// That of the call's gRPC connection, if it has one.
     pub(super) flood_guard: Option<Arc<FloodGuard>>,
+    /// Set if the call's response may take tasks to a worker, and the node tracks whether it is sent.
+    pub(super) response: Option<Arc<TaskResponse>>,
 }
 
 /// The client's name, version and features, from the call's metadata.
@@ -123,6 +126,18 @@ impl CallContext {
         (all - ANSWER_MARGIN.min(all / 4)).saturating_sub(self.arrived.elapsed())
     }
 
+    /// Identifies the call's response to the shards that start tasks for it.
+    pub(super) fn response_id(&self) -> Option<ResponseId> {
+        self.response.as_deref().map(TaskResponse::id)
+    }
+
+    /// Records a task of the call's response. A handler must do so for each, or the task is offered again.
+    pub(super) fn add_task(&self, token: &[u8]) {
+        if let Some(response) = &self.response {
+            response.add_task(token);
+        }
+    }
+
     /// The context of a call within the process.
     pub(crate) fn new(metadata: &HeaderMap, who: CallerIdentity) -> Self {
         Self::with_memory(metadata, who, Arc::new(CallMemory::without_connection()))
@@ -147,6 +162,7 @@ impl CallContext {
             memory,
             memory_wait: Duration::ZERO,
             flood_guard: None,
+            response: None,
         }
     }
 }

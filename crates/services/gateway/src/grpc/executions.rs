@@ -32,7 +32,8 @@ impl Frontend {
         let is_attached = r.on_conflict_options.is_some_and(|o| o.attach_request_id);
         let attached = is_attached.then(|| r.request_id.clone());
         let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
-        if response.eager_workflow_task.is_some() {
+        if let Some(task) = &response.eager_workflow_task {
+            cx.add_task(&task.task_token);
             everspan_broker::count_eager(TaskKind::Workflow, 1);
         }
         let (namespace, run_id) = (&namespace.name, &response.run_id);

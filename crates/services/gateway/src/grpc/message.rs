@@ -8,12 +8,14 @@ use std::{
     error::Error,
     io::{Read, Write},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use ::http::{HeaderMap, HeaderValue, Response, header::CONTENT_TYPE};
 use bytes::{Buf, Bytes, BytesMut};
+use everspan_shard::TaskResponse;
 use flate2::{Compression, bufread::MultiGzDecoder, write::GzEncoder};
 use http_body::Frame;
 use http_body_util::BodyExt;
@@ -259,7 +261,8 @@ pub(crate) fn respond(
     let is_gzip = wants_gzip && length >= COMPRESSED_MIN;
     let framed = if is_gzip { compress(message.as_message())? } else { message.0 };
     let framed = memory.count_response(framed);
-    let mut response = Response::new(MessageBody { framed: Some(framed), has_trailers: true });
+    let mut response =
+        Response::new(MessageBody { framed: Some(framed), has_trailers: true, tasks: None });
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     if is_gzip {
@@ -303,6 +306,14 @@ fn compress(message: &[u8]) -> Result<Bytes, Status> {
 pub(crate) struct MessageBody {
     framed: Option<Bytes>,
     has_trailers: bool,
+    tasks: Option<Arc<TaskResponse>>,
+}
+
+impl MessageBody {
+    /// Makes the body record whether its tasks are sent.
+    pub(super) fn with_tasks(self, tasks: Option<Arc<TaskResponse>>) -> Self {
+        Self { tasks, ..self }
+    }
 }
 
 impl http_body::Body for MessageBody {
@@ -318,6 +329,10 @@ impl http_body::Body for MessageBody {
         }
         if !std::mem::take(&mut self.has_trailers) {
             return Poll::Ready(None);
+        }
+        // No client accepts a message without the status that follows it.
+        if let Some(tasks) = self.tasks.take() {
+            tasks.record_sent();
         }
         let mut trailers = HeaderMap::with_capacity(1);
         trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));

@@ -48,8 +48,19 @@ pub(crate) struct Method {
     /// Decodes a request. The method only runs when the answer is polled.
     pub(crate) begin:
         for<'f> fn(&'f Frontend, CallContext, Bytes) -> Result<DecodedCall<'f>, DecodeError>,
+    /// True if the response may have activity or workflow tasks. The handler then calls [`CallContext::add_task`].
+    pub(crate) returns_tasks: bool,
     metrics: OnceLock<RpcMetrics>,
 }
+
+/// The RPCs whose responses may have activity or workflow tasks.
+const TASK_RPCS: [&str; 5] = [
+    "PollWorkflowTaskQueue",
+    "PollActivityTaskQueue",
+    "RespondWorkflowTaskCompleted",
+    "StartWorkflowExecution",
+    "StartActivityExecution",
+];
 
 impl Method {
     /// The RPC's metrics. Their series begin with its first call.
@@ -168,6 +179,7 @@ macro_rules! methods {
                     answer!($state [<$name:snake>], frontend, cx),
                 )
             },
+            returns_tasks: TASK_RPCS.contains(&stringify!($name)),
             metrics: OnceLock::new(),
         },)*)*]
         }

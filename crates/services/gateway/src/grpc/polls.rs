@@ -145,7 +145,8 @@ impl Frontend {
         let peers = &self.inner.peers;
         let is_sticky = is_sticky && peers.may_send(QUEUE_LISTS);
         let principal = self.principal(cx);
-        let poller = Poller { request_id, queue: key.name.clone(), is_sticky, principal, ..poller };
+        let (queue, response) = (key.name.clone(), cx.response_id());
+        let poller = Poller { request_id, queue, is_sticky, principal, response, ..poller };
         let task = self.while_primary(pin!(self.inner.brokers.poll(key, poller, wait))).await;
         open.end(matches!(task, Ok(Some(_))));
         if let Ok(task) = &task {
@@ -172,7 +173,10 @@ impl Frontend {
         };
         let queue = r.task_queue.as_ref();
         match self.poll(&cx, &namespace, TaskKind::Workflow, queue, poller).await? {
-            Some(StartedTask::Workflow(task)) => Ok(*task),
+            Some(StartedTask::Workflow(task)) => {
+                cx.add_task(&task.response.task_token);
+                Ok(*task)
+            }
             _ => Ok(PolledWorkflowTask::default()),
         }
     }
@@ -202,6 +206,7 @@ impl Frontend {
         match self.poll(&cx, &namespace, TaskKind::Activity, queue, poller).await? {
             Some(StartedTask::Activity(mut task)) => {
                 task.workflow_namespace.clone_from(&namespace.name);
+                cx.add_task(&task.task_token);
                 call_tracking::record_given(&task.task_token);
                 Ok(*task)
             }

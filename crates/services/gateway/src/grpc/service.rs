@@ -80,8 +80,17 @@ impl Services {
         let wants_gzip = message::wants_gzip(&headers);
         // A call may wait for minutes, and needs no headers for that.
         drop(headers);
+        // Injected faults hold tasks back, and lose them on purpose.
+        let is_tracked = method.returns_tasks && frontend.faults().is_none();
+        let tasks = is_tracked.then(|| frontend.shards().begin_response()).flatten().map(Arc::new);
+        cx.response.clone_from(&tasks);
         let answer = serve(frontend, method, cx, request)?.instrument(span).await?;
-        message::respond(answer, wants_gzip, &memory)
+        if let (Some(tasks), Some(observer)) = (&tasks, &frontend.inner.observer)
+            && observer.counts_tasks()
+        {
+            tasks.record_sent();
+        }
+        Ok(message::respond(answer, wants_gzip, &memory)?.map(|body| body.with_tasks(tasks)))
     }
 }
 

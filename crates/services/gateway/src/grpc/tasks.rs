@@ -130,7 +130,11 @@ impl Frontend {
         everspan_broker::count_eager(TaskKind::Activity, response.activity_tasks.len());
         for task in &mut response.activity_tasks {
             task.workflow_namespace.clone_from(&namespace.name);
+            cx.add_task(&task.task_token);
             call_tracking::record_given(&task.task_token);
+        }
+        if let Some(task) = &response.workflow_task {
+            cx.add_task(&task.task_token);
         }
         Ok(response)
     }

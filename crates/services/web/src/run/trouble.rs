@@ -259,6 +259,7 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         | StuckCause::WorkerGone
         | StuckCause::WorkersBusy
         | StuckCause::ServerError
+        | StuckCause::TaskLost
         | StuckCause::UpdatesBlocked => Blocker::Workers(group.clone()),
     };
     Some(Trouble { blocker, since: group.since, is_stuck: group.cause.is_stuck() })

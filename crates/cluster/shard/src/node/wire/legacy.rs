@@ -122,7 +122,7 @@ pub(crate) fn for_node(request: &Node, protocol: u8) -> Option<Old> {
         Node::Sizes {} => Old::Sizes,
         Node::Usage { position } => Old::Usage { position },
         // The sender of a later request checks the protocol.
-        Node::DetailedStatuses {} | Node::Traffic { .. } => return None,
+        Node::DetailedStatuses {} | Node::Traffic { .. } | Node::Responses { .. } => return None,
     })
 }
 

@@ -17,6 +17,7 @@ use crate::{
         members::{ReplicaDetails, ReplicaStatus},
     },
     replica::request_types::{HoldStep, ListCall},
+    task_responses::ResponseState,
     usage::{
         load::{NodeSizes, ShardLoad},
         totals::{TotalsPage, TotalsPosition},
@@ -80,4 +81,6 @@ node_requests! {
     DetailedStatuses {} -> Vec<(ReplicaStatus, Tagged<ReplicaDetails>)>;
     /// The node's heaviest users in the last minute, of one namespace or of all.
     Traffic { namespace: Option<NamespaceId> } -> (TrafficReport, Tagged<()>);
+    /// What became of the node's responses to workers with these numbers.
+    Responses { numbers: Vec<u64>, extensions: Tagged<()> } -> (Vec<ResponseState>, Tagged<()>);
 }

@@ -7,7 +7,7 @@ use everspan_broker::{
     broker::message::Input,
     owners::{BrokerMessage, IncomingRequest, OutgoingRequest, RETRY_PAUSE},
 };
-use everspan_types::{Poller, QueueKey};
+use everspan_types::{Poller, QueueKey, StartedTask};
 
 use super::{PendingPoll, PendingRequest};
 use crate::{
@@ -125,6 +125,7 @@ impl Mailboxes {
         wait: Duration,
     ) {
         let search = PollSearch::new(queue, cx.sched.now + wait);
+        let poller = Poller { response: self.begin_response(cx), ..poller };
         self.go_on_polling(cx, PendingPoll { id, search, poller, target: None });
     }
 
@@ -153,6 +154,10 @@ impl Mailboxes {
         match poll.search.handle_reply(cx.sched.now, polled) {
             PollStep::Done(task) => {
                 let now = cx.now();
+                // Some workers cancel their polls while the response is being written.
+                let is_activity = matches!(task, Some(StartedTask::Activity(_)));
+                let task = task.filter(|_| !is_activity || !cx.sched.rng.chance(3));
+                self.end_response(cx, &poll.poller, task.as_ref());
                 let task = task.map(|task| api_bugs::on_task(cx.setup.mutation, task));
                 cx.record.hand_out(cx.sched, now, poll.id, task);
             }
@@ -228,7 +233,11 @@ impl Mailboxes {
         let found = self.requests.open.iter().find(|(_, open)| is_it(open)).map(|(n, _)| *n);
         let Some(number) = found else { return };
         let peer_request_id = PeerRequestId { at: cx.at, number, attempt: None };
-        match self.requests.open.remove(&number).and_then(|open| open.target()) {
+        let open = self.requests.open.remove(&number);
+        if let Some(PendingRequest::Poll(poll)) = &open {
+            self.end_response(cx, &poll.poller, None);
+        }
+        match open.and_then(|open| open.target()) {
             Some(node) => cx.send(node, PeerMessage::Drop(peer_request_id)),
             None => self.drop_poll(cx, peer_request_id),
         }
