@@ -43,8 +43,9 @@ pub enum Promise {
     Terminated,
     /// The activity of this event is completed.
     ActivityCompleted(i64),
-    /// A worker got an attempt of the activity of this event. The second number identifies the attempt.
-    ActivityGiven(i64, u32),
+    /// A worker got an attempt of the activity of this event. The second number identifies the attempt even after a
+    /// reset, and the third is the attempt's own.
+    ActivityGiven(i64, u32, i32),
     /// Somebody deletes the workflow. Nothing else is promised then.
     Deleted,
 }
@@ -154,7 +155,12 @@ pub fn acknowledged(
                 api::PollActivityTaskQueueResponse,
             >(request, answer)?;
             if let Some((id, run, event)) = activity(&a.task_token) {
-                record(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&a)));
+                record(
+                    &r.namespace,
+                    &id,
+                    &run,
+                    Promise::ActivityGiven(event, attempt(&a), a.attempt),
+                );
             }
         }
         "RespondWorkflowTaskCompleted" => {
@@ -164,7 +170,8 @@ pub fn acknowledged(
             >(request, answer)?;
             for task in a.activity_tasks {
                 if let Some((id, run, event)) = activity(&task.task_token) {
-                    record(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&task)));
+                    let given = Promise::ActivityGiven(event, attempt(&task), task.attempt);
+                    record(&r.namespace, &id, &run, given);
                 }
             }
         }
@@ -299,7 +306,7 @@ mod tests {
             promises("PollActivityTaskQueue", &request, &answer)
         };
         let first = promises_of(task("order", 7, 1));
-        assert!(matches!(first[..], [Promise::ActivityGiven(5, _)]), "{first:?}");
+        assert!(matches!(first[..], [Promise::ActivityGiven(5, _, 1)]), "{first:?}");
         assert_eq!(promises_of(task("order", 8, 1)), first, "a second start of the same attempt");
         assert_ne!(promises_of(task("order", 7, 2)), first);
         assert_eq!(promises_of(task("temporal-sys-activity:a", 7, 1)), [], "it has no workflow");

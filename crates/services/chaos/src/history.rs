@@ -1,16 +1,22 @@
 //! Extracts facts from a run's history, and finds inconsistencies within it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    time::Duration,
+};
 
 use everspan_proto::{
-    enums::TimeoutType,
+    enums::{PendingActivityState, TimeoutType},
     failure::{Failure, failure::FailureInfo},
     history::{HistoryEvent, history_event::Attributes},
+    workflow::PendingActivityInfo,
 };
-use everspan_types::Time;
+use everspan_types::{Time, lost_attempt};
 
 /// Longest reason of a repetition, in characters.
 const REASON_MAX: usize = 80;
+/// The server recovers a lost attempt sooner than this.
+const STRANDED_AFTER: Duration = Duration::from_secs(15);
 
 /// An activity that ran again, and why.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,12 +43,20 @@ pub struct RunFacts {
     pub(crate) is_closed: bool,
     /// What no history may hold.
     pub(crate) wrong: Vec<String>,
+    /// The scheduled events and numbers of the attempts that timed out, or have run for [`STRANDED_AFTER`].
+    pub(crate) unanswered: Vec<(i64, i32)>,
+    /// The same of those that the server retried, since they may not have reached a worker.
+    pub(crate) presumed_lost: Vec<(i64, i32)>,
     /// How often activities ran again.
     pub repetitions: BTreeMap<Repetition, u32>,
     /// Other runs of the workflow that the events name.
     pub other_runs: BTreeSet<String>,
     events: i64,
     types: HashMap<i64, String>,
+    /// The last scheduled event of each activity ID.
+    scheduled: HashMap<String, i64>,
+    /// The last attempt of each closed activity.
+    attempts: HashMap<i64, i32>,
     timers: HashMap<i64, Time>,
     once: HashSet<(i32, i64)>,
 }
@@ -67,6 +81,28 @@ impl RunFacts {
         }
         if let Some(attributes) = &event.attributes {
             self.read_event(event, attributes);
+        }
+    }
+
+    /// Takes a pending activity, after all events.
+    pub fn take_pending(&mut self, now: Time, activity: &PendingActivityInfo) {
+        let Some(&event) = self.scheduled.get(&activity.activity_id) else { return };
+        self.record_retry(event, activity.attempt, activity.last_failure.as_ref());
+        let started = activity.last_started_time.as_ref().map(Time::from_proto);
+        if activity.state() == PendingActivityState::Started
+            && started.is_some_and(|at| now.since(at) >= STRANDED_AFTER)
+        {
+            self.unanswered.push((event, activity.attempt));
+        }
+    }
+
+    /// Records why the attempt before this one ended. Nothing tells that of earlier ones.
+    fn record_retry(&mut self, event: i64, attempt: i32, failure: Option<&Failure>) {
+        let Some(failure) = failure else { return };
+        if matches!(failure.failure_info, Some(FailureInfo::TimeoutFailureInfo(_))) {
+            self.unanswered.push((event, attempt - 1));
+        } else if lost_attempt::is_lost_task(failure) {
+            self.presumed_lost.push((event, attempt - 1));
         }
     }
 
@@ -125,9 +161,12 @@ impl RunFacts {
             A::ActivityTaskScheduledEventAttributes(a) => {
                 let name = a.activity_type.as_ref().map(|kind| kind.name.clone());
                 self.types.insert(event.event_id, name.unwrap_or_default());
+                self.scheduled.insert(a.activity_id.clone(), event.event_id);
             }
             A::ActivityTaskStartedEventAttributes(a) => {
                 self.happens_once(event, a.scheduled_event_id);
+                self.attempts.insert(a.scheduled_event_id, a.attempt);
+                self.record_retry(a.scheduled_event_id, a.attempt, a.last_failure.as_ref());
                 if a.attempt > 1 {
                     let activity = self.types.get(&a.scheduled_event_id).cloned();
                     let repetition = Repetition {
@@ -137,6 +176,10 @@ impl RunFacts {
                     let times = u32::try_from(a.attempt - 1).unwrap_or(0);
                     *self.repetitions.entry(repetition).or_default() += times;
                 }
+            }
+            A::ActivityTaskTimedOutEventAttributes(a) => {
+                let attempt = self.attempts.get(&a.scheduled_event_id);
+                self.unanswered.extend(attempt.map(|attempt| (a.scheduled_event_id, *attempt)));
             }
             A::ActivityTaskCompletedEventAttributes(a) => {
                 self.happens_once(event, a.scheduled_event_id);

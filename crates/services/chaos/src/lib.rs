@@ -41,4 +41,4 @@ pub use fault::{Breakage, FaultKind, PAUSE_COMMAND, PlannedFault};
 pub use history::{Repetition, RunFacts};
 pub use report::{AcknowledgedCounts, ChaosReport};
 pub use suffering::Suffering;
-pub use verdict::breaches;
+pub use verdict::{LostAttempts, breaches};

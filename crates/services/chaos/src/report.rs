@@ -6,6 +6,7 @@ use crate::{
     acknowledged::{Acknowledgement, Promise},
     fault::{FaultKind, Seconds},
     history::Repetition,
+    verdict::LostAttempts,
 };
 
 /// Most broken promises, and most repeated activities, that the report names.
@@ -63,6 +64,7 @@ pub struct ChaosReport {
     pub acknowledged: AcknowledgedCounts,
     /// How often activities ran again.
     pub repetitions: BTreeMap<Repetition, u32>,
+    pub lost_attempts: LostAttempts,
     /// Broken promises: the workflow, and what is wrong.
     pub breaches: Vec<(String, String)>,
     /// What could not be checked, and why.
@@ -121,6 +123,11 @@ impl fmt::Display for ChaosReport {
         if let Some(rest) = repetitions.len().checked_sub(LINES_MAX).filter(|rest| *rest > 0) {
             writeln!(f, "  and {rest} more")?;
         }
+        let LostAttempts { stranded, repeated } = self.lost_attempts;
+        writeln!(
+            f,
+            "Activity attempts: {stranded} stranded without a worker, {repeated} repeated although a worker had them."
+        )?;
         for what in &self.unchecked {
             writeln!(f, "Not checked: {what}")?;
         }

@@ -1,6 +1,6 @@
 //! Compares what was acknowledged with the histories.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::{
     acknowledged::{Acknowledgement, Promise},
@@ -46,7 +46,7 @@ pub fn breaches(
                     runs.get(run_id).is_some_and(|run| run.activities.contains(event));
                 (!is_recorded).then(|| format!("result of the activity of event {event}"))
             }
-            Promise::ActivityGiven(event, stamp) => {
+            Promise::ActivityGiven(event, stamp, _) => {
                 *given.entry((run_id, *event, *stamp)).or_default() += 1;
                 None
             }
@@ -63,6 +63,31 @@ pub fn breaches(
         ));
     }
     found
+}
+
+/// The activity attempts that faults have hit on their way to workers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LostAttempts {
+    /// No worker got them, and they waited for their timeout, or still do.
+    pub stranded: usize,
+    /// A worker got them, but the server could not know that, and retried them.
+    pub repeated: usize,
+}
+
+impl LostAttempts {
+    /// Adds those of one workflow ID.
+    pub fn add(&mut self, acknowledged: &[Acknowledgement], runs: &BTreeMap<String, RunFacts>) {
+        let given = acknowledged.iter().filter_map(|one| match one.promise {
+            Promise::ActivityGiven(event, _, attempt) => Some((&one.run_id, (event, attempt))),
+            _ => None,
+        });
+        let given: HashSet<_> = given.collect();
+        for (run_id, run) in runs {
+            let is_given = |attempt: &&(i64, i32)| given.contains(&(run_id, **attempt));
+            self.stranded += run.unanswered.iter().filter(|attempt| !is_given(attempt)).count();
+            self.repeated += run.presumed_lost.iter().filter(is_given).count();
+        }
+    }
 }
 
 #[cfg(test)]
@@ -89,8 +114,8 @@ mod tests {
         let kept = [
             acknowledged("one", Promise::Started),
             acknowledged("", Promise::Signaled("b".into())),
-            acknowledged("one", Promise::ActivityGiven(5, 1)),
-            acknowledged("one", Promise::ActivityGiven(5, 2)),
+            acknowledged("one", Promise::ActivityGiven(5, 1, 1)),
+            acknowledged("one", Promise::ActivityGiven(5, 2, 2)),
         ];
         assert_eq!(breaches(&kept, &runs), [""; 0]);
         for (promise, words) in [
@@ -108,9 +133,20 @@ mod tests {
 
     #[test]
     fn activity_attempt_dispatched_twice_is_a_violation() {
-        let given = || acknowledged("one", Promise::ActivityGiven(5, 1));
+        let given = || acknowledged("one", Promise::ActivityGiven(5, 1, 1));
         let found = breaches(&[given(), given()], &BTreeMap::new());
         assert!(found[0].contains("event 5 2 times"), "{found:?}");
+    }
+
+    #[test]
+    fn attempt_is_stranded_only_if_not_given_and_repeated_only_if_given() {
+        let mut facts = RunFacts::default();
+        facts.unanswered = vec![(5, 1), (5, 2), (6, 1)];
+        facts.presumed_lost = vec![(7, 1), (8, 1)];
+        let given = [5, 7].map(|event| acknowledged("one", Promise::ActivityGiven(event, 9, 1)));
+        let mut lost = LostAttempts::default();
+        lost.add(&given, &[("one".to_owned(), facts)].into());
+        assert_eq!(lost, LostAttempts { stranded: 2, repeated: 1 });
     }
 
     #[test]

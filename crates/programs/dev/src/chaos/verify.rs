@@ -47,7 +47,6 @@ struct Subject {
 /// What was found out about it.
 #[derive(Default)]
 struct Finding {
-    workflow_id: String,
     runs: BTreeMap<String, RunFacts>,
     breaches: Vec<String>,
     /// Why nothing could be found out.
@@ -75,12 +74,15 @@ pub(crate) async fn verify(client: &NodeClient, files: &[PathBuf], report: &mut 
         subjects.truncate(WORKFLOWS_MAX);
         report.unchecked.push(format!("{rest} workflows before the last {WORKFLOWS_MAX}"));
     }
-    let subjects = subjects.into_iter().map(|((namespace, workflow_id), (_, acknowledged))| {
-        examine(client, Subject { namespace, workflow_id, acknowledged })
-    });
+    let subjects =
+        subjects.into_iter().map(async |((namespace, workflow_id), (_, acknowledged))| {
+            let subject = Subject { namespace, workflow_id, acknowledged };
+            (examine(client, &subject).await, subject)
+        });
     let mut findings = stream::iter(subjects).buffer_unordered(AT_ONCE);
-    while let Some(finding) = findings.next().await {
-        let Finding { workflow_id, runs, breaches, blocker } = finding;
+    while let Some((finding, Subject { workflow_id, acknowledged, .. })) = findings.next().await {
+        let Finding { runs, breaches, blocker } = finding;
+        report.lost_attempts.add(&acknowledged, &runs);
         for (repetition, times) in runs.into_values().flat_map(|run| run.repetitions) {
             *report.repetitions.entry(repetition).or_default() += times;
         }
@@ -91,13 +93,12 @@ pub(crate) async fn verify(client: &NodeClient, files: &[PathBuf], report: &mut 
 }
 
 /// Reads the runs of a workflow until nothing is missing, or nothing more can come.
-async fn examine(client: &NodeClient, subject: Subject) -> Finding {
+async fn examine(client: &NodeClient, subject: &Subject) -> Finding {
     let until = Instant::now() + MISSING_GRACE_PERIOD;
     let mut knows_all = false;
     loop {
-        let mut finding =
-            Finding { workflow_id: subject.workflow_id.clone(), ..Finding::default() };
-        let is_busy = match read_runs(client, &subject, knows_all, &mut finding.runs).await {
+        let mut finding = Finding::default();
+        let is_busy = match read_runs(client, subject, knows_all, &mut finding.runs).await {
             Ok(is_busy) => is_busy,
             Err(status) => {
                 finding.blocker = Some(status.message().to_owned());
@@ -132,7 +133,7 @@ async fn read_runs(
 ) -> Result<bool, Status> {
     let run_ids = subject.acknowledged.iter().map(|one| one.run_id.clone());
     let mut left: BTreeSet<String> = run_ids.filter(|run| !run.is_empty()).collect();
-    let mut is_busy = false;
+    let (mut is_busy, mut pending) = (false, None);
     let request = DescribeWorkflowExecutionRequest {
         namespace: subject.namespace.clone(),
         execution: Some(execution(subject, "")),
@@ -143,7 +144,8 @@ async fn read_runs(
         let task = latest.pending_workflow_task.as_ref();
         is_busy = task.is_some_and(|task| task.state() == PendingWorkflowTaskState::Started);
         let info = latest.workflow_execution_info.and_then(|info| info.execution);
-        left.extend(info.map(|execution| execution.run_id));
+        pending = info.map(|execution| (execution.run_id, latest.pending_activities));
+        left.extend(pending.iter().map(|(run_id, _)| run_id.clone()));
     }
     if has_list {
         left.extend(list_run_ids(client, subject).await?);
@@ -154,6 +156,11 @@ async fn read_runs(
             left.extend(others.filter(|run| **run != run_id).cloned());
             runs.insert(run_id, facts);
         }
+    }
+    if let Some((run_id, activities)) = pending
+        && let Some(facts) = runs.get_mut(&run_id)
+    {
+        activities.iter().for_each(|activity| facts.take_pending(now(), activity));
     }
     Ok(is_busy)
 }
