@@ -97,9 +97,12 @@ class LocalCluster:
         except OSError:
             return False
 
-    def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [self.binary, "cluster", *arguments, "--address", self.address(1)]
+    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [self.binary, *arguments, "--address", self.address(1)]
         return subprocess.run(command, env={}, capture_output=True, text=True, check=False)
+
+    def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return self.run("cluster", *arguments)
 
     def status(self) -> dict[str, Any]:
         """Empty if node 1 does not answer."""

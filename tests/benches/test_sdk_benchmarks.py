@@ -187,3 +187,19 @@ def test_the_agent_benchmark_survives_its_kills() -> None:
     assert done.returncode == 0, done.stderr
     calls, history_mb, stored_mb = map(float, done.stdout.splitlines()[-1].split("|")[2:5])
     assert (calls, history_mb) == (24, 3) and 0 < stored_mb < history_mb / 10
+
+
+@pytest.mark.long
+def test_kills_and_partitions_strand_only_attempts_that_are_reported() -> None:
+    server = ["--server", harness.program("everspan"), "--first-port", harness.free_port(9)]
+    faults = ["--kills", 5, "--partitions", 1]
+    command = [
+        str(word) for word in (sys.executable, "-B", SOURCE / "stranded.py", *server, *faults)
+    ]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith("| ")][1:]
+    assert len(rows) == 2, done.stdout
+    for activities, stranded, stuck, _, twice in ([cell.strip() for cell in r[2:7]] for r in rows):
+        # A run has three activities, and is reported once.
+        assert activities != "0" and int(stranded) <= 3 * int(stuck) and twice == "0", rows
