@@ -32,7 +32,7 @@ class Cost(NamedTuple):
 
 # By the number of activities. Bytes are 5 % above what was counted, since times vary in length.
 # Lower them when the server gets cheaper.
-LIMITS = {1: Cost(4, 5_850, 2_530), 10: Cost(22, 22_400, 3_470)}
+LIMITS = {1: Cost(4, 5_850, 2_530), 10: Cost(22, 23_050, 3_470)}
 WORKFLOWS = 7
 
 

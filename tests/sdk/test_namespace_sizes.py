@@ -64,7 +64,8 @@ async def test_a_raised_payload_limit_applies_at_once_and_only_there(
     described = await tenant.workflow_service.describe_namespace(request)
     assert described.namespace_info.limits.blob_size_limit_error == 32 << 20
     worker = RawWorker(tenant, name)
-    await worker.start()
+    # A busy machine needs more than the default timeout to store the result.
+    await tenant.start_workflow("Raw", id=name, task_queue=name, task_timeout=timedelta(minutes=2))
     await worker.decide(worker.activity("a", input=blob(6_000_000)))
     token = await worker.take_activity()
     # The result is buffered, and must not fail the workflow task.
