@@ -163,7 +163,9 @@ async def test_outage_holds_failing_and_new_activities_until_the_resume(node, sh
     await shop.await_warnings(("paused", 3))
     again = await shop.run(*pause)
     assert "3 are waiting" in again.stdout
-    assert re.search("3 will time out: .* in 59 min .the schedule-to-close", one_line(again.stderr))
+    assert "time out" not in again.stderr
+    described = one_line((await shop.run("workflow", "describe", "-w", "order-3")).stdout)
+    assert re.search("Waits for its turn among .* which are paused", described), described
     said = one_line((await shop.run(*stuck, code=3)).stdout)
     assert re.search(r"charge_card are paused by \S+: provider down \(3 waiting", said)
     assert "To resume: everspan resume" in said and "everspan pause" not in said

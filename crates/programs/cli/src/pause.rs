@@ -107,7 +107,7 @@ pub(crate) fn pause(args: &PauseArgs) -> Result<()> {
                 Err(error) => printer::warn(&format!("cannot check the name: {error}")),
             }
         }
-        let timeouts = Timeouts::find(session, &scope).await;
+        let timeouts = Timeouts::find(session, limit.number).await;
         match &timeouts {
             Ok(found) => found.warnings().iter().for_each(|text| printer::warn(text)),
             Err(error) => {

@@ -55,7 +55,7 @@ pub(crate) enum WorkflowCommand {
     Query(query::QueryFlags),
     /// Show a workflow's stack trace
     Stack(query::QueryTarget),
-    /// Pause a workflow: workers get none of its tasks. Its timeouts keep running
+    /// Pause a workflow: workers get none of its tasks. Its run and execution timeouts keep running
     Pause(pause::PauseFlags),
     /// Let a paused workflow continue
     Unpause(pause::PauseFlags),

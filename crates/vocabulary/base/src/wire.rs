@@ -25,7 +25,7 @@
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
 //! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`]; [`CHAINED_HISTORIES`]; [`NAMESPACE_SIZES`]; [`ATTEMPT_ERRORS`]; [`EARLY_OFFERS`] |
 //! | 17 | [`SEGMENTS`]; [`TRAFFIC`]; [`PAUSES`]; [`WORKER_INSTANCES`]; [`BATCH_UPDATES`]; [`STATISTICS`]; [`HISTORY_SKETCHES`]; [`RUN_SIZES`] |
-//! | 18 | [`REQUIRED_AUTHENTICATION`]; [`RETENTION_DELAYS`]; [`CONFIRMED_TASKS`] |
+//! | 18 | [`REQUIRED_AUTHENTICATION`]; [`RETENTION_DELAYS`]; [`CONFIRMED_TASKS`]; [`HELD_TIMEOUTS`]; [`WORKER_LOSSES`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -234,6 +234,10 @@ pub const REQUIRED_AUTHENTICATION: u8 = 18;
 pub const RETENTION_DELAYS: u8 = 18;
 /// First protocol in which a shard asks the node with a worker's call whether it has sent the tasks of its response.
 pub const CONFIRMED_TASKS: u8 = 18;
+/// First protocol in which the pause of a workflow or of a limit stops the timeouts of waiting activities.
+pub const HELD_TIMEOUTS: u8 = 18;
+/// First protocol in which shards report the runs that keep losing their workers.
+pub const WORKER_LOSSES: u8 = 18;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

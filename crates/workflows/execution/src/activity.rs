@@ -1,13 +1,15 @@
 //! Activities after their scheduling: started, completed, failed, cancelled, timed out, retried.
 //!
-//! In a workflow, a pause stops all timeouts except those of the running attempt, and unpausing ends the backoff; a
-//! standalone activity keeps its backoff. Unpausing with `reset_heartbeat` affects only the next attempt. An attempt
-//! that fails after it has learned of the pause does not count: the maximum of attempts rises by one.
+//! In a workflow, an activity's pause stops all timeouts except those of the running attempt, and unpausing ends the
+//! backoff; a standalone activity keeps its backoff. Unpausing with `reset_heartbeat` affects only the next attempt. An
+//! attempt that fails after it has learned of the pause does not count: the maximum of attempts rises by one. `hold.rs`
+//! handles the pauses of workflows and limits.
 //!
 //! After an activity in a workflow is reset, a non-retryable failure is still final, and the running attempt counts as
 //! the first if the policy allows several. The schedule-to-close timeout restarts at the reset and again when the next
 //! attempt is due. It never restarts for a standalone activity.
 
+mod hold;
 mod identity;
 mod lost_attempt;
 mod options;

@@ -60,6 +60,7 @@ impl Transaction<'_> {
             }
         }
         self.settle_permits();
+        self.settle_holds();
         let (cancel_commands, repeat_at) = self.take_cancel_commands();
         let info = &mut self.state.info;
         info.transitions += 1;

@@ -38,7 +38,7 @@ use crate::{
     message::Message,
     state::{
         State,
-        permits::{Permit, PermitCheck, PermitPhase, WORKFLOW},
+        permits::{Permit, PermitCheck, PermitPhase, Permits, WORKFLOW},
     },
     transaction::{Ctx, PendingTask, TaskChange, Transaction},
 };
@@ -135,6 +135,15 @@ impl Transaction<'_> {
         }
     }
 
+    /// The numbers of the concurrency limits that apply to an activity, and have not granted it a permit.
+    pub(crate) fn missing_permits(&self, owner: i64) -> Vec<u64> {
+        let KnownLimits::Some(limits) = self.ctx.concurrency else { return Vec::new() };
+        let own = self.state.permits.get(&owner);
+        let granted = || own.into_iter().flat_map(Permits::all).filter(|permit| permit.is_held());
+        let needed = plan::gates(self.state, limits, owner).into_iter().map(|gate| gate.limit);
+        needed.filter(|limit| granted().all(|permit| permit.gate.limit != *limit)).collect()
+    }
+
     /// Requests, claims and releases concurrency-limit permits, so that the run has exactly those that its work needs
     /// now.
     pub(crate) fn settle_permits(&mut self) {
@@ -192,7 +201,7 @@ impl Transaction<'_> {
 
     /// Removes these tasks from their task queues. A task that this same change has queued is simply not added, instead
     /// of being added and removed.
-    fn take_back(&mut self, offers: Vec<(i64, PendingTask)>) {
+    pub(crate) fn take_back(&mut self, offers: Vec<(i64, PendingTask)>) {
         if offers.is_empty() {
             return;
         }

@@ -480,6 +480,17 @@ fn golden_rate_limit_reservation_row_encoding_is_unchanged() {
     });
 }
 
+#[test]
+fn golden_held_activity_row_encoding_is_unchanged() {
+    let mut sample = State::default();
+    sample.activities.insert(7, Activity { held_since: Some(at(9)), ..activity() });
+    let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "held-activity-row");
+    RecordKind { manifest_dir, name, version: 3 }.check(&sample, &rows, |rows| {
+        State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
+    });
+}
+
 /// A parent's message about the permits that its child runs within.
 #[test]
 fn golden_share_permits_message_encoding_is_unchanged() {

@@ -1,8 +1,8 @@
-//! Finds the paused work that reaches a timeout unless it is resumed before.
+//! Finds the paused workflows that reach their own timeout unless they are resumed before. A pause stops only the
+//! timeouts of activities.
 
-use everspan_admin_api::ListConcurrencyLimitsRequest;
-use everspan_proto::{workflow::PendingActivityInfo, workflowservice as api};
-use everspan_types::{Time, concurrency::ConcurrencyScope, duration, filter::quote, stuck::rough};
+use everspan_proto::workflowservice as api;
+use everspan_types::{Time, stuck::rough};
 use futures::{StreamExt, stream};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use crate::api_client::{
 const CHECKED_MAX: i32 = 1_000;
 const AT_ONCE: usize = 16;
 
-/// When one waiting activity or workflow times out.
+/// When one waiting workflow times out.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Deadline {
     time: Time,
@@ -35,35 +35,10 @@ pub(super) struct Timeouts {
 }
 
 impl Timeouts {
-    /// Checks the scope's work that is queued under any limit, and failing activities that are in their backoff.
-    pub(super) async fn find(session: &Session<'_>, scope: &ConcurrencyScope) -> Result<Self> {
-        let namespace = session.namespace();
-        let request =
-            ListConcurrencyLimitsRequest { namespace, include_pauses: true, ..Default::default() };
-        let reply =
-            session.admin().await?.list_concurrency_limits(session.with_headers(request)).await;
-        let mut limits = reply.map_err(ClientError::Call)?.into_inner().limits;
-        limits.retain(|limit| {
-            limit
-                .scope
-                .as_ref()
-                .and_then(|other| other.read().ok())
-                .is_some_and(|other| scope.may_overlap(&other))
-        });
-        if limits.is_empty() {
-            return Ok(Self::default());
-        }
-        let numbers: Vec<_> = limits.iter().map(|limit| format!("'{}'", limit.number)).collect();
-        let failing = match scope.activity_type() {
-            Some(name) => Some(format!("activityType={name}")),
-            None => scope.task_queue().map(|_| "category=ActivityFailed".to_owned()),
-        };
-        let failing =
-            failing.map(|value| format!(" OR EverspanReportedProblems = {}", quote(&value)));
+    /// Checks the workflows that are queued at the paused limit with this number.
+    pub(super) async fn find(session: &Session<'_>, limit: u64) -> Result<Self> {
         let query = format!(
-            "(EverspanWaitsFor IN ({}){}) AND ExecutionStatus = 'Running' ORDER BY StartTime ASC",
-            numbers.join(", "),
-            failing.unwrap_or_default()
+            "EverspanWaitsFor = '{limit}' AND ExecutionStatus = 'Running' ORDER BY StartTime ASC"
         );
         let (namespace, page_size) = (session.namespace(), CHECKED_MAX);
         let list = api::ListWorkflowExecutionsRequest {
@@ -81,7 +56,7 @@ impl Timeouts {
         while let Some(run) = described.next().await {
             match run {
                 Err(ClientError::Call(status)) if status.code() == Code::NotFound => {}
-                run => found.deadlines.extend(deadlines(&run?, scope)),
+                run => found.deadlines.extend(deadline(&run?)),
             }
         }
         found.deadlines.sort();
@@ -128,46 +103,12 @@ fn time(timestamp: Option<Timestamp>) -> Option<Time> {
     timestamp.filter(|at| at.seconds > 0).as_ref().map(Time::from_proto)
 }
 
-/// The first deadline of each activity in the scope that is not running, or that of the workflow.
-fn deadlines(
-    run: &api::DescribeWorkflowExecutionResponse,
-    scope: &ConcurrencyScope,
-) -> Vec<Deadline> {
-    let execution = run.workflow_execution_info.as_ref().and_then(|info| info.execution.as_ref());
-    let extended = run.workflow_extended_info.as_ref();
-    let of_workflow = [
-        (extended.and_then(|info| time(info.execution_expiration_time)), "execution"),
-        (extended.and_then(|info| time(info.run_expiration_time)), "run"),
-    ];
-    let first = |own: &[(Option<Time>, &'static str)]| {
-        let all = of_workflow.iter().chain(own).filter_map(|(at, name)| Some(((*at)?, *name)));
-        let (time, timeout) = all.min_by_key(|(at, _)| *at)?;
-        Some(Deadline { time, timeout, workflow_id: execution?.workflow_id.clone() })
-    };
-    if !scope.counts_activities() {
-        let kind = run.workflow_execution_info.as_ref().and_then(|info| info.r#type.as_ref());
-        let is_paused = kind.map(|kind| kind.name.as_str()) == scope.workflow_type();
-        return Vec::from_iter(first(&[]).filter(|_| is_paused));
-    }
-    let waiting = run.pending_activities.iter().filter(|activity| is_held(activity, scope));
-    let of_activity = |activity: &PendingActivityInfo| {
-        let due = time(activity.next_attempt_schedule_time).or(time(activity.scheduled_time));
-        let options = activity.activity_options.as_ref();
-        let wait =
-            options.and_then(|options| duration::positive(options.schedule_to_start_timeout));
-        first(&[
-            (time(activity.expiration_time), "schedule-to-close"),
-            (due.zip(wait).map(|(due, wait)| due + wait), "schedule-to-start"),
-        ])
-    };
-    waiting.filter_map(of_activity).collect()
-}
-
-fn is_held(activity: &PendingActivityInfo, scope: &ConcurrencyScope) -> bool {
-    let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
-    let queue = queue.map_or("", |queue| &queue.name);
-    let name = activity.activity_type.as_ref().map_or("", |kind| &kind.name);
-    scope.activity_key(queue, name, "").is_some()
-        && !activity.paused
-        && !everspan_history::reset::undo::is_started(activity)
+fn deadline(run: &api::DescribeWorkflowExecutionResponse) -> Option<Deadline> {
+    let execution = run.workflow_execution_info.as_ref()?.execution.as_ref()?;
+    let extended = run.workflow_extended_info.as_ref()?;
+    let timeouts =
+        [(extended.execution_expiration_time, "execution"), (extended.run_expiration_time, "run")];
+    let set = timeouts.into_iter().filter_map(|(at, name)| Some((time(at)?, name)));
+    let (time, timeout) = set.min_by_key(|(at, _)| *at)?;
+    Some(Deadline { time, timeout, workflow_id: execution.workflow_id.clone() })
 }

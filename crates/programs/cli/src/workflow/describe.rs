@@ -3,7 +3,10 @@
 mod causes;
 mod progress;
 
+use std::collections::HashMap;
+
 use clap::Args;
+use everspan_admin_api::ListConcurrencyLimitsRequest;
 use everspan_client::terminal::Overflow;
 use everspan_history::Standstill;
 use everspan_proto::{
@@ -19,7 +22,7 @@ use everspan_proto::{
 
 use self::causes::RunCauses;
 use super::{
-    error::Result,
+    error::{ClientError, Result},
     flags::{RunFlags, TimeFormat},
     history::{self, HistoryOrder, HistoryPages},
     json::{self, JsonObject},
@@ -55,7 +58,7 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
     } else {
         Some(history::close_event(session, &run).await?)
     };
-    let waiters = Waiters::take(session, &mut info);
+    let waiters = Waiters::take(session, &mut info).await;
     let causes = match Standstill::of(&info) {
         None if close.is_none() => RunCauses::find(session, &run).await,
         None => RunCauses::of_closed(session, &run).await,
@@ -99,27 +102,42 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
 /// What of a run waits for a permit of a concurrency limit.
 struct Waiters {
     all: Vec<serde_json::Value>,
+    /// The description of each pause, by the number of its limit.
+    pauses: HashMap<u64, String>,
     /// The flags with which a suggested command reaches the run's namespace.
     flags: String,
 }
 
 impl Waiters {
     /// Removes the server's attributes about waiters from a description.
-    fn take(session: &Session<'_>, info: &mut WorkflowExecutionInfo) -> Self {
+    async fn take(session: &Session<'_>, info: &mut WorkflowExecutionInfo) -> Self {
         let payload = info.search_attributes.as_mut().and_then(|all| {
             all.indexed_fields.remove("EverspanWaitsFor");
             all.indexed_fields.remove("EverspanWaiters")
         });
         let texts: Vec<String> =
             payload.and_then(|p| serde_json::from_slice(&p.data).ok()).unwrap_or_default();
-        let all = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
-        Self { all, flags: session.target_flags() }
+        let all: Vec<_> = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
+        // Without them, the limit is named instead.
+        let pauses = if all.is_empty() { None } else { pauses(session).await.ok() };
+        Self { all, pauses: pauses.unwrap_or_default(), flags: session.target_flags() }
+    }
+
+    fn find(&self, activity_id: Option<&str>) -> Option<&serde_json::Value> {
+        self.all.iter().find(|waiter| waiter["activity"].as_str() == activity_id)
+    }
+
+    /// The pause that holds an activity, or else the workflow.
+    fn pause(&self, activity_id: Option<&str>) -> Option<&String> {
+        self.pauses.get(&self.find(activity_id)?["limit"].as_u64()?)
     }
 
     /// The permit for which an activity waits, or else the workflow. Empty if it waits for none.
     fn awaited_permit(&self, activity_id: Option<&str>) -> String {
-        let found = self.all.iter().find(|waiter| waiter["activity"].as_str() == activity_id);
-        let Some(waiter) = found else { return String::new() };
+        if let Some(pause) = self.pause(activity_id) {
+            return format!("its turn among the {pause}");
+        }
+        let Some(waiter) = self.find(activity_id) else { return String::new() };
         let of = match waiter["key"].as_str().unwrap_or_default() {
             "" => String::new(),
             key => format!(" of {key:?}"),
@@ -130,6 +148,18 @@ impl Waiters {
             "a permit{of} under concurrency limit {limit}\n`{command}` shows its permits, rate and queue"
         )
     }
+}
+
+async fn pauses(session: &Session<'_>) -> Result<HashMap<u64, String>> {
+    let namespace = session.namespace();
+    let request =
+        ListConcurrencyLimitsRequest { namespace, include_pauses: true, ..Default::default() };
+    let reply = session.admin().await?.list_concurrency_limits(session.with_headers(request)).await;
+    let limits = reply.map_err(ClientError::Call)?.into_inner().limits.into_iter();
+    let described = limits.filter_map(|limit| {
+        Some((limit.number, format!("{}, which are {}", limit.description, limit.pause_text()?)))
+    });
+    Ok(described.collect())
 }
 
 /// The failure of the last workflow task that ended in the history; empty if it completed. Retries leave no events.
@@ -290,6 +320,7 @@ fn print_activity(out: &Printer, activity: &PendingActivityInfo, waiters: &Waite
         let colon = if reason.is_empty() { "" } else { ": " };
         format!("{}{by}{author}{colon}{reason}", out.time(pause.pause_time))
     });
+    let is_paused = activity.paused || waiters.pause(Some(&activity.activity_id)).is_some();
     let fields = [
         ("Activity ID", activity.activity_id.clone()),
         ("Type", activity.activity_type.clone().unwrap_or_default().name),
@@ -300,7 +331,7 @@ fn print_activity(out: &Printer, activity: &PendingActivityInfo, waiters: &Waite
         ("Scheduled", out.time(activity.scheduled_time)),
         ("Last started", out.time(activity.last_started_time)),
         ("Next attempt", out.time(activity.next_attempt_schedule_time)),
-        ("Expires", out.time(activity.expiration_time)),
+        ("Expires", out.time(activity.expiration_time.filter(|_| !is_paused))),
         ("Worker", activity.last_worker_identity.clone()),
         ("Last heartbeat", out.time(activity.last_heartbeat_time)),
         ("Progress", text::payloads(activity.heartbeat_details.as_ref())),

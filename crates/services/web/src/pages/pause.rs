@@ -68,7 +68,8 @@ impl EntryForm for PauseWork {
                     p { "New ones wait until you resume them. Workflows that have begun continue." }
                 }
                 p {
-                    "Timeouts keep running. This command also counts the work that would reach one: "
+                    "The timeouts of activities stop, but those of workflows keep running. This command also counts the \
+                     workflows that would reach one: "
                     code { (pause_command("pause", namespace, &scope).unwrap_or_default()) }
                 }
             },

@@ -7,10 +7,10 @@ use everspan_proto::{
     enums::TimeoutType,
     failure::Failure,
 };
-use everspan_types::{Time, Version};
+use everspan_types::{EnvelopeError, Time, Version, decode, encode, wire::Tagged};
 use serde::{Deserialize, Serialize};
 
-use super::pause::Pause;
+use super::{VERSION, pause::Pause};
 use crate::{proto_serde, retry::RetryPolicy};
 
 /// A pending activity.
@@ -81,6 +81,20 @@ pub struct Activity {
     pub reset: bool,
     /// True if the next attempt starts without the heartbeat details of this one.
     pub reset_heartbeats: bool,
+    /// Set while the pause of its workflow or of a concurrency limit keeps the activity from starting. Its timeouts
+    /// have stood still since then.
+    #[serde(skip)]
+    pub held_since: Option<Time>,
+}
+
+/// Format version of a stored activity with [`ActivityExtensions`].
+const EXTENDED: u8 = 3;
+
+/// The fields that the derived encoding of an activity skips. Give a new field the next tag.
+#[derive(prost::Message)]
+struct ActivityExtensions {
+    #[prost(uint64, optional, tag = "1")]
+    held_since_nanos: Option<u64>,
 }
 
 /// An activity attempt that a worker is running.
@@ -99,6 +113,22 @@ pub struct ActivityStarted {
 }
 
 impl Activity {
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        let held_since_nanos = self.held_since.map(Time::as_nanos);
+        match held_since_nanos {
+            Some(_) => encode(EXTENDED, &(self, Tagged(ActivityExtensions { held_since_nanos }))),
+            None => encode(VERSION, self),
+        }
+    }
+
+    pub(super) fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        if raw.first() != Some(&EXTENDED) {
+            return decode(VERSION, raw);
+        }
+        let (plain, Tagged(more)): (Self, Tagged<ActivityExtensions>) = decode(EXTENDED, raw)?;
+        Ok(Self { held_since: more.held_since_nanos.map(Time::from_nanos), ..plain })
+    }
+
     /// When the schedule-to-close timeout ends.
     #[must_use]
     pub fn expiration(&self) -> Option<Time> {
@@ -135,13 +165,14 @@ impl Activity {
         counts_pauses: bool,
     ) -> impl Iterator<Item = (Time, TimeoutType)> + use<> {
         let after = |from: Time, wait: Duration| (!wait.is_zero()).then(|| from + wait);
-        let expires = self.paused.is_none() || counts_pauses;
+        let is_paused = self.paused.is_some() || self.held_since.is_some();
+        let expires = !is_paused || counts_pauses;
         let restored = self.reset.then_some(self.attempt_scheduled_time);
         let started = self.started.as_ref().map(|s| restored.map_or(s.time, |at| at.max(s.time)));
         let beat = started.map(|s| self.last_heartbeat_time.map_or(s, |h| h.max(s)));
         [
             self.expiration().filter(|_| expires).map(|at| (at, TimeoutType::ScheduleToClose)),
-            (self.is_due() && self.paused.is_none())
+            (self.is_due() && !is_paused)
                 .then(|| after(self.attempt_scheduled_time, self.schedule_to_start))
                 .flatten()
                 .map(|at| (at, TimeoutType::ScheduleToStart)),

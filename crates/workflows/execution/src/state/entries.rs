@@ -50,6 +50,10 @@ impl Entry for UserTimer {
 }
 
 impl Entry for Activity {
+    fn to_row(&self) -> Vec<u8> {
+        self.to_bytes()
+    }
+
     /// Estimates the size without encoding the activity, since that would copy the heartbeat details.
     fn bytes(&self) -> usize {
         let names =

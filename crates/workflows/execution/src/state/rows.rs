@@ -7,7 +7,7 @@ use everspan_types::{
 };
 
 use super::{
-    BufferedEvent, Info, Row, RunHead, State, StoredDetails, VERSION,
+    Activity, BufferedEvent, Info, Row, RunHead, State, StoredDetails, VERSION,
     import::{Import, ImportStage},
     permits::Permits,
     registry::Registry,
@@ -310,7 +310,7 @@ impl State {
             match *kind {
                 INFO => head = Some(value),
                 DETAILS => details = Some(value),
-                ACTIVITY => state.activities.load(event()?, decode(VERSION, value)?),
+                ACTIVITY => state.activities.load(event()?, Activity::from_bytes(value)?),
                 CHILD => state.children.load(event()?, decode(VERSION, value)?),
                 EXTERNAL_SIGNAL => {
                     state.external_signals.load(event()?, decode(VERSION, value)?);

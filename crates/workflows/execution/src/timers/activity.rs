@@ -50,6 +50,13 @@ impl Transaction<'_> {
                 // After a late wake-up, it may already have waited too long.
                 self.state.activities.get(&id).and_then(overdue).map(|(_, kind)| kind)
             });
+            let kind = match kind {
+                // A standalone activity still expires.
+                Some(_) if self.hold_overdue(id) => {
+                    self.state.activities.get(&id).and_then(overdue).map(|(_, kind)| kind)
+                }
+                kind => kind,
+            };
             if let Some(kind) = kind {
                 closed_any |= self.time_out_overdue_activity(id, kind);
             }
