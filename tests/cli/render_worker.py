@@ -23,6 +23,8 @@ HOUR = timedelta(hours=1)
 async def render(folder: str) -> int:
     info = activity.info()
     pathlib.Path(folder, f"{info.workflow_id}.{info.attempt}").touch()
+    if info.workflow_id and info.workflow_id.startswith("handed-off"):
+        activity.raise_complete_async()
     while not pathlib.Path(folder, "finish").exists():
         await asyncio.sleep(0.1)
     return info.attempt

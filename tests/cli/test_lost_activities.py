@@ -128,6 +128,25 @@ def test_only_retryable_attempts_of_dead_workers_are_retried(tmp_path, processes
     assert studio.finish("killed", "draining", "full") == [2, 1, 1]
 
 
+def test_attempt_that_completes_asynchronously_outlives_its_worker(tmp_path, processes) -> None:
+    node = process(tmp_path)
+    node.environment = SETTINGS
+    studio = Studio(processes.enter_context(node).address, tmp_path, processes)
+    studio.enable("mixed")
+    workers = [studio.worker("mixed"), studio.worker("idle")]
+    for queue in ("mixed", "idle"):
+        studio.start(queue, f"handed-off-{queue}")
+        studio.await_short_interval(queue)
+    studio.start("mixed")
+    for worker in workers:
+        worker.kill()
+    studio.worker("mixed")
+    studio.await_attempt("mixed", 2)
+    assert studio.attempts("handed-off-mixed", "handed-off-idle") == [1, 1]
+    assert studio.finish("mixed") == [2]
+    until(lambda: not studio.gone() and not studio.gone("-w", "handed-off-idle"), "none is stuck")
+
+
 def test_stuck_tells_a_dead_worker_from_its_successor_with_the_same_identity(
     tmp_path, processes
 ) -> None:

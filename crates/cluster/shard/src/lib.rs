@@ -170,7 +170,7 @@ pub use store::{
 };
 pub use summaries::{
     Summaries,
-    instances::{InstanceRuns, LostAttempt, LostAttemptsQuery},
+    instances::{InstanceRuns, LostAttempt, LostAttemptsFilter, LostAttemptsQuery},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
     paused::{PausedKind, PausedRuns},
     queue_totals::{BacklogReport, QueueBacklog, TASKS_READ, WaitingRuns},

@@ -374,6 +374,8 @@ impl Diagnosis {
             workers.filter(|one| one.heartbeat.is_some()).map(|one| one.identity.as_str());
         let lost = lost_instances::judge(now(), &facts.instances, &reports, &beating.collect());
         facts.lost_workers = lost_instances::by_identity(&facts.instances, &lost);
+        let returned = lost_instances::returned_before(now(), &reports);
+        facts.returned = lost_instances::returned_by_identity(&facts.instances, &returned);
         let mut verdicts = self.judge_with(facts, &nodes, polled.as_deref());
         for group in &mut verdicts.listing.groups {
             self.omit_retrying_queue(namespace, group);

@@ -39,6 +39,10 @@ pub struct InstanceSighting {
     /// True if it ran no activity when it shut down. Its attempts then wait for an asynchronous completion.
     #[prost(bool, tag = "5")]
     pub has_drained: bool,
+    /// The time since it last reported that it runs no activity. Its earlier attempts wait for an asynchronous
+    /// completion.
+    #[prost(uint64, optional, tag = "6")]
+    pub idle_ms: Option<u64>,
 }
 
 /// What a node saw of some worker processes of one namespace. Give a new field the next tag.
@@ -65,6 +69,7 @@ struct SeenInstance {
     /// The longest interval that it has kept twice in a row. A burst of heartbeats cannot shorten it.
     steady_interval: Duration,
     has_drained: bool,
+    idle_at: Option<Time>,
 }
 
 impl SeenInstance {
@@ -169,6 +174,10 @@ impl WorkerInstances {
         let instance = WorkerInstance::of_key(&beat.worker_instance_key);
         let Some(seen) = instance.and_then(|one| self.seen_at(now, namespace, one)) else { return };
         let [_, previous] = seen.expect_heartbeats();
+        let slots = beat.activity_task_slots_info.as_ref();
+        if slots.is_some_and(|slots| slots.current_used_slots == 0) {
+            seen.idle_at = Some(now);
+        }
         match beat.status() {
             WorkerStatus::Running | WorkerStatus::Unspecified => {
                 let gap = duration::positive(beat.elapsed_since_last_heartbeat);
@@ -179,7 +188,6 @@ impl WorkerInstances {
                 }
             }
             WorkerStatus::ShuttingDown | WorkerStatus::Shutdown => {
-                let slots = beat.activity_task_slots_info.as_ref();
                 seen.has_drained = slots.is_none_or(|slots| slots.current_used_slots == 0);
             }
         }
@@ -196,6 +204,7 @@ impl WorkerInstances {
             {
                 seen.gaps = Some([Duration::from_millis(other.interval_ms); 2]);
                 seen.has_drained = other.has_drained;
+                seen.idle_at = other.idle_ms.map(|ms| now - Duration::from_millis(ms));
             }
         }
     }
@@ -216,6 +225,7 @@ impl WorkerInstances {
                     silent_ms: millis(now.since(seen.last_sign)),
                     interval_ms: millis(seen.interval()),
                     has_drained: seen.has_drained,
+                    idle_ms: seen.idle_at.map(|at| millis(now.since(at))),
                 },
                 None => InstanceSighting { instance, silent_ms: u64::MAX, ..Default::default() },
             };

@@ -66,6 +66,36 @@ pub(crate) fn judge(
     signs
 }
 
+/// For each process that has reported running no activity: the time before which its attempts had returned. They wait
+/// for an asynchronous completion, and do not need the process.
+pub(crate) fn returned_before(now: Time, nodes: &[InstanceReport]) -> BTreeMap<u64, Time> {
+    let mut all = BTreeMap::new();
+    for seen in nodes.iter().flat_map(|node| &node.instances) {
+        let idle_at = seen.idle_ms.map(|ms| now - Duration::from_millis(ms));
+        if let Some(at) = if seen.has_drained { Some(Time::MAX) } else { idle_at } {
+            let latest = all.entry(seen.instance).or_insert(at);
+            *latest = at.max(*latest);
+        }
+    }
+    all
+}
+
+/// The same by identity. A time counts only if it holds for every process of the identity that has attempts.
+pub(crate) fn returned_by_identity(
+    attempts: &[InstanceRuns],
+    returned: &BTreeMap<u64, Time>,
+) -> HashMap<String, Time> {
+    let mut all: HashMap<String, Time> = HashMap::new();
+    for group in attempts {
+        let own = group.instance.and_then(|one| returned.get(&one)).copied().unwrap_or(Time::ZERO);
+        // A process whose attempts have all returned says nothing about those of the others.
+        let own = if Time::from_nanos(group.last_sign_nanos) < own { Time::MAX } else { own };
+        let earliest = all.entry(group.worker.clone()).or_insert(own);
+        *earliest = own.min(*earliest);
+    }
+    all
+}
+
 /// The lost processes of one identity.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LostWorker {

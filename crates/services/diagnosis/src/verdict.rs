@@ -69,6 +69,8 @@ pub struct NamespaceFacts {
     pub(crate) instances: Vec<InstanceRuns>,
     /// The identities with lost processes, if the caller has judged `instances`.
     pub(crate) lost_workers: HashMap<String, LostWorker>,
+    /// By identity, the time before which attempts wait for an asynchronous completion instead of their worker.
+    pub(crate) returned: HashMap<String, Time>,
     paused: Vec<PausedRuns>,
     shared: Vec<SharedRuns>,
     /// True if a shard has not reported which runs count several times.
@@ -164,6 +166,12 @@ pub struct Verdicts {
     pub presence: WorkerPresence,
     /// The identities whose earlier process is lost.
     pub lost_workers: HashMap<String, LostWorker>,
+    returned: HashMap<String, Time>,
+}
+
+/// True unless the attempt's worker has reported since that it runs no activity.
+fn needs_worker(returned: &HashMap<String, Time>, attempt: &LongAttempt) -> bool {
+    returned.get(&attempt.worker).is_none_or(|before| attempt.last_sign >= *before)
 }
 
 impl Verdicts {
@@ -181,9 +189,11 @@ impl Verdicts {
         let presence = workers.presence;
         let failing = facts.failing.into_iter();
         let failing = failing.map(|f| fails((f.part, f.name), f.detail, f.runs, f.since));
-        let lost_workers = facts.lost_workers;
+        let (lost_workers, returned) = (facts.lost_workers, facts.returned);
         let mut counted = BTreeSet::new();
-        let gone = facts.workers.iter().filter_map(|WorkerRuns { attempt, runs, .. }| {
+        let running = || facts.workers.iter().filter(|one| needs_worker(&returned, &one.attempt));
+        let needed: BTreeSet<&String> = running().map(|one| &one.attempt.worker).collect();
+        let gone = running().filter_map(|WorkerRuns { attempt, runs, .. }| {
             if let Some(since) = presence.gone_since(&attempt.worker) {
                 return Some(gone_worker_verdict(attempt, *runs, since));
             }
@@ -198,7 +208,8 @@ impl Verdicts {
         let cause = |blocker: &RunBlocker| match blocker {
             RunBlocker::Failing(part) => Some(cause_of(*part)),
             RunBlocker::Worker(identity) => {
-                presence.gone_since(identity).map(|_| StuckCause::WorkerGone)
+                let gone = presence.gone_since(identity).filter(|_| needed.contains(identity));
+                gone.map(|_| StuckCause::WorkerGone)
             }
             RunBlocker::Queue(queue) => {
                 queues.get(queue).map(|group| group.cause).filter(|cause| cause.is_stuck())
@@ -221,12 +232,13 @@ impl Verdicts {
             is_cut: facts.is_cut,
             unjudged_workers: presence.unjudged.iter().map(|worker| of_worker(worker)).collect(),
         };
-        Self { listing, by_cause, queues, presence, lost_workers }
+        Self { listing, by_cause, queues, presence, lost_workers, returned }
     }
 
     /// The reasons why one run does not go on. Those that make it stuck come first, the oldest of them first.
     pub(crate) fn of_run(&self, run: RunBlockers) -> Vec<RunVerdict> {
-        let gone = run.attempts.iter().filter_map(|attempt| {
+        let running = run.attempts.iter().filter(|attempt| needs_worker(&self.returned, attempt));
+        let gone = running.filter_map(|attempt| {
             let lost = self.lost_workers.get(&attempt.worker).map(|lost| lost.last_sign);
             let lost = lost.filter(|last_sign| attempt.last_sign <= *last_sign);
             Some(gone_worker_verdict(

@@ -95,6 +95,7 @@ mod tests {
             silent_ms: 2,
             interval_ms: 3,
             has_drained: true,
+            idle_ms: None,
         };
         let report = InstanceReport { undisturbed_ms: 4, instances: vec![seen] };
         MessageSamples::default()

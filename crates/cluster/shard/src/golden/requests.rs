@@ -193,7 +193,7 @@ fn golden_paused_and_lost_work_encoding_is_unchanged() {
     let query = LostAttemptsQuery {
         namespace: NAMESPACE,
         instances: [WorkerInstance(1)].into(),
-        extensions: Tagged(()),
+        extensions: Tagged::default(),
     };
     let request = ShardRequest::Read(ShardRead::LostAttempts(query));
     let paused = PausedRuns {

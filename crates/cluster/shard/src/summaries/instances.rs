@@ -1,6 +1,6 @@
 //! Groups a shard's long-running activity attempts by the worker process that started them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_execution::{LongAttempt, State, instance_attempts};
 use everspan_types::{NamespaceId, RunId, Time, wire::Tagged, worker_instance::WorkerInstance};
@@ -46,7 +46,16 @@ pub struct InstanceRuns {
 pub struct LostAttemptsQuery {
     pub namespace: NamespaceId,
     pub instances: BTreeSet<WorkerInstance>,
-    pub extensions: Tagged<()>,
+    pub extensions: Tagged<LostAttemptsFilter>,
+}
+
+/// The part of a [`LostAttemptsQuery`] that may gain fields. Give a new field the next tag.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct LostAttemptsFilter {
+    /// By [`WorkerInstance`], in nanoseconds since 1970. Attempts that started earlier wait for an asynchronous
+    /// completion, and are left out.
+    #[prost(btree_map = "fixed64, uint64", tag = "1")]
+    pub returned_before: BTreeMap<u64, u64>,
 }
 
 /// An activity attempt of a lost worker process.
@@ -96,10 +105,12 @@ impl InstanceGroups {
         report.collect()
     }
 
+    /// The runs with retryable attempts of a process, those that began last first. The others may wait for
+    /// asynchronous completions.
     fn retryable_runs(&self, namespace: NamespaceId, instance: WorkerInstance) -> Vec<RunId> {
         let first = (Some(instance), true, String::new(), String::new());
         let keys = self.0.keys_from(namespace, &first).take_while(|key| key.0 == Some(instance));
-        keys.flat_map(|key| self.0.members(namespace, key)).take(RUNS_MAX).collect()
+        keys.flat_map(|key| self.0.members(namespace, key).rev()).take(RUNS_MAX).collect()
     }
 }
 
@@ -112,12 +123,18 @@ impl Summaries {
     ) -> Vec<LostAttempt> {
         let (groups, lost) = (&self.stuck.instances, &query.instances);
         let runs = lost.iter().flat_map(|one| groups.retryable_runs(query.namespace, *one));
+        let returned_before = &query.extensions.0.returned_before;
         let mut found = Vec::new();
         for run_id in runs.take(RUNS_MAX).collect::<BTreeSet<_>>() {
             // A damaged run does not hide the others.
             let Ok(Some(run)) = store.load_any(run_id) else { continue };
             let attempts = instance_attempts(run.state()).into_iter().filter(|attempt| {
-                attempt.is_retryable && attempt.instance.is_some_and(|one| lost.contains(&one))
+                let started = run.state().wall_clock(attempt.started).as_nanos();
+                let needs = |one: WorkerInstance| {
+                    returned_before.get(&one.0).is_none_or(|before| started >= *before)
+                };
+                attempt.is_retryable
+                    && attempt.instance.is_some_and(|one| lost.contains(&one) && needs(one))
             });
             found.extend(attempts.map(|attempt| LostAttempt {
                 workflow_id: run.state().info.workflow_id.clone(),

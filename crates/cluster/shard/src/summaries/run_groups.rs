@@ -103,12 +103,12 @@ impl<K: Ord + Clone, V> RunGroups<K, V> {
         }
     }
 
-    /// The runs of a group.
+    /// The runs of a group, the earliest first.
     pub(super) fn members(
         &self,
         namespace: NamespaceId,
         key: &K,
-    ) -> impl Iterator<Item = RunId> + use<'_, K, V> {
+    ) -> impl DoubleEndedIterator<Item = RunId> + use<'_, K, V> {
         let group = self.groups.get(&namespace).and_then(|groups| groups.get(key));
         group.into_iter().flat_map(|group| &group.runs).map(|(_, run)| *run)
     }

@@ -6,9 +6,9 @@ use std::{
 };
 
 use everspan_clock::{now, unskipped_time};
-use everspan_shard::{InstanceRuns, LostAttempt, LostAttemptsQuery};
+use everspan_shard::{InstanceRuns, LostAttempt, LostAttemptsFilter, LostAttemptsQuery};
 use everspan_types::{
-    NamespaceId, Result, plain_queue, wire::Tagged, worker_instance::WorkerInstance,
+    NamespaceId, Result, Time, plain_queue, wire::Tagged, worker_instance::WorkerInstance,
 };
 
 use super::Diagnosis;
@@ -69,14 +69,22 @@ impl Diagnosis {
         attempts.retain(|one| snapshot.retries_lost_activities(namespace, plain_queue(&one.queue)));
         let reports = self.instance_reports(namespace, &attempts).await;
         let lost = lost_instances::judge(now(), &attempts, &reports, &BTreeSet::new());
-        let retryable =
-            attempts.iter().filter(|one| one.is_retryable).filter_map(|one| one.instance);
+        let mut returned = lost_instances::returned_before(now(), &reports);
+        returned.retain(|instance, _| lost.contains_key(instance));
+        let may_run = |one: &&InstanceRuns| {
+            let before = one.instance.and_then(|instance| returned.get(&instance));
+            before.is_none_or(|before| Time::from_nanos(one.last_sign_nanos) >= *before)
+        };
+        let retryable = attempts.iter().filter(|one| one.is_retryable).filter(may_run);
+        let retryable = retryable.filter_map(|one| one.instance);
         let instances: BTreeSet<_> =
             retryable.filter(|instance| lost.contains_key(instance)).map(WorkerInstance).collect();
         if instances.is_empty() {
             return Ok(Vec::new());
         }
-        let query = LostAttemptsQuery { namespace, instances, extensions: Tagged(()) };
+        let returned_before = returned.into_iter().map(|(one, at)| (one, at.as_nanos())).collect();
+        let extensions = Tagged(LostAttemptsFilter { returned_before });
+        let query = LostAttemptsQuery { namespace, instances, extensions };
         self.shards.lost_attempts(query).await
     }
 

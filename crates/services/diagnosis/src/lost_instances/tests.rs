@@ -193,3 +193,22 @@ fn process_without_heartbeats_is_judged_if_others_of_its_identity_send_them() {
     assert_eq!([is_lost(135, "1@host"), is_lost(136, "1@host")], [false, true]);
     assert!(!is_lost(500, "2@host"));
 }
+
+#[test]
+fn attempts_before_the_last_idle_heartbeat_have_returned() {
+    let mut node = TestNode::new();
+    for (second, current_used_slots) in [(10, 0), (20, 0), (30, 1)] {
+        let slots = WorkerSlotsInfo { current_used_slots, ..Default::default() };
+        let beat = WorkerHeartbeat {
+            worker_instance_key: KEY.into(),
+            activity_task_slots_info: Some(slots),
+            ..Default::default()
+        };
+        node.run_until(second).seen.record_heartbeat(at(second), NAMESPACE, &beat);
+    }
+    let returned = returned_before(at(40), &[node.run_until(40).report()]);
+    let of_identity = |all: &[InstanceRuns]| returned_by_identity(all, &returned)["1@host"];
+    assert_eq!(of_identity(&[attempts(KEY, 19)]), Time::MAX);
+    assert_eq!(of_identity(&[attempts(KEY, 19), attempts(KEY, 21)]), at(20));
+    assert_eq!(of_identity(&[attempts(KEY, 19), attempts("killed", 5)]), Time::ZERO);
+}
