@@ -147,6 +147,28 @@ def test_attempt_that_completes_asynchronously_outlives_its_worker(tmp_path, pro
     until(lambda: not studio.gone() and not studio.gone("-w", "handed-off-idle"), "none is stuck")
 
 
+def test_stuck_names_the_run_that_keeps_losing_workers(tmp_path, processes) -> None:
+    node = process(tmp_path)
+    studio = Studio(processes.enter_context(node).address, tmp_path, processes)
+    api = Api(node.address)
+    for name, losses in (("poison", 5), ("beside", 2)):
+        api.start(name)
+        activity = {
+            "activity_id": "1",
+            "activity_type": {"name": "render"},
+            "task_queue": {"name": name},
+            "start_to_close_timeout": {"seconds": 3600},
+        }
+        api.respond(api.poll("Workflow", name), schedule_activity_task=activity)
+        for _ in range(losses):
+            assert api.poll("Activity", name, identity=IDENTITY).task_token
+            studio.run("workflow", "retry", "--now", "--worker", IDENTITY, "-w", name)
+    groups = json.loads(studio.run("stuck", "--json").stdout)["groups"]
+    assert [one["subject"] for one in groups if one["cause"] == "loses_workers"] == ["poison"]
+    said = " ".join(studio.run("stuck", "-w", "poison").stdout.split())
+    assert "Activity render of poison keeps losing its workers" in said
+
+
 def test_stuck_tells_a_dead_worker_from_its_successor_with_the_same_identity(
     tmp_path, processes
 ) -> None:

@@ -10,6 +10,7 @@ pub(super) fn cause_of(part: FailingPart) -> StuckCause {
         FailingPart::WorkflowCode => StuckCause::CodeFails,
         FailingPart::Server => StuckCause::ServerError,
         FailingPart::Task => StuckCause::TaskLost,
+        FailingPart::Workers => StuckCause::LosesWorkers,
         FailingPart::Updates => StuckCause::UpdatesBlocked,
     }
 }

@@ -364,7 +364,9 @@ fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -
     let filter = match part {
         FailingPart::Activity => problem(failing::TYPE, &subject),
         FailingPart::Operation => problem(failing::OPERATION, &subject),
-        FailingPart::Server | FailingPart::Task => format!("WorkflowId = {}", quote(&subject)),
+        FailingPart::Server | FailingPart::Task | FailingPart::Workers => {
+            format!("WorkflowId = {}", quote(&subject))
+        }
         FailingPart::Updates => {
             format!("WorkflowType = {} AND {}", quote(&subject), problem(failing::UPDATES, ""))
         }

@@ -51,6 +51,7 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
         StuckCause::TaskLost => {
             "Check whether it ran. If not, run it again with `temporal activity reset`"
         }
+        StuckCause::LosesWorkers => "Pause the activity, and check the logs of its workers",
         StuckCause::ServerError => "Report it with the server's log. The server keeps retrying",
         StuckCause::UpdatesBlocked => {
             "Let their handlers finish, or raise limits.updates_in_flight_max"

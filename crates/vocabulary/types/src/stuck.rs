@@ -60,6 +60,8 @@ pub enum StuckCause {
     Overdue,
     /// A node failed while it sent an activity of the execution whose ID is the subject, and no retry is allowed.
     TaskLost,
+    /// An activity of the execution whose ID is the subject loses one worker after another.
+    LosesWorkers,
 }
 
 impl StuckCause {
@@ -88,6 +90,7 @@ impl StuckCause {
             Self::ScheduleStopped => "schedule_stopped",
             Self::Overdue => "overdue",
             Self::TaskLost => "task_lost",
+            Self::LosesWorkers => "loses_workers",
         }
     }
 
@@ -342,6 +345,10 @@ impl StuckGroup {
                 format!("Activity {} of ", self.detail),
                 " may never have reached its worker, since a node failed, and it allows no retry"
                     .to_owned(),
+            ),
+            StuckCause::LosesWorkers => (
+                format!("Activity {} of ", self.detail),
+                " keeps losing its workers; its input may crash them".to_owned(),
             ),
             StuckCause::ServerError => ("A bug in the server stops ".to_owned(), detail),
             StuckCause::NearLimit => ("Workflow ".to_owned(), format!(" {}", self.detail)),

@@ -8,7 +8,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use everspan_types::{
-    QueueKey, RunId, Time, stuck::stopping_failure, worker_instance::WorkerInstance,
+    QueueKey, RunId, Time, lost_attempt, stuck::stopping_failure, worker_instance::WorkerInstance,
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,8 @@ const CAUSE_UNKNOWN: &str = "WorkflowWorkerUnhandledFailure";
 const CAUSE_TIMEOUT: &str = "StartToClose";
 /// Maximum length of a cause, in characters. It is limited because a client may have set the attribute.
 const CAUSE_MAX: usize = 200;
+/// Failures from which an activity that has lost its worker again is named. Those beside it share its first two losses.
+const LOSSES_MIN: u32 = 3;
 
 /// The part of a run that keeps failing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -42,6 +44,8 @@ pub enum FailingPart {
     Server,
     /// An activity's task, which may never have reached its worker. Since [`everspan_types::wire::CONFIRMED_TASKS`].
     Task,
+    /// The workers of an activity, which die while they run it. Since [`everspan_types::wire::WORKER_LOSSES`].
+    Workers,
 }
 
 /// Something in a run that keeps failing.
@@ -160,6 +164,18 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
             activity_id: activity.activity_id.clone(),
         })
     });
+    let deadly = state.activities.values().find_map(|activity| {
+        let (_, failures) = state.activity_streak(activity)?;
+        let is_loss = activity.last_failure.as_ref().is_some_and(lost_attempt::is_loss);
+        Some(StuckReason {
+            since: state.wall_clock(state.failing_since(activity)?),
+            part: FailingPart::Workers,
+            name: state.info.workflow_id.clone(),
+            detail: activity.activity_type.clone(),
+            activity_id: activity.activity_id.clone(),
+        })
+        .filter(|_| is_loss && failures >= LOSSES_MIN)
+    });
     let operations = state.nexus.values().filter_map(|operation| {
         Some(StuckReason {
             since: state.wall_clock(operation.failing_since()?),
@@ -178,7 +194,8 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
             detail: String::new(),
             activity_id: String::new(),
         });
-    failing_code(state).into_iter().chain(activities).chain(operations).chain(updates).collect()
+    let steps = activities.chain(deadly).chain(operations);
+    failing_code(state).into_iter().chain(steps).chain(updates).collect()
 }
 
 /// Keeps the first of a run's [`stuck_reasons`] for each failing activity type, Nexus operation or workflow code, and
@@ -198,7 +215,10 @@ pub fn stuck_errors<'a>(
             FailingPart::Activity => activities.remove(&reason.name),
             FailingPart::Operation => operations.remove(&reason.name),
             FailingPart::WorkflowCode => state.code_cause(),
-            FailingPart::Updates | FailingPart::Server | FailingPart::Task => None,
+            FailingPart::Updates
+            | FailingPart::Server
+            | FailingPart::Task
+            | FailingPart::Workers => None,
         }?;
         state.has_problem(&format!("{}{cause}", failing::ERROR)).then_some((reason, cause))
     });

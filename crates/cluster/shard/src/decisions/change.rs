@@ -170,7 +170,7 @@ impl Run {
             self.record_visibility(shard, t, &mut out.batch);
         }
         failpoint("recorded", self.workflow_id());
-        shard.summaries.stuck.record(&self.state);
+        shard.summaries.stuck.record(&self.state, shard.store.view.protocol());
         warnings::check(shard, &self.state.info, t);
         if t.closed {
             shard.store.seal_later(&self.state.info);

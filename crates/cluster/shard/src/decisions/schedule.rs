@@ -262,7 +262,7 @@ impl Run {
         if shard.store.view.protocol() >= VERDICTS {
             self.state.report_skips(now, skipped);
         }
-        shard.summaries.stuck.record(&self.state);
+        shard.summaries.stuck.record(&self.state, shard.store.view.protocol());
         self.record_wake(shard, None, &mut out.batch);
         self.record_rows(shard, out);
         self.write_list_record(shard, &mut out.batch);
@@ -326,7 +326,7 @@ impl Run {
         shard.summaries.open_runs.delta -= 1;
         let info = &mut self.state.info;
         (info.status, info.close_time) = (status as i32, Some(now));
-        shard.summaries.stuck.record(&self.state);
+        shard.summaries.stuck.record(&self.state, shard.store.view.protocol());
         Ok(())
     }
 }

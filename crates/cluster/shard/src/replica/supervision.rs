@@ -22,7 +22,7 @@ use crate::{
     },
     run::Run,
     store::blockers::BlockersCall,
-    summaries::stuck::{FailingRuns, StuckFacts},
+    summaries::stuck::{FailingRuns, StuckFacts, keep_known_reasons},
 };
 
 /// Where an input came from, which determines how it is retried.
@@ -232,6 +232,7 @@ impl<D: Driver> Replica<D> {
         if let Some(run) = &mut found
             && self.shard.store.view.protocol() >= SUPERVISED_RUNS
         {
+            keep_known_reasons(&mut run.failing, self.shard.store.view.protocol());
             for mut reasons in [self.panicked.reasons(), self.shard.unconfirmed.stuck_runs()] {
                 run.failing.extend(reasons.remove(&run.run_id).map(|(_, reason)| reason));
             }

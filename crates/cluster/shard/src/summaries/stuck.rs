@@ -10,11 +10,16 @@
 use std::collections::BTreeSet;
 
 use everspan_execution::{
-    FailingPart, LongAttempt, SkippingSchedule, State, long_attempts, schedule, skipping_schedule,
+    FailingPart, LongAttempt, SkippingSchedule, State, StuckReason, long_attempts, schedule,
+    skipping_schedule,
     state::{failing, pause},
     stuck_errors, stuck_reasons,
 };
-use everspan_types::{Limits, NamespaceId, Result, RunId, Time, run_report::RunSize, wire::Tagged};
+use everspan_types::{
+    Limits, NamespaceId, Result, RunId, Time,
+    run_report::RunSize,
+    wire::{Tagged, WORKER_LOSSES},
+};
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +81,11 @@ fn marked_runs() -> String {
          AND ExecutionStatus = 'Running' \
          AND (TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL)"
     )
+}
+
+/// Removes the reasons that nodes of this protocol cannot decode.
+pub(crate) fn keep_known_reasons(reasons: &mut Vec<StuckReason>, protocol: u8) {
+    reasons.retain(|reason| reason.part != FailingPart::Workers || protocol >= WORKER_LOSSES);
 }
 
 /// Runs that keep failing for the same reason.
@@ -188,7 +198,7 @@ pub(crate) struct StuckRuns {
 
 impl StuckRuns {
     /// Updates the tracked failures, long-running attempts and size of a run from its current state.
-    pub(crate) fn record(&mut self, state: &State) {
+    pub(crate) fn record(&mut self, state: &State, protocol: u8) {
         if matches!(self.search, StuckSearch::NotBegun) {
             return;
         }
@@ -201,7 +211,8 @@ impl StuckRuns {
         let is_large = state.is_running() && state.has_problem(failing::NEAR_LIMIT);
         let large = is_large.then(|| (run.1, state.info.start_time, run_size(state)));
         self.large_runs.record(run, large.into_iter().collect(), |old, new| *old = new);
-        let reasons = stuck_reasons(state);
+        let mut reasons = stuck_reasons(state);
+        keep_known_reasons(&mut reasons, protocol);
         let errors = stuck_errors(state, &reasons).into_iter().map(|(reason, cause)| {
             ((reason.part, reason.name.clone(), cause), reason.since, reason.detail.clone())
         });
@@ -402,7 +413,7 @@ impl Summaries {
         for record in page.records {
             // A damaged run does not hide the others.
             if let Ok(Some(run)) = store.load_any(record.run_id) {
-                self.stuck.record(run.state());
+                self.stuck.record(run.state(), store.view.protocol());
             }
         }
         Ok(next.is_none())

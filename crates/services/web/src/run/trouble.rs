@@ -260,6 +260,7 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         | StuckCause::WorkersBusy
         | StuckCause::ServerError
         | StuckCause::TaskLost
+        | StuckCause::LosesWorkers
         | StuckCause::UpdatesBlocked => Blocker::Workers(group.clone()),
     };
     Some(Trouble { blocker, since: group.since, is_stuck: group.cause.is_stuck() })
