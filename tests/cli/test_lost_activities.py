@@ -136,6 +136,8 @@ def test_attempt_that_completes_asynchronously_outlives_its_worker(tmp_path, pro
     workers = [studio.worker("mixed"), studio.worker("idle")]
     for queue in ("mixed", "idle"):
         studio.start(queue, f"handed-off-{queue}")
+    # Each waits for further heartbeats, which show no slot in use.
+    for queue in ("mixed", "idle") * 2:
         studio.await_short_interval(queue)
     studio.start("mixed")
     for worker in workers:

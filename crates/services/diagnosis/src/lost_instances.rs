@@ -18,6 +18,8 @@ use crate::instances::{INTERVAL_DEFAULT, InstanceReport, InstanceSighting};
 
 /// Least time by which the second heartbeat must be overdue.
 const MARGIN_MIN: Duration = Duration::from_secs(5);
+/// Time that a heartbeat may take to reach all nodes. A task that starts meanwhile is not in it.
+const HEARTBEAT_DELAY: Duration = Duration::from_secs(2);
 
 /// The last sign of life of each lost process, by its [`everspan_types::worker_instance::WorkerInstance`].
 pub(crate) type LostInstances = BTreeMap<u64, Time>;
@@ -71,7 +73,7 @@ pub(crate) fn judge(
 pub(crate) fn returned_before(now: Time, nodes: &[InstanceReport]) -> BTreeMap<u64, Time> {
     let mut all = BTreeMap::new();
     for seen in nodes.iter().flat_map(|node| &node.instances) {
-        let idle_at = seen.idle_ms.map(|ms| now - Duration::from_millis(ms));
+        let idle_at = seen.idle_ms.map(|ms| now - Duration::from_millis(ms) - HEARTBEAT_DELAY);
         if let Some(at) = if seen.has_drained { Some(Time::MAX) } else { idle_at } {
             let latest = all.entry(seen.instance).or_insert(at);
             *latest = at.max(*latest);
@@ -89,7 +91,7 @@ pub(crate) fn returned_by_identity(
     for group in attempts {
         let own = group.instance.and_then(|one| returned.get(&one)).copied().unwrap_or(Time::ZERO);
         // A process whose attempts have all returned says nothing about those of the others.
-        let own = if Time::from_nanos(group.last_sign_nanos) < own { Time::MAX } else { own };
+        let own = if group.started_before(own) { Time::MAX } else { own };
         let earliest = all.entry(group.worker.clone()).or_insert(own);
         *earliest = own.min(*earliest);
     }

@@ -214,6 +214,7 @@ fn golden_paused_and_lost_work_encoding_is_unchanged() {
         runs: 2,
         first_start_nanos: 3,
         last_sign_nanos: 4,
+        last_start_nanos: None,
     };
     let (paused, instances) = (vec![paused], vec![instance]);
     MessageSamples::default()

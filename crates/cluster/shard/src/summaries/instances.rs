@@ -39,6 +39,17 @@ pub struct InstanceRuns {
     /// Their latest start or heartbeat.
     #[prost(uint64, tag = "8")]
     pub last_sign_nanos: u64,
+    /// Their latest start. None from nodes of 0.8.0.
+    #[prost(uint64, optional, tag = "9")]
+    pub last_start_nanos: Option<u64>,
+}
+
+impl InstanceRuns {
+    /// True if all of the attempts started before this time.
+    #[must_use]
+    pub fn started_before(&self, time: Time) -> bool {
+        self.last_start_nanos.unwrap_or(self.last_sign_nanos) < time.as_nanos()
+    }
 }
 
 /// Requests the retryable attempts of lost worker processes.
@@ -72,9 +83,18 @@ pub struct LostAttempt {
 /// The instance, whether its attempts are retryable, its identity and its queue.
 type GroupKey = (Option<WorkerInstance>, bool, String, String);
 
-/// Each group has the starts of its attempts, and their latest sign of life.
 #[derive(Debug, Default)]
-pub(super) struct InstanceGroups(RunGroups<GroupKey, Time>);
+pub(super) struct InstanceGroups {
+    /// Each group has the starts of its attempts, and their latest sign of life.
+    earliest_first: RunGroups<GroupKey, Time>,
+    /// The same groups with [`mirrored`] starts.
+    latest_first: RunGroups<GroupKey, ()>,
+}
+
+/// Reverses the order of times. It is its own inverse.
+fn mirrored(time: Time) -> Time {
+    Time::from_nanos(u64::MAX - time.as_nanos())
+}
 
 impl InstanceGroups {
     pub(super) fn record(&mut self, state: &State) {
@@ -83,14 +103,18 @@ impl InstanceGroups {
             let key = (one.instance, one.is_retryable, worker, queue);
             (key, state.wall_clock(one.started), last_sign)
         });
-        let run = (state.info.namespace, state.info.run_id);
-        self.0.record(run, found.collect(), |old, new| *old = new.max(*old));
+        let (found, run): (Vec<_>, _) =
+            (found.collect(), (state.info.namespace, state.info.run_id));
+        let reversed = found.iter().map(|(key, start, _)| (key.clone(), mirrored(*start), ()));
+        self.latest_first.record(run, reversed.collect(), |(), ()| {});
+        self.earliest_first.record(run, found, |old, new| *old = new.max(*old));
     }
 
     pub(super) fn report(&self, namespace: Option<NamespaceId>) -> Vec<InstanceRuns> {
-        let (groups, _) = self.0.heaviest(namespace, GROUPS_MAX, |group| group.runs);
+        let (groups, _) = self.earliest_first.heaviest(namespace, GROUPS_MAX, |group| group.runs);
         let report = groups.into_iter().map(|group| {
             let (instance, is_retryable, worker, queue) = group.key.clone();
+            let last_start = self.latest_first.first_time(group.namespace, group.key);
             InstanceRuns {
                 namespace: group.namespace.0.as_bytes().to_vec(),
                 instance: instance.map(|instance| instance.0),
@@ -100,6 +124,7 @@ impl InstanceGroups {
                 runs: group.runs,
                 first_start_nanos: group.first.as_nanos(),
                 last_sign_nanos: group.value.as_nanos(),
+                last_start_nanos: last_start.map(|at| mirrored(at).as_nanos()),
             }
         });
         report.collect()
@@ -109,8 +134,9 @@ impl InstanceGroups {
     /// asynchronous completions.
     fn retryable_runs(&self, namespace: NamespaceId, instance: WorkerInstance) -> Vec<RunId> {
         let first = (Some(instance), true, String::new(), String::new());
-        let keys = self.0.keys_from(namespace, &first).take_while(|key| key.0 == Some(instance));
-        keys.flat_map(|key| self.0.members(namespace, key).rev()).take(RUNS_MAX).collect()
+        let groups = &self.latest_first;
+        let keys = groups.keys_from(namespace, &first).take_while(|key| key.0 == Some(instance));
+        keys.flat_map(|key| groups.members(namespace, key)).take(RUNS_MAX).collect()
     }
 }
 

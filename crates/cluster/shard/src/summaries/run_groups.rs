@@ -108,9 +108,14 @@ impl<K: Ord + Clone, V> RunGroups<K, V> {
         &self,
         namespace: NamespaceId,
         key: &K,
-    ) -> impl DoubleEndedIterator<Item = RunId> + use<'_, K, V> {
+    ) -> impl Iterator<Item = RunId> + use<'_, K, V> {
         let group = self.groups.get(&namespace).and_then(|groups| groups.get(key));
         group.into_iter().flat_map(|group| &group.runs).map(|(_, run)| *run)
+    }
+
+    /// The earliest time that a group's runs were recorded with.
+    pub(super) fn first_time(&self, namespace: NamespaceId, key: &K) -> Option<Time> {
+        Some(self.groups.get(&namespace)?.get(key)?.runs.first()?.0)
     }
 
     /// The keys of a namespace's groups, from `first` on.

@@ -8,7 +8,7 @@ use std::{
 use everspan_clock::{now, unskipped_time};
 use everspan_shard::{InstanceRuns, LostAttempt, LostAttemptsFilter, LostAttemptsQuery};
 use everspan_types::{
-    NamespaceId, Result, Time, plain_queue, wire::Tagged, worker_instance::WorkerInstance,
+    NamespaceId, Result, plain_queue, wire::Tagged, worker_instance::WorkerInstance,
 };
 
 use super::Diagnosis;
@@ -73,7 +73,7 @@ impl Diagnosis {
         returned.retain(|instance, _| lost.contains_key(instance));
         let may_run = |one: &&InstanceRuns| {
             let before = one.instance.and_then(|instance| returned.get(&instance));
-            before.is_none_or(|before| Time::from_nanos(one.last_sign_nanos) >= *before)
+            before.is_none_or(|before| !one.started_before(*before))
         };
         let retryable = attempts.iter().filter(|one| one.is_retryable).filter(may_run);
         let retryable = retryable.filter_map(|one| one.instance);

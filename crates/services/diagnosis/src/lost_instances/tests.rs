@@ -208,7 +208,7 @@ fn attempts_before_the_last_idle_heartbeat_have_returned() {
     }
     let returned = returned_before(at(40), &[node.run_until(40).report()]);
     let of_identity = |all: &[InstanceRuns]| returned_by_identity(all, &returned)["1@host"];
-    assert_eq!(of_identity(&[attempts(KEY, 19)]), Time::MAX);
-    assert_eq!(of_identity(&[attempts(KEY, 19), attempts(KEY, 21)]), at(20));
-    assert_eq!(of_identity(&[attempts(KEY, 19), attempts("killed", 5)]), Time::ZERO);
+    assert_eq!(of_identity(&[attempts(KEY, 17)]), Time::MAX);
+    assert_eq!(of_identity(&[attempts(KEY, 17), attempts(KEY, 19)]), at(18));
+    assert_eq!(of_identity(&[attempts(KEY, 17), attempts("killed", 5)]), Time::ZERO);
 }
