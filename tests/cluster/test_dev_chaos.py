@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import pathlib
+import re
 import signal
 import time
 import uuid
@@ -99,6 +100,7 @@ async def test_it_breaks_and_reports(tmp_path: pathlib.Path) -> None:
     text = dev.tail(400)
     assert code == 0, text
     assert "No acknowledged write was lost." in text and "BROKEN" not in text, text
+    assert re.search(r"Activity attempts: \d+ stranded without a worker, \d+ repeated", text), text
     assert " starts, " in text and " results of activities" in text, text
     assert "--chaos-seed 7 repeats it" in text and "MEDIAN" in text, text
 
