@@ -1,12 +1,10 @@
 //! Measures successful starts against the offered load, with callers that do not wait for each other.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use clap::Args;
 use everspan_proto::workflowservice::StartWorkflowExecutionResponse;
+use parking_lot::Mutex;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until, timeout_at},
@@ -83,7 +81,7 @@ impl Tally {
     }
 
     fn get(&self) -> [Outcomes; 2] {
-        *self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.outcomes.lock()
     }
 
     /// Starts a workflow. Returns true if that succeeded promptly.
@@ -92,7 +90,7 @@ impl Tally {
         let call = connection.call_as::<_, StartWorkflowExecutionResponse>(request, Some(limit));
         let response = timeout_at(sent + limit, call).await;
         let is_prompt = sent.elapsed() < PROMPT;
-        let mut both = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut both = self.outcomes.lock();
         for outcomes in both.iter_mut().skip(usize::from(sent < self.measured_from)) {
             *match &response {
                 Ok(Ok(_)) => &mut outcomes.in_time,

@@ -8,13 +8,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use everspan_types::{QueueKey, Time};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::partitioning::Partitioning;
@@ -81,11 +82,11 @@ impl Drop for OpenPoll {
 
 impl Plans {
     fn read(&self) -> RwLockReadGuard<'_, HashMap<QueueKey, Arc<Plan>>> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
+        self.known.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, HashMap<QueueKey, Arc<Plan>>> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        self.known.write()
     }
 
     fn get(&self, queue: &QueueKey) -> Option<Arc<Plan>> {

@@ -4,7 +4,7 @@ use std::{
     error::Error,
     ops::Range,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use everspan_outbound::{Error as SendError, ServiceClient};
 use futures::StreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, path::Path};
+use parking_lot::Mutex;
 
 use crate::{
     CloudVariables, StoreError, StoreOptions,
@@ -53,7 +54,7 @@ impl Shared {
         if bucket.cloud == Cloud::S3 && needs_checksums.load(Ordering::Relaxed) {
             variables.0.entry("AWS_CHECKSUM_ALGORITHM".into()).or_insert_with(|| "sha256".into());
         }
-        let mut session = session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = session.lock();
         if let Some(same) = session.as_ref().filter(|session| session.variables == variables) {
             return Ok(same.clone());
         }

@@ -1,10 +1,6 @@
 //! This server's client for the identity provider.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use everspan_outbound::{get_document, post_form};
@@ -12,6 +8,7 @@ use http::{
     HeaderMap, HeaderValue,
     header::{ACCEPT, AUTHORIZATION},
 };
+use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::{
     sync::{Mutex as AsyncMutex, Semaphore},
@@ -231,7 +228,7 @@ impl IdentityProvider {
 
     /// Logs an error that an operator must fix, once.
     fn log_error_once<T>(&self, outcome: &Result<T, SignInError>) {
-        let mut last_error = self.0.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_error = self.0.last_error.lock();
         match outcome {
             Ok(_) => last_error.clear(),
             Err(SignInError::Unavailable(reason) | SignInError::Settings(reason))

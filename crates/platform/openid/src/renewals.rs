@@ -5,12 +5,9 @@
 //!
 //! One node renews a session for all nodes, so a change of nodes can end a session.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::{sync::OnceCell, time::Instant};
 
@@ -37,7 +34,7 @@ pub fn renewal_hash(token: &str) -> u32 {
 impl Renewals {
     fn answer(&self, token: &str) -> RenewalAnswer {
         let now = Instant::now();
-        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.0.lock();
         cached.retain(|_, (since, _)| now.duration_since(*since) < TTL);
         if cached.len() >= CACHED_MAX {
             return RenewalAnswer::default();

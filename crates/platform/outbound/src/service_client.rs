@@ -1,10 +1,6 @@
 //! The HTTP client for a service that the operator configured, such as a store of objects.
 
-use std::{
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use everspan_listen::{ClientTls, TlsError};
@@ -12,6 +8,7 @@ use http::{Method, Request, Response};
 use http_body::Body;
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client as Pool;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 use crate::{
@@ -44,7 +41,7 @@ impl ServiceClient {
     }
 
     fn pace(&self) -> MutexGuard<'_, UploadPace> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pace.lock()
     }
 
     /// Sends a request, and reads a response of at most `bytes_max` bytes. The deadline is `silence_max` plus a time

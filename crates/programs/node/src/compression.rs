@@ -5,12 +5,13 @@
 //! row.
 
 use std::{
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
 use everspan_config::Config;
 use everspan_types::wire::COMPRESSED_HISTORIES;
+use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use crate::{DataDir, data_dir::FormatUpgrade};
@@ -50,7 +51,7 @@ impl CompressionPermit {
         if upgraded.get().is_some() {
             return true;
         }
-        let mut failed_at = failed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed_at = failed_at.lock();
         if upgraded.get().is_none() && failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
             match upgrade.write() {
                 Ok(()) => {

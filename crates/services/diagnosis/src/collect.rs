@@ -5,12 +5,7 @@ mod limits;
 mod overdue;
 mod waiters;
 
-use std::{
-    cmp::Reverse,
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::HashMap, sync::Arc, time::Duration};
 
 use everspan_broker::{Brokers, PolledQueue};
 use everspan_clock::{now, unskipped_time};
@@ -24,6 +19,7 @@ use everspan_types::{
     stuck::{BlockedSchedule, RunVerdict, StuckCause, StuckGroup, StuckListing},
 };
 use futures::future::{BoxFuture, join_all};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{
@@ -133,8 +129,7 @@ impl Diagnosis {
 
     /// What this node has seen of workers.
     pub fn sightings(&self) -> MutexGuard<'_, Sightings> {
-        // Entries are independent, so a panic leaves the rest usable.
-        self.sightings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sightings.lock()
     }
 
     /// Records the start of a poll. One for a sticky queue says nothing about the other queues.
@@ -299,7 +294,7 @@ impl Diagnosis {
     async fn recent_verdicts(&self, namespace: NamespaceId) -> Result<Arc<Verdicts>> {
         let is_recent = |(at, _): &&(Instant, _)| at.elapsed() < VERDICTS_AGE_MAX;
         let latest = {
-            let mut all = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.verdicts.lock();
             all.retain(|_, latest| {
                 let has_recent = |known: &Option<_>| known.as_ref().filter(is_recent).is_some();
                 Arc::strong_count(latest) > 1 || latest.try_lock().is_ok_and(|l| has_recent(&l))

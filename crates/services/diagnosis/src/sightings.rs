@@ -4,14 +4,11 @@
 //! polls again at once, so its silence means that it is gone. One that got a task may have no room for another.
 //! Its heartbeats then count as further such polls, and the loss of its connection as a poll that broke off.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use everspan_proto::{enums::WorkerStatus, worker::WorkerHeartbeat};
 use everspan_types::{NamespaceId, Poller, QueueKey, TaskKind, Time, plain_queue};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::connection_loss::ConnectionLoss;
@@ -74,8 +71,7 @@ pub(crate) struct SharedPolls(Arc<Mutex<PollState>>);
 
 impl SharedPolls {
     fn lock(&self) -> MutexGuard<'_, PollState> {
-        // Each change is whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the end of a poll.

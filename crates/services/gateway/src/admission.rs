@@ -1,17 +1,14 @@
 //! Decides whether a namespace may start another execution. Limits starts per second, open executions, and bytes of
 //! history, and protects the reserve of disk space. The leader of the execution's shard asks here; see [`Admission`].
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use everspan_meta::MetaHandle;
 use everspan_peers::NodeProblem;
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everspan_shard::{Admission, Routes, StartEffect, Tally};
 use everspan_types::{Error, LimitKind, Limits, NamespaceId, Time, Usage, wire::NAMESPACE_LIMITS};
+use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 
 use crate::{
@@ -104,7 +101,7 @@ pub fn admission(meta: MetaHandle, routes: Routes, limits: Arc<Limits>, tally: T
         let limit = |kind| snapshot.limit(namespace, kind, &limits);
         let (usage, share) = (tally.total(namespace), tally.share());
         let start = StartAttempt { now, namespace, begins, usage, share };
-        let charged = starts.lock().unwrap_or_else(PoisonError::into_inner).charge(start, limit);
+        let charged = starts.lock().charge(start, limit);
         charged.map_err(|over| {
             let name = snapshot.by_id.get(&namespace).map_or("", |known| &known.name);
             over.refusal(name)

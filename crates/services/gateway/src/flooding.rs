@@ -6,7 +6,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -15,6 +15,7 @@ use std::{
 use everspan_shard::{OverloadPause, overload_error};
 use everspan_types::{NamespaceId, rpc::Rpc};
 use http::HeaderMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{errors, namespace_metrics::NamespaceLabel};
 
@@ -70,7 +71,7 @@ pub(crate) struct FloodGuard {
 
 impl FloodGuard {
     fn series_of(&self, rpc: &Rpc) -> Option<MutexGuard<'_, RejectionSeries>> {
-        let lock = || self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.series.lock();
         let series = self.has_rejections.load(Ordering::Relaxed).then(lock);
         series.filter(|series| series.method == rpc.name)
     }
@@ -89,7 +90,7 @@ impl FloodGuard {
         flood: impl FnOnce() -> Option<Flood>,
     ) {
         self.has_rejections.store(true, Ordering::Relaxed);
-        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.lock();
         if series.pause.as_ref().is_some_and(|(pause, _)| !pause.is_over(now)) {
             return;
         }

@@ -54,7 +54,7 @@ mod workers;
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -75,6 +75,7 @@ use everspan_types::{
     wire::OUTBOUND,
 };
 use everspan_worker_faults::FaultPlan;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub(crate) use context::CallContext;

@@ -15,7 +15,7 @@ mod routes;
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -30,6 +30,7 @@ use everspan_types::{
     NamespaceId, Result,
     rpc::{Rpc, Scope},
 };
+use parking_lot::Mutex;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -189,7 +190,7 @@ impl GuardState {
 
     fn by_token(&self, token: &str, hash: [u8; 32]) -> Result<Arc<Caller>, AccessError> {
         let (keys, now) = (self.keys.current(), now());
-        let lock = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.cached.lock();
         {
             let cached = lock();
             if Arc::ptr_eq(&cached.keys, &keys)

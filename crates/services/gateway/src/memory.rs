@@ -14,7 +14,7 @@ pub(crate) mod connection;
 
 use std::{
     pin::pin,
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, LazyLock},
     time::{Duration, Instant},
 };
 
@@ -24,6 +24,7 @@ use everspan_types::{
     NamespaceId, PerNamespace, Result,
     rpc::{Needs, Rpc, RpcClass},
 };
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
@@ -105,8 +106,7 @@ impl CallMemory {
     }
 
     fn with_large<T>(&self, change: impl FnOnce(&mut LargeMessages) -> T) -> T {
-        // Each field is replaced whole.
-        change(&mut self.large.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.large.lock())
     }
 
     /// Waits for memory for a request of this length, in place of any that the call has.

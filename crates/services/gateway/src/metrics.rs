@@ -6,13 +6,14 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    sync::{LazyLock, Mutex, PoisonError},
+    sync::LazyLock,
     time::Duration,
 };
 
 use everspan_memory::{Pool, budget};
 use everspan_meta::ClusterMode;
 use everspan_types::{LimitKind, QueueKey, Time, Usage};
+use parking_lot::Mutex;
 
 use prometheus::{
     Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
@@ -134,7 +135,7 @@ pub(crate) fn count_limited_call(namespace: &str, kind: LimitKind) {
     static NAMES: LazyLock<Mutex<BusyNames>> =
         LazyLock::new(|| Mutex::new(BusyNames::new(NAMESPACES_MAX)));
     let Some(counter) = LIMITED.as_ref() else { return };
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut names = NAMES.lock();
     if let Some(named) = names.count(namespace) {
         retain_series(Some(counter), &named);
     }
@@ -158,7 +159,7 @@ pub(crate) fn record_usage(mut all: Vec<(String, Usage)>) {
     let others = (!others.is_none()).then(|| (OTHERS.to_owned(), others));
     all.extend(others);
     // A scrape may run concurrently, so update the labels in place instead of clearing them first.
-    let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut named = NAMED.lock();
     let mut gone = std::mem::take(&mut *named);
     for (name, usage) in all {
         open.with_label_values(&[&name]).set(usage.open);

@@ -2,11 +2,12 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
 use everspan_types::TaskKind;
+use parking_lot::Mutex;
 use prometheus::{
     HistogramVec, IntCounterVec,
     core::{Collector, MetricVec, MetricVecBuilder},
@@ -74,13 +75,13 @@ pub(crate) struct NamespaceLabel(Arc<str>);
 impl NamespaceLabel {
     /// The label of a namespace. The [`NAMESPACES_MAX`] busiest ones get their names.
     pub(crate) fn of(namespace: &str) -> Self {
-        let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = NAMES.lock();
         Self(names.label(namespace).unwrap_or_else(|| OTHERS.into()))
     }
 
     /// Like [`Self::of`], for a new call, which makes its namespace count as busier.
     pub(crate) fn count_call(namespace: &str) -> Self {
-        let named = NAMES.lock().unwrap_or_else(PoisonError::into_inner).count(namespace);
+        let named = NAMES.lock().count(namespace);
         if let Some(named) = named {
             retain_series(SECONDS.as_ref(), &named);
             for counters in [&ERRORS, &POLLS, &OVERLOAD_REJECTIONS] {

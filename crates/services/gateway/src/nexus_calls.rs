@@ -4,12 +4,7 @@
 //! its task queue, as a task of the pseudo-shard [`CALLS`]. The broker starts it through [`GatewayTaskSource`] like
 //! any other task. The worker's response finds the call by its token.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_broker::{
@@ -28,6 +23,7 @@ use everspan_types::{
     Error, NamespaceId, NexusToken, OWN_NAMESPACE, Offer, Poller, Priority, QueueKey, Result,
     RunId, ShardId, StartedTask, TaskRef, wire,
 };
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::{sync::oneshot, time::Instant};
 use uuid::Uuid;
@@ -84,8 +80,7 @@ impl fmt::Debug for Calls {
 
 impl Calls {
     fn lock(&self) -> MutexGuard<'_, HashMap<RunId, WaitingCall>> {
-        // Entries are independent, so a panic leaves the map usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Gives a call to a poll. Idempotent for the same poll.

@@ -7,7 +7,7 @@ use std::{
     cell::{OnceCell, RefCell},
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use everspan_types::{
     error_text::RATE_LIMIT,
     rpc::{Rpc, RpcClass},
 };
+use parking_lot::Mutex;
 
 use crate::{metrics, namespace_metrics::NamespaceLabel};
 
@@ -179,7 +180,7 @@ impl Quotas {
         limit: &impl Fn(LimitKind) -> Option<u64>,
         call: &MeteredCall,
     ) -> Result<(), ExceededLimit> {
-        let mut namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut namespaces = self.namespaces.lock();
         let namespace = namespaces.entry(id).or_insert_with(|| NamespaceUsage {
             calls: Buckets::new(BURST_WINDOW),
             visibility: Buckets::new(VISIBILITY_BURST_WINDOW),

@@ -1,12 +1,10 @@
 //! A fake API with canned responses, for the tests of jobs.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use everspan_rpcs::{Rpcs, Sender};
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::Status;
 
@@ -23,7 +21,7 @@ impl ScriptedRpcs {
 
     /// Number of answers that no call has taken.
     pub(crate) fn unused_answers(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.0.lock().len()
     }
 }
 
@@ -38,7 +36,7 @@ impl Rpcs for ScriptedRpcs {
     }
 
     async fn call_encoded(&self, rpc: &str, _: Bytes, _: &Sender) -> Result<Bytes, Status> {
-        let next = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+        let next = self.0.lock().pop_front();
         let (name, answer) = next.unwrap_or_else(|| panic!("nobody expects a call of {rpc}"));
         assert!(rpc.ends_with(&format!("/{name}")), "{rpc} instead of {name}");
         answer.map(Bytes::from)

@@ -2,9 +2,11 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::listing::ExecutionKind;
 
@@ -42,7 +44,7 @@ pub(crate) struct CountCache(Mutex<HashMap<CountQuery, KnownCount>>);
 
 impl CountCache {
     fn all(&self) -> MutexGuard<'_, HashMap<CountQuery, KnownCount>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn get(&self, query: &CountQuery) -> Option<Arc<StatusCounts>> {

@@ -3,13 +3,9 @@
 //! nginx answers 502 if the headers of a response exceed 4 kB, and the tokens of one sign-in often do. So the node
 //! keeps the cookies for a moment, and the browser fetches them by following redirects.
 
-use std::{
-    collections::VecDeque,
-    fmt,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, fmt, time::Duration};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -102,7 +98,7 @@ impl Handovers {
     /// Stores the responses of a redirect chain that delivers cookies, and returns the secret with which a browser
     /// fetches them.
     pub(crate) fn keep(&self, now: Instant, steps: Vec<HandoverStep>) -> Uuid {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|one| now < one.since + HANDOVER_TTL);
         if all.len() >= HANDOVERS_MAX {
             all.pop_front();
@@ -115,7 +111,7 @@ impl Handovers {
     /// Returns response `number` of the cookie-delivering redirect chain with this secret. Fetching the last response
     /// removes the chain.
     pub(crate) fn step(&self, now: Instant, secret: Uuid, number: u8) -> Option<HandoverStep> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let at =
             all.iter().position(|one| one.secret == secret && now < one.since + HANDOVER_TTL)?;
         let step = all.get(at)?.steps.get(usize::from(number))?.clone();

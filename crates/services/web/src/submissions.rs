@@ -1,10 +1,8 @@
 //! Remembers this node's recent form submissions, to deduplicate changes whose RPC has no request ID.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 /// Most forms that a node remembers.
@@ -17,7 +15,7 @@ pub(crate) struct Submissions(Mutex<VecDeque<Uuid>>);
 impl Submissions {
     /// Remembers the request ID of a form submission. Returns false if the ID was already known.
     pub(crate) fn insert(&self, id: Uuid) -> bool {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.contains(&id) {
             return false;
         }

@@ -1,10 +1,6 @@
 //! The context of one web UI request: the user's identity, and RPCs on their behalf.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use actix_web::{HttpRequest, web};
 use everspan_access::{AccessError, IdentityClaims};
@@ -26,6 +22,7 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use maud::Html;
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
@@ -127,7 +124,7 @@ impl Visit {
                 .shared()
         };
         let verdicts = {
-            let mut all = self.limit_verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.limit_verdicts.lock();
             all.entry(namespace.to_owned()).or_insert_with_key(request).clone()
         };
         verdicts.await

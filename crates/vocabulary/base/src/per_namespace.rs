@@ -2,8 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
+
+use parking_lot::Mutex;
 
 use crate::NamespaceId;
 
@@ -23,7 +25,7 @@ impl<T> PerNamespace<T> {
 
     /// The value of a namespace.
     pub fn of(&self, namespace: NamespaceId) -> Arc<T> {
-        let mut values = self.values.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.values.lock();
         values.get(&namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
             values.retain(|_, value| value.strong_count() > 0);
             let value = Arc::new((self.create)());

@@ -1,14 +1,11 @@
 //! Keeps decoded parts of archives in memory. Objects never change, so nothing here becomes stale.
 
-use std::{
-    any::Any,
-    hash::RandomState,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{any::Any, hash::RandomState, sync::Arc};
 
 use everspan_memory::{Reservation, budget};
 use everspan_types::NamespaceId;
 use hashlink::LinkedHashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::memory;
 
@@ -45,7 +42,7 @@ pub(super) fn capacity() -> usize {
 
 impl PartCache {
     fn lock(&self) -> MutexGuard<'_, CachedParts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn get<T: Any + Send + Sync>(&self, of: NamespaceId, name: &str) -> Option<Arc<T>> {

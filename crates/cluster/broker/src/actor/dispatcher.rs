@@ -3,12 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use everspan_peers::{PeerRequestError, Peers, Topic};
 use everspan_types::{Error, Offer, Result, ShardId, wire};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
@@ -42,10 +43,6 @@ struct OfferBuffer {
     offers: mpsc::Sender<Offer>,
     /// Shards whose tasks did not fit. The node must read their backlogs.
     unsent: Arc<Mutex<BTreeSet<ShardId>>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Dispatcher {
@@ -167,7 +164,7 @@ impl Dispatcher {
     /// Offers a task to another node's broker. Tasks that arrive while a message is on its way share the next
     /// one.
     fn offer_there(&self, node: u64, offer: Offer) {
-        let mut offer_buffers = lock(&self.offer_buffers);
+        let mut offer_buffers = self.offer_buffers.lock();
         let buffer = offer_buffers.entry(node).or_insert_with(|| {
             let (offers, rx) = mpsc::channel(OFFERS_MAX);
             let unsent = Arc::default();
@@ -176,7 +173,7 @@ impl Dispatcher {
         });
         // The receiver is gone only if its arbiter stopped, together with the node.
         if let Err(TrySendError::Full(offer)) = buffer.offers.try_send(offer) {
-            lock(&buffer.unsent).insert(offer.shard);
+            buffer.unsent.lock().insert(offer.shard);
         }
     }
 
@@ -188,7 +185,7 @@ impl Dispatcher {
     ) {
         let mut batch = Vec::new();
         while offers.recv_many(&mut batch, OFFERS_AT_ONCE).await > 0 {
-            for shard in std::mem::take(&mut *lock(&unsent)) {
+            for shard in std::mem::take(&mut *unsent.lock()) {
                 let request = BrokerRequest::Refresh { shard };
                 self.send(BrokerMessage::Remote(OutgoingRequest::to(node, request)));
             }

@@ -1,13 +1,14 @@
 //! Access to a broker from other threads: by its mailbox, or directly to reserve a poll.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
 use actix::Addr;
 use everspan_clock::unskipped_time as now;
 use everspan_types::Offer;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{BrokerActor, BrokerInput, PollReplySender};
 use crate::{
@@ -28,7 +29,7 @@ impl SharedBroker {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Broker<PollReplySender>> {
-        self.broker.lock().unwrap_or_else(PoisonError::into_inner)
+        self.broker.lock()
     }
 
     /// Locks the broker for an input that has left the mailbox.
@@ -59,7 +60,7 @@ impl BrokerHandle {
 
     /// Never waits: a broker that is at work reserves nothing.
     pub(crate) fn reserve(&self, partition: PartitionKey, offer: &Offer) -> Option<ReservedPoll> {
-        let mut broker = self.shared.broker.try_lock().ok()?;
+        let mut broker = self.shared.broker.try_lock()?;
         if self.shared.preceding.load(Ordering::SeqCst) > 0 {
             return None;
         }

@@ -1,15 +1,13 @@
 //! Collects the facts for [`crate::lost_instances`] from all nodes.
 
-use std::{
-    collections::BTreeSet,
-    sync::{MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use everspan_clock::{now, unskipped_time};
 use everspan_shard::{InstanceRuns, LostAttempt, LostAttemptsFilter, LostAttemptsQuery};
 use everspan_types::{
     NamespaceId, Result, plain_queue, wire::Tagged, worker_instance::WorkerInstance,
 };
+use parking_lot::MutexGuard;
 
 use super::Diagnosis;
 use crate::{
@@ -20,8 +18,7 @@ use crate::{
 impl Diagnosis {
     /// What this node has seen of worker processes. Their times are by [`unskipped_time`].
     pub fn instances(&self) -> MutexGuard<'_, WorkerInstances> {
-        // Entries are independent, so a panic leaves the rest usable.
-        self.instances.lock().unwrap_or_else(PoisonError::into_inner)
+        self.instances.lock()
     }
 
     /// Responds to another node, which sends what it saw of the processes that it asks about.

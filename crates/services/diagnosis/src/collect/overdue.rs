@@ -2,11 +2,7 @@
 //!
 //! Unlike the other causes, this needs a search. Callers share its result, for longer the longer it took.
 
-use std::{
-    cmp::Reverse,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use everspan_clock::now;
 use everspan_shard::Shards;
@@ -133,7 +129,7 @@ impl Diagnosis {
     pub async fn overdue(&self, namespace: NamespaceId) -> Option<Vec<StuckGroup>> {
         let expectations = self.expectations(namespace);
         let mut state = {
-            let mut all = self.overdue.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.overdue.lock();
             let known = all.remove(&namespace).filter(|known| known.expectations == expectations);
             if expectations.is_empty() {
                 return Some(Vec::new());

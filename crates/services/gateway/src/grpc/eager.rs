@@ -6,14 +6,11 @@
 //! A standalone activity is eager unless it has a start delay, its queue has a limit or a current version, or a rule
 //! pauses it. A repeated start gets the same task again.
 
-use std::{
-    collections::HashMap,
-    sync::{PoisonError, RwLock},
-    time::Instant,
-};
+use std::{collections::HashMap, time::Instant};
 
 use everspan_broker::{POLLER_TTL, QueueConfigs};
 use everspan_types::{QueueKey, TaskKind};
+use parking_lot::RwLock;
 
 use super::{Frontend, MetaQueueConfigs};
 
@@ -27,18 +24,18 @@ pub(crate) struct StatedLimits {
 impl StatedLimits {
     fn record(&self, queue: &QueueKey, now: Instant) {
         let is_new = |recorded: &Instant| now.duration_since(*recorded) < POLLER_TTL / 10;
-        let recorded = self.recorded.read().unwrap_or_else(PoisonError::into_inner);
+        let recorded = self.recorded.read();
         if recorded.get(queue).is_some_and(is_new) {
             return;
         }
         drop(recorded);
-        let mut recorded = self.recorded.write().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.recorded.write();
         recorded.retain(|_, at| now.duration_since(*at) < POLLER_TTL);
         recorded.insert(queue.clone(), now);
     }
 
     fn has(&self, queue: &QueueKey, now: Instant) -> bool {
-        let recorded = self.recorded.read().unwrap_or_else(PoisonError::into_inner);
+        let recorded = self.recorded.read();
         recorded.get(queue).is_some_and(|at| now.duration_since(*at) < POLLER_TTL)
     }
 }
@@ -95,6 +92,6 @@ mod tests {
         assert!(stated.has(&queue("a"), later + POLLER_TTL / 2), "it was stated again");
         stated.record(&queue("b"), later + POLLER_TTL);
         assert!(!stated.has(&queue("a"), later + POLLER_TTL));
-        assert_eq!(stated.recorded.read().map(|recorded| recorded.len()).unwrap_or_default(), 1);
+        assert_eq!(stated.recorded.read().len(), 1);
     }
 }

@@ -18,12 +18,7 @@ mod reports;
 mod versions;
 mod workflow_tasks;
 
-use std::{
-    collections::HashMap,
-    fmt::Write,
-    sync::{Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt::Write, time::Duration};
 
 use bytes::Bytes;
 use everspan_rpcs::{CallerIdentity, PAGE_CLIENT};
@@ -34,6 +29,7 @@ use everspan_types::{
 use everspan_worker_faults::{
     FaultDecider, FaultPlan, FaultSite, FaultTarget, InjectedFault, WorkflowKey,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::RwLock;
 use tonic::Status;
 

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -18,6 +17,7 @@ use everspan_types::{
     stuck::{StuckCause, StuckGroup},
 };
 use futures::{StreamExt, stream};
+use parking_lot::MutexGuard;
 use prometheus::proto::MetricFamily;
 use tokio::time::sleep;
 use tracing::debug;
@@ -60,8 +60,7 @@ fn add_paused(figures: &mut PausedFigures, namespace: NamespaceId, groups: &[Stu
 
 impl Frontend {
     fn lock_measurements(&self) -> MutexGuard<'_, Measured> {
-        // Each field is replaced whole.
-        self.inner.measured.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.measured.lock()
     }
 
     /// Measures for ever.

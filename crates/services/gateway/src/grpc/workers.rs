@@ -1,9 +1,6 @@
 //! RPCs for workers: heartbeats, lists, shutdown.
 
-use std::{
-    sync::{MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_clock::unskipped_time;
@@ -16,6 +13,7 @@ use everspan_proto::{
 use everspan_types::{NamespaceId, QueueKey, Result, TaskKind, Time, Version, wire};
 use everspan_visibility::WorkerQuery;
 use futures::future::join_all;
+use parking_lot::MutexGuard;
 use prost::Message;
 
 use super::{CallContext, Frontend};
@@ -45,8 +43,7 @@ fn list_info(h: &WorkerHeartbeat) -> WorkerListInfo {
 
 impl Frontend {
     pub(super) fn workers(&self) -> MutexGuard<'_, WorkerRegistry> {
-        // Entries are independent, so a panic leaves the registry usable.
-        self.inner.workers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.workers.lock()
     }
 
     fn record_signs_of_life(&self, now: Time, of: NamespaceId, heartbeats: &[WorkerHeartbeat]) {

@@ -1,9 +1,6 @@
 //! The keys that sign tokens, from files and URLs. Both are read again regularly, because they may change.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -11,6 +8,7 @@ use everspan_access::{AccessError, KeyLocation, KeySource, Keys};
 use everspan_listen::Permits;
 use everspan_outbound::get_document;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
@@ -184,7 +182,7 @@ impl KeyRing {
                 None => sleep(RELOAD_INTERVAL).await,
             }
             if source.reload_or_log().await {
-                let mut documents = self.documents.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut documents = self.documents.lock();
                 documents[set] = source.document.clone();
                 self.keys.store(merge(&documents));
                 info!(keys = ?self.current(), "the JWT signing keys have changed");

@@ -6,14 +6,11 @@
 //! A connection is silent during its TLS handshake and until its first request. Silent connections may use three
 //! eighths of the memory budget, or one eighth once 55% of it is in use; the oldest is closed to admit a new one.
 
-use std::{
-    collections::BTreeMap,
-    rc::Rc,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, rc::Rc};
 
 use everspan_memory::{Pressure, budget};
 use futures::future::{AbortHandle, Abortable};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::memory::connection::{connections_min, has_room_beside};
 
@@ -34,7 +31,7 @@ struct HttpConnections {
 fn connections() -> MutexGuard<'static, HttpConnections> {
     static ALL: Mutex<HttpConnections> =
         Mutex::new(HttpConnections { open: 0, last_number: 0, silent: BTreeMap::new() });
-    ALL.lock().unwrap_or_else(PoisonError::into_inner)
+    ALL.lock()
 }
 
 /// Serves a connection until it ends, or others displace it.

@@ -13,15 +13,12 @@
 //! A blocked request goes back to its shard, which offers it again after the delay from [`Targets::begin`]. So no
 //! request waits in memory here.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use everspan_clock::now;
 use everspan_execution::nexus::BlockReason;
 use everspan_types::{Backoff, NamespaceId, Time};
+use parking_lot::{Mutex, MutexGuard};
 use tracing::info;
 
 use crate::metrics;
@@ -227,8 +224,7 @@ pub(super) struct Breakers(Arc<Mutex<Targets>>);
 
 impl Breakers {
     fn lock(&self) -> MutexGuard<'_, Targets> {
-        // After a panic, only a count can be off.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Takes a permit for a request.

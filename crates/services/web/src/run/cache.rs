@@ -49,7 +49,7 @@ impl ReadHistory {
     }
 }
 
-/// A cached history that concurrent requests share.
+/// A cached history that concurrent requests share. Its lock is the standard one, since it must notice a panic.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedHistory(Arc<Mutex<ReadHistory>>);
 
@@ -73,7 +73,7 @@ type HistoryKey = (Option<NamespaceId>, RunName);
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     /// The cached histories, each with the time of its last use. The least recently used comes first.
-    all: Mutex<LinkedHashMap<HistoryKey, (Instant, SharedHistory)>>,
+    all: parking_lot::Mutex<LinkedHashMap<HistoryKey, (Instant, SharedHistory)>>,
     /// A lock held by the background task that repeats [`Self::shrink`], so that only one such task evicts histories.
     pub(crate) shrinking: tokio::sync::Mutex<()>,
 }
@@ -81,7 +81,7 @@ pub(crate) struct Histories {
 impl Histories {
     /// Returns the cached history of a run; empty if none is cached.
     pub(crate) fn of(&self, run: &HistoryKey) -> SharedHistory {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         let history = all.remove(run).map(|(_, history)| history).unwrap_or_default();
         if all.len() >= KEPT_MAX {
             all.pop_front();
@@ -94,7 +94,7 @@ impl Histories {
     /// show may exceed the budget, but only one of them while the node refuses calls for lack of memory. Returns true
     /// if a later call may evict more.
     pub(crate) fn shrink(&self) -> bool {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         let (now, mut sizes, mut held) = (Instant::now(), Vec::new(), Vec::new());
         for (run, (used, history)) in all.iter_mut() {
             match Arc::get_mut(&mut history.0).map(Mutex::get_mut) {

@@ -181,11 +181,11 @@ async fn refund(call: &InterceptedCall<'_>, attempt: &FaultyAttempt) {
 impl FaultInjector {
     fn attempt(&self, call: &InterceptedCall<'_>, token: &Bytes) -> Option<FaultyAttempt> {
         call.task(token)?;
-        self.attempts.lock().ok()?.get(token).cloned()
+        self.attempts.lock().get(token).cloned()
     }
 
     fn set_attempt(&self, token: &Bytes, attempt: Option<FaultyAttempt>) {
-        let Ok(mut attempts) = self.attempts.lock() else { return };
+        let mut attempts = self.attempts.lock();
         let Some(attempt) = attempt else {
             attempts.remove(token);
             return;
@@ -294,10 +294,11 @@ impl FaultInjector {
             matches!(TaskToken::from_bytes(token).map(|token| token.task),
                 Ok(TaskRef::Activity { scheduled_event_id, .. }) if scheduled_event_ids.contains(&scheduled_event_id))
         };
-        let tokens: Vec<Bytes> = self.attempts.lock().map_or(Vec::new(), |attempts| {
+        let tokens: Vec<Bytes> = {
+            let attempts = self.attempts.lock();
             let dead = attempts.iter().filter(|(_, one)| one.is_dead && one.run_id == run_id);
             dead.map(|(token, _)| token.clone()).filter(is_cancelled).collect()
-        });
+        };
         for task_token in tokens {
             self.set_attempt(&task_token, None);
             let identity = format!("{IDENTITY} {}", fault_label(InjectedFault::DeadWorker));

@@ -1,10 +1,11 @@
 //! The state of the faults that outlives the listeners, and the reports on it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use everspan_rpcs::CallerIdentity;
 use everspan_types::{Error, Result, rpc::Needs};
 use everspan_worker_faults::{FaultDecider, FaultJournal, FaultPlan, FaultReport, FiredFault};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::grpc::Frontend;
 
@@ -18,13 +19,13 @@ impl FaultRecords {
     }
 
     pub(super) fn decider(&self) -> MutexGuard<'_, FaultDecider> {
-        let mut decider = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut decider = self.0.0.lock();
         decider.set_time(everspan_clock::now());
         decider
     }
 
     pub(crate) fn journal(&self) -> MutexGuard<'_, FaultJournal> {
-        self.0.1.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.1.lock()
     }
 
     /// The report of all namespaces.

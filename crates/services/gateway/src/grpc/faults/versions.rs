@@ -5,7 +5,6 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -17,6 +16,7 @@ use everspan_proto::{
 };
 use everspan_types::{Time, Version};
 use everspan_worker_faults::{InjectedFault, QueueVersions, RunTimeouts, WorkflowKey};
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::Status;
 
@@ -52,7 +52,7 @@ impl PolledVersions {
         name: &QueueName,
         change: impl FnOnce(&mut QueueVersions<Bytes>, Duration) -> T,
     ) -> T {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         let now = self.began.elapsed();
         queues.retain(|_, queue| !queue.is_deserted(now));
         change(queues.entry(name.clone()).or_insert_with(|| QueueVersions::new(now)), now)
