@@ -9,38 +9,20 @@ const LONG: usize = 10;
 
 /// The known name that is closest to `typed`, if one is close enough.
 pub(super) fn similar<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let letters = |name: &str| name.to_lowercase().chars().collect::<Vec<char>>();
     let words = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
-    let (ours, our_words) = (letters(typed), words(typed));
-    let mistakes_max = match ours.len() {
+    let (ours, our_words) = (typed.to_lowercase(), words(typed));
+    let length = ours.chars().count();
+    let mistakes_max = match length {
         length if length > LENGTH_MAX => return None,
         0..3 => 0,
         3..LONG => 1,
         _ => 2,
     };
-    let fits = |name: &&str| name.chars().count().abs_diff(ours.len()) <= mistakes_max;
+    let fits = |name: &&str| name.chars().count().abs_diff(length) <= mistakes_max;
     // Names that differ only in their numbers, such as "host-1" and "host-2", are both meant.
     let candidates = known.filter(fits).take(CANDIDATES_MAX).filter(|n| words(n) != our_words);
-    let scored = candidates.map(|name| (distance(&ours, &letters(name)), name));
+    let scored = candidates.map(|name| (strsim::osa_distance(&ours, &name.to_lowercase()), name));
     scored.filter(|(mistakes, _)| *mistakes <= mistakes_max).min().map(|(_, name)| name)
-}
-
-/// How many letters must be added, removed, replaced, or swapped with their neighbour.
-fn distance(a: &[char], b: &[char]) -> usize {
-    let mut older = Vec::new();
-    let mut last: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, y) in b.iter().enumerate() {
-            let mut best = (last[j] + usize::from(x != y)).min(last[j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *x == b[j - 1] && a[i - 1] == *y {
-                best = best.min(older[j - 1] + 1);
-            }
-            row.push(best);
-        }
-        older = std::mem::replace(&mut last, row);
-    }
-    last[b.len()]
 }
 
 #[cfg(test)]
