@@ -104,7 +104,7 @@ async def test_a_slow_copy_shows_its_progress_and_outlasts_the_writes(
 ) -> None:
     retaining = FORGETFUL | {"EVERSPAN_CLUSTER_LAG_DISK_BYTES_MAX": str(1 << 30)}
     progress = re.compile(
-        r"ode 3 is copying .*: it has [\d.]+ MB of about [\d.]+ MB, about .* left"
+        r"ode 3 is copying .*: it has [\d.]+ \w+ of about [\d.]+ MB, about .* left"
     )
     with make(tmp_path, environment=retaining) as cluster, contextlib.ExitStack() as proxies:
         one, two, three = cluster.nodes
@@ -162,7 +162,7 @@ async def test_a_node_that_missed_a_few_large_changes_degrades_the_cluster(
         def status() -> str:
             return cluster.command("status").stdout
 
-        lag = re.compile(r"degraded.*node 3 is catching up: it lacks about [\d.]+ MB", re.DOTALL)
+        lag = re.compile(r"degraded.*node 3 is catching up: it lacks about [\d.]+ [kM]B", re.DOTALL)
         await asyncio.to_thread(until, lambda: lag.search(status()), status)
         await asyncio.to_thread(until, three.is_ready, three.tail)
         await asyncio.to_thread(until, lambda: cluster.command("status").returncode == 0, status)

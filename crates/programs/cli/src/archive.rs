@@ -12,10 +12,10 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
+use everspan_types::amount::rough_size;
 
 use crate::{
-    backup::progress::megabytes, confirm::CommandTarget, matching_runs::runs,
-    namespace::NamespaceCommandArgs, plural::pluralize,
+    confirm::CommandTarget, matching_runs::runs, namespace::NamespaceCommandArgs, plural::pluralize,
 };
 
 /// What people type for no end.
@@ -158,7 +158,7 @@ fn contents(status: &ArchiveStatus) -> String {
         None => "unknown: the archive storage does not respond, or shows no archive".into(),
         Some(has) if has.runs == 0 => "no runs".into(),
         Some(has) => {
-            let (size, first, last) = (megabytes(has.bytes), &has.first_day, &has.last_day);
+            let (size, first, last) = (rough_size(has.bytes), &has.first_day, &has.last_day);
             format!("{} in {size}, closed from {first} to {last}", runs(has.runs))
         }
     }

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use everspan_admin_api::{
     Limits, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
 };
-use everspan_types::amount;
+use everspan_types::amount::{self, rough_size};
 
 use everspan_client::connect::{NodeArgs, user_message};
 use everspan_client::output::{cells, table};
@@ -206,25 +206,10 @@ fn format_limits(namespaces: &[NamespaceLimits]) -> String {
             &number(own.waiting_calls, in_force.waiting_calls),
             &number(own.starts, in_force.starts),
             &format!("{} ({open})", namespace.open),
-            &format!("{} ({stored})", size(namespace.stored_bytes)),
+            &format!("{} ({stored})", rough_size(namespace.stored_bytes)),
         ])
     }));
     table(&rows) + &sizes::format_size_limits(namespaces)
-}
-
-/// Units of printed sizes, largest first.
-const UNITS: [(&str, u64); 4] =
-    [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
-
-/// Formats a size for people, rounded.
-pub(crate) fn size(bytes: u64) -> String {
-    let decimal = UNITS.iter().find(|(_, unit)| bytes >= *unit);
-    let Some((name, unit)) = decimal else { return format!("{bytes} B") };
-    let tenths = bytes.saturating_mul(10) / unit;
-    match tenths % 10 {
-        0 => format!("{} {name}", tenths / 10),
-        rest => format!("{}.{rest} {name}", tenths / 10),
-    }
 }
 
 /// A limit on the command line.
@@ -277,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_parse_and_print_with_units() {
+    fn sizes_parse_with_units() {
         for (text, bytes) in [
             ("10GB", 10_000_000_000),
             ("10 gb", 10_000_000_000),
@@ -294,8 +279,6 @@ mod tests {
         for bad in ["", "0", "0GB", "GB", "-1", "1,5GB", "10XB", "99999999999TB", "ten", "1G"] {
             assert!(bad.parse::<Size>().is_err(), "{bad}");
         }
-        let shown = [999, 1_000, 1_550_000, 10_000_000_000, 3 << 40].map(size);
-        assert_eq!(shown, ["999 B", "1 KB", "1.5 MB", "10 GB", "3.2 TB"]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use everspan_client::{
     connect::{NodeArgs, user_message},
     terminal::{self, Overflow, TextTable},
 };
-use everspan_types::{duration, stuck::rough};
+use everspan_types::duration::{self, rough};
 use prost_types::Timestamp;
 use tonic::Code;
 

@@ -13,9 +13,10 @@ use everspan_client::terminal::{self, escape};
 use everspan_proto::workflowservice::workflow_service_client::WorkflowServiceClient;
 use everspan_types::{
     concurrency::ConcurrencyScope,
+    duration::rough,
     remedy::{RemedyCommands, flag, namespace_flag, pause_command, retry_lost_command},
     size_limits::is_sdk_payload_error,
-    stuck::{StuckCause, rough},
+    stuck::StuckCause,
 };
 use serde::Serialize;
 

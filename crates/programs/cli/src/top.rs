@@ -15,9 +15,10 @@ use everspan_client::{
     output::say,
     terminal::{self, Overflow, TextTable},
 };
+use everspan_types::amount::rough_size;
 use tonic::{Code, Status};
 
-use crate::{limits::size, namespace::NamespaceFlag, output::OutputFlags};
+use crate::{namespace::NamespaceFlag, output::OutputFlags};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Moves the cursor to the top of the terminal, and erases the screen.
@@ -191,7 +192,12 @@ fn format_traffic(traffic: &Traffic, namespace: Option<&str>, width: Option<usiz
                 .collect()
         };
         let cells = |row: &TrafficRow| {
-            line([row.calls.to_string(), size(row.bytes), row.namespace.clone(), row.name.clone()])
+            line([
+                row.calls.to_string(),
+                rough_size(row.bytes),
+                row.namespace.clone(),
+                row.name.clone(),
+            ])
         };
         let head = line(["CALLS", bytes, "NAMESPACE", name.unwrap_or("")].map(str::to_owned));
         out += "\n";
@@ -202,7 +208,7 @@ fn format_traffic(traffic: &Traffic, namespace: Option<&str>, width: Option<usiz
         let rows = traffic.stored.iter().map(|history| {
             vec![
                 history.open_executions.to_string(),
-                size(history.bytes),
+                rough_size(history.bytes),
                 history.namespace.clone(),
             ]
         });

@@ -115,7 +115,7 @@ impl WarningFacts<'_> {
             .collect();
         keys.sort_unstable();
         let named = keys.iter().take(KEYS_MAX).map(|(at, id, role)| {
-            let left = everspan_types::stuck::rough(at.since(self.now));
+            let left = everspan_types::duration::rough(at.since(self.now));
             format!("API key {id} (role {role}) expires in {left}")
         });
         let total = (keys.len() > KEYS_MAX).then(|| format!("{} API keys expire soon", keys.len()));
@@ -128,7 +128,7 @@ impl WarningFacts<'_> {
         let delays = self.metadata.retention_delays(self.now);
         let warnings = delays.filter_map(|(id, until)| {
             let namespace = self.metadata.by_id.get(&id).filter(|one| one.check(false).is_ok())?;
-            let left = everspan_types::stuck::rough(until.since(self.now));
+            let left = everspan_types::duration::rough(until.since(self.now));
             let summary = format!(
                 "the retention of namespace {} was shortened, and deletes older runs in {left}",
                 namespace.name

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use everspan_types::{
     Result,
     concurrency::{ConcurrencyScope as Scope, PermitCount, StartRate as Rate, StartRates},
-    stuck::rough,
+    duration::rough,
 };
 
 use crate::v1::{

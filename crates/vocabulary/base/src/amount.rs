@@ -1,4 +1,4 @@
-//! The one parser of sizes such as `1.5GB` and `10Gi`, of counts, and of the words for "no limit".
+//! The one parser and formatter of sizes such as `1.5GB` and `10Gi`, of counts, and of the words for "no limit".
 
 /// The units of sizes, as they are printed. Binary units may omit their `B`, as in Kubernetes.
 const UNITS: [(&str, u64); 8] = [
@@ -55,15 +55,35 @@ pub fn size(text: &str) -> Option<u64> {
 /// A size that [`size`] reads back without a loss.
 #[must_use]
 pub fn exact_size(bytes: u64) -> String {
-    match UNITS.iter().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit)) {
+    let fitting = UNITS.iter().filter(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
+    match fitting.max_by_key(|(_, unit)| *unit) {
         Some((name, unit)) => format!("{} {name}", bytes / unit),
         None => bytes.to_string(),
+    }
+}
+
+/// A size for reading, with at least two significant digits: "12 bytes", "3.9 kB", "85 GB". The rest is cut off.
+#[must_use]
+pub fn rough_size(bytes: u64) -> String {
+    match UNITS.iter().find(|(name, unit)| !name.ends_with("iB") && bytes >= *unit) {
+        Some((name, unit)) if bytes / unit < 10 => {
+            format!("{}.{} {name}", bytes / unit, bytes % unit * 10 / unit)
+        }
+        Some((name, unit)) => format!("{} {name}", bytes / unit),
+        None => format!("{bytes} byte{}", if bytes == 1 { "" } else { "s" }),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_are_shown_in_their_largest_unit() {
+        assert_eq!([10_000_000_000, 32 << 20].map(exact_size), ["10 GB", "32 MiB"]);
+        let rough = [1, 999, 3_999, 85_900_000_000].map(rough_size);
+        assert_eq!(rough, ["1 byte", "999 bytes", "3.9 kB", "85 GB"]);
+    }
 
     #[test]
     fn sizes_parse_with_units_and_digit_separators() {

@@ -193,6 +193,29 @@ pub fn in_words(duration: Duration) -> String {
     if text.is_empty() { "0 s".into() } else { text.join(" ") }
 }
 
+/// A duration for reading, in at most two units and with at least two significant digits: "310 ms", "1.8 s", "1 min 52 s",
+/// "16 min", "1 h 11 min", "29 d". The rest is cut off, so that no limit seems reached before its time.
+#[must_use]
+pub fn short(duration: Duration) -> String {
+    match duration.as_secs() {
+        0 => format!("{} ms", duration.as_millis()),
+        seconds @ 1..10 => format!("{seconds}.{} s", duration.subsec_millis() / 100),
+        _ => rough(duration),
+    }
+}
+
+/// Like [`short`], but in whole seconds.
+#[must_use]
+pub fn rough(duration: Duration) -> String {
+    let smallest_unit = match parts(duration) {
+        [0, 0, ..10, _] => 1,
+        [0, ..] => 60,
+        [..10, ..] => 3_600,
+        _ => 86_400,
+    };
+    in_words(Duration::from_secs(duration.as_secs() / smallest_unit * smallest_unit))
+}
+
 /// A duration that [`parse`] reads back without a loss: "1m30s".
 #[must_use]
 pub fn compact(duration: Duration) -> String {
@@ -210,6 +233,27 @@ pub fn compact(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_duration_has_two_significant_digits_and_at_most_two_units() {
+        for (ms, text) in [
+            (0, "0 ms"),
+            (310, "310 ms"),
+            (1_890, "1.8 s"),
+            (6_000, "6.0 s"),
+            (48_999, "48 s"),
+            (60_000, "1 min"),
+            (112_000, "1 min 52 s"),
+            (1_019_000, "16 min"),
+            (3_600_000, "1 h"),
+            (4_270_000, "1 h 11 min"),
+            (100_800_000, "1 d 4 h"),
+            (2_509_200_000, "29 d"),
+        ] {
+            assert_eq!(short(Duration::from_millis(ms)), text);
+        }
+        assert_eq!([999, 8_900].map(|ms| rough(Duration::from_millis(ms))), ["0 s", "8 s"]);
+    }
 
     #[test]
     fn go_duration_syntax_parses_as_in_go() {

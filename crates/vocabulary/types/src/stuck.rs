@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::{
-    Limits, TaskKind, Time, UNVERSIONED, concurrency::ConcurrencyScope, filter::quote,
-    run_report::RunSize, size_limits::is_sdk_payload_error,
+    Limits, TaskKind, Time, UNVERSIONED, concurrency::ConcurrencyScope, duration::rough,
+    filter::quote, run_report::RunSize, size_limits::is_sdk_payload_error,
 };
 
 /// The detail of the line that sums up the rarer errors of a step.
@@ -204,19 +204,6 @@ pub fn tasks_name(kind: TaskKind) -> &'static str {
         TaskKind::Workflow => "workflow tasks",
         TaskKind::Activity => "activities",
         TaskKind::Nexus => "Nexus operations",
-    }
-}
-
-/// A duration in whole units: "8 s", "16 min", "1 h 42 min", "3 d".
-#[must_use]
-pub fn rough(duration: Duration) -> String {
-    let (seconds, minutes) = (duration.as_secs(), duration.as_secs() / 60);
-    match (minutes / 60, minutes % 60) {
-        (0, 0) => format!("{seconds} s"),
-        (0, minutes) => format!("{minutes} min"),
-        (hours @ 48.., _) => format!("{} d", hours / 24),
-        (hours, 0) => format!("{hours} h"),
-        (hours, minutes) => format!("{hours} h {minutes} min"),
     }
 }
 

@@ -8,7 +8,7 @@ mod switch_over;
 use std::time::Duration;
 
 use everspan_objects::{ObjectStore, StoreError};
-use everspan_types::{Error, Result, Time, stuck::rough};
+use everspan_types::{Error, Result, Time, duration::rough};
 use tokio::time::{Instant, sleep};
 
 use super::{

@@ -43,19 +43,9 @@ pub(crate) fn time(time: Option<Timestamp>, format: TimeFormat) -> String {
     }
 }
 
-/// A duration in its two largest units.
+/// A number of seconds, for reading.
 pub(crate) fn span(seconds: u64) -> String {
-    let (large, unit, small, small_unit) = match seconds {
-        0..60 => (seconds, "s", 0, ""),
-        60..3_600 => (seconds / 60, "min", seconds % 60, "s"),
-        3_600..86_400 => (seconds / 3_600, "h", seconds % 3_600 / 60, "min"),
-        _ => (seconds / 86_400, "d", seconds % 86_400 / 3_600, "h"),
-    };
-    if small == 0 {
-        format!("{large} {unit}")
-    } else {
-        format!("{large} {unit} {small} {small_unit}")
-    }
+    everspan_types::duration::rough(std::time::Duration::from_secs(seconds))
 }
 
 /// JSON as it is. Other payloads appear with their encoding and size, and their data in base64.

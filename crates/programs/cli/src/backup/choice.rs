@@ -3,7 +3,7 @@
 use everspan_backup::restore_points::{Fault, FoundManifest, GAP_MIN, RestorePointError, Timeline};
 use everspan_backup_format::{Manifest, RestorePlan};
 use everspan_client::terminal::escape;
-use everspan_types::{Time, stuck::rough};
+use everspan_types::{Time, duration::rough};
 
 use super::{
     progress::{BackupProgress, inform},

@@ -11,7 +11,7 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
-use everspan_types::{Time, stuck::rough};
+use everspan_types::{Time, duration::rough};
 use serde::Serialize;
 
 use super::{

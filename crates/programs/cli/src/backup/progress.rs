@@ -31,7 +31,3 @@ impl BackupProgress {
 pub(crate) fn inform(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
-
-pub(crate) fn megabytes(bytes: u64) -> String {
-    format!("{:.1} MB", bytes as f64 / 1e6)
-}

@@ -18,7 +18,7 @@ use everspan_client::{
     terminal::escape,
 };
 use everspan_objects::ObjectStore;
-use everspan_types::{Time, wire};
+use everspan_types::{Time, amount::rough_size, wire};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -30,7 +30,7 @@ use uuid::Uuid;
 
 use super::{
     choice::{self, RestorePointChoice},
-    progress::{BackupProgress, inform, megabytes},
+    progress::{BackupProgress, inform},
     settled,
     when::{self, LocalZone},
 };
@@ -229,7 +229,7 @@ impl BackupSource {
             }
             _ => escape(&info.taken_at).into_owned(),
         };
-        let (name, size) = (cluster_name(&info.cluster), megabytes(*bytes));
+        let (name, size) = (cluster_name(&info.cluster), rough_size(*bytes));
         format!("{from}: {name} as of {time}, {}, {size}\n", pluralize(info.shards, "shard"))
     }
 
@@ -421,7 +421,7 @@ fn file_parts(
         let (mut bytes, all) = (0, reader.manifest.bytes());
         let ended = reader.read(|part, length| {
             bytes += length;
-            progress.print(|| format!("{} of {}", megabytes(bytes), megabytes(all)));
+            progress.print(|| format!("{} of {}", rough_size(bytes), rough_size(all)));
             parts.blocking_send(Ok(part)).is_ok()
         });
         if let Err(error) = ended {
@@ -462,7 +462,7 @@ fn restore_point_parts(
             let rows = batch.encode();
             bytes += rows.len() as u64;
             progress.print(|| {
-                format!("{objects_read} of {all} objects restored, {}", megabytes(bytes))
+                format!("{objects_read} of {all} objects restored, {}", rough_size(bytes))
             });
             part(shard.0, rows)
         });

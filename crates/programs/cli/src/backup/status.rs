@@ -11,7 +11,7 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
-use everspan_types::stuck::rough;
+use everspan_types::{amount::rough_size, duration::rough};
 
 use super::when::{self, LocalZone};
 use crate::output::OutputFlags;
@@ -96,7 +96,7 @@ fn text(status: &BackupStatus) -> String {
         add("a restore loses", &format!("{} at most", rough(age)));
     }
     add("restore points are kept", &rough(Duration::from_secs(status.keep_seconds)).to_string());
-    add("kept in logs", &format!("{:.1} MiB", status.kept_log_bytes as f64 / f64::from(1 << 20)));
+    add("kept in logs", &rough_size(status.kept_log_bytes));
     add("encrypted", if status.is_encrypted { "yes" } else { "no" });
     let can_fence = match status.can_fence {
         Some(true) => "yes",

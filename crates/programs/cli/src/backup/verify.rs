@@ -12,7 +12,7 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
-use everspan_types::stuck::rough;
+use everspan_types::duration::rough;
 use serde::Serialize;
 
 use super::{

@@ -6,12 +6,13 @@ use clap::Args;
 use everspan_admin_api::{BackupRequest, PART_BYTES_MAX};
 use everspan_backup::{BackupWriter, Manifest};
 use everspan_client::connect::{Client, NodeArgs};
+use everspan_types::amount::rough_size;
 use serde::Serialize;
 use tonic::{Code, Status};
 
 use crate::{
     backup::{
-        progress::{BackupProgress, inform, megabytes},
+        progress::{BackupProgress, inform},
         source::{BackupSource, SourceArgs, SourceSummary},
     },
     output::OutputFlags,
@@ -46,7 +47,7 @@ pub(crate) fn format_backup(path: &Path, manifest: &Manifest) -> String {
         path.display(),
         info.taken_at,
         pluralize(info.shards, "shard"),
-        megabytes(manifest.bytes())
+        rough_size(manifest.bytes())
     )
 }
 
@@ -111,7 +112,7 @@ async fn write(client: Client, to: &Path, is_json: bool) -> Result<Manifest, Str
         }
         progress.print(|| {
             let copied = shards.values().filter(|is| **is).count();
-            format!("shards copied: {copied}, {}", megabytes(writer.bytes()))
+            format!("shards copied: {copied}, {}", rough_size(writer.bytes()))
         });
     }
     Err("the node stopped before the backup was complete".into())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_admin_api::{Cluster, Shard};
-use everspan_types::{SLOTS, stuck::rough};
+use everspan_types::{SLOTS, amount::rough_size, duration::rough};
 use serde::Serialize;
 
 use crate::plural::pluralize;
@@ -35,19 +35,10 @@ impl SplitEstimate {
             "estimate: the split moves about {} with {} of history. A node writes about {}, which takes about {} on \
              a disk with 3,000 IOPS\n",
             pluralize(self.moved_runs, "run"),
-            size(self.moved_history_bytes),
-            size(self.node_written_bytes),
+            rough_size(self.moved_history_bytes),
+            rough_size(self.node_written_bytes),
             rough(Duration::from_secs(self.seconds)),
         )
-    }
-}
-
-fn size(bytes: u64) -> String {
-    match bytes as f64 {
-        bytes @ ..1e6 => format!("{:.0} kB", bytes / 1e3),
-        bytes @ ..1e9 => format!("{:.0} MB", bytes / 1e6),
-        bytes @ ..1e12 => format!("{:.1} GB", bytes / 1e9),
-        bytes => format!("{:.1} TB", bytes / 1e12),
     }
 }
 
@@ -112,11 +103,11 @@ mod tests {
 
     #[test]
     fn estimate_counts_all_moved_runs_and_the_writes_of_one_node() {
-        let writes = "A node writes about 125.0 GB, which takes about 4 h 40 min";
+        let writes = "A node writes about 125 GB, which takes about 4 h 40 min";
         let [one, all] = [Some(1), None]
             .map(|only| estimate(&cluster(), only, Some(4_000_000)).unwrap().describe());
         assert!(one.contains("with 5.0 GB of history") && one.contains(writes), "{one}");
-        assert!(all.contains("with 10.0 GB of history") && all.contains(writes), "{all}");
+        assert!(all.contains("with 10 GB of history") && all.contains(writes), "{all}");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use everspan_admin_api::{AutomaticSplits, Cluster, Node, Shard};
 
 use everspan_client::output::{cells, table};
+use everspan_types::amount::rough_size;
 
 use crate::plural::pluralize;
 
@@ -229,7 +230,7 @@ pub(super) fn shards(cluster: &Cluster) -> String {
             },
             &or_dash(s.calls_per_second, |calls| format!("{calls:.1}")),
             &or_dash(s.open_executions, |open| open.to_string()),
-            &or_dash(s.history_bytes, |bytes| format!("{} MiB", bytes.div_ceil(1 << 20))),
+            &or_dash(s.history_bytes, rough_size),
         ])
     }));
     table(&rows)

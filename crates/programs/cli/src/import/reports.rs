@@ -7,6 +7,7 @@ use std::{
 };
 
 use everspan_import::{Report, RunReport, ScheduleReport};
+use everspan_types::amount::rough_size;
 
 use super::args::Mode;
 use crate::plural::{counted_as, pluralize};
@@ -153,9 +154,9 @@ fn comparison(report: &Report) -> String {
 /// What only a plan has.
 fn plan(report: &Report) -> String {
     let mut text = format!(
-        "  {}, {:.1} MB: about {} s at this rate\n",
+        "  {}, {}: about {} s at this rate\n",
         pluralize(report.events, "event"),
-        report.bytes as f64 / 1e6,
+        rough_size(report.bytes),
         report.seconds
     );
     if report.started_activities > 0 {

@@ -2,7 +2,7 @@
 //! timeouts of activities.
 
 use everspan_proto::workflowservice as api;
-use everspan_types::{Time, stuck::rough};
+use everspan_types::{Time, duration::rough};
 use futures::{StreamExt, stream};
 use prost_types::Timestamp;
 use serde_json::{Value, json};

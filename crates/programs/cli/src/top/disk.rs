@@ -5,11 +5,11 @@ use everspan_admin_api::{
     storage::{RunStorage, StorageScan, TypeStorage},
 };
 use everspan_client::{connect::Client, terminal};
+use everspan_types::amount::rough_size;
 use serde::Serialize;
 
 use super::{TopArgs, table};
 use crate::{
-    limits::size,
     plural::pluralize,
     sql::{LoadProgress, request_page},
 };
@@ -61,7 +61,7 @@ pub(super) async fn show(
     let mut workflow_types = scan.types();
     let smaller = workflow_types.split_off(workflow_types.len().min(args.limit.into()));
     if !smaller.is_empty() {
-        let bytes = size(smaller.iter().map(|total| total.bytes).sum());
+        let bytes = rough_size(smaller.iter().map(|total| total.bytes).sum());
         omissions
             .push(format!("Not shown: {} with {bytes}", pluralize(smaller.len(), "smaller type")));
     }
@@ -98,13 +98,19 @@ fn format_report(report: &DiskReport, width: Option<usize>) -> String {
             head(&["STORED", "RUNS", "OPEN", "NAMESPACE", "WORKFLOW TYPE"]);
         types.extend(report.workflow_types.iter().map(|total| {
             let TypeStorage { namespace, workflow_type, runs, open_runs, bytes } = total.clone();
-            vec![size(bytes), runs.to_string(), open_runs.to_string(), namespace, workflow_type]
+            vec![
+                rough_size(bytes),
+                runs.to_string(),
+                open_runs.to_string(),
+                namespace,
+                workflow_type,
+            ]
         }));
         let mut largest = head(&["STORED", "STATUS", "NAMESPACE", "WORKFLOW TYPE", "WORKFLOW ID"]);
         largest.extend(report.largest_runs.iter().map(|run| {
             let RunStorage { namespace, workflow_type, workflow_id, status, bytes, .. } =
                 run.clone();
-            vec![size(bytes), status, namespace, workflow_type, workflow_id]
+            vec![rough_size(bytes), status, namespace, workflow_type, workflow_id]
         }));
         out += &format!("\n{}\nLargest runs\n{}", table(types, 3, width), table(largest, 1, width));
     }

@@ -4,14 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use everspan_placement::leaders;
 use everspan_shard::ReplicaStatus;
-use everspan_types::{ShardId, stuck::rough};
-
-fn size(bytes: u64) -> String {
-    match bytes {
-        ..1_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
-        _ => format!("{:.1} GB", bytes as f64 / 1e9),
-    }
-}
+use everspan_types::{ShardId, amount::rough_size, duration::rough};
 
 pub(super) fn describe_lag(node: u64, replicas: &BTreeMap<u64, Vec<ReplicaStatus>>) -> String {
     let own = replicas.get(&node).map_or(&[][..], Vec::as_slice);
@@ -24,7 +17,10 @@ pub(super) fn describe_lag(node: u64, replicas: &BTreeMap<u64, Vec<ReplicaStatus
     let missing =
         leaders.values().filter_map(|(_, leader)| leader.details.missing_bytes.get(&node));
     if let bytes @ 1.. = missing.sum::<u64>() {
-        return format!("node {node} is catching up: it lacks about {} of changes", size(bytes));
+        return format!(
+            "node {node} is catching up: it lacks about {} of changes",
+            rough_size(bytes)
+        );
     }
     let lag = |own: &ReplicaStatus| leaders.get(&own.shard)?.1.committed.checked_sub(own.committed);
     match own.iter().filter_map(lag).sum::<u64>() {
@@ -53,6 +49,11 @@ fn copy_progress(
     let left = seconds
         .map(|seconds| format!(", about {} left", rough(Duration::from_secs(seconds.max(1)))));
     (!sizes.is_empty()).then(|| {
-        format!(": it has {} of about {}{}", size(done), size(total), left.unwrap_or_default())
+        format!(
+            ": it has {} of about {}{}",
+            rough_size(done),
+            rough_size(total),
+            left.unwrap_or_default()
+        )
     })
 }

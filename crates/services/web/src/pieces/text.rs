@@ -70,16 +70,7 @@ pub(crate) fn many(n: impl TryInto<u64>, one: &str) -> String {
 
 /// A size in bytes: "3.9 kB", "85 GB".
 pub(crate) fn size(bytes: impl TryInto<u64>) -> String {
-    const UNITS: [(u64, &str); 4] =
-        [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
-    let bytes = bytes.try_into().unwrap_or(0);
-    match UNITS.iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) if bytes / unit < 10 => {
-            format!("{}.{} {name}", bytes / unit, bytes % unit * 10 / unit)
-        }
-        Some((unit, name)) => format!("{} {name}", bytes / unit),
-        None => many(bytes, "byte"),
-    }
+    everspan_types::amount::rough_size(bytes.try_into().unwrap_or(0))
 }
 
 /// Capitalizes the first letter of a text.

@@ -3,13 +3,9 @@
 use std::time::Duration;
 
 use everspan_types::Time;
-pub(crate) use everspan_types::duration::in_words as exactly;
+pub(crate) use everspan_types::duration::{in_words as exactly, rough as about, short as took};
 use jiff::Timestamp;
 use maud::{Html, Output, ToHtml, html};
-
-const MINUTE: u64 = 60;
-const HOUR: u64 = 60 * MINUTE;
-const DAY: u64 = 24 * HOUR;
 
 /// Converts a protobuf timestamp. `None` if it is missing or is the Unix epoch.
 pub(crate) fn read(time: Option<&prost_types::Timestamp>) -> Option<Time> {
@@ -21,41 +17,6 @@ pub(crate) fn span(duration: Option<&prost_types::Duration>) -> Option<Duration>
     everspan_types::duration::positive(duration.copied())
 }
 
-/// A duration, in one or two units: "310 ms", "1.8 s", "48 s", "1 h 11 min", "29 d".
-pub(crate) fn took(duration: Duration) -> String {
-    let two = |large: u64, unit: &str, small: u64, rest: &str| match small {
-        0 => format!("{large} {unit}"),
-        _ => format!("{large} {unit} {small} {rest}"),
-    };
-    match duration.as_secs() {
-        0 => format!("{} ms", duration.as_millis()),
-        // Tenths are cut, as all other units are: a limit is not reached before its time.
-        s @ 1..10 => format!("{s}.{} s", duration.subsec_millis() / 100),
-        s @ 10..MINUTE => format!("{s} s"),
-        s @ MINUTE..HOUR => format!("{} min", s / MINUTE),
-        s @ HOUR..DAY => two(s / HOUR, "h", s % HOUR / MINUTE, "min"),
-        s if s < 10 * DAY => two(s / DAY, "d", s % DAY / HOUR, "h"),
-        s => format!("{} d", s / DAY),
-    }
-}
-
-/// Formats a duration without fractions of a second: "3 s", "13 min", "1 h 59 min".
-pub(crate) fn about(duration: Duration) -> String {
-    match duration.as_secs() {
-        s @ ..MINUTE => format!("{s} s"),
-        _ => took(duration),
-    }
-}
-
-/// Formats an age in its largest unit: "3 s", "13 min", "2 h". Too coarse for future times that users wait for.
-fn age(duration: Duration) -> String {
-    match duration.as_secs() {
-        ..HOUR => about(duration),
-        s @ HOUR..DAY => format!("{} h", s / HOUR),
-        s => format!("{} d", s / DAY),
-    }
-}
-
 /// Formats a time relative to `now`: "3 s ago", "in 4 min".
 pub(crate) fn relative(time: Time, now: Time) -> String {
     if time > now {
@@ -63,7 +24,7 @@ pub(crate) fn relative(time: Time, now: Time) -> String {
     }
     match now.since(time) {
         just if just.as_secs() == 0 => "just now".into(),
-        ago => format!("{} ago", age(ago)),
+        ago => format!("{} ago", about(ago)),
     }
 }
 
@@ -194,21 +155,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_797_938_009_377);
 
     #[test]
-    fn durations_are_formatted_with_at_most_two_units() {
-        for (ms, text) in [
-            (0, "0 ms"),
-            (310, "310 ms"),
-            (1_890, "1.8 s"),
-            (6_000, "6.0 s"),
-            (48_999, "48 s"),
-            (60_000, "1 min"),
-            (3_600_000, "1 h"),
-            (4_270_000, "1 h 11 min"),
-            (100_800_000, "1 d 4 h"),
-            (2_505_600_000, "29 d"),
-        ] {
-            assert_eq!(took(Duration::from_millis(ms)), text);
-        }
+    fn exact_duration_has_all_its_units() {
         assert_eq!(exactly(Duration::from_millis(90_500)), "1 min 30 s 500 ms");
         assert_eq!(exactly(Duration::ZERO), "0 s");
     }
@@ -229,14 +176,14 @@ mod tests {
         let ago = |s| relative(NOW - Duration::from_secs(s), NOW);
         assert_eq!(ago(0), "just now");
         assert_eq!(ago(3), "3 s ago");
-        assert_eq!(ago(7_900), "2 h ago");
-        assert_eq!(relative(NOW + Duration::from_secs(250), NOW), "in 4 min");
+        assert_eq!(ago(7_900), "2 h 11 min ago");
+        assert_eq!(relative(NOW + Duration::from_secs(250), NOW), "in 4 min 10 s");
         assert_eq!(relative(NOW + Duration::from_secs(7_190), NOW), "in 1 h 59 min");
     }
 
     #[test]
     fn exact_time_includes_date_only_for_other_days() {
-        let (hour, day) = (Duration::from_secs(HOUR), Duration::from_secs(DAY));
+        let (hour, day) = (Duration::from_hours(1), Duration::from_hours(24));
         assert_eq!(full(NOW).in_utc(), "22 Dec 2026, 11:13:29 UTC");
         assert_eq!(clock_ms(NOW).in_utc(), "11:13:29.377");
         assert_eq!(shortest(NOW - hour, NOW).in_utc(), "10:13:29");

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use everspan_admin_api::{ConcurrencyLimit, ConcurrencyLimitDescription, Gate, GateMember};
 use everspan_proto::{common::SearchAttributes, workflow::PendingActivityInfo};
-use everspan_types::stuck::{StuckCause, StuckGroup, rough};
+use everspan_types::{
+    duration::rough,
+    stuck::{StuckCause, StuckGroup},
+};
 use serde::Deserialize;
 
 use crate::{

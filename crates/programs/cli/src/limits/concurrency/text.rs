@@ -7,7 +7,7 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
-use everspan_types::{concurrency::PermitCount, stuck::rough};
+use everspan_types::{concurrency::PermitCount, duration::rough};
 
 /// What a command did to a limit. `keys` are those whose overrides it named.
 pub(super) fn change(

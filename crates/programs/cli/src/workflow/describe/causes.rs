@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_admin_api::{ListStuckRequest, StuckExecutions};
 use everspan_proto::common::WorkflowExecution;
-use everspan_types::{remedy::RemedyCommands, stuck::rough};
+use everspan_types::{duration::rough, remedy::RemedyCommands};
 use tonic::Code;
 
 use crate::{
