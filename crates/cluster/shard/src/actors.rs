@@ -31,9 +31,9 @@ pub(crate) use self::{
 };
 use crate::{
     replica::message::{Driver, FromResponse, Input, RunInput, ShardResponse},
+    telemetry::{traffic::Traffic, unsent_statistics::UnsentStatistics},
     turns::TurnTicket,
-    unsent_statistics::UnsentStatistics,
-    usage::{load::LoadMeter, traffic::Traffic},
+    usage::load::LoadMeter,
 };
 
 /// The caller that waits for a shard's answer, and the way in which that answer reaches it.

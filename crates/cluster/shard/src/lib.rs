@@ -29,7 +29,7 @@
 //! store       reads of runs, events and lists                │ cluster_view  the cluster's state
 //! scans       the steps and paces of long scans              │ alarm   broken invariants
 //! outcome     the rows of a decision, and the effects that follow their commit
-//! run         one loaded run, and the callers that wait on it
+//! run         one loaded run, and its waiting callers        │ telemetry  metrics, statistics, traffic
 //! call        clients' requests, and the replies             │ routes  where the shards are
 //! rows        what a shard stores: keys and records          │ slots   which shard has which slots
 //!                                                            │ usage   totals of namespaces
@@ -43,16 +43,13 @@
 
 mod actors;
 mod alarm;
-mod application_metrics;
 mod backup;
 pub mod call;
-mod closed_workflows;
 mod cluster_view;
 mod decisions;
 mod gates;
 #[cfg(test)]
 mod golden;
-mod label_limits;
 mod messages;
 mod metrics;
 mod mode;
@@ -71,9 +68,9 @@ mod slots;
 mod store;
 mod summaries;
 mod task_responses;
+mod telemetry;
 mod turns;
 mod unconfirmed_tasks;
-mod unsent_statistics;
 mod usage;
 mod wait_checks;
 mod wakes;
@@ -95,7 +92,6 @@ pub use call::{
     import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall, StandaloneRows},
     named_run::reset_base,
 };
-pub use closed_workflows::ClosedWorkflow;
 pub use cluster_view::{Archival, ClusterView, FreezeOrder, plain::PlainView};
 pub use decisions::{
     new_run::StartParams,
@@ -178,15 +174,19 @@ pub use summaries::{
     usage::Ledger,
 };
 pub use task_responses::{ResponseState, TaskResponses};
+pub use telemetry::{
+    closed_workflows::ClosedWorkflow,
+    label_limits::{LabelLimiter, LimitedMetric, limited, release_deleted_namespaces},
+    traffic::{ClusterTraffic, Traffic, TrafficReport, TrafficRow},
+    unsent_statistics::UnsentStatistics,
+};
 pub use turns::{
     is_overload_error, overload_error, overloaded_leaders::OverloadPause, record_slow_intake,
 };
-pub use unsent_statistics::UnsentStatistics;
 pub use usage::{
     admission::{Admission, StartEffect},
     load::{NodeSizes, ShardLoad},
     tally::Tally,
-    traffic::{ClusterTraffic, Traffic, TrafficReport, TrafficRow},
 };
 pub use wait_checks::WaitChecks;
 pub use wakes::{Wakes, suspensions::RESUME_INTERVAL};

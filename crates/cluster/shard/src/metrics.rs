@@ -1,13 +1,8 @@
 //! Metrics of the shards on a node.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::LazyLock,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::LazyLock, time::Duration};
 
-use everspan_proto::enums::TimeoutType;
-use everspan_types::{NamespaceId, TaskKind};
+use everspan_types::NamespaceId;
 use parking_lot::Mutex;
 use prometheus::{
     Histogram, IntCounter, IntCounterVec, IntGauge, register_histogram, register_int_counter,
@@ -165,22 +160,4 @@ pub(crate) fn add(gauge: &LazyLock<Option<IntGauge>>, n: i64) {
     if let Some(gauge) = gauge.as_ref() {
         gauge.add(n);
     }
-}
-
-/// Counts an attempt that has timed out. Only the first 1,000 namespaces get labels of their own.
-pub(crate) fn count_timeout(namespace: &str, task: TaskKind, kind: TimeoutType) {
-    const NAMED_MAX: usize = 1_000;
-    static NAMED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    static TIMEOUTS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
-        let help = "Attempts of activities and workflow tasks that timed out on this node's shards";
-        let labels = ["namespace", "kind", "timeout"];
-        register_int_counter_vec!("everspan_task_timeouts_total", help, &labels).ok()
-    });
-    let Some(counter) = TIMEOUTS.as_ref() else { return };
-    let mut named = NAMED.lock();
-    let is_named =
-        named.contains(namespace) || (named.len() < NAMED_MAX && named.insert(namespace.into()));
-    let namespace = if is_named { namespace } else { "(others)" };
-    let timeout = kind.as_str_name().trim_start_matches("TIMEOUT_TYPE_").to_ascii_lowercase();
-    counter.with_label_values(&[namespace, task.name(), &timeout]).inc();
 }

@@ -7,9 +7,9 @@ use everspan_types::{CancelCommand, Error, NamespaceId, Offer, Result, ShardId, 
 
 use crate::{
     call::{CallId, Reply, Request, import::ImportProgress},
-    closed_workflows::ClosedWorkflow,
     rows::keys,
     run::Run,
+    telemetry::closed_workflows::ClosedWorkflow,
 };
 
 /// A side effect that runs once the database changes of its [`Outcome`] are committed.

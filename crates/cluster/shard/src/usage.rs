@@ -4,11 +4,9 @@
 pub(crate) mod admission;
 pub(crate) mod exchange;
 mod floors;
-mod heavy_hitters;
 pub(crate) mod load;
 pub(crate) mod tally;
 pub(crate) mod totals;
-pub(crate) mod traffic;
 
 use everspan_execution::state::{Info, RunHead};
 use everspan_proto::enums::WorkflowExecutionStatus as Status;

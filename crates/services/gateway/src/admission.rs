@@ -122,6 +122,7 @@ impl Frontend {
     pub(crate) fn metrics(&self) -> Vec<MetricFamily> {
         self.record_usage();
         let snapshot = self.meta().snapshot();
+        everspan_shard::release_deleted_namespaces(|name| snapshot.by_name.contains_key(name));
         let mut families = metrics::gather_with(self.measured_metrics());
         metrics::name_namespaces(&mut families, |id| {
             let namespace = snapshot.by_id.get(&NamespaceId(id.parse().ok()?))?;

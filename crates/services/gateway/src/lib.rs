@@ -24,7 +24,6 @@
 mod admission;
 mod audit;
 mod batch;
-mod busy_names;
 mod call_tracking;
 mod callbacks;
 mod connections;

@@ -6,12 +6,13 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    sync::LazyLock,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
 use everspan_memory::{Pool, budget};
 use everspan_meta::ClusterMode;
+use everspan_shard::{LabelLimiter, limited};
 use everspan_types::{LimitKind, QueueKey, Time, Usage};
 use parking_lot::Mutex;
 
@@ -24,9 +25,8 @@ use prometheus::{
 };
 
 use crate::{
-    busy_names::BusyNames,
     figures::OTHERS,
-    namespace_metrics::{NAMESPACES_MAX, NamespaceLabel, retain_series},
+    namespace_metrics::{NAMESPACES_MAX, NamespaceLabel},
 };
 
 static REQUESTS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
@@ -132,15 +132,10 @@ pub(crate) fn count_injected_faults(fault: &str, count: u64) {
 
 /// Counts a call that was refused because its namespace exceeds a limit.
 pub(crate) fn count_limited_call(namespace: &str, kind: LimitKind) {
-    static NAMES: LazyLock<Mutex<BusyNames>> =
-        LazyLock::new(|| Mutex::new(BusyNames::new(NAMESPACES_MAX)));
+    static LABELS: LazyLock<Arc<LabelLimiter>> =
+        LazyLock::new(|| LabelLimiter::new(NAMESPACES_MAX, &[], [limited(&LIMITED)]));
     let Some(counter) = LIMITED.as_ref() else { return };
-    let mut names = NAMES.lock();
-    if let Some(named) = names.count(namespace) {
-        retain_series(Some(counter), &named);
-    }
-    let label = names.label(namespace);
-    counter.with_label_values(&[label.as_deref().unwrap_or(OTHERS), kind.name()]).inc();
+    counter.with_label_values(&[LABELS.count(namespace, everspan_clock::now()), kind.name()]).inc();
 }
 
 /// Sets the usage gauges. Only the namespaces with the most bytes or the most open executions get their own labels.

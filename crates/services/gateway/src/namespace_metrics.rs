@@ -1,20 +1,13 @@
 //! Counts calls and polls by namespace. Users create the namespaces, so the number of labels has a bound.
 
 use std::{
-    collections::{HashMap, HashSet},
     sync::{Arc, LazyLock},
     time::Duration,
 };
 
+use everspan_shard::{LabelLimiter, limited};
 use everspan_types::TaskKind;
-use parking_lot::Mutex;
-use prometheus::{
-    HistogramVec, IntCounterVec,
-    core::{Collector, MetricVec, MetricVecBuilder},
-    register_histogram_vec, register_int_counter_vec,
-};
-
-use crate::{busy_names::BusyNames, figures::OTHERS};
+use prometheus::{HistogramVec, IntCounterVec, register_histogram_vec, register_int_counter_vec};
 
 /// Most namespaces that have metrics of their own.
 pub(crate) const NAMESPACES_MAX: usize = 200;
@@ -48,25 +41,11 @@ static OVERLOAD_REJECTIONS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     register_int_counter_vec!("everspan_overload_rejections_total", help, &["namespace"]).ok()
 });
 
-static NAMES: LazyLock<Mutex<BusyNames>> =
-    LazyLock::new(|| Mutex::new(BusyNames::new(NAMESPACES_MAX)));
-
-/// Removes the series of the namespaces that no longer have their own label.
-pub(crate) fn retain_series<B: MetricVecBuilder>(
-    metric: Option<&MetricVec<B>>,
-    named: &HashSet<Arc<str>>,
-) {
-    let Some(metric) = metric else { return };
-    for series in metric.collect().iter().flat_map(|family| family.get_metric()) {
-        let labels: HashMap<&str, &str> =
-            series.get_label().iter().map(|pair| (pair.name(), pair.value())).collect();
-        let namespace = labels.get("namespace").copied().unwrap_or_default();
-        if !["", OTHERS].contains(&namespace) && !named.contains(namespace) {
-            // Another thread may have removed it.
-            let _ = metric.remove(&labels);
-        }
-    }
-}
+static LABELS: LazyLock<Arc<LabelLimiter>> = LazyLock::new(|| {
+    let metrics =
+        [limited(&SECONDS), limited(&ERRORS), limited(&POLLS), limited(&OVERLOAD_REJECTIONS)];
+    LabelLimiter::new(NAMESPACES_MAX, &[], metrics)
+});
 
 /// The label of a namespace. The default is that of calls without a known one.
 #[derive(Clone, Debug, Default)]
@@ -75,20 +54,12 @@ pub(crate) struct NamespaceLabel(Arc<str>);
 impl NamespaceLabel {
     /// The label of a namespace. The [`NAMESPACES_MAX`] busiest ones get their names.
     pub(crate) fn of(namespace: &str) -> Self {
-        let names = NAMES.lock();
-        Self(names.label(namespace).unwrap_or_else(|| OTHERS.into()))
+        Self(LABELS.label(namespace).into())
     }
 
     /// Like [`Self::of`], for a new call, which makes its namespace count as busier.
     pub(crate) fn count_call(namespace: &str) -> Self {
-        let named = NAMES.lock().count(namespace);
-        if let Some(named) = named {
-            retain_series(SECONDS.as_ref(), &named);
-            for counters in [&ERRORS, &POLLS, &OVERLOAD_REJECTIONS] {
-                retain_series(counters.as_ref(), &named);
-            }
-        }
-        Self::of(namespace)
+        Self(LABELS.count(namespace, everspan_clock::now()).into())
     }
 
     pub(crate) fn record_overload_rejection(&self) {

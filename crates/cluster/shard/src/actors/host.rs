@@ -28,9 +28,9 @@ use crate::{
     routes::Routes,
     shard::Shard,
     task_responses::ResponseState,
+    telemetry::{traffic::Traffic, unsent_statistics::UnsentStatistics},
     turns::Turns,
-    unsent_statistics::UnsentStatistics,
-    usage::{load::LoadMeter, tally::Tally, traffic::Traffic},
+    usage::{load::LoadMeter, tally::Tally},
 };
 
 /// Passes a checkpoint to the checkpoint thread.

@@ -17,12 +17,12 @@ use everspan_types::{
 use everspan_visibility as visibility;
 
 use crate::{
-    closed_workflows::ClosedWorkflow,
     decisions::{offers::Offers, warnings},
     outcome::{Effect, Outcome},
     rows::{history, keys, list_record},
     run::Run,
     shard::Shard,
+    telemetry::closed_workflows::ClosedWorkflow,
     usage,
 };
 

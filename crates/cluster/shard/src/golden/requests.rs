@@ -22,7 +22,7 @@ use crate::{
         overlaps::RunOverlaps,
         stuck::{StuckExtensions, StuckFacts},
     },
-    usage::traffic::{TrafficReport, TrafficRow},
+    telemetry::traffic::{TrafficReport, TrafficRow},
 };
 
 fn released_requests() -> impl Iterator<Item = Vec<u8>> {

@@ -37,9 +37,9 @@ use crate::{
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
     task_responses::TaskResponses,
+    telemetry::{traffic::Traffic, unsent_statistics::UnsentStatistics},
     turns::{Turns, is_overload_error, overload_error, overloaded_leaders::OverloadedLeaders},
-    unsent_statistics::UnsentStatistics,
-    usage::{load::LoadMeter, traffic::Traffic},
+    usage::load::LoadMeter,
 };
 
 /// How long other nodes may take to see a change in the set of live nodes that this node has already seen.

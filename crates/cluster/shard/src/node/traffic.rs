@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use crate::{
     node::{client::Shards, wire::node_requests},
-    usage::traffic::{ClusterTraffic, TrafficReport},
+    telemetry::traffic::{ClusterTraffic, TrafficReport},
 };
 
 /// How long a node may take to answer. It may be overloaded.

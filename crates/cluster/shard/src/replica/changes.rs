@@ -19,6 +19,7 @@ use crate::{
         pipeline::Submitted,
     },
     scans::BackgroundScan,
+    telemetry::application_metrics,
 };
 
 /// An answer based on uncommitted rows. It becomes an error if they are never committed.
@@ -287,10 +288,10 @@ impl<D: Driver> Replica<D> {
                     }
                 }
                 Effect::TimedOut(namespace, task, kind) => {
-                    crate::metrics::count_timeout(&namespace, task, kind)
+                    application_metrics::count_timeout(at.now, &namespace, task, kind)
                 }
                 Effect::Measured(namespace, name, measurements) => {
-                    crate::application_metrics::record(&name, &measurements);
+                    application_metrics::record(at.now, &name, &measurements);
                     if let Some(statistics) = at.driver.statistics() {
                         statistics.lock().record(at.now, namespace, &measurements);
                     }

@@ -18,10 +18,10 @@ use crate::{
     },
     replica::request_types::{HoldStep, ListCall},
     task_responses::ResponseState,
+    telemetry::traffic::TrafficReport,
     usage::{
         load::{NodeSizes, ShardLoad},
         totals::{TotalsPage, TotalsPosition},
-        traffic::TrafficReport,
     },
 };
 

@@ -8,7 +8,7 @@ use everspan_types::{Error, Offer, Poller, Time};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use crate::unsent_statistics::UnsentStatistics;
+use crate::telemetry::unsent_statistics::UnsentStatistics;
 
 /// Runs a replica: the actors of a server, or the simulator. It supplies what a replica cannot
 /// know, and never changes the replica.

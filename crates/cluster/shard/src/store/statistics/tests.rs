@@ -6,7 +6,7 @@ use everspan_types::ShardId;
 use uuid::Uuid;
 
 use super::*;
-use crate::{slots::ShardMap, unsent_statistics::UnsentStatistics};
+use crate::{slots::ShardMap, telemetry::unsent_statistics::UnsentStatistics};
 
 const SHOP: NamespaceId = NamespaceId(Uuid::from_u128(1));
 const MAIL: NamespaceId = NamespaceId(Uuid::from_u128(2));

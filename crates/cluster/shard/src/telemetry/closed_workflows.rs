@@ -5,8 +5,8 @@
 //! leader change or after a node's last scrape, and runs that closed on another server.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::LazyLock,
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
@@ -15,15 +15,15 @@ use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_types::{
     AllowedRate, NamespaceId, RateLimiter, RunId, Time,
     failure::{FailureRecord, shorten},
-    statistics::{SeriesKind, failure_name},
+    statistics::{OTHER_TYPES, SeriesKind, failure_name},
 };
 use everspan_visibility::status_name;
 use parking_lot::Mutex;
 use prometheus::{HistogramVec, IntCounterVec, register_histogram_vec, register_int_counter_vec};
 use tracing::warn;
 
-use crate::{
-    label_limits::{self, NAMESPACES_MAX, OTHERS},
+use super::{
+    label_limits::{LabelLimiter, NAMESPACES_MAX, SEPARATOR, limited},
     unsent_statistics::UnsentStatistics,
 };
 
@@ -66,45 +66,39 @@ static FAILURES: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     register_int_counter_vec!("everspan_workflow_failures_total", help, &labels).ok()
 });
 
-static REPORTED: LazyLock<Mutex<ReportedNames>> = LazyLock::new(Mutex::default);
+static TYPES: LazyLock<Arc<LabelLimiter>> = LazyLock::new(|| {
+    let metrics = [limited(&CLOSED), limited(&DURATION), limited(&FAILURES)];
+    LabelLimiter::new(NAMESPACES_MAX, &["workflow_type"], metrics)
+});
+
+static ERRORS: LazyLock<Arc<LabelLimiter>> = LazyLock::new(|| {
+    let labels = &["workflow_type", "step", "error_type"];
+    LabelLimiter::new(NAMESPACES_MAX, labels, [limited(&FAILURES)])
+});
+
+static LOGS: Mutex<BTreeMap<NamespaceId, FailureLog>> = Mutex::new(BTreeMap::new());
 
 #[derive(Default)]
-struct ReportedNames {
-    namespaces: BTreeMap<String, NamespaceNames>,
-    /// The number of workflow types and errors with labels, over all namespaces.
-    count: usize,
-}
-
-#[derive(Default)]
-struct NamespaceNames {
-    types: BTreeSet<String>,
-    errors: BTreeSet<[String; 3]>,
-    log: RateLimiter,
+struct FailureLog {
+    rate: RateLimiter,
     /// The number of workflow failures that were not logged since the namespace's last log line.
     omitted: u64,
 }
 
-impl NamespaceNames {
-    /// Applies the rate limit of the log. If this failure may be logged, returns the number of failures omitted since
-    /// the last line.
-    fn take_line(&mut self, now: Time) -> Option<u64> {
-        if self.log.ready(LOG_RATE) > now {
-            self.omitted += 1;
-            return None;
-        }
-        self.log.take(LOG_RATE, LOG_BURST, now);
-        Some(std::mem::take(&mut self.omitted))
+/// Applies the rate limit of a namespace's log. If this failure may be logged, returns the number of failures omitted
+/// since the last line.
+fn take_line(namespace: NamespaceId, now: Time) -> Option<u64> {
+    let mut logs = LOGS.lock();
+    if logs.len() >= NAMESPACES_MAX && !logs.contains_key(&namespace) {
+        logs.retain(|_, log| log.rate.ready(LOG_RATE) > now);
     }
-}
-
-/// True if a name has its own metric series. Adds the name if the limits allow that.
-fn admit<N: Ord + Clone>(names: &mut BTreeSet<N>, name: &N, count: &mut usize) -> bool {
-    if names.contains(name) {
-        return true;
+    let log = logs.entry(namespace).or_default();
+    if log.rate.ready(LOG_RATE) > now {
+        log.omitted += 1;
+        return None;
     }
-    let is_added = label_limits::has_room(names.len(), *count) && names.insert(name.clone());
-    *count += usize::from(is_added);
-    is_added
+    log.rate.take(LOG_RATE, LOG_BURST, now);
+    Some(std::mem::take(&mut log.omitted))
 }
 
 /// A run of a workflow that has closed.
@@ -157,17 +151,8 @@ impl ClosedWorkflow {
     /// Counts the run, and logs its failure. Error messages are not logged, because erasing a run cannot remove them
     /// from the log.
     pub(crate) fn report(&self, now: Time) {
-        let mut reported = REPORTED.lock();
-        let ReportedNames { namespaces, count } = &mut *reported;
-        let has_room =
-            namespaces.len() < NAMESPACES_MAX || namespaces.contains_key(&self.namespace);
-        let namespace = if has_room { self.namespace.as_str() } else { OTHERS };
-        let names = match namespaces.get_mut(namespace) {
-            Some(names) => names,
-            None => namespaces.entry(namespace.to_owned()).or_default(),
-        };
-        let is_named = admit(&mut names.types, &self.workflow_type, count);
-        let workflow_type = if is_named { self.workflow_type.as_str() } else { OTHERS };
+        let [namespace, workflow_type] =
+            TYPES.count_name(&self.namespace, &self.workflow_type, now);
         let status = status_name(self.status);
         if let Some(closed) = CLOSED.as_ref() {
             closed.with_label_values(&[namespace, workflow_type, status]).inc();
@@ -179,17 +164,15 @@ impl ClosedWorkflow {
         }
         let Some((workflow_id, record)) = self.failure.as_deref() else { return };
         let (step, error_type) = (record.step.as_str(), record.error_type.as_str());
-        let error = [workflow_type, step, error_type].map(str::to_owned);
-        let labels = match admit(&mut names.errors, &error, count) {
-            true => [namespace, workflow_type, step, error_type],
-            false => [namespace, workflow_type, OTHERS, OTHERS],
+        let error = [workflow_type, step, error_type].join(SEPARATOR);
+        let labels = match ERRORS.count_name(namespace, &error, now) {
+            [namespace, OTHER_TYPES] => [namespace, workflow_type, OTHER_TYPES, OTHER_TYPES],
+            [namespace, _] => [namespace, workflow_type, step, error_type],
         };
-        let line = names.take_line(now);
-        drop(reported);
         if let Some(failures) = FAILURES.as_ref() {
             failures.with_label_values(&labels).inc();
         }
-        if let Some(omitted) = line {
+        if let Some(omitted) = take_line(self.namespace_id, now) {
             warn!(namespace = self.namespace.as_str(), workflow_type = self.workflow_type.as_str(),
                 workflow_id = workflow_id.as_str(), run_id = %self.run_id, status, step, error_type,
                 cause = record.cause.as_str(), omitted, "a workflow failed");
