@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use console::{Term, measure_text_width, truncate_str};
+pub use everspan_types::text::is_unsafe;
 
 /// Space between two columns.
 const GAP: &str = "  ";
@@ -12,12 +13,6 @@ const WIDTH_MIN: usize = 10;
 const COLUMNS_MIN: usize = 30;
 /// Marks the place of what was cut.
 const ELLIPSIS: &str = "…";
-
-/// True for characters that move the cursor, begin a command to the terminal, or reorder the text around them.
-pub fn is_unsafe(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
 
 /// The text as one line, with escapes such as `\n` and `\u{1b}` for [unsafe](is_unsafe) characters.
 pub fn escape(text: &str) -> Cow<'_, str> {

@@ -3,7 +3,6 @@
 pub(crate) mod changes;
 pub(crate) mod encoded;
 pub(crate) mod form;
-pub(crate) mod json;
 pub(crate) mod line;
 pub(crate) mod mark;
 pub(crate) mod markdown;

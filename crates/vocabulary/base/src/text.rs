@@ -1,4 +1,4 @@
-//! Decodes text files.
+//! Decodes text files, and finds characters that are unsafe to show.
 //!
 //! Windows tools put a byte-order mark before a text, and some save it as UTF-16.
 
@@ -52,6 +52,13 @@ pub fn without_credentials(message: &str) -> String {
         }
     }
     shown
+}
+
+/// True for characters that move the cursor, begin a command to the terminal, or reorder the text around them.
+#[must_use]
+pub fn is_unsafe(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub mod expected_duration;
 pub mod failure;
 mod fair;
 pub mod filter;
+pub mod json_text;
 pub mod legacy;
 mod limits;
 pub mod link_template;

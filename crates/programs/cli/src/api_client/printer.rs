@@ -5,13 +5,13 @@ use std::io::{ErrorKind, Write};
 use everspan_api_json::output::message_to_json;
 use everspan_client::terminal::{self, Overflow, TextTable, escape, escape_lines};
 use everspan_proto::common::Payloads;
+use everspan_types::json_text::{JsonLayout, JsonStyle};
 use prost::{Message, Name};
 use prost_types::Timestamp;
 
 use super::{
     error::{ClientError, Result},
     flags::{CommonFlags, TimeFormat},
-    json::JsonLayout,
     text,
 };
 use crate::output::OutputFormat;
@@ -97,7 +97,8 @@ impl Printer {
     }
 
     fn layout(&self) -> JsonLayout {
-        JsonLayout::new(self.format == OutputFormat::Json)
+        let is_indented = self.format == OutputFormat::Json;
+        JsonLayout::new(if is_indented { JsonStyle::Indented } else { JsonStyle::Compact })
     }
 
     pub(crate) fn json(&self, json: &str) -> Result<()> {

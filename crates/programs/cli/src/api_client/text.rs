@@ -8,12 +8,10 @@ use everspan_proto::{
     enums::WorkflowExecutionStatus,
     failure::{Failure, failure::FailureInfo},
 };
+use everspan_types::json_text::{self, JsonLayout, JsonStyle};
 use prost_types::Timestamp;
 
-use super::{
-    flags::TimeFormat,
-    json::{self, JsonLayout},
-};
+use super::flags::TimeFormat;
 
 /// `EVENT_TYPE_TIMER_FIRED` without the prefix, as `TimerFired`.
 pub(crate) fn enum_name(name: &str, prefix: &str) -> String {
@@ -54,8 +52,8 @@ pub(crate) fn payload(payload: &Payload) -> String {
     let encoding = encoding.unwrap_or("no encoding".into());
     match std::str::from_utf8(&payload.data) {
         _ if encoding == "binary/null" => "null".into(),
-        Ok(text) if encoding.starts_with("json/") && json::is_valid(text) => {
-            JsonLayout::new(false).format(text)
+        Ok(text) if encoding.starts_with("json/") && json_text::is_valid(text) => {
+            JsonLayout::new(JsonStyle::Compact).format(text)
         }
         _ => {
             let (size, data) = (payload.data.len(), BASE64_STANDARD.encode(&payload.data));

@@ -7,14 +7,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use everspan_api_json::{input::message_from_json, output::message_to_json};
 use everspan_proto::common::Payload;
+use everspan_types::json_text::is_valid;
 use prost::{Message, Name};
 use serde_json::{Value, json};
 
 use super::entry::TomlEntry;
-use crate::api_client::{
-    input::{json_payload, json_value},
-    json::is_valid,
-};
+use crate::api_client::input::{json_payload, json_value};
 
 const JSON: &str = "$json";
 const PAYLOAD: &str = "$payload";

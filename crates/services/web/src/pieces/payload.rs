@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use everspan_proto::common::{Payload, Payloads};
+use everspan_types::json_text::{self, JsonStyle};
 use maud::{Html, html};
 
 use super::{
     encoded::{PayloadFormat, embed},
-    json, markdown, text,
+    markdown, text,
 };
 
 /// Most bytes of a payload that a page shows. Callers can add a link to the full text.
@@ -72,7 +73,7 @@ pub(crate) fn decoded_or(payload: &Payload, format: PayloadFormat<'_>, text: Str
 /// A payload's full text, pretty-printed if it is JSON.
 fn full(payload: &Payload) -> String {
     match content(payload) {
-        Content::Text(text) => json::pretty(&text).unwrap_or(text),
+        Content::Text(text) => json_text::format(&text, JsonStyle::Folded).unwrap_or(text),
         Content::Opaque(what) => decoded_or(payload, PayloadFormat::Whole, what),
     }
 }
@@ -84,7 +85,9 @@ pub(crate) fn whole(payloads: &[Payload]) -> String {
 
 fn line(payload: &Payload) -> String {
     match content(payload) {
-        Content::Text(text) => text::short(&json::compact(&text).unwrap_or(text), BRIEF_MAX),
+        Content::Text(text) => {
+            text::short(&json_text::format(&text, JsonStyle::Line).unwrap_or(text), BRIEF_MAX)
+        }
         Content::Opaque(what) => what,
     }
 }
