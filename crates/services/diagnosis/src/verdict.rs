@@ -166,7 +166,8 @@ pub struct Verdicts {
     pub presence: WorkerPresence,
     /// The identities whose earlier process is lost.
     pub lost_workers: HashMap<String, LostWorker>,
-    returned: HashMap<String, Time>,
+    /// For each identity, the time before which its attempts have left the worker.
+    pub returned: HashMap<String, Time>,
 }
 
 /// True unless the attempt's worker has reported since that it runs no activity.

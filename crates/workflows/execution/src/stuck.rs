@@ -167,14 +167,13 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
     let deadly = state.activities.values().find_map(|activity| {
         let (_, failures) = state.activity_streak(activity)?;
         let is_loss = activity.last_failure.as_ref().is_some_and(lost_attempt::is_loss);
-        Some(StuckReason {
+        (is_loss && failures >= LOSSES_MIN).then_some(StuckReason {
             since: state.wall_clock(state.failing_since(activity)?),
             part: FailingPart::Workers,
             name: state.info.workflow_id.clone(),
             detail: activity.activity_type.clone(),
             activity_id: activity.activity_id.clone(),
         })
-        .filter(|_| is_loss && failures >= LOSSES_MIN)
     });
     let operations = state.nexus.values().filter_map(|operation| {
         Some(StuckReason {
