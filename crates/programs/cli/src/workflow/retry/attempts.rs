@@ -95,7 +95,10 @@ pub(super) async fn why_none(
     // An imported attempt may have no worker.
     let mut with_worker = pending.iter().filter(|a| !a.last_worker_identity.is_empty());
     if let Some(running) = with_worker.find(|activity| is_started(activity)) {
-        why += &format!(". If {:?} is gone, name it with --worker", running.last_worker_identity);
+        why += &format!(
+            ". If {:?} is gone, and no other service will complete the activity, name it with --worker",
+            running.last_worker_identity
+        );
     }
     if lost.are_named()
         && pending.iter().any(|activity| activity.next_attempt_schedule_time.is_some())
