@@ -126,6 +126,8 @@ def test_only_retryable_attempts_of_dead_workers_are_retried(tmp_path, processes
     failure = describe(Api(node.address), "killed").pending_activities[0].last_failure
     assert failure.application_failure_info.type == "WorkerGone"
     assert studio.finish("killed", "draining", "full") == [2, 1, 1]
+    until(lambda: studio.gone("-w", "last"), "the last attempt is reported", PATIENCE)
+    assert "Or wait: the task queue retries" in studio.run("stuck", "-w", "last").stdout
 
 
 def test_attempt_that_completes_asynchronously_outlives_its_worker(tmp_path, processes) -> None:
@@ -169,6 +171,8 @@ def test_stuck_names_the_run_that_keeps_losing_workers(tmp_path, processes) -> N
     assert [one["subject"] for one in groups if one["cause"] == "loses_workers"] == ["poison"]
     said = " ".join(studio.run("stuck", "-w", "poison").stdout.split())
     assert "Activity render of poison keeps losing its workers" in said
+    assert "To hold it: everspan activity pause -w poison" in said
+    assert "In an outage" not in studio.run("stuck").stdout
 
 
 def test_stuck_tells_a_dead_worker_from_its_successor_with_the_same_identity(
@@ -188,6 +192,7 @@ def test_stuck_tells_a_dead_worker_from_its_successor_with_the_same_identity(
     assert (group["subject"], group["count"]) == (IDENTITY, 1)
     advice = " ".join(studio.run("stuck").stdout.replace("\\\n", "").split())
     assert "--task-queue render --retry-lost-activities" in advice
+    assert "Or wait" not in advice
     until(lambda: studio.gone("-w", "before"))
     assert not studio.gone("-w", "after")
     assert f'--query FILTER --address {node.address} --worker "{IDENTITY}"' in advice

@@ -76,6 +76,9 @@ def test_activity_survives_a_pause_and_a_restart_and_times_out_only_afterwards(
     durable_server.start()
     for order, resume, has_worker in cases:
         assert not order.has_timed_out(), resume
+        describe = ("workflow", "describe", "-w", order.name, "--address", durable_server.address)
+        shown = run_everspan(*describe).stdout
+        assert "Pending activity" in shown and "Expires" not in shown, shown
         order.run(resume)
         if has_worker:
             task = order.api.poll("Activity", order.name)

@@ -324,3 +324,11 @@ fn backup_keep_requires_valid_duration_with_unit() {
         assert!(error(&format!("backup.keep = {wrong}")).contains("`backup.keep`"), "{wrong}");
     }
 }
+
+#[test]
+fn nearest_word_may_differ_in_case_or_by_swapped_letters() {
+    let suggest = |word| crate::nearest(word, ["plain", "W"].into_iter());
+    assert_eq!(suggest("plian"), "; did you mean `plain`?");
+    assert_eq!(suggest("w"), "; did you mean `W`?");
+    assert_eq!(suggest("orders"), "");
+}

@@ -188,7 +188,14 @@ fn incident_commands(found: &StuckExecutions, namespace: &str) -> Vec<(&'static 
         || found.warnings.iter().chain(&found.delays).filter(|one| !is(one, StuckCause::Resuming));
     let paused: BTreeSet<_> =
         held().filter_map(|one| one.resume_scope.as_ref()?.read().ok()).collect();
-    let failing = found.groups.iter().filter(|group| is(group, StuckCause::ActivityFails));
+    // One input is no outage of its whole type.
+    let loses_workers = |name: &str| {
+        found.groups.iter().any(|group| is(group, StuckCause::LosesWorkers) && group.detail == name)
+    };
+    let failing = found
+        .groups
+        .iter()
+        .filter(|group| is(group, StuckCause::ActivityFails) && !loses_workers(&group.subject));
     let failing =
         failing.map(|one| ConcurrencyScope::ActivityType { activity_type: one.subject.clone() });
     let pause =
@@ -214,12 +221,12 @@ fn incident_commands(found: &StuckExecutions, namespace: &str) -> Vec<(&'static 
     all
 }
 
-/// The commands that help with these causes, each with its label.
+/// The commands that help with these causes, each with its label. The first target must be one workflow.
 pub(crate) fn remedies(
     groups: &[StuckGroup],
     targets: &[RemedyCommands],
 ) -> Vec<(&'static str, String)> {
-    use StuckCause::{ActivityFails, CodeFails, WorkerGone};
+    use StuckCause::{ActivityFails, CodeFails, LosesWorkers, TaskLost, WorkerGone};
     let has = |cause: StuckCause| groups.iter().any(|group| group.cause == cause.name());
     let mut found = Vec::new();
     if groups
@@ -231,6 +238,9 @@ pub(crate) fn remedies(
     if has(CodeFails) || has(ActivityFails) {
         found.extend(targets.iter().map(|target| ("Once fixed", target.retry())));
     }
+    let one = |cause: StuckCause| targets.first().filter(|_| has(cause));
+    found.extend(one(LosesWorkers).map(|target| ("To hold it", target.pause_activity())));
+    found.extend(one(TaskLost).map(|target| ("If it never ran", target.reset_activity())));
     let gone: Vec<_> = groups.iter().filter(|group| group.cause == WorkerGone.name()).collect();
     let worker = match gone[..] {
         [] => return found,
@@ -258,7 +268,8 @@ fn advice(found: &StuckExecutions, args: &StuckArgs, terminal_width: Option<usiz
         targets.into_iter().map(|target| target.with_server_flags(&address_flag)).collect();
     let (mut out, mut previous) = (String::new(), "");
     let remedies = remedies(&found.groups, &targets);
-    let has_filter = !remedies.is_empty() && args.workflow_id.is_none();
+    let has_filter = args.workflow_id.is_none()
+        && remedies.iter().any(|(_, command)| command.contains("--query"));
     let remedies = remedies.into_iter().map(|(label, command)| (label, command, command_width));
     let others = incident_commands(found, &namespace).into_iter().map(|(label, command)| {
         // A line break must not fall within a name.
@@ -277,6 +288,13 @@ fn advice(found: &StuckExecutions, args: &StuckArgs, terminal_width: Option<usiz
     }
     if out.is_empty() {
         return out;
+    }
+    let is_retried = |group: &StuckGroup| {
+        group.cause == StuckCause::WorkerGone.name() && group.unretried_queue.is_empty()
+    };
+    if found.groups.iter().any(is_retried) {
+        let text = "the task queue retries the attempts once their worker has missed two heartbeats, except last attempts";
+        out += &wrap_text("Or wait: ", text, width);
     }
     if has_filter && !args.filters {
         out += &wrap_text("", "--filters prints the FILTER of each cause", width);
@@ -350,6 +368,20 @@ mod tests {
 
     fn group(message: &str, count: u64) -> StuckGroup {
         StuckGroup { message: message.into(), count, seconds: 4_270, ..StuckGroup::default() }
+    }
+
+    #[test]
+    fn lost_task_and_lost_workers_have_a_command_for_one_activity() {
+        let of = |cause: &str| StuckGroup { cause: cause.into(), ..group("", 1) };
+        let targets = [RemedyCommands::for_workflow("shop", "order-7")];
+        let found = remedies(&[of("task_lost"), of("loses_workers")], &targets);
+        assert_eq!(
+            found.into_iter().map(|(_, command)| command).collect::<Vec<_>>(),
+            [
+                "everspan activity pause -n shop -w order-7 --activity-id ACTIVITY",
+                "temporal activity reset -n shop -w order-7 --activity-id ACTIVITY",
+            ]
+        );
     }
 
     #[test]

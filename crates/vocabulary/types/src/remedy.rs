@@ -43,6 +43,18 @@ impl RemedyCommands {
         format!("everspan workflow retry --now{}", self.flags)
     }
 
+    /// Holds one activity of a workflow. The user replaces `ACTIVITY`.
+    #[must_use]
+    pub fn pause_activity(&self) -> String {
+        format!("everspan activity pause{} --activity-id ACTIVITY", self.flags)
+    }
+
+    /// Gives an activity of a workflow its attempts again. The user replaces `ACTIVITY`.
+    #[must_use]
+    pub fn reset_activity(&self) -> String {
+        format!("temporal activity reset{} --activity-id ACTIVITY", self.flags)
+    }
+
     /// Ends and retries the running attempts of a worker.
     #[must_use]
     pub fn retry_attempts_of(&self, worker: &str) -> String {

@@ -11,7 +11,7 @@ use everspan_client::terminal::Overflow;
 use everspan_history::Standstill;
 use everspan_proto::{
     common::WorkflowExecution,
-    enums::VersioningBehavior,
+    enums::{VersioningBehavior, WorkflowExecutionStatus},
     history::{HistoryEvent, history_event::Attributes},
     workflow::{
         PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo,
@@ -281,10 +281,12 @@ fn print_pending(
         ];
         out.next_card("Pending workflow task", &fields)?;
     }
+    let is_paused = (reply.workflow_execution_info.as_ref())
+        .is_some_and(|info| info.status() == WorkflowExecutionStatus::Paused);
     reply
         .pending_activities
         .iter()
-        .try_for_each(|activity| print_activity(out, activity, waiters))?;
+        .try_for_each(|activity| print_activity(out, activity, waiters, is_paused))?;
     for (n, child) in reply.pending_children.iter().enumerate() {
         let fields = [
             ("Workflow ID", child.workflow_id.clone()),
@@ -305,7 +307,12 @@ fn print_pending(
     Ok(())
 }
 
-fn print_activity(out: &Printer, activity: &PendingActivityInfo, waiters: &Waiters) -> Result<()> {
+fn print_activity(
+    out: &Printer,
+    activity: &PendingActivityInfo,
+    waiters: &Waiters,
+    is_workflow_paused: bool,
+) -> Result<()> {
     let attempt = match activity.maximum_attempts {
         0 => activity.attempt.to_string(),
         most => format!("{} of {most}", activity.attempt),
@@ -320,7 +327,9 @@ fn print_activity(out: &Printer, activity: &PendingActivityInfo, waiters: &Waite
         let colon = if reason.is_empty() { "" } else { ": " };
         format!("{}{by}{author}{colon}{reason}", out.time(pause.pause_time))
     });
-    let is_paused = activity.paused || waiters.pause(Some(&activity.activity_id)).is_some();
+    let is_paused = is_workflow_paused
+        || activity.paused
+        || waiters.pause(Some(&activity.activity_id)).is_some();
     let fields = [
         ("Activity ID", activity.activity_id.clone()),
         ("Type", activity.activity_type.clone().unwrap_or_default().name),
