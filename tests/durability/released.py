@@ -1,23 +1,14 @@
-"""Data directories that released builds wrote: how one is made, and what must be read from it.
+"""Runs in every state: how a release leaves them, and what later builds must read from its data.
 
-    python released.py BINARY COMMIT
-
-starts the server BINARY, leaves runs in every state, and kills it. It writes the data directory and
-a backup to `released/COMMIT.tar.xz`, and what that build itself read to `released/COMMIT.json`.
-Later builds must read the same; `test_released.py` checks that.
+`recovery/make_released.py` writes that data to `released/COMMIT.tar.xz`, and what the release
+itself read to `released/COMMIT.json`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-import json
-import os
 import pathlib
-import subprocess
-import sys
-import tarfile
-import tempfile
 from datetime import timedelta
 from typing import Any
 
@@ -199,31 +190,3 @@ async def go_on(client: Client) -> None:
             handle = client.get_workflow_handle(f"waits-{how}")
             await handle.signal(Waits.tell, "end")
             assert await handle.result() == ["asked", text(30_000), "end"]
-
-
-async def make(binary: str, commit: str) -> None:
-    """Writes the two files."""
-    sys.path.insert(0, str(HERE.parent.parent))
-    os.environ["EVERSPAN_BIN"] = binary
-    from support import harness
-
-    with tempfile.TemporaryDirectory() as directory:
-        data, backup = pathlib.Path(directory) / "data", pathlib.Path(directory) / "backup"
-        server = harness.process(pathlib.Path(directory), data)
-        # Some rows are in the database, and some in the log alone.
-        server.environment = {"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "500"}
-        server.start()
-        client = await Client.connect(server.address)
-        await fill(client)
-        found = await look(client)
-        command = [binary, "cluster", "--address", server.address, "backup", "--to", str(backup)]
-        subprocess.run(command, check=True)
-        server.kill9()
-        (HERE / f"{commit}.json").write_text(json.dumps(found, indent=1, sort_keys=True) + "\n")
-        with tarfile.open(HERE / f"{commit}.tar.xz", "w:xz") as archive:
-            archive.add(data, "data")
-            archive.add(backup, "backup")
-
-
-if __name__ == "__main__":
-    asyncio.run(make(*sys.argv[1:]))
