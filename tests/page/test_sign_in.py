@@ -112,6 +112,7 @@ def test_somebody_signs_in_and_out(
 def test_back_button_shows_no_data_after_signing_out(context: BrowserContext) -> None:
     tab = context.new_page()
     enter(tab, "ada")
+    expect(tab.locator("#health")).to_contain_text("ada")
     tab.goto(START)
     tab.get_by_label("Workflow type", exact=True).fill("Confidential")
     tab.get_by_label("Task queue", exact=True).fill("nobody")

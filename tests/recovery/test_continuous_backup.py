@@ -114,9 +114,13 @@ async def test_three_nodes_go_on_through_splits_merges_and_kills(tmp_path: pathl
         def asleep() -> float:
             return sum(node.metric("everspan_replicas_asleep") for node in cluster.nodes)
 
-        until(lambda: asleep() >= 3 * cluster.shards, lambda: f"{asleep()} replicas sleep")
-        await await_shipped(stays)
-        assert asleep() >= 3 * cluster.shards
+        async def ships_while_asleep() -> bool:
+            until(lambda: asleep() >= 3 * cluster.shards, lambda: f"{asleep()} replicas sleep")
+            await await_shipped(stays)
+            return asleep() >= 3 * cluster.shards
+
+        # A cut wakes no replica, but a read or a late message between nodes may.
+        await eventually(ships_while_asleep, "a cut leaves all replicas asleep")
         async with chain.growing(stays):
             for command in ("split", "merge"):
                 links, before = chain.acknowledged, (await await_shipped(stays))["manifest"]
