@@ -256,7 +256,7 @@ mod tests {
                 "  12000   9.5 MB  shop",
                 "",
                 "  CALLS  WRITTEN  WORKFLOW ID",
-                r"      3     9 MB  big\u{1b}[2J",
+                r"      3   9.0 MB  big\u{1b}[2J",
             ]
         );
     }

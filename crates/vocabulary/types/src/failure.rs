@@ -4,6 +4,8 @@
 mod attributes;
 mod cause;
 
+use std::borrow::Cow;
+
 use everspan_proto::{
     common::Payloads,
     enums::{ApplicationErrorCategory, TimeoutType},
@@ -183,8 +185,14 @@ pub fn error_type(failure: &Failure) -> String {
 /// A text at the length that records allow.
 #[must_use]
 pub fn shorten(text: &str) -> String {
+    shortened(text).into_owned()
+}
+
+/// Like [`shorten`], but copies only a text that is too long.
+#[must_use]
+pub fn shortened(text: &str) -> Cow<'_, str> {
     let start = first_chars(text, TEXT_MAX);
-    if start.len() < text.len() { format!("{start}…") } else { text.to_owned() }
+    if start.len() < text.len() { format!("{start}…").into() } else { text.into() }
 }
 
 fn first_chars(text: &str, count: usize) -> &str {

@@ -11,6 +11,7 @@ const DEPTH_MAX: usize = 32;
 /// [`JsonStyle::Folded`] keeps an object or list on one line up to this column.
 const FOLDED_WIDTH: usize = 64;
 
+/// How JSON is laid out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonStyle {
     /// For programs: no spaces.
@@ -23,6 +24,7 @@ pub enum JsonStyle {
     Folded,
 }
 
+/// True if the text is one JSON value.
 #[must_use]
 pub fn is_valid(text: &str) -> bool {
     serde_json::from_str::<&RawValue>(text).is_ok()
@@ -44,11 +46,13 @@ pub struct JsonLayout {
 }
 
 impl JsonLayout {
+    /// A layout at the start of a text.
     #[must_use]
     pub fn new(style: JsonStyle) -> Self {
         Self { style, depth: 0, is_opening: false }
     }
 
+    /// Lays out the next piece.
     pub fn format(&mut self, mut json: &str) -> String {
         let mut out = String::with_capacity(json.len());
         while let Some((token, rest)) = split_token(json) {

@@ -7,7 +7,7 @@ use std::{
 
 use everspan_execution::{AttemptOutcome, Measurement};
 use everspan_proto::enums::TimeoutType;
-use everspan_types::{TaskKind, Time, failure::shorten};
+use everspan_types::{TaskKind, Time, failure::shortened};
 use prometheus::{HistogramVec, IntCounterVec, register_histogram_vec, register_int_counter_vec};
 
 use super::label_limits::{LabelLimiter, NAMESPACES_MAX, limited};
@@ -81,7 +81,7 @@ fn observe(histogram: &Option<HistogramVec>, labels: &[&str], duration: Duration
 /// Adds the measurements of a committed change to the metrics.
 pub(crate) fn record(now: Time, namespace: &str, measurements: &[Measurement]) {
     let record_wait = |kind: TaskKind, queue: &str, wait: Duration| {
-        let queue = shorten(queue);
+        let queue = shortened(queue);
         let [namespace, queue] = QUEUES.count_name(namespace, &queue, now);
         observe(&TASK_WAIT, &[namespace, queue, kind.name()], wait);
     };
@@ -95,7 +95,7 @@ pub(crate) fn record(now: Time, namespace: &str, measurements: &[Measurement]) {
                 record_wait(TaskKind::Activity, queue, *wait);
             }
             Measurement::AttemptEnded { activity_type, outcome, duration } => {
-                let name = shorten(activity_type);
+                let name = shortened(activity_type);
                 let [namespace, name] = ACTIVITY_TYPES.count_name(namespace, &name, now);
                 observe(&ATTEMPT_DURATION, &[namespace, name], *duration);
                 let Some(attempts) = ATTEMPTS.as_ref() else { continue };

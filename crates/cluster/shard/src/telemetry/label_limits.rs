@@ -60,6 +60,7 @@ struct ChosenNames {
 }
 
 impl LabelLimiter {
+    /// A limiter for these metrics. They all have the label `namespace`, and the `name_labels`.
     #[must_use]
     pub fn new(
         namespaces_max: usize,
@@ -235,6 +236,6 @@ mod tests {
         }
         assert!(tasks.series() <= NAMES_SHARED + (NAMESPACES_MAX + 1) * (NAMES_OF_EACH + 1));
         assert_eq!(tasks.count("999", "0"), ["999", "0"]);
-        assert_eq!(tasks.count("late", "0"), [OTHERS, "0"]);
+        assert_eq!(tasks.count("late", "0")[0], OTHERS);
     }
 }

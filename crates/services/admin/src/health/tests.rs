@@ -77,7 +77,7 @@ fn small_replica_lag_is_healthy_unless_replica_may_need_full_copy() {
     });
     assert_eq!(
         sized.assess().findings[0].summary,
-        "node 2 is copying 1 of its 1 shards: it has 500.0 MB of about 2.0 GB, about 30 s left"
+        "node 2 is copying 1 of its 1 shards: it has 500 MB of about 2.0 GB, about 30 s left"
     );
 }
 
@@ -88,7 +88,7 @@ fn a_replica_that_lacks_a_few_large_entries_degrades_the_cluster() {
     assert_eq!(lagging.summary(), "degraded replica_lags:2");
     assert_eq!(
         lagging.assess().findings[0].summary,
-        "node 2 is catching up: it lacks about 100.0 MB of changes"
+        "node 2 is catching up: it lacks about 100 MB of changes"
     );
 }
 

@@ -457,7 +457,10 @@ mod tests {
         one.nodes[2] = Node { is_there: false, silent_seconds: Some(130), ..node(3) };
         let reason = reasons(&one, None).remove(0);
         assert_eq!(reason.line.text(), "Node 3 is not responding. It has replicas of 4 shards");
-        assert_eq!((reason.time.as_str(), reason.next), ("for 2 min", Some(NextStep::Replace(3))));
+        assert_eq!(
+            (reason.time.as_str(), reason.next),
+            ("for 2 min 10 s", Some(NextStep::Replace(3)))
+        );
         let headline = ("Every shard has a leader".into(), "and one node is not responding".into());
         assert_eq!(headline_texts(&one), headline);
         one.nodes[2].state = "draining".into();

@@ -375,7 +375,7 @@ mod tests {
                 QueueNeed::MoreWorkers,
                 "Falling behind by 6 tasks per second",
             ),
-            (queue(8, 4_102, 60, (88.0, 110.5)), QueueNeed::Nothing, "Catches up in 3 min"),
+            (queue(8, 4_102, 60, (88.0, 110.5)), QueueNeed::Nothing, "Catches up in 3 min 2 s"),
             (queue(8, 9, 60, (0.0, 0.0)), QueueNeed::Nothing, "Its workers are busy"),
         ] {
             let state = state(&queue, NOW);
