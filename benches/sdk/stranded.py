@@ -6,6 +6,7 @@ Every activity has a timeout of an hour and sends no heartbeats. It needs Linux.
 import argparse
 import asyncio
 import itertools
+import json
 import logging
 import signal
 import tempfile
@@ -115,8 +116,8 @@ async def open_runs(client: Client) -> list[WorkflowHandle[object, object]]:
     return [client.get_workflow_handle(run.id) async for run in runs]
 
 
-async def count_stranded(client: Client, receipts: Receipts) -> int:
-    """Waits until all attempts that can end have done so, and counts the others."""
+async def find_stranded(client: Client, receipts: Receipts) -> list[str]:
+    """Waits until all attempts that can end have done so, and returns the others' workflow IDs."""
     end = time.monotonic() + 3 * LONG_SECONDS
     while True:
         try:
@@ -127,7 +128,7 @@ async def count_stranded(client: Client, receipts: Receipts) -> int:
         await asyncio.sleep(1)
     runs = [(handle.id, (await handle.describe()).raw_description) for handle in left]
     waiting = [(name, one.activity_id) for name, run in runs for one in run.pending_activities]
-    return sum(key not in receipts.attempts for key in waiting)
+    return [name for name, activity_id in waiting if (name, activity_id) not in receipts.attempts]
 
 
 async def measure(cluster: LocalCluster, faults: str, count: int, rate: int) -> str:
@@ -155,13 +156,15 @@ async def measure(cluster: LocalCluster, faults: str, count: int, rate: int) -> 
             await (kill if faults == "kills" else partition)(cluster, 2 + number % 2)
         load.cancel()
         await asyncio.wait([load])
-        stranded = await count_stranded(clients[0], receipts)
-        stuck = cluster.run("stuck", "--json").stdout.count('"task_lost"')
+        stranded = await find_stranded(clients[0], receipts)
+        groups = json.loads(cluster.run("stuck", "--json").stdout).get("groups", [])
+    reported = {group["subject"] for group in groups if group["cause"] == "task_lost"}
+    stuck = sum(name in reported for name in stranded)
     again = [int(run) for (run, _), times in receipts.attempts.items() if times > 1]
     once = sum(number % ONCE_EVERY == 0 for number in again)
     return (
-        f"| {count} {faults} | {len(receipts.attempts):,} | {stranded} | {stuck} | {len(again)} "
-        f"| {once} | {receipts.longest_delay:.1f} |"
+        f"| {count} {faults} | {len(receipts.attempts):,} | {len(stranded)} | {stuck} "
+        f"| {len(again)} | {once} | {receipts.longest_delay:.1f} |"
     )
 
 

@@ -201,5 +201,4 @@ def test_kills_and_partitions_strand_only_attempts_that_are_reported() -> None:
     rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith("| ")][1:]
     assert len(rows) == 2, done.stdout
     for activities, stranded, stuck, _, twice in ([cell.strip() for cell in r[2:7]] for r in rows):
-        # A run has three activities, and is reported once.
-        assert activities != "0" and int(stranded) <= 3 * int(stuck) and twice == "0", rows
+        assert activities != "0" and stranded == stuck and twice == "0", rows
