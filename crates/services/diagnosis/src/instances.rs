@@ -107,6 +107,15 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The time that a worker waited before this heartbeat. Before its first one, that is the time since its start.
+fn gap_before(beat: &WorkerHeartbeat) -> Option<Duration> {
+    duration::positive(beat.elapsed_since_last_heartbeat).or_else(|| {
+        let age =
+            Time::from_proto(&beat.heartbeat_time?).since(Time::from_proto(&beat.start_time?));
+        (age < INTERVAL_DEFAULT).then_some(age)
+    })
+}
+
 impl WorkerInstances {
     pub(crate) fn new(now: Time) -> Self {
         Self { namespaces: HashMap::new(), disturbed_at: now, ticked_at: now, swept_at: now }
@@ -180,8 +189,7 @@ impl WorkerInstances {
         }
         match beat.status() {
             WorkerStatus::Running | WorkerStatus::Unspecified => {
-                let gap = duration::positive(beat.elapsed_since_last_heartbeat);
-                if let Some(gap) = gap.filter(|gap| *gap >= GAP_MIN) {
+                if let Some(gap) = gap_before(beat).filter(|gap| *gap >= GAP_MIN) {
                     seen.gaps = Some([previous, gap]);
                     let kept = previous.min(gap).min(INTERVAL_DEFAULT);
                     seen.steady_interval = seen.steady_interval.max(kept);

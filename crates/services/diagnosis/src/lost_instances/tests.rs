@@ -88,6 +88,25 @@ fn worker_is_lost_after_two_missed_heartbeats_at_its_own_interval() {
 }
 
 #[test]
+fn wait_for_the_first_heartbeat_counts_as_a_gap() {
+    let lost_with = |second_gap: i64| {
+        let (mut node, second) = (TestNode::new(), 15 + second_gap.unsigned_abs());
+        let first = WorkerHeartbeat {
+            worker_instance_key: KEY.into(),
+            start_time: Some(at(13).to_proto()),
+            heartbeat_time: Some(at(15).to_proto()),
+            ..Default::default()
+        };
+        node.run_until(15).seen.record_heartbeat(at(15), NAMESPACE, &first);
+        node.heartbeat(second, WorkerStatus::Running, Some(second_gap));
+        lost_at(&mut [&mut node])
+    };
+    assert_eq!(lost_with(2), Some(26));
+    // A worker that joins a client's running timer sends its first heartbeat early.
+    assert_eq!(lost_with(20), Some(80));
+}
+
+#[test]
 fn one_short_gap_does_not_shorten_the_interval() {
     let mut node = TestNode::with_worker();
     node.heartbeat(11, WorkerStatus::Running, Some(1));
